@@ -13,7 +13,8 @@ pub(crate) const BINARY_VARIABLE: &str = "E2E_QUORATE";
 pub fn quorate() -> Result<&'static Path> {
     static BINARY: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     let given = || std::env::var_os(BINARY_VARIABLE).map(PathBuf::from);
-    let built = BINARY.get_or_init(|| given().map_or_else(build, Ok).map_err(|error| format!("{error:#}")));
+    let built =
+        BINARY.get_or_init(|| given().map_or_else(build, Ok).map_err(|error| format!("{error:#}")));
     built.as_deref().map_err(|error| anyhow::anyhow!("{error}"))
 }
 
@@ -22,22 +23,37 @@ fn build() -> Result<PathBuf> {
     let test_binary = std::env::current_exe()?;
     let profile = test_binary.parent().and_then(Path::parent).context("no profile directory")?;
     let mut command = Command::new(env!("CARGO"));
-    // Select the features that `cargo test --workspace` selects, so that its binary is up to date. `--examples` adds those of dev-dependencies.
-    command.args(["build", "--quiet", "--workspace", "--bin", "quorate", "--examples", "--target-dir"]);
+    // Select the features that `cargo test --workspace` selects, so that its binary is up to date.
+    // `--examples` adds those of dev-dependencies.
+    command.args([
+        "build",
+        "--quiet",
+        "--workspace",
+        "--bin",
+        "quorate",
+        "--examples",
+        "--target-dir",
+    ]);
     command.arg(profile.parent().context("no target directory")?);
     command.args(["--profile", if profile.ends_with("release") { "release" } else { "test" }]);
-    // Cargo sets these variables for the test. Build scripts watch them (that of `ring` does), and would run again if they were inherited.
+    // Cargo sets these variables for the test. Build scripts watch them (that of `ring` does), and
+    // would run again if they were inherited.
     for (name, _) in std::env::vars_os() {
-        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"]
+            .iter()
+            .any(|prefix| name.to_string_lossy().starts_with(prefix))
+        {
             command.env_remove(name);
         }
     }
-    let status = command.current_dir(env!("CARGO_MANIFEST_DIR")).status().context("running cargo")?;
+    let status =
+        command.current_dir(env!("CARGO_MANIFEST_DIR")).status().context("running cargo")?;
     ensure!(status.success(), "cannot build the quorate binary");
     Ok(profile.join("quorate"))
 }
 
-/// The path of a file in `e2e/data`, which holds sample input, machine definitions and expected results.
+/// The path of a file in `e2e/data`, which holds sample input, machine definitions and expected
+/// results.
 pub fn data(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("data").join(name)
 }

@@ -1,4 +1,5 @@
-//! Controls a headless Chromium browser over a pipe, with the Chrome DevTools Protocol. This module knows nothing of the web pages under test.
+//! Controls a headless Chromium browser over a pipe, with the Chrome DevTools Protocol. This module
+//! knows nothing of the web pages under test.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::MetadataExt;
@@ -30,13 +31,23 @@ impl Browser {
     /// If this machine has no `chromium`.
     pub fn start() -> Result<Browser> {
         let profile = tempfile::tempdir()?;
-        // Chromium reads commands from file descriptor 3 and writes answers to descriptor 4; the shell connects both to pipes of this process.
-        // `timeout` ends Chromium after five minutes, so that a hanging page cannot block the test for ever.
+        // Chromium reads commands from file descriptor 3 and writes answers to descriptor 4; the
+        // shell connects both to pipes of this process. `timeout` ends Chromium after five minutes,
+        // so that a hanging page cannot block the test for ever.
         let mut command = Command::new("sh");
-        command.args(["-c", "exec timeout 300 chromium \"$@\" 3<&0 4>&1 </dev/null >/dev/null", "chromium"]);
+        command.args([
+            "-c",
+            "exec timeout 300 chromium \"$@\" 3<&0 4>&1 </dev/null >/dev/null",
+            "chromium",
+        ]);
         command.args(["--headless", "--remote-debugging-pipe", "--disable-gpu", "--no-first-run"]);
-        command.args(["--disable-background-networking", "--disable-component-update", "--disable-sync"]);
-        // Ignore certificate errors, because the browser does not know the certificate authority of a test cluster.
+        command.args([
+            "--disable-background-networking",
+            "--disable-component-update",
+            "--disable-sync",
+        ]);
+        // Ignore certificate errors, because the browser does not know the certificate authority of
+        // a test cluster.
         command.args(["--hide-scrollbars", "--ignore-certificate-errors"]);
         command.arg(format!("--user-data-dir={}", profile.path().display()));
         // The browser refuses to run as root with its sandbox.
@@ -83,7 +94,8 @@ impl Browser {
     /// # Errors
     /// If the browser has ended.
     pub fn open(&mut self, address: &str) -> Result<()> {
-        // Does not wait for a load event: if only the fragment of the URL changes, the browser loads nothing.
+        // Does not wait for a load event: if only the fragment of the URL changes, the browser
+        // loads nothing.
         self.call("Page.navigate", &json!({"url": address})).map(drop)
     }
 
@@ -92,7 +104,8 @@ impl Browser {
     /// # Errors
     /// If the expression throws an exception.
     pub fn value(&mut self, expression: &str) -> Result<Value> {
-        let parameters = json!({"expression": expression, "returnByValue": true, "awaitPromise": true});
+        let parameters =
+            json!({"expression": expression, "returnByValue": true, "awaitPromise": true});
         let told = self.call("Runtime.evaluate", &parameters)?;
         ensure!(told["exceptionDetails"].is_null(), "{expression}: {}", told["exceptionDetails"]);
         Ok(told["result"]["value"].clone())
@@ -129,8 +142,7 @@ impl Browser {
         ))?;
         ensure!(place.is_array(), "{selector} is covered by another element");
         for kind in ["mousePressed", "mouseReleased"] {
-            let event =
-                json!({"type": kind, "x": place[0], "y": place[1], "button": "left", "clickCount": 1});
+            let event = json!({"type": kind, "x": place[0], "y": place[1], "button": "left", "clickCount": 1});
             self.call("Input.dispatchMouseEvent", &event)?;
         }
         Ok(())
@@ -161,7 +173,8 @@ impl Browser {
     /// # Errors
     /// If the browser has ended.
     pub fn size(&mut self, width: u32, height: u32) -> Result<()> {
-        let size = json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": false});
+        let size =
+            json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": false});
         self.call("Emulation.setDeviceMetricsOverride", &size).map(drop)
     }
 
@@ -187,7 +200,8 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // The child process is the `timeout` command, which forwards SIGTERM to the browser. Ignore errors: the browser may have exited already.
+        // The child process is the `timeout` command, which forwards SIGTERM to the browser. Ignore
+        // errors: the browser may have exited already.
         let _ = signal(self.process.id(), "TERM");
         let _ = self.process.wait();
     }

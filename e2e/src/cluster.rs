@@ -17,7 +17,8 @@ use crate::{TIMEOUT, cli, free_address, http, quorate};
 pub struct ClusterOptions {
     /// The number of nodes.
     pub size: usize,
-    /// The number of nodes that may join later. With `Network::Net` their namespaces are created at the start.
+    /// The number of nodes that may join later. With `Network::Net` their namespaces are created at
+    /// the start.
     pub joiners: usize,
     /// The network between the nodes.
     pub network: Network,
@@ -56,7 +57,8 @@ pub enum Network {
     Loopback,
     /// The nodes connect through the proxies of a [`Mesh`], which can inject faults.
     Mesh,
-    /// The nodes connect through a virtual network ([`Net`]), with one network namespace for each node. The test itself must run inside namespaces.
+    /// The nodes connect through a virtual network ([`Net`]), with one network namespace for each
+    /// node. The test itself must run inside namespaces.
     Net,
 }
 
@@ -83,8 +85,9 @@ impl Cluster {
     /// Starts a cluster with these options and waits until each node is ready.
     pub fn start_with(options: ClusterOptions) -> Result<Cluster> {
         let size = options.size;
-        let net =
-            (options.network == Network::Net).then(|| Net::start(size + options.joiners)).transpose()?;
+        let net = (options.network == Network::Net)
+            .then(|| Net::start(size + options.joiners))
+            .transpose()?;
         let addresses: Vec<(String, String)> = if let Some(net) = &net {
             (0..size).map(|node| net.addresses(node)).collect()
         } else {
@@ -112,7 +115,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Writes the settings file of a node. With a `Mesh`, the peer addresses in it are those of the node's proxies.
+    /// Writes the settings file of a node. With a `Mesh`, the peer addresses in it are those of the
+    /// node's proxies.
     fn write_config(&self, node: usize) -> Result<()> {
         let members: Vec<String> = self
             .addresses
@@ -175,7 +179,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Restarts a node with other settings, which replace [`ClusterOptions::settings`], and waits until it is ready.
+    /// Restarts a node with other settings, which replace [`ClusterOptions::settings`], and waits
+    /// until it is ready.
     pub fn reconfigure(&mut self, node: usize, settings: &'static str) -> Result<()> {
         self.stop(node)?;
         self.options.settings = settings;
@@ -186,8 +191,9 @@ impl Cluster {
 
     /// Kills a node with SIGKILL.
     pub fn kill(&mut self, node: usize) -> Result<()> {
-        let mut child =
-            self.processes[node].take().with_context(|| format!("node {} is not running", node + 1))?;
+        let mut child = self.processes[node]
+            .take()
+            .with_context(|| format!("node {} is not running", node + 1))?;
         child.kill()?;
         child.wait()?;
         Ok(())
@@ -197,7 +203,11 @@ impl Cluster {
     pub fn stop(&mut self, node: usize) -> Result<()> {
         crate::fault::process::signal(self.pid(node)?, "TERM")?;
         let (status, log) = self.wait_exit(node)?;
-        ensure!(status.success(), "node {} did not stop cleanly: {status}; its log:\n{log}", node + 1);
+        ensure!(
+            status.success(),
+            "node {} did not stop cleanly: {status}; its log:\n{log}",
+            node + 1
+        );
         Ok(())
     }
 
@@ -213,7 +223,10 @@ impl Cluster {
         ensure!(self.options.network != Network::Mesh, "nodes cannot join a mesh");
         let node = self.addresses.len();
         let (peer, api) = if let Some(net) = &self.net {
-            ensure!(node < self.options.size + self.options.joiners, "ClusterOptions::joiners is too small");
+            ensure!(
+                node < self.options.size + self.options.joiners,
+                "ClusterOptions::joiners is too small"
+            );
             net.addresses(node)
         } else {
             (free_address()?, free_address()?)
@@ -264,7 +277,8 @@ impl Cluster {
         }
     }
 
-    /// The virtual network that connects the nodes. Each node runs in its own Linux network namespace.
+    /// The virtual network that connects the nodes. Each node runs in its own Linux network
+    /// namespace.
     pub fn net(&self) -> Result<&Net> {
         self.net.as_ref().context("this cluster has no namespaces")
     }
@@ -302,12 +316,14 @@ impl Cluster {
 
     /// The process id of a node.
     pub fn pid(&self, node: usize) -> Result<u32> {
-        let child =
-            self.processes[node].as_ref().with_context(|| format!("node {} is not running", node + 1))?;
+        let child = self.processes[node]
+            .as_ref()
+            .with_context(|| format!("node {} is not running", node + 1))?;
         Ok(child.id())
     }
 
-    /// Whether the process of a node was started, and the test has neither killed it nor waited for its exit.
+    /// Whether the process of a node was started, and the test has neither killed it nor waited for
+    /// its exit.
     pub fn is_running(&self, node: usize) -> bool {
         self.processes[node].is_some()
     }
@@ -315,8 +331,9 @@ impl Cluster {
     /// Waits until a node exits on its own. Returns its exit status and log.
     pub fn wait_exit(&mut self, node: usize) -> Result<(ExitStatus, String)> {
         let start = Instant::now();
-        let child =
-            self.processes[node].as_mut().with_context(|| format!("node {} is not running", node + 1))?;
+        let child = self.processes[node]
+            .as_mut()
+            .with_context(|| format!("node {} is not running", node + 1))?;
         let status = loop {
             if let Some(status) = child.try_wait()? {
                 break status;
@@ -382,7 +399,8 @@ impl Cluster {
         let start = Instant::now();
         while start.elapsed() < TIMEOUT {
             let output = self.cli(&["-o", "json", "cluster", "status"])?;
-            let status: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            let status: serde_json::Value =
+                serde_json::from_slice(&output.stdout).unwrap_or_default();
             let members = status["members"].as_array().cloned().unwrap_or_default();
             if let Some(leader) = members.iter().find(|member| member["role"] == "leader") {
                 let id = leader["id"].as_u64().context("no node id")?;

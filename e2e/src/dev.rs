@@ -23,13 +23,17 @@ impl Dev {
     /// to `quorate dev`.
     pub fn start(dir: &Path, extra_args: &[&str]) -> Result<Dev> {
         let mut command = Command::new(quorate()?);
-        command.args(["dev", "--api-port", "0", "-o", "jsonl", "--data-dir"]).arg(dir).args(extra_args);
+        command
+            .args(["dev", "--api-port", "0", "-o", "jsonl", "--data-dir"])
+            .arg(dir)
+            .args(extra_args);
         let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
         let mut line = String::new();
         BufReader::new(child.stdout.take().context("no stdout")?).read_line(&mut line)?;
         let nodes: Vec<Value> = serde_json::from_str(&line).context("quorate dev did not start")?;
         let text = |node: &Value, name: &str| node[name].as_str().map(str::to_owned);
-        let endpoints = nodes.iter().filter_map(|node| text(node, "api")).collect::<Vec<_>>().join(",");
+        let endpoints =
+            nodes.iter().filter_map(|node| text(node, "api")).collect::<Vec<_>>().join(",");
         let console = nodes.first().and_then(|node| text(node, "console")).context("no console")?;
         Ok(Dev { child, endpoints, console })
     }

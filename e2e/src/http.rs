@@ -33,7 +33,8 @@ pub fn request(
     receive(stream)
 }
 
-/// Sends a GET without waiting for the response. The kernel accepts it even if the server is paused.
+/// Sends a GET without waiting for the response. The kernel accepts it even if the server is
+/// paused.
 pub fn send_get(address: &str, path: &str) -> io::Result<TcpStream> {
     send(address, "GET", path, &[], "")
 }
@@ -61,8 +62,10 @@ fn send(
     let mut stream = TcpStream::connect_timeout(&socket, CONNECT_TIMEOUT)?;
     stream.set_read_timeout(Some(GET_TIMEOUT))?;
     let host = headers.iter().all(|(name, _)| *name != "Host").then_some(("Host", address));
-    let mut text =
-        format!("{method} {path} HTTP/1.1\r\nConnection: close\r\nContent-Length: {}\r\n", body.len());
+    let mut text = format!(
+        "{method} {path} HTTP/1.1\r\nConnection: close\r\nContent-Length: {}\r\n",
+        body.len()
+    );
     text.extend(host.iter().chain(headers).map(|(name, value)| format!("{name}: {value}\r\n")));
     stream.write_all(format!("{text}\r\n{body}").as_bytes())?;
     Ok(stream)

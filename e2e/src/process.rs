@@ -21,8 +21,9 @@ impl Daemon {
             .stdin(Stdio::null())
             .stdout(output.as_file().try_clone()?)
             .stderr(output.as_file().try_clone()?);
-        let child =
-            command.spawn().with_context(|| format!("cannot run {command:?}; see .ci/install-tools"))?;
+        let child = command
+            .spawn()
+            .with_context(|| format!("cannot run {command:?}; see .ci/install-tools"))?;
         Ok(Daemon { child, output })
     }
 
@@ -48,7 +49,11 @@ impl Drop for Daemon {
         let _ = self.child.kill();
         let _ = self.child.wait();
         if std::thread::panicking() {
-            eprintln!("--- output of process {} ---\n{}", self.child.id(), self.output().unwrap_or_default());
+            eprintln!(
+                "--- output of process {} ---\n{}",
+                self.child.id(),
+                self.output().unwrap_or_default()
+            );
         }
     }
 }

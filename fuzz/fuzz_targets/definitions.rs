@@ -1,4 +1,5 @@
-//! Parses a definition as TOML and as JSON. Errors must render, and the canonical form of a valid definition must parse to the same hash.
+//! Parses a definition as TOML and as JSON. Errors must render, and the canonical form of a valid
+//! definition must parse to the same hash.
 
 #![no_main]
 

@@ -1,4 +1,5 @@
-//! Restores a corrupt snapshot of the declared machines. Restoring may fail; if it succeeds, the state must be usable and survive another snapshot.
+//! Restores a corrupt snapshot of the declared machines. Restoring may fail; if it succeeds, the
+//! state must be usable and survive another snapshot.
 
 #![no_main]
 

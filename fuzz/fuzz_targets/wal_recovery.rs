@@ -1,4 +1,5 @@
-//! Opens a write-ahead log with corrupt or missing files. Recovery may fail, but it must not panic or return an entry that was never written.
+//! Opens a write-ahead log with corrupt or missing files. Recovery may fail, but it must not panic
+//! or return an entry that was never written.
 
 #![no_main]
 
@@ -29,7 +30,8 @@ fuzz_target!(|input: Input| {
         let entries = [entry(term, 2 * number), entry(term, 2 * number + 1)];
         let hard_state = Some(HardState { term: Term(term), ..HardState::default() });
         let number = WriteNumber(number);
-        let write = WriteRequest { number, hard_state, install: None, repaired: &[], entries: &entries };
+        let write =
+            WriteRequest { number, hard_state, install: None, repaired: &[], entries: &entries };
         log.write(&[write]).expect("the disk works");
         let _durable = log.sync().expect("the disk works");
         written.extend(entries);
@@ -54,7 +56,10 @@ fuzz_target!(|input: Input| {
     }
 
     let Ok((log, recovered)) = open(&disk, input.allow_damage) else { return };
-    assert!(recovered.tail.iter().all(|entry| written.contains(entry)), "recovery invented an entry");
+    assert!(
+        recovered.tail.iter().all(|entry| written.contains(entry)),
+        "recovery invented an entry"
+    );
     drop(log);
     let (_, again) = open(&disk, input.allow_damage).expect("a recovered log opens again");
     assert_eq!(again.last, recovered.last);
@@ -63,7 +68,10 @@ fuzz_target!(|input: Input| {
 fn open(disk: &SimDisk, allow_damage: bool) -> Result<(Log<SimDisk>, Stored), LogError> {
     let members = Membership::from_voters([1, 2, 3].map(NodeId::new));
     let defaults = LogOptions::new(ClusterId([7; 16]), Some(members));
-    Log::open(DataDir::open(disk.clone())?, LogOptions { segment_bytes: 4096, allow_damage, ..defaults })
+    Log::open(
+        DataDir::open(disk.clone())?,
+        LogOptions { segment_bytes: 4096, allow_damage, ..defaults },
+    )
 }
 
 fn entry(term: u64, index: u64) -> Entry {

@@ -1,17 +1,36 @@
-//! Shared by the fuzz targets that start from a valid file, because random bytes would rarely get past its header.
+//! Shared by the fuzz targets that start from a valid file, because random bytes would rarely get
+//! past its header.
 
 use arbitrary::Arbitrary;
 
 /// One corruption of a file. Offsets wrap around the file's length.
 #[derive(Arbitrary, Debug)]
 pub enum Edit {
-    Overwrite { at: u16, bytes: Vec<u8> },
-    Insert { at: u16, bytes: Vec<u8> },
-    Remove { at: u16, len: u8 },
-    Zero { at: u16, len: u16 },
+    Overwrite {
+        at: u16,
+        bytes: Vec<u8>,
+    },
+    Insert {
+        at: u16,
+        bytes: Vec<u8>,
+    },
+    Remove {
+        at: u16,
+        len: u8,
+    },
+    Zero {
+        at: u16,
+        len: u16,
+    },
     /// A misdirected write: the copied bytes keep their valid checksums.
-    Copy { from: u16, to: u16, len: u16 },
-    Truncate { len: u16 },
+    Copy {
+        from: u16,
+        to: u16,
+        len: u16,
+    },
+    Truncate {
+        len: u16,
+    },
 }
 
 impl Edit {

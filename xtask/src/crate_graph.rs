@@ -1,4 +1,5 @@
-//! Checks that the dependencies between the workspace's crates follow the layers in ARCHITECTURE.md.
+//! Checks that the dependencies between the workspace's crates follow the layers in
+//! ARCHITECTURE.md.
 
 use std::path::Path;
 
@@ -34,14 +35,19 @@ pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
     let examples = metadata.workspace_root.join("examples");
     let mut problems = Vec::new();
     for package in &metadata.packages {
-        let name = if package.manifest_path.starts_with(&examples) { "examples" } else { &package.name };
+        let name =
+            if package.manifest_path.starts_with(&examples) { "examples" } else { &package.name };
         let dependencies = package
             .dependencies
             .iter()
-            .filter(|dependency| dependency.path.is_some() && dependency.kind != DependencyKind::Development)
+            .filter(|dependency| {
+                dependency.path.is_some() && dependency.kind != DependencyKind::Development
+            })
             .map(|dependency| dependency.name.as_str());
         let violations = violations(name, dependencies);
-        problems.extend(violations.iter().map(|problem| format!("{}: {problem}", package.manifest_path)));
+        problems.extend(
+            violations.iter().map(|problem| format!("{}: {problem}", package.manifest_path)),
+        );
     }
     Ok(problems)
 }

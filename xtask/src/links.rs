@@ -22,7 +22,9 @@ pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
         let describes_current_code = !file.starts_with("docs/adr");
         for (event, span) in Parser::new_ext(&text, Options::ENABLE_TABLES).into_offset_iter() {
             let problem =
-                if let Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) = event {
+                if let Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) =
+                    event
+                {
                     check_link(&root.join(file), &dest_url)?
                 } else if let (Event::Code(code), true) = (event, describes_current_code) {
                     check_code_span(root, &files, &code)?
@@ -62,15 +64,17 @@ fn check_code_span(root: &Path, files: &[PathBuf], code: &str) -> Result<Option<
             || files.iter().any(|file| file.file_stem().is_some_and(|stem| stem == code));
         return Ok((!found).then(|| format!("there is no test named {code}")));
     }
-    let is_path =
-        path.ends_with(".rs") || ["crates/", "docs/", "e2e/"].iter().any(|top| path.starts_with(top));
+    let is_path = path.ends_with(".rs")
+        || ["crates/", "docs/", "e2e/"].iter().any(|top| path.starts_with(top));
     if !is_path || path.contains([' ', '*', '{', '<', '#']) {
         return Ok(None);
     }
     // A path may be abbreviated: it can omit leading directories and `src`.
     let without_src = |file: &Path| file.iter().filter(|part| *part != "src").collect::<PathBuf>();
-    let mut candidates =
-        files.iter().filter(|file| file.ends_with(path) || without_src(file).ends_with(path)).peekable();
+    let mut candidates = files
+        .iter()
+        .filter(|file| file.ends_with(path) || without_src(file).ends_with(path))
+        .peekable();
     if candidates.peek().is_none() {
         return Ok(Some(format!("{path} does not exist")));
     }
@@ -78,17 +82,23 @@ fn check_code_span(root: &Path, files: &[PathBuf], code: &str) -> Result<Option<
         return Ok(None);
     }
     let function = function.trim_end_matches("()").rsplit("::").next().unwrap_or(function);
-    Ok((!defines(root, candidates, function)?).then(|| format!("{path} has no function {function}")))
+    Ok((!defines(root, candidates, function)?)
+        .then(|| format!("{path} has no function {function}")))
 }
 
-/// Tests and golden scripts are named with whole sentences, which tells them from settings and metrics.
+/// Tests and golden scripts are named with whole sentences, which tells them from settings and
+/// metrics.
 fn is_test_name(code: &str) -> bool {
     code.split('_').count() >= 6
         && !code.starts_with("quorate_")
         && code.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_')
 }
 
-fn defines<'a>(root: &Path, files: impl Iterator<Item = &'a PathBuf>, function: &str) -> Result<bool> {
+fn defines<'a>(
+    root: &Path,
+    files: impl Iterator<Item = &'a PathBuf>,
+    function: &str,
+) -> Result<bool> {
     for file in files {
         let source = read(&root.join(file))?;
         if ['(', '<'].iter().any(|next| source.contains(&format!("fn {function}{next}"))) {
@@ -107,7 +117,8 @@ fn anchors(markdown: &str) -> Vec<String> {
             heading = Some(String::new());
         } else if let Event::End(TagEnd::Heading(_)) = event {
             anchors.extend(heading.take());
-        } else if let (Event::Text(text) | Event::Code(text), Some(heading)) = (event, &mut heading) {
+        } else if let (Event::Text(text) | Event::Code(text), Some(heading)) = (event, &mut heading)
+        {
             let text = text.to_lowercase().replace(' ', "-");
             heading.extend(text.chars().filter(|c| c.is_alphanumeric() || matches!(c, '-' | '_')));
         }

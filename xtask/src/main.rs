@@ -26,17 +26,29 @@ enum Task {
 }
 
 fn main() -> Result<()> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask has no parent directory")?;
+    let root =
+        Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask has no parent directory")?;
     match Task::parse() {
         Task::Tidy => tidy(root),
         Task::Golden { filter, update } => {
             let mut test = Command::new(env!("CARGO"));
-            test.args(["test", "-p", "quorate-raft", "--test", "it", "golden", "--", "--nocapture"]);
+            test.args([
+                "test",
+                "-p",
+                "quorate-raft",
+                "--test",
+                "it",
+                "golden",
+                "--",
+                "--nocapture",
+            ]);
             test.envs(filter.map(|filter| ("QUORATE_GOLDEN_FILE", filter)));
             test.envs(update.then_some(("QUORATE_GOLDEN_UPDATE", "1")));
             run(test.current_dir(root))?;
             if update {
-                run(Command::new("git").args(["--no-pager", "diff", "--", "*golden*"]).current_dir(root))?;
+                run(Command::new("git")
+                    .args(["--no-pager", "diff", "--", "*golden*"])
+                    .current_dir(root))?;
             }
             Ok(())
         }

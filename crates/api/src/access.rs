@@ -34,14 +34,16 @@ impl Role {
     }
 }
 
-/// A role granted to a principal, for all machines or for some of them. Written as `ROLE` or `ROLE:PREFIX`.
+/// A role granted to a principal, for all machines or for some of them. Written as `ROLE` or
+/// `ROLE:PREFIX`.
 ///
 /// The name need not be one of [`Role::ALL`]: an application may have roles of its own.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Grant {
     /// The role name.
     pub role: String,
-    /// The name prefix of the machines that the role covers. If empty, it covers all machines and the cluster.
+    /// The name prefix of the machines that the role covers. If empty, it covers all machines and
+    /// the cluster.
     pub machines: String,
 }
 
@@ -51,8 +53,9 @@ impl Grant {
         Grant { role: Role::Operator.name().to_owned(), machines: String::new() }
     }
 
-    /// Whether this grant permits a request that needs `role`. `machine` is the machine that the request names, if any.
-    /// An operator request without a machine affects the whole cluster, so it needs a grant for all machines.
+    /// Whether this grant permits a request that needs `role`. `machine` is the machine that the
+    /// request names, if any. An operator request without a machine affects the whole cluster, so
+    /// it needs a grant for all machines.
     pub fn allows(&self, role: Role, machine: Option<&str>) -> bool {
         let has_role = Role::ALL.into_iter().any(|own| own >= role && own.name() == self.role);
         has_role
@@ -91,7 +94,8 @@ impl FromStr for Grant {
     }
 }
 
-/// Returns the names of all roles that a principal has for `machine`. `grants` lists the principal's role assignments.
+/// Returns the names of all roles that a principal has for `machine`. `grants` lists the
+/// principal's role assignments.
 pub fn roles_for(grants: &[Grant], machine: &str) -> Vec<String> {
     let mut roles = BTreeSet::new();
     for grant in grants.iter().filter(|grant| machine.starts_with(&grant.machines)) {
@@ -128,7 +132,8 @@ const MAX_WORD_BYTES: usize = 64;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Access {
-    /// The name of the caller. Absent if the server runs without TLS, and so does not authenticate callers.
+    /// The name of the caller. Absent if the server runs without TLS, and so does not authenticate
+    /// callers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
     /// The roles, each as `ROLE` or `ROLE:PREFIX`.
@@ -142,7 +147,8 @@ pub struct Access {
 pub struct AddPrincipal {
     /// The roles, each as `ROLE` or `ROLE:PREFIX`.
     pub roles: Vec<String>,
-    /// The SHA-256 of the token as 64 hex digits. If it is absent, the principal authenticates with a client certificate.
+    /// The SHA-256 of the token as 64 hex digits. If it is absent, the principal authenticates with
+    /// a client certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token_sha256: Option<String>,
 }
@@ -187,15 +193,28 @@ mod tests {
 
     #[test]
     fn a_grant_includes_lower_roles_and_only_its_machines() {
-        let allows = |grant: &str, role, machine| grant.parse::<Grant>().expect(grant).allows(role, machine);
-        assert!(allows("proposer", Role::Reader, Some("door")) && allows("proposer", Role::Proposer, None));
-        assert!(!allows("proposer", Role::Definer, Some("door")) && !allows("support", Role::Reader, None));
+        let allows =
+            |grant: &str, role, machine| grant.parse::<Grant>().expect(grant).allows(role, machine);
+        assert!(
+            allows("proposer", Role::Reader, Some("door"))
+                && allows("proposer", Role::Proposer, None)
+        );
+        assert!(
+            !allows("proposer", Role::Definer, Some("door"))
+                && !allows("support", Role::Reader, None)
+        );
         assert!(
             allows("definer:do", Role::Definer, Some("door"))
                 && !allows("definer:do", Role::Reader, Some("job"))
         );
-        assert!(allows("reader:do", Role::Reader, None), "the state of the cluster is not about a machine");
-        assert!(allows("operator", Role::Operator, None) && !allows("operator:do", Role::Operator, None));
+        assert!(
+            allows("reader:do", Role::Reader, None),
+            "the state of the cluster is not about a machine"
+        );
+        assert!(
+            allows("operator", Role::Operator, None)
+                && !allows("operator:do", Role::Operator, None)
+        );
         for wrong in ["", ":a", "reader:", "a b", "reader:a/b", "reader:a:b"] {
             assert!(wrong.parse::<Grant>().is_err(), "{wrong}");
         }

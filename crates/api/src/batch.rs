@@ -1,13 +1,15 @@
-//! The lines of `POST /v1/proposals`: many proposals and creations in one request, each with a response of its own.
+//! The lines of `POST /v1/proposals`: many proposals and creations in one request, each with a
+//! response of its own.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::outcome::{ResponseFields, Outcome};
+use crate::outcome::{Outcome, ResponseFields};
 use crate::problem::{Problem, ProblemCode, WasApplied};
 use crate::proposal::Expect;
 
-/// A line of a batch, or a step of a transaction. With `event` or `to` it is a proposal; with neither it creates an instance.
+/// A line of a batch, or a step of a transaction. With `event` or `to` it is a proposal; with
+/// neither it creates an instance.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -22,7 +24,8 @@ pub struct Mutation {
     /// The requested target state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// Only for creating an instance: initial values for the fields of the instance (its context). Omitted fields get their defaults.
+    /// Only for creating an instance: initial values for the fields of the instance (its context).
+    /// Omitted fields get their defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub context: Option<Map<String, Value>>,
     /// For a proposal: the data of the event.
@@ -51,7 +54,8 @@ pub struct LineResponse {
     pub result: LineResult,
 }
 
-/// The last line of a batch response. A response without it was cut, and the lines without a response may have been applied.
+/// The last line of a batch response. A response without it was cut, and the lines without a
+/// response may have been applied.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BatchEnd {
@@ -59,7 +63,8 @@ pub struct BatchEnd {
     pub complete: bool,
     /// The number of [`LineResponse`]s before this line.
     pub responses: u64,
-    /// Why the batch is not complete. The error and its commit status apply to all lines without a response.
+    /// Why the batch is not complete. The error and its commit status apply to all lines without a
+    /// response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Problem>,
 }
@@ -90,8 +95,11 @@ impl TryFrom<ResponseFields> for LineResult {
     fn try_from(fields: ResponseFields) -> Result<LineResult, &'static str> {
         if fields.outcome.is_none() {
             let code = serde_json::from_value(fields.code.into()).unwrap_or(ProblemCode::Other);
-            let problem =
-                Problem::new(code, fields.detail.unwrap_or_default(), fields.hint.unwrap_or_default());
+            let problem = Problem::new(
+                code,
+                fields.detail.unwrap_or_default(),
+                fields.hint.unwrap_or_default(),
+            );
             return Ok(LineResult::Problem(Problem {
                 applied: fields.applied.unwrap_or(WasApplied::Unknown),
                 ..problem

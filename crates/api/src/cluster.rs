@@ -1,14 +1,17 @@
-//! Bodies of `/v1/cluster` and the routes below it, `/v1/config`, `/v1/sessions`, `/livez` and `/readyz`.
+//! Bodies of `/v1/cluster` and the routes below it, `/v1/config`, `/v1/sessions`, `/livez` and
+//! `/readyz`.
 
 use serde::{Deserialize, Serialize};
 
 use crate::webhooks::WebhookState;
 
-/// The response to `GET /v1/cluster`: the state of each member, or the reason why it did not respond.
+/// The response to `GET /v1/cluster`: the state of each member, or the reason why it did not
+/// respond.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterStatus {
-    /// The id of the cluster to which the reporting node belongs: 32 hex digits. Absent until the cluster is bootstrapped.
+    /// The id of the cluster to which the reporting node belongs: 32 hex digits. Absent until the
+    /// cluster is bootstrapped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
     /// The id of the reporting node.
@@ -17,19 +20,22 @@ pub struct ClusterStatus {
     /// The node id of the leader, if a member that responded knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<u64>,
-    /// The number of voters, including voters that did not respond; absent if the node runs an older version.
+    /// The number of voters, including voters that did not respond; absent if the node runs an
+    /// older version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub voters: Option<u64>,
     /// The members that responded to the status request, sorted by node id.
     pub members: Vec<Member>,
     /// The members that did not respond the status request, sorted by node id.
     pub failed: Vec<MemberFailed>,
-    /// The webhooks that are not paused but are not receiving events, sorted by name; absent if none.
+    /// The webhooks that are not paused but are not receiving events, sorted by name; absent if
+    /// none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failing_webhooks: Vec<FailingWebhook>,
 }
 
-/// A webhook that is not receiving events. Its URL and its error are only shown to operators, in `GET /v1/webhooks`.
+/// A webhook that is not receiving events. Its URL and its error are only shown to operators, in
+/// `GET /v1/webhooks`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FailingWebhook {
@@ -42,14 +48,16 @@ pub struct FailingWebhook {
 }
 
 impl ClusterStatus {
-    /// Returns the id of the reported leader if that node did not respond the status request.
-    /// This can happen because followers still report a dead leader until their election timeout expires.
+    /// Returns the id of the reported leader if that node did not respond the status request. This
+    /// can happen because followers still report a dead leader until their election timeout
+    /// expires.
     pub fn lost_leader(&self) -> Option<u64> {
         self.leader.filter(|leader| self.failed.iter().any(|failed| failed.id == *leader))
     }
 
-    /// Returns a sort key to choose the most complete status among the statuses from several nodes; higher is better.
-    /// The key has two parts: whether the reporting node reached the leader, and how many members it reached.
+    /// Returns a sort key to choose the most complete status among the statuses from several nodes;
+    /// higher is better. The key has two parts: whether the reporting node reached the leader, and
+    /// how many members it reached.
     pub fn reach(&self) -> (bool, usize) {
         (self.leader.is_some() && self.lost_leader().is_none(), self.members.len())
     }
@@ -74,7 +82,8 @@ pub struct Member {
     /// The node's leadership priority, from 0 to 100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<u64>,
-    /// Whether the node recently stepped down because it was a slow leader, and now avoids leadership. Absent if false.
+    /// Whether the node recently stepped down because it was a slow leader, and now avoids
+    /// leadership. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rests: bool,
     /// Whether the node knows that it was removed from the cluster; absent if not.
@@ -83,7 +92,8 @@ pub struct Member {
     /// Whether the disk is full, so that the node accepts no proposals; absent if not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disk_full: bool,
-    /// Whether the node is new or has lost data, and therefore neither votes nor counts until it has rejoined. Absent if false.
+    /// Whether the node is new or has lost data, and therefore neither votes nor counts until it
+    /// has rejoined. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub behind: bool,
     /// Whether the node has an empty data directory and belongs to no cluster yet. Absent if false.
@@ -106,12 +116,14 @@ pub struct Member {
     /// The last index that the newest snapshot covers; absent before the first snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<u64>,
-    /// The last index that was compacted: the log starts after it. Absent if the log has all entries.
+    /// The last index that was compacted: the log starts after it. Absent if the log has all
+    /// entries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base: Option<u64>,
     /// The number of committed entries that the node has not yet applied.
     pub lag: u64,
-    /// How far the node's clock is ahead of the leader's, in milliseconds; absent if the leader has not compared them.
+    /// How far the node's clock is ahead of the leader's, in milliseconds; absent if the leader has
+    /// not compared them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_skew_ms: Option<i64>,
     /// How often the state of the node differed from that of another node; absent if never.
@@ -123,20 +135,22 @@ pub struct Member {
     /// The members to which this node's last connection has failed; absent if none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreachable: Vec<MemberFailed>,
-    /// Seconds until the node's certificate expires, by the reporting node's clock; negative afterwards, absent without TLS.
+    /// Seconds until the node's certificate expires, by the reporting node's clock; negative
+    /// afterwards, absent without TLS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_expires_in_s: Option<i64>,
     /// The same for the CA that signed the node's certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_expires_in_s: Option<i64>,
-    /// The median fsync latency over the last few minutes, in microseconds; absent before the first one.
+    /// The median fsync latency over the last few minutes, in microseconds; absent before the first
+    /// one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fsync_p50_us: Option<u64>,
     /// The 99th percentile of the fsync latency, in microseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fsync_p99_us: Option<u64>,
-    /// The median commit latency of the proposals that this node received in the last ten seconds, in microseconds; absent without
-    /// proposals.
+    /// The median commit latency of the proposals that this node received in the last ten seconds,
+    /// in microseconds; absent without proposals.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit_p50_us: Option<u64>,
     /// The 99th percentile of the commit latency, in microseconds.
@@ -144,12 +158,14 @@ pub struct Member {
     pub commit_p99_us: Option<u64>,
     /// The version of Quorate on this node.
     pub version: String,
-    /// The feature level of the newest applied entry; absent until the node has applied an entry since its start.
+    /// The feature level of the newest applied entry; absent until the node has applied an entry
+    /// since its start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feature_level: Option<u64>,
 }
 
-/// A checksum of the results of all commands up to an index. Nodes with different values at the same index have diverged.
+/// A checksum of the results of all commands up to an index. Nodes with different values at the
+/// same index have diverged.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct StateChecksum {
@@ -173,7 +189,8 @@ pub struct MemberFailed {
     /// The member's address for clients, if the reporting node's settings have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api: Option<String>,
-    /// Whether a process responded at the peer address, but one side rejected the other's identity or certificate; absent if not.
+    /// Whether a process responded at the peer address, but one side rejected the other's identity
+    /// or certificate; absent if not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rejected: bool,
 }
@@ -201,21 +218,25 @@ pub struct LeaderIs {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AddMember {
-    /// The node id. It must be higher than every id that the cluster has ever used. If it is absent, the cluster chooses the next one.
+    /// The node id. It must be higher than every id that the cluster has ever used. If it is
+    /// absent, the cluster chooses the next one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<u64>,
     /// The address at which the other nodes reach the new node.
     pub peer: String,
-    /// Whether the node becomes a voter as soon as it has caught up; otherwise it stays a learner until it is promoted.
+    /// Whether the node becomes a voter as soon as it has caught up; otherwise it stays a learner
+    /// until it is promoted.
     #[serde(default = "yes")]
     pub voter: bool,
     /// The voter that the new node replaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<u64>,
-    /// The highest feature level that the new node understands, if known. If it is below the level of the cluster, the cluster refuses the node.
+    /// The highest feature level that the new node understands, if known. If it is below the level
+    /// of the cluster, the cluster refuses the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_feature_level: Option<u64>,
-    /// The highest engine level (version of the replication rules) that the new node supports. Absent means 1.
+    /// The highest engine level (version of the replication rules) that the new node supports.
+    /// Absent means 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_engine_level: Option<u64>,
 }
@@ -247,7 +268,8 @@ pub struct MemberChanged {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct OpenSession {
-    /// The session id: 32 hex digits, chosen by the client. It is usually random; an import derives it from the imported file.
+    /// The session id: 32 hex digits, chosen by the client. It is usually random; an import derives
+    /// it from the imported file.
     pub id: String,
 }
 
@@ -289,7 +311,8 @@ pub struct SettingValue {
 pub struct Health {
     /// Whether all checks passed, apart from the checks in `?exclude=`.
     pub ok: bool,
-    /// The result of each health check of `/livez` or `/readyz`, apart from the checks in `?exclude=`. Present only if the request has `?verbose`.
+    /// The result of each health check of `/livez` or `/readyz`, apart from the checks in
+    /// `?exclude=`. Present only if the request has `?verbose`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<HealthCheck>,
 }

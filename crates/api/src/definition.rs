@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The response to `PUT /v1/machines/{machine}`: 201 for a new version, 200 if the cluster had the same definition before.
+/// The response to `PUT /v1/machines/{machine}`: 201 for a new version, 200 if the cluster had the
+/// same definition before.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DefinitionApplied {
@@ -68,7 +69,8 @@ pub struct MachineSummary {
     pub hash: String,
     /// The number of instances, of all versions.
     pub instances: u64,
-    /// Whether the machine's newest definition is version 1 of `lifecycle`, which ships with Quorate.
+    /// Whether the machine's newest definition is version 1 of `lifecycle`, which ships with
+    /// Quorate.
     pub built_in: bool,
     /// The description of the newest version.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -1,5 +1,6 @@
-//! Diagnoses a cluster: lists the problems that its status shows, most severe first, each with advice. The readiness probe, `quorate doctor` and the
-//! warnings of the command line all use this module, so that they agree.
+//! Diagnoses a cluster: lists the problems that its status shows, most severe first, each with
+//! advice. The readiness probe, `quorate doctor` and the warnings of the command line all use this
+//! module, so that they agree.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,24 +74,28 @@ pub struct Finding {
     pub action: String,
 }
 
-/// The most complete status from several nodes of a cluster. Prefers a node that reaches the leader, then the node that reaches most members.
+/// The most complete status from several nodes of a cluster. Prefers a node that reaches the
+/// leader, then the node that reaches most members.
 pub fn best(statuses: &[ClusterStatus]) -> Option<&ClusterStatus> {
     statuses.iter().max_by_key(|status| status.reach())
 }
 
-/// The problems that the statuses show, most severe first. One status is enough, but comparing those of all members finds more. If they
-/// belong to several clusters, that is reported, and only the cluster of [`best`] is examined.
+/// The problems that the statuses show, most severe first. One status is enough, but comparing
+/// those of all members finds more. If they belong to several clusters, that is reported, and only
+/// the cluster of [`best`] is examined.
 pub fn findings(statuses: &[ClusterStatus]) -> Vec<Finding> {
     let Some(best) = best(statuses) else { return Vec::new() };
     if best.members.iter().all(|member| member.bootstrapping) && !best.members.is_empty() {
-        // Without a cluster there are no connections yet, so every other finding would be a symptom.
+        // Without a cluster there are no connections yet, so every other finding would be a
+        // symptom.
         return vec![no_cluster(statuses)];
     }
     let views: Vec<_> = statuses.iter().filter(|status| status.cluster == best.cluster).collect();
     let running = running_members(best, &views);
     let mut findings: Vec<Finding> = no_leader(best).into_iter().collect();
     findings.extend(different_clusters(statuses));
-    let empty = statuses.iter().flat_map(|status| &status.members).filter(|member| member.bootstrapping);
+    let empty =
+        statuses.iter().flat_map(|status| &status.members).filter(|member| member.bootstrapping);
     findings.extend(empty.flat_map(bootstrapping));
     findings.extend(running.values().copied().flat_map(of_member));
     findings.extend(diverged(&running, &views));
@@ -100,14 +105,20 @@ pub fn findings(statuses: &[ClusterStatus]) -> Vec<Finding> {
     findings.extend(two_voters(best));
     if too_few_with_data(best).is_some() {
         // Without a quorum nobody catches up, so the advice to wait would be wrong.
-        findings.retain(|finding| !matches!(finding.code, FindingCode::Rejoining | FindingCode::Behind));
+        findings.retain(|finding| {
+            !matches!(finding.code, FindingCode::Rejoining | FindingCode::Behind)
+        });
     }
     findings.sort_by_key(|finding| (finding.code, finding.node));
     findings
 }
 
-/// The members that responded to any node, by id. The membership is that of `best`, because a node that is cut off may have an outdated one.
-fn running_members<'a>(best: &'a ClusterStatus, views: &[&'a ClusterStatus]) -> BTreeMap<u64, &'a Member> {
+/// The members that responded to any node, by id. The membership is that of `best`, because a node
+/// that is cut off may have an outdated one.
+fn running_members<'a>(
+    best: &'a ClusterStatus,
+    views: &[&'a ClusterStatus],
+) -> BTreeMap<u64, &'a Member> {
     let elsewhere = views.iter().flat_map(|status| &status.members);
     let missed = elsewhere.filter(|member| best.failed.iter().any(|failed| failed.id == member.id));
     missed.chain(&best.members).map(|member| (member.id, member)).collect()
@@ -117,7 +128,10 @@ fn different_clusters(statuses: &[ClusterStatus]) -> Option<Finding> {
     let mut clusters = BTreeMap::<&str, BTreeSet<u64>>::new();
     for status in statuses {
         if let Some(cluster) = &status.cluster {
-            clusters.entry(cluster).or_default().extend(status.members.iter().map(|member| member.id));
+            clusters
+                .entry(cluster)
+                .or_default()
+                .extend(status.members.iter().map(|member| member.id));
         }
     }
     let groups: Vec<_> =
@@ -132,8 +146,9 @@ fn different_clusters(statuses: &[ClusterStatus]) -> Option<Finding> {
     })
 }
 
-/// Compares the checksums of members at the same applied index, and looks for two leaders in one term. The nodes compare their states
-/// themselves, but only every few entries and only while they are connected.
+/// Compares the checksums of members at the same applied index, and looks for two leaders in one
+/// term. The nodes compare their states themselves, but only every few entries and only while they
+/// are connected.
 fn diverged(running: &BTreeMap<u64, &Member>, views: &[&ClusterStatus]) -> Vec<Finding> {
     let mut checksums = BTreeMap::<u64, BTreeMap<&str, BTreeSet<u64>>>::new();
     let mut leaders = BTreeMap::<u64, BTreeSet<u64>>::new();
@@ -152,19 +167,27 @@ fn diverged(running: &BTreeMap<u64, &Member>, views: &[&ClusterStatus]) -> Vec<F
         }
     }
     let states = checksums.iter().find(|(_, groups)| groups.len() > 1).map(|(index, groups)| {
-        let groups: Vec<_> = groups.iter().map(|(value, ids)| format!("{value} on {}", nodes(ids))).collect();
-        format!("the nodes have diverged: the state checksum at index {index} is {}", groups.join(", but "))
+        let groups: Vec<_> =
+            groups.iter().map(|(value, ids)| format!("{value} on {}", nodes(ids))).collect();
+        format!(
+            "the nodes have diverged: the state checksum at index {index} is {}",
+            groups.join(", but ")
+        )
     });
     let leaders = leaders.iter().find(|(_, ids)| ids.len() > 1);
     let leaders = leaders.map(|(term, ids)| {
         format!("the nodes have diverged: {} are leaders in the same term {term}", nodes(ids))
     });
     let action = "stop the clients and copy all data directories; then remove the nodes with the wrong state and rejoin them with empty data directories";
-    states.into_iter().chain(leaders).map(|what| finding(FindingCode::Diverged, None, what, action)).collect()
+    states
+        .into_iter()
+        .chain(leaders)
+        .map(|what| finding(FindingCode::Diverged, None, what, action))
+        .collect()
 }
 
-/// Explains the failed connections: one finding for each member that no other member reaches, and one for each other pair of members
-/// with a failure between them.
+/// Explains the failed connections: one finding for each member that no other member reaches, and
+/// one for each other pair of members with a failure between them.
 fn broken_links(
     best: &ClusterStatus,
     running: &BTreeMap<u64, &Member>,
@@ -175,17 +198,22 @@ fn broken_links(
         others.any(|status| status.members.iter().any(|member| member.id == id))
     };
     let isolated: Vec<_> = best.failed.iter().filter(|failed| !is_reached(failed.id)).collect();
-    let is_connected = |id: u64| running.contains_key(&id) && isolated.iter().all(|failed| failed.id != id);
-    // A connection that silently drops packets still counts as open, so status requests that timed out are evidence too.
+    let is_connected =
+        |id: u64| running.contains_key(&id) && isolated.iter().all(|failed| failed.id != id);
+    // A connection that silently drops packets still counts as open, so status requests that timed
+    // out are evidence too.
     let requests = views.iter().filter_map(|status| Some((status.node?, &status.failed)));
     let links = running.values().map(|member| (member.id, &member.unreachable));
-    let failures =
-        requests.chain(links).flat_map(|(from, failed)| failed.iter().map(move |to| ((from, to.id), to)));
+    let failures = requests
+        .chain(links)
+        .flat_map(|(from, failed)| failed.iter().map(move |to| ((from, to.id), to)));
     let failures: BTreeMap<_, _> =
         failures.filter(|((from, to), _)| is_connected(*from) && is_connected(*to)).collect();
 
-    let mut findings: Vec<_> =
-        isolated.iter().map(|failed| not_reached(failed, running.contains_key(&failed.id))).collect();
+    let mut findings: Vec<_> = isolated
+        .iter()
+        .map(|failed| not_reached(failed, running.contains_key(&failed.id)))
+        .collect();
     for (&(from, to), failed) in &failures {
         let back = failures.get(&(to, from));
         // Report a pair once, preferring a rejection because it has the better explanation.
@@ -199,14 +227,18 @@ fn broken_links(
 fn broken_link(from: u64, failed: &MemberFailed, both_ways: bool) -> Finding {
     let (MemberFailed { id, reason, .. }, at_address) = (failed, at_address(failed));
     if failed.rejected {
-        let what = format!("the connection from node {from} to node {id}{at_address} is rejected: {reason}");
+        let what = format!(
+            "the connection from node {from} to node {id}{at_address} is rejected: {reason}"
+        );
         return finding(FindingCode::Rejected, Some(*id), what, REJECTED_ACTION);
     }
     let back = if both_ways { " or vice versa" } else { "" };
     finding(
         FindingCode::PartialPartition,
         Some(*id),
-        format!("node {from} cannot reach node {id}{at_address}{back}, although both are running: {reason}"),
+        format!(
+            "node {from} cannot reach node {id}{at_address}{back}, although both are running: {reason}"
+        ),
         "check the address, the network and the firewall between these two nodes. A node that is cut off from the leader receives no entries",
     )
 }
@@ -240,7 +272,8 @@ fn two_voters(status: &ClusterStatus) -> Option<Finding> {
         finding(
             FindingCode::TwoVoters,
             None,
-            "the cluster has two voters and needs both: it stops if either fails or restarts".to_owned(),
+            "the cluster has two voters and needs both: it stops if either fails or restarts"
+                .to_owned(),
             "add a third voter with `quorate server --join`",
         )
     })
@@ -254,7 +287,11 @@ fn expiring(member: &Member) -> impl Iterator<Item = Finding> {
             member.certificate_expires_in_s,
             "renew it with `quorate cert node`; the node reloads it without a restart. A node with an expired certificate cannot connect",
         ),
-        ("CA certificate", member.ca_expires_in_s, "replace the CA; see Certificates in docs/cli.md"),
+        (
+            "CA certificate",
+            member.ca_expires_in_s,
+            "replace the CA; see Certificates in docs/cli.md",
+        ),
     ];
     all.into_iter().filter_map(|(which, left_s, action)| {
         let when = match left_s.filter(|left_s| *left_s < CERTIFICATE_WARNING_S)? {
@@ -288,7 +325,9 @@ pub fn of_member(member: &Member) -> Vec<Finding> {
         (
             *divergences > 0,
             FindingCode::Diverged,
-            format!("the state of node {id} differed from that of another node {divergences} times"),
+            format!(
+                "the state of node {id} differed from that of another node {divergences} times"
+            ),
             "check its log for the entry and the nodes involved; then remove the node with the wrong state and rejoin it with an empty data directory",
         ),
         (
@@ -383,9 +422,11 @@ fn no_cluster(statuses: &[ClusterStatus]) -> Finding {
 fn too_few_with_data(status: &ClusterStatus) -> Option<Finding> {
     let voters = status.voters?;
     // A voter with an empty log does not know that it is one.
-    let lost = status.members.iter().filter(|member| member.behind && (member.voter || member.last == 0));
+    let lost =
+        status.members.iter().filter(|member| member.behind && (member.voter || member.last == 0));
     let lost: BTreeSet<u64> = lost.map(|member| member.id).collect();
-    let sound = status.members.iter().filter(|member| member.voter && !member.behind).count() as u64;
+    let sound =
+        status.members.iter().filter(|member| member.voter && !member.behind).count() as u64;
     // With two voters, one that has its data is enough.
     let needed = if voters == 2 { 1 } else { voters / 2 + 1 };
     (!lost.is_empty() && sound < needed).then(|| {
@@ -430,7 +471,8 @@ fn no_leader(status: &ClusterStatus) -> Option<Finding> {
     Some(finding(FindingCode::NoLeader, None, what, action))
 }
 
-/// Builds the finding for a member that other nodes cannot reach. `runs` is true if the member still responds to the client.
+/// Builds the finding for a member that other nodes cannot reach. `runs` is true if the member
+/// still responds to the client.
 fn not_reached(failed: &MemberFailed, runs: bool) -> Finding {
     let (MemberFailed { id, reason, .. }, at_address) = (failed, at_address(failed));
     if failed.rejected {
@@ -439,27 +481,38 @@ fn not_reached(failed: &MemberFailed, runs: bool) -> Finding {
     }
     let (what, action) = if runs {
         (
-            format!("node {id} is running, but the other nodes cannot reach it{at_address}: {reason}"),
+            format!(
+                "node {id} is running, but the other nodes cannot reach it{at_address}: {reason}"
+            ),
             "make this address reachable from the other nodes, or correct this node's `advertise.peer`",
         )
     } else {
-        (format!("node {id}{at_address} did not respond: {reason}"), "start this node, or check its network")
+        (
+            format!("node {id}{at_address} did not respond: {reason}"),
+            "start this node, or check its network",
+        )
     };
     finding(FindingCode::NotReached, Some(*id), what, action)
 }
 
-/// Finds clocks that are far from the median of all known clocks. The median is the reference, because the leader's clock may be wrong too.
+/// Finds clocks that are far from the median of all known clocks. The median is the reference,
+/// because the leader's clock may be wrong too.
 fn clocks_off(status: &ClusterStatus) -> Vec<Finding> {
-    let skew =
-        |member: &Member| if status.leader == Some(member.id) { Some(0) } else { member.clock_skew_ms };
-    let mut skews =
-        status.members.iter().filter_map(|member| Some((skew(member)?, member.id))).collect::<Vec<_>>();
+    let skew = |member: &Member| {
+        if status.leader == Some(member.id) { Some(0) } else { member.clock_skew_ms }
+    };
+    let mut skews = status
+        .members
+        .iter()
+        .filter_map(|member| Some((skew(member)?, member.id)))
+        .collect::<Vec<_>>();
     skews.sort_unstable();
     let Some((median, _)) = skews.get(skews.len() / 2).copied() else { return Vec::new() };
     let off = skews.into_iter().map(|(skew, id)| (skew.saturating_sub(median), id));
     off.filter(|(by_ms, _)| by_ms.unsigned_abs() >= MIN_CLOCK_SKEW_MS)
         .map(|(by_ms, id)| {
-            let (by_ms, way) = (by_ms.unsigned_abs(), if by_ms > 0 { "ahead of" } else { "behind" });
+            let (by_ms, way) =
+                (by_ms.unsigned_abs(), if by_ms > 0 { "ahead of" } else { "behind" });
             let what = format!("the clock of node {id} is {by_ms} ms {way} the other nodes");
             finding(
                 FindingCode::ClockOff,
@@ -473,11 +526,15 @@ fn clocks_off(status: &ClusterStatus) -> Vec<Finding> {
 
 const REJECTED_ACTION: &str = "the network is fine. Check the logs of both nodes, and compare their certificates, cluster settings and data directories";
 
-/// A certificate is reported if it expires within this many seconds: 14 days, as in `deploy/alerts.yml`.
+/// A certificate is reported if it expires within this many seconds: 14 days, as in
+/// `deploy/alerts.yml`.
 pub const CERTIFICATE_WARNING_S: i64 = 14 * 86_400;
-/// A node is reported as lagging if it has at least this many committed entries left to apply. Under load, a few thousand are normal.
+/// A node is reported as lagging if it has at least this many committed entries left to apply.
+/// Under load, a few thousand are normal.
 pub const MIN_LAG_LEN: u64 = 10_000;
-/// A disk is slow if the 99th percentile of its fsync duration is at least this value, in microseconds.
+/// A disk is slow if the 99th percentile of its fsync duration is at least this value, in
+/// microseconds.
 pub const FSYNC_SLOW_US: u64 = 200_000;
-/// A clock is reported if it differs from the median by at least this many milliseconds: the default of `limits.max_clock_skew`.
+/// A clock is reported if it differs from the median by at least this many milliseconds: the
+/// default of `limits.max_clock_skew`.
 pub const MIN_CLOCK_SKEW_MS: u64 = 1_000;

@@ -1,4 +1,5 @@
-//! The change feed: every creation, transition, deletion and definition, in the order of the log (`GET /v1/watch`).
+//! The change feed: every creation, transition, deletion and definition, in the order of the log
+//! (`GET /v1/watch`).
 
 use std::fmt;
 use std::str::FromStr;
@@ -22,7 +23,8 @@ pub struct Event<D = Map<String, Value>> {
     /// The instance id. Absent if the event is about the machine itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// The change that this event reports. It has the same format as a record in the history of an instance.
+    /// The change that this event reports. It has the same format as a record in the history of an
+    /// instance.
     #[serde(flatten)]
     #[cfg_attr(feature = "openapi", schema(value_type = HistoryRecord))]
     pub record: HistoryRecord<D>,
@@ -44,8 +46,9 @@ pub struct EventFilter {
     pub state: Option<String>,
 }
 
-/// A position in the feed of a cluster, written `CLUSTER-INDEX.SUB`. `CLUSTER` is eight hex digits that identify the cluster. They change when a
-/// backup is restored, so positions from before the restore are detected.
+/// A position in the feed of a cluster, written `CLUSTER-INDEX.SUB`. `CLUSTER` is eight hex digits
+/// that identify the cluster. They change when a backup is restored, so positions from before the
+/// restore are detected.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Position {
     /// A number that identifies the cluster. It changes when the cluster is restored from a backup.

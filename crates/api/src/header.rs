@@ -1,16 +1,20 @@
-//! The headers of the HTTP interface: their names, their limits, and the format of `Quorate-Request`.
+//! The headers of the HTTP interface: their names, their limits, and the format of
+//! `Quorate-Request`.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// Request header with a client-chosen key, which prevents a retried write from being applied twice. At most [`MAX_KEY_BYTES`] bytes.
+/// Request header with a client-chosen key, which prevents a retried write from being applied
+/// twice. At most [`MAX_KEY_BYTES`] bytes.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 
-/// Request header for retries with an [`IDEMPOTENCY_KEY`]: the milliseconds since the first attempt.
-/// The cluster refuses a retry that is so old that its key may have been evicted. Without this header, a retry is safe only within 30 s.
+/// Request header for retries with an [`IDEMPOTENCY_KEY`]: the milliseconds since the first
+/// attempt. The cluster refuses a retry that is so old that its key may have been evicted. Without
+/// this header, a retry is safe only within 30 s.
 pub const QUORATE_AGE_MS: &str = "quorate-age-ms";
 
-/// Request header with a session id and a sequence number, which prevent a retried write from being applied twice; see [`SessionRequest`].
+/// Request header with a session id and a sequence number, which prevent a retried write from being
+/// applied twice; see [`SessionRequest`].
 pub const QUORATE_REQUEST: &str = "quorate-request";
 
 /// The name of the caller, for the history; at most [`MAX_ACTOR_BYTES`] bytes.
@@ -22,20 +26,24 @@ pub const QUORATE_SIGNATURE: &str = "quorate-signature";
 /// On the response to a stale read: the last applied entry, as `term:index`.
 pub const QUORATE_APPLIED: &str = "quorate-applied";
 
-/// On the response to a stale read: the timestamp of the last applied entry, in milliseconds since the Unix epoch.
+/// On the response to a stale read: the timestamp of the last applied entry, in milliseconds since
+/// the Unix epoch.
 pub const QUORATE_APPLIED_MS: &str = "quorate-applied-ms";
 
-/// Response header of a stale read: the milliseconds since the node last heard from the leader.
-/// The leader itself reports the time since it last heard from a quorum. Absent if the node knows no leader.
+/// Response header of a stale read: the milliseconds since the node last heard from the leader. The
+/// leader itself reports the time since it last heard from a quorum. Absent if the node knows no
+/// leader.
 pub const QUORATE_CONTACT_MS: &str = "quorate-contact-ms";
 
-/// On the response to a write: `true` if the responding node is the leader, so that the client can send its next request there.
+/// On the response to a write: `true` if the responding node is the leader, so that the client can
+/// send its next request there.
 pub const QUORATE_IS_LEADER: &str = "quorate-is-leader";
 
 /// The W3C header that links a request to a distributed trace.
 pub const TRACEPARENT: &str = "traceparent";
 
-/// The W3C header with key-value pairs for distributed tracing. They are added to the spans of a sampled request.
+/// The W3C header with key-value pairs for distributed tracing. They are added to the spans of a
+/// sampled request.
 pub const BAGGAGE: &str = "baggage";
 
 /// The longest `Idempotency-Key`, in bytes.
@@ -50,9 +58,9 @@ pub fn check_key(key: &str) -> Result<(), String> {
         return Err(format!("must have 1 to {MAX_KEY_BYTES} bytes, but has {}", key.len()));
     }
     match key.chars().find(|c| !c.is_ascii_graphic()) {
-        Some(other) => {
-            Err(format!("may contain only ASCII letters, digits and punctuation, but contains {other:?}"))
-        }
+        Some(other) => Err(format!(
+            "may contain only ASCII letters, digits and punctuation, but contains {other:?}"
+        )),
         None => Ok(()),
     }
 }
@@ -67,7 +75,8 @@ pub struct SessionRequest {
     pub session: u128,
     /// The sequence number of the request within its session, from 1.
     pub sequence: u64,
-    /// The client has received all replies up to this sequence number, so the cluster may discard them. 0: no reply is acknowledged.
+    /// The client has received all replies up to this sequence number, so the cluster may discard
+    /// them. 0: no reply is acknowledged.
     pub acknowledged: u64,
 }
 
@@ -110,7 +119,9 @@ impl FromStr for SessionRequest {
                 .ok_or(HeaderError("the acknowledged sequence number must be an integer"))?,
         };
         if acknowledged >= sequence {
-            return Err(HeaderError("the acknowledged sequence number must be lower than the request's"));
+            return Err(HeaderError(
+                "the acknowledged sequence number must be lower than the request's",
+            ));
         }
         Ok(SessionRequest { session, sequence, acknowledged })
     }

@@ -1,4 +1,5 @@
-//! Bodies of `/v1/machines/{machine}/instances/{id}/history`: transitions and rejections of one instance.
+//! Bodies of `/v1/machines/{machine}/instances/{id}/history`: transitions and rejections of one
+//! instance.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -8,8 +9,9 @@ use crate::signed::Proof;
 
 /// One page of an instance's history, oldest record first.
 ///
-/// `D` is the type of a proposal's data. The HTTP interface uses a parsed JSON object. The state machine returns unparsed JSON text, because parsing
-/// there would delay the commands that wait to be applied.
+/// `D` is the type of a proposal's data. The HTTP interface uses a parsed JSON object. The state
+/// machine returns unparsed JSON text, because parsing there would delay the commands that wait to
+/// be applied.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "openapi", schema(bound = ""))]
@@ -18,15 +20,18 @@ pub struct HistoryPage<D = Map<String, Value>> {
     pub machine: String,
     /// The instance id.
     pub id: String,
-    /// The records of this page, sorted by revision. Within one revision, the transition comes first, then the rejections.
+    /// The records of this page, sorted by revision. Within one revision, the transition comes
+    /// first, then the rejections.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<HistoryRecord>))]
     pub records: Vec<HistoryRecord<D>>,
-    /// The oldest revision that is still kept. A request with an older revision in `?from=` gets the error `compacted`.
+    /// The oldest revision that is still kept. A request with an older revision in `?from=` gets
+    /// the error `compacted`.
     pub oldest_revision: u64,
     /// How many old rejections were removed because the history reached a limit.
     pub rejections_forgotten: u64,
-    /// The value of `?from=` for the next page; absent on the last page. The records of one revision (a transition and the following rejections) are
-    /// never split across pages, so a page may exceed the requested limit.
+    /// The value of `?from=` for the next page; absent on the last page. The records of one
+    /// revision (a transition and the following rejections) are never split across pages, so a page
+    /// may exceed the requested limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<u64>,
 }
@@ -59,7 +64,8 @@ pub struct HistoryRecord<D = Map<String, Value>> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Map<String, Value>>))]
     pub data: Option<D>,
-    /// The proof, if the proposal was signed. In that case, the actor, request id and data of this record come from the signed text.
+    /// The proof, if the proposal was signed. In that case, the actor, request id and data of this
+    /// record come from the signed text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signed: Option<Proof>,
 }
@@ -76,7 +82,8 @@ pub enum HistoryKind {
     },
     /// A proposal was accepted, and the instance made a transition.
     Committed {
-        /// The name of the event. If the proposal named a target state, the event that was chosen for it.
+        /// The name of the event. If the proposal named a target state, the event that was chosen
+        /// for it.
         event: String,
         /// The state before the transition.
         from: String,
@@ -131,8 +138,12 @@ impl<D> HistoryPage<D> {
     ///
     /// # Errors
     /// The first error of a conversion.
-    pub fn try_map_data<T, E>(self, convert: impl Fn(D) -> Result<T, E>) -> Result<HistoryPage<T>, E> {
-        let HistoryPage { machine, id, records, oldest_revision, rejections_forgotten, next } = self;
+    pub fn try_map_data<T, E>(
+        self,
+        convert: impl Fn(D) -> Result<T, E>,
+    ) -> Result<HistoryPage<T>, E> {
+        let HistoryPage { machine, id, records, oldest_revision, rejections_forgotten, next } =
+            self;
         let records = records.into_iter().map(|record| record.try_map_data(&convert));
         let records = records.collect::<Result<_, _>>()?;
         Ok(HistoryPage { machine, id, records, oldest_revision, rejections_forgotten, next })
@@ -144,10 +155,34 @@ impl<D> HistoryRecord<D> {
     ///
     /// # Errors
     /// If `convert` fails.
-    pub fn try_map_data<T, E>(self, convert: impl Fn(D) -> Result<T, E>) -> Result<HistoryRecord<T>, E> {
-        let HistoryRecord { what, revision, version, index, term, time_ms, actor, request_id, data, signed } =
-            self;
+    pub fn try_map_data<T, E>(
+        self,
+        convert: impl Fn(D) -> Result<T, E>,
+    ) -> Result<HistoryRecord<T>, E> {
+        let HistoryRecord {
+            what,
+            revision,
+            version,
+            index,
+            term,
+            time_ms,
+            actor,
+            request_id,
+            data,
+            signed,
+        } = self;
         let data = data.map(convert).transpose()?;
-        Ok(HistoryRecord { what, revision, version, index, term, time_ms, actor, request_id, data, signed })
+        Ok(HistoryRecord {
+            what,
+            revision,
+            version,
+            index,
+            term,
+            time_ms,
+            actor,
+            request_id,
+            data,
+            signed,
+        })
     }
 }

@@ -32,19 +32,22 @@ pub struct Instance {
     pub state: String,
     /// The instance's revision. It starts at 1, and each transition increases it by 1.
     pub revision: u64,
-    /// The events that have a transition from the current state, sorted by name. Ignored events are not listed.
+    /// The events that have a transition from the current state, sorted by name. Ignored events are
+    /// not listed.
     pub allowed: Vec<String>,
     /// Whether the state is final.
     #[serde(rename = "final")]
     pub is_final: bool,
     /// The data of the instance, as its definition declares it.
     pub context: Map<String, Value>,
-    /// The time at which the timeout of the state ends, in milliseconds since the Unix epoch; absent without a timeout.
+    /// The time at which the timeout of the state ends, in milliseconds since the Unix epoch;
+    /// absent without a timeout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline_ms: Option<u64>,
     /// The creation time, in milliseconds since the Unix epoch.
     pub created_ms: u64,
-    /// The time at which the instance entered its state, in milliseconds since the Unix epoch, or 0 if unknown.
+    /// The time at which the instance entered its state, in milliseconds since the Unix epoch, or 0
+    /// if unknown.
     #[serde(default)]
     pub since_ms: u64,
     /// The time of the last transition, in milliseconds since the Unix epoch.
@@ -65,21 +68,24 @@ pub struct InstanceSummary {
     pub state: String,
     /// The instance's revision: 1 at the creation, one more for each transition.
     pub revision: u64,
-    /// The time at which the instance entered its state, in milliseconds since the Unix epoch, or 0 if unknown.
+    /// The time at which the instance entered its state, in milliseconds since the Unix epoch, or 0
+    /// if unknown.
     #[serde(default)]
     pub since_ms: u64,
     /// The time of the last transition, in milliseconds since the Unix epoch.
     pub changed_ms: u64,
 }
 
-/// The response to `GET /v1/machines/{machine}/instances`: one page of instances, by default sorted by id.
+/// The response to `GET /v1/machines/{machine}/instances`: one page of instances, by default sorted
+/// by id.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ListPage {
     /// The machine name.
     pub machine: String,
-    /// The instances of this page. The server scans only a limited number of instances for each page.
-    /// So if few instances match the filter, a page may be short or empty even though more pages follow.
+    /// The instances of this page. The server scans only a limited number of instances for each
+    /// page. So if few instances match the filter, a page may be short or empty even though more
+    /// pages follow.
     pub instances: Vec<InstanceSummary>,
     /// The value of `?cursor=` for the next page; absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -96,6 +102,7 @@ pub struct Count {
     pub version: u64,
     /// The number of all instances.
     pub total: u64,
-    /// The number of instances in each state: every state of the newest version, and the states of older versions that have instances.
+    /// The number of instances in each state: every state of the newest version, and the states of
+    /// older versions that have instances.
     pub states: BTreeMap<String, u64>,
 }

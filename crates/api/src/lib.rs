@@ -1,10 +1,12 @@
 //! The JSON types of Quorate's HTTP API, shared by the server, the Rust client and the CLI.
 //!
-//! Start with [`outcome`] (responses to proposals) and [`problem`] (error responses). The other modules hold the bodies of one resource each.
-//! [`diagnosis`] turns cluster statuses into the findings of `quorate doctor`. This crate does no I/O and depends on no HTTP library.
+//! Start with [`outcome`] (responses to proposals) and [`problem`] (error responses). The other
+//! modules hold the bodies of one resource each. [`diagnosis`] turns cluster statuses into the
+//! findings of `quorate doctor`. This crate does no I/O and depends on no HTTP library.
 //!
-//! Requests reject unknown fields, because a typo in `expect` would otherwise silently drop a precondition. Responses ignore unknown fields, so that an
-//! older client can talk to a newer server.
+//! Requests reject unknown fields, because a typo in `expect` would otherwise silently drop a
+//! precondition. Responses ignore unknown fields, so that an older client can talk to a newer
+//! server.
 //!
 //! ```
 //! use quorate_api::problem::{Problem, ProblemCode, WasApplied};

@@ -1,11 +1,12 @@
-//! Bodies of `/v1/machines/{machine}/migration`: instances of older versions move to the newest version.
+//! Bodies of `/v1/machines/{machine}/migration`: instances of older versions move to the newest
+//! version.
 
 use serde::{Deserialize, Serialize};
 
 use crate::outcome::Rejection;
 
-/// The response to `GET /v1/machines/{machine}/migration`, a dry run. It shows which state the instances would have after a migration to the machine's
-/// newest version.
+/// The response to `GET /v1/machines/{machine}/migration`, a dry run. It shows which state the
+/// instances would have after a migration to the machine's newest version.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MigrationPlan {
@@ -17,7 +18,8 @@ pub struct MigrationPlan {
     pub rows: Vec<MigrationRow>,
 }
 
-/// One row of a migration plan. It counts the instances that have the same old version and the same state.
+/// One row of a migration plan. It counts the instances that have the same old version and the same
+/// state.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MigrationRow {
@@ -30,13 +32,15 @@ pub struct MigrationRow {
     pub to: Option<String>,
     /// The number of instances.
     pub instances: u64,
-    /// The reason why the migration would fail. If there is no target state (`to` is absent), the reason applies to all instances with this version
-    /// and state. If there is a target state, the reason names the first instance that would fail.
+    /// The reason why the migration would fail. If there is no target state (`to` is absent), the
+    /// reason applies to all instances with this version and state. If there is a target state, the
+    /// reason names the first instance that would fail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
 
-/// The response to `POST /v1/machines/{machine}/migration`, which migrates a limited number of instances to the machine's newest version.
+/// The response to `POST /v1/machines/{machine}/migration`, which migrates a limited number of
+/// instances to the machine's newest version.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MigrationBatch {
@@ -49,7 +53,8 @@ pub struct MigrationBatch {
     /// The first instance that could not be migrated, with the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<MigrationFailure>,
-    /// The value of `?cursor=` for the next call; absent if no instance of an older version is left to try.
+    /// The value of `?cursor=` for the next call; absent if no instance of an older version is left
+    /// to try.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
     /// The log index of the migration command.

@@ -1,14 +1,16 @@
-//! The responses to proposals and creations. A rejection is a response and not an error: every node decides it in the same way when it applies the
-//! entry.
+//! The responses to proposals and creations. A rejection is a response and not an error: every node
+//! decides it in the same way when it applies the entry.
 //!
-//! The registry of declared machines (crate `machine`), the server, the client and the command line all use these types.
+//! The registry of declared machines (crate `machine`), the server, the client and the command line
+//! all use these types.
 
 use serde::{Deserialize, Serialize};
 
 use crate::problem::WasApplied;
 use crate::status_codes::{Exit, StatusCodes, of};
 
-/// The response to a proposal: the outcome and, with `?explain=true`, a trace of the proposal through the cluster.
+/// The response to a proposal: the outcome and, with `?explain=true`, a trace of the proposal
+/// through the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(try_from = "ResponseFields")]
@@ -16,13 +18,15 @@ pub struct ProposalResponse {
     /// Whether the proposal was committed, ignored or rejected.
     #[serde(flatten)]
     pub outcome: Outcome,
-    /// A trace of the proposal through the cluster (accepted, appended, committed and so on); only with `?explain=true`.
+    /// A trace of the proposal through the cluster (accepted, appended, committed and so on); only
+    /// with `?explain=true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub explain: Option<Vec<ExplainStep>>,
 }
 
-/// A deserialization helper with the fields of all kinds of responses, so that a client parses a response in one pass.
-/// Serde's derived code for a tagged enum would first buffer the whole response.
+/// A deserialization helper with the fields of all kinds of responses, so that a client parses a
+/// response in one pass. Serde's derived code for a tagged enum would first buffer the whole
+/// response.
 #[derive(Deserialize)]
 pub(crate) struct ResponseFields {
     pub(crate) line: Option<u64>,
@@ -90,7 +94,16 @@ impl ResponseFields {
             }),
             OutcomeKind::Rejected => {
                 let (code, detail) = (RejectionCode::from_word(&self.code?), self.detail?);
-                Outcome::Rejected(Rejection { code, detail, state, allowed, revision, version, index, term })
+                Outcome::Rejected(Rejection {
+                    code,
+                    detail,
+                    state,
+                    allowed,
+                    revision,
+                    version,
+                    index,
+                    term,
+                })
             }
         })
     }
@@ -107,7 +120,8 @@ impl TryFrom<ResponseFields> for ProposalResponse {
     }
 }
 
-/// The outcome of a creation or a proposal, whether it was sent alone, in a batch or in a transaction.
+/// The outcome of a creation or a proposal, whether it was sent alone, in a batch or in a
+/// transaction.
 ///
 /// A creation is `Created` or `Rejected`. A proposal is `Committed`, `Ignored` or `Rejected`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -162,7 +176,8 @@ pub struct Ignored {
     pub term: u64,
 }
 
-/// A rejected proposal or creation. `index`, `term` and `state` are absent if the server rejected the command before it reached the log.
+/// A rejected proposal or creation. `index`, `term` and `state` are absent if the server rejected
+/// the command before it reached the log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Rejection {
@@ -198,9 +213,11 @@ impl Rejection {
     }
 }
 
-/// The reason for a rejection, as a closed list. Codes added by a newer server deserialize as `Other`.
+/// The reason for a rejection, as a closed list. Codes added by a newer server deserialize as
+/// `Other`.
 ///
-/// **To add a code**, append a variant here and a row to [`RejectionCode::TABLE`]: the log and the snapshots store codes by number.
+/// **To add a code**, append a variant here and a row to [`RejectionCode::TABLE`]: the log and the
+/// snapshots store codes by number.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
@@ -241,7 +258,8 @@ pub enum RejectionCode {
 }
 
 impl RejectionCode {
-    /// Every code with its name in JSON, its HTTP status and its exit code, in the order of the variants.
+    /// Every code with its name in JSON, its HTTP status and its exit code, in the order of the
+    /// variants.
     pub const TABLE: [(RejectionCode, &'static str, StatusCodes); 15] = [
         (RejectionCode::MachineNotFound, "machine_not_found", of(404, Exit::NotFound)),
         (RejectionCode::InstanceNotFound, "instance_not_found", of(404, Exit::NotFound)),
@@ -287,7 +305,8 @@ impl RejectionCode {
         self as u8
     }
 
-    /// Converts a number stored in the log or in a snapshot back to its rejection code. Returns `None` if the number is unknown.
+    /// Converts a number stored in the log or in a snapshot back to its rejection code. Returns
+    /// `None` if the number is unknown.
     pub fn from_number(number: u8) -> Option<RejectionCode> {
         RejectionCode::TABLE.get(usize::from(number)).map(|(code, ..)| *code)
     }
@@ -303,7 +322,8 @@ impl Outcome {
         }
     }
 
-    /// Returns `created`, `committed`, `ignored`, or the code of a rejection, for use as a metric label.
+    /// Returns `created`, `committed`, `ignored`, or the code of a rejection, for use as a metric
+    /// label.
     pub const fn label(&self) -> &'static str {
         match self {
             Outcome::Created(_) => "created",
@@ -340,7 +360,8 @@ pub struct Created {
 pub struct ExplainStep {
     /// The node that performed this step in the handling of the proposal.
     pub node: u64,
-    /// The time of the step, in microseconds since `node` received the proposal. Times from different nodes are not comparable.
+    /// The time of the step, in microseconds since `node` received the proposal. Times from
+    /// different nodes are not comparable.
     pub at_us: u64,
     /// The stage that the proposal has reached in this step of its trace, with the details.
     #[serde(flatten)]

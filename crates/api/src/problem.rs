@@ -1,5 +1,5 @@
-//! The body of every error response (`application/problem+json`, RFC 9457): the error, its reason, advice, and whether the request may have been
-//! applied.
+//! The body of every error response (`application/problem+json`, RFC 9457): the error, its reason,
+//! advice, and whether the request may have been applied.
 
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +29,8 @@ pub struct Problem {
     /// The position of the error in the request body.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<Place>,
-    /// The validation errors in a machine definition that the server refused. After 100 errors, one last item says how many more there are.
+    /// The validation errors in a machine definition that the server refused. After 100 errors, one
+    /// last item says how many more there are.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub errors: Vec<DefinitionError>,
     /// The failed checks of `/livez` or `/readyz`.
@@ -44,7 +45,8 @@ pub struct Problem {
 pub enum WasApplied {
     /// The request was not applied and never will be: a retry is safe.
     No,
-    /// The request may have been applied, or may still be: retry only with the same `Idempotency-Key` or `Quorate-Request`.
+    /// The request may have been applied, or may still be: retry only with the same
+    /// `Idempotency-Key` or `Quorate-Request`.
     Unknown,
     /// The request was applied; only its response is missing.
     Yes,
@@ -97,7 +99,8 @@ pub enum ProblemCode {
     UnknownHost,
     /// The route does not accept this media type.
     UnsupportedMediaType,
-    /// The machine definition is invalid. The error response lists up to 100 errors of the definition.
+    /// The machine definition is invalid. The error response lists up to 100 errors of the
+    /// definition.
     InvalidDefinition,
     /// The node is overloaded, and one of its queues is full: retry later.
     Overloaded,
@@ -111,11 +114,13 @@ pub enum ProblemCode {
     NoLeader,
     /// The node is stopping or has stopped.
     Stopping,
-    /// The node is not ready to serve the request. If a health probe returns this error, `Problem::checks` lists the failed health checks.
+    /// The node is not ready to serve the request. If a health probe returns this error,
+    /// `Problem::checks` lists the failed health checks.
     NotReady,
     /// The request timed out: the outcome is unknown.
     TimedOut,
-    /// A retry came too late: the cluster no longer keeps replies for its request id. The retry is not applied, but an earlier attempt may have been.
+    /// A retry came too late: the cluster no longer keeps replies for its request id. The retry is
+    /// not applied, but an earlier attempt may have been.
     RequestIdExpired,
     /// The session was never opened, or has expired.
     SessionUnknown,
@@ -162,7 +167,9 @@ impl ProblemCode {
             ProblemCode::UnknownRoute => of(404, Exit::Error),
             ProblemCode::MethodNotAllowed => of(405, Exit::Error),
             ProblemCode::MachineNotFound | ProblemCode::InstanceNotFound => of(404, Exit::NotFound),
-            ProblemCode::VersionConflict | ProblemCode::IdempotencyConflict => of(409, Exit::Conflict),
+            ProblemCode::VersionConflict | ProblemCode::IdempotencyConflict => {
+                of(409, Exit::Conflict)
+            }
             ProblemCode::LimitReached | ProblemCode::Refused => of(409, Exit::Rejected),
             ProblemCode::RequestTimeout => of(408, Exit::Unavailable),
             ProblemCode::Compacted => of(410, Exit::Error),
@@ -200,8 +207,9 @@ impl Problem {
         }
     }
 
-    /// Returns the HTTP status and the exit code of this problem. If the request was applied or may have been, the exit code is `Applied` or
-    /// `Unknown` for every kind of problem. This warns scripts that a retry could apply the request twice.
+    /// Returns the HTTP status and the exit code of this problem. If the request was applied or may
+    /// have been, the exit code is `Applied` or `Unknown` for every kind of problem. This warns
+    /// scripts that a retry could apply the request twice.
     pub const fn status_codes(&self) -> StatusCodes {
         let StatusCodes { status, exit } = self.code.status_codes();
         match self.applied {

@@ -11,17 +11,19 @@ pub struct Propose {
     /// The name of the proposed event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event: Option<String>,
-    /// The target state, as an alternative to `event`. If several events lead to this state, the cluster chooses the first by name.
+    /// The target state, as an alternative to `event`. If several events lead to this state, the
+    /// cluster chooses the first by name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// If present, the proposal forces the instance into the target state (field `to`), even if no transition leads there. The value is the
-    /// operator's reason, which the history keeps.
+    /// If present, the proposal forces the instance into the target state (field `to`), even if no
+    /// transition leads there. The value is the operator's reason, which the history keeps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub force: Option<String>,
     /// The event data. It is recorded in the history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<Map<String, Value>>,
-    /// The state or revision that the instance must have before the transition. Otherwise the proposal is rejected as `conflict`.
+    /// The state or revision that the instance must have before the transition. Otherwise the
+    /// proposal is rejected as `conflict`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expect: Option<Expect>,
 }

@@ -1,16 +1,18 @@
 //! Signed proposals: the text that a principal signs, and the proof that the history keeps.
 //!
-//! The body of a signed request is the signed text itself, and the cluster reads the proposal from this text. So nothing outside of the signature can
-//! change the proposal.
+//! The body of a signed request is the signed text itself, and the cluster reads the proposal from
+//! this text. So nothing outside of the signature can change the proposal.
 
 use serde::{Deserialize, Serialize};
 
 use crate::proposal::Propose;
 
-/// The required `purpose` field of a signed proposal. It ensures that a text signed for another use is never accepted as a proposal.
+/// The required `purpose` field of a signed proposal. It ensures that a text signed for another use
+/// is never accepted as a proposal.
 pub const PURPOSE: &str = "quorate proposal 1";
 
-/// The content of a signed text. The text is this object as JSON; the signature covers its exact bytes.
+/// The content of a signed text. The text is this object as JSON; the signature covers its exact
+/// bytes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -29,11 +31,13 @@ pub struct SignedText {
     pub proposal: Propose,
     /// The idempotency key.
     pub key: String,
-    /// The cluster does not apply the proposal after this time, in milliseconds since the Unix epoch.
+    /// The cluster does not apply the proposal after this time, in milliseconds since the Unix
+    /// epoch.
     pub until_ms: u64,
 }
 
-/// The proof of a signed proposal in a history: all data needed to verify the signature, even after the key was revoked.
+/// The proof of a signed proposal in a history: all data needed to verify the signature, even after
+/// the key was revoked.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Proof {
@@ -59,7 +63,8 @@ pub fn to_hex(bytes: &[u8]) -> String {
     hex::encode(bytes)
 }
 
-/// Parses exactly `N` bytes of lower-case hex digits, so that a key or a signature has only one spelling.
+/// Parses exactly `N` bytes of lower-case hex digits, so that a key or a signature has only one
+/// spelling.
 pub fn from_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     let mut bytes = [0; N];
     hex::decode_to_slice(text, &mut bytes).ok()?;

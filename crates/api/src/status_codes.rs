@@ -1,5 +1,7 @@
-//! HTTP status codes and exit codes. A [`StatusCodes`] pairs the status that the server sends with the CLI exit code. For the mappings,
-//! see [`RejectionCode::status_codes`](crate::outcome::RejectionCode::status_codes) and [`ProblemCode::status_codes`](crate::problem::ProblemCode::status_codes).
+//! HTTP status codes and exit codes. A [`StatusCodes`] pairs the status that the server sends with
+//! the CLI exit code. For the mappings, see
+//! [`RejectionCode::status_codes`](crate::outcome::RejectionCode::status_codes) and
+//! [`ProblemCode::status_codes`](crate::problem::ProblemCode::status_codes).
 
 /// The status and the exit code of a response.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]

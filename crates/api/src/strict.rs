@@ -1,12 +1,14 @@
-//! Detects valid JSON that a parser would silently change: a parser keeps only one of two duplicate keys, and rounds integers that do not fit into 64
-//! bits. The history would store the changed data, so such JSON is refused.
+//! Detects valid JSON that a parser would silently change: a parser keeps only one of two duplicate
+//! keys, and rounds integers that do not fit into 64 bits. The history would store the changed
+//! data, so such JSON is refused.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// serde_json gives object keys with this prefix a special meaning when its feature `raw_value` or `arbitrary_precision` is on: it would read
-/// `{"$serde_json::private::RawValue":"5"}` as `5`. Quorate refuses such keys everywhere.
+/// serde_json gives object keys with this prefix a special meaning when its feature `raw_value` or
+/// `arbitrary_precision` is on: it would read `{"$serde_json::private::RawValue":"5"}` as `5`.
+/// Quorate refuses such keys everywhere.
 pub const RESERVED_KEY_PREFIX: &str = "$serde_json::private::";
 
 /// A duplicate key in a JSON text, or a number that a parser would round.
@@ -38,8 +40,9 @@ pub fn json_error_message(error: &serde_json::Error) -> String {
         .replace("invalid type: sequence", "invalid type: array")
 }
 
-/// Checks a JSON text for duplicate keys, and for numbers that a parser would round.
-/// The caller must parse the text first, because this function checks neither the syntax nor the nesting depth.
+/// Checks a JSON text for duplicate keys, and for numbers that a parser would round. The caller
+/// must parse the text first, because this function checks neither the syntax nor the nesting
+/// depth.
 ///
 /// # Errors
 /// The first duplicate key or the first such number.
@@ -64,7 +67,9 @@ pub fn check_json(text: &str) -> Result<(), JsonError> {
             }
             b'"' => {
                 let end = at + string_len(&text[at..]);
-                if let Some(level) = open.last_mut().filter(|level| level.is_object && !level.has_key) {
+                if let Some(level) =
+                    open.last_mut().filter(|level| level.is_object && !level.has_key)
+                {
                     let key = unquoted(&text[at..end]);
                     level.has_key = true;
                     level.key.clone_from(&key);
@@ -80,7 +85,8 @@ pub fn check_json(text: &str) -> Result<(), JsonError> {
                 at = end;
             }
             b'-' | b'0'..=b'9' => {
-                let len = text[at..].bytes().take_while(|byte| b"+-.eE0123456789".contains(byte)).count();
+                let len =
+                    text[at..].bytes().take_while(|byte| b"+-.eE0123456789".contains(byte)).count();
                 let number = &text[at..at + len];
                 let is_whole = !number.contains(['.', 'e', 'E']);
                 if is_whole && number.parse::<i64>().is_err() && number.parse::<u64>().is_err() {
@@ -100,7 +106,8 @@ pub fn check_json(text: &str) -> Result<(), JsonError> {
 #[derive(Default)]
 struct Level<'a> {
     is_object: bool,
-    /// In a JSON object: true after a key was read, until the next comma. While it is true, a string is a value and not a key.
+    /// In a JSON object: true after a key was read, until the next comma. While it is true, a
+    /// string is a value and not a key.
     has_key: bool,
     key: Cow<'a, str>,
     keys: BTreeSet<Cow<'a, str>>,
@@ -169,10 +176,16 @@ mod tests {
             (r#"{"a":[1,{"x":{"k":"k","\u006b":2}}]}"#, "a[1].x.k: duplicate key"),
             (r#"{"a":"\"}{,","a\\":1,"a\\":2}"#, "a\\: duplicate key"),
             (r#"{"n":18446744073709551615,"m":-9223372036854775808}"#, ""),
-            (r#"{"data":{"n":18446744073709551616}}"#, "data.n: the number does not fit in 64 bits"),
+            (
+                r#"{"data":{"n":18446744073709551616}}"#,
+                "data.n: the number does not fit in 64 bits",
+            ),
             (r#"[0, -9223372036854775809]"#, "[1]: the number"),
             ("123456789012345678901234567890", "the document: the number"),
-            (r#"{"n":1e300,"m":0.1,"k":123456789012345678901234567890.5,"s":"99999999999999999999"}"#, ""),
+            (
+                r#"{"n":1e300,"m":0.1,"k":123456789012345678901234567890.5,"s":"99999999999999999999"}"#,
+                "",
+            ),
             (
                 r#"{"a":{"\u0024serde_json::private::RawValue":"5"}}"#,
                 "a.$serde_json::private::RawValue: this key is reserved",

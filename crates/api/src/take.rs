@@ -6,7 +6,8 @@ use serde_json::{Map, Value};
 use crate::outcome::{Committed, Rejection};
 use crate::status_codes::{Exit, StatusCodes, of};
 
-/// A request to propose an event to the instance that has been in a state for the longest time, like taking a job from a queue.
+/// A request to propose an event to the instance that has been in a state for the longest time,
+/// like taking a job from a queue.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -32,7 +33,8 @@ pub enum TakeOutcome {
     Taken(Taken),
     /// No matching instance was found.
     None {
-        /// The number of attempts so far to take an instance. To continue waiting with the same idempotency key, send this number as `?after=`.
+        /// The number of attempts so far to take an instance. To continue waiting with the same
+        /// idempotency key, send this number as `?after=`.
         after: u64,
     },
     /// The machine, the state or the event does not exist, or the condition is not valid.
@@ -47,8 +49,9 @@ pub struct Taken {
     pub machine: String,
     /// The instance id.
     pub id: String,
-    /// The transition that the `Take` request caused, with the instance's new revision. A later proposal can send this revision as `expect.revision`,
-    /// to ensure that no other client has changed the instance.
+    /// The transition that the `Take` request caused, with the instance's new revision. A later
+    /// proposal can send this revision as `expect.revision`, to ensure that no other client has
+    /// changed the instance.
     #[serde(flatten)]
     pub committed: Committed,
     /// The context after the transition.
@@ -73,7 +76,8 @@ impl TakeOutcome {
 pub enum Deletion<T = Deleted> {
     /// The instance was deleted with its history, or the machine with all its versions.
     Deleted(T),
-    /// The deletion was rejected: the instance or the machine may not be deleted, or does not exist.
+    /// The deletion was rejected: the instance or the machine may not be deleted, or does not
+    /// exist.
     Rejected(Rejection),
 }
 

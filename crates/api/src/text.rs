@@ -1,10 +1,12 @@
-//! Escapes user-supplied text before it is displayed. An escape sequence in an id, a description or data could change the display of a terminal, and
-//! a bidirectional control could disguise one string as another.
+//! Escapes user-supplied text before it is displayed. An escape sequence in an id, a description or
+//! data could change the display of a terminal, and a bidirectional control could disguise one
+//! string as another.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-/// Escapes all control and invisible characters, as in `\u{1b}`. Line breaks are escaped too, so that the text stays on one line.
+/// Escapes all control and invisible characters, as in `\u{1b}`. Line breaks are escaped too, so
+/// that the text stays on one line.
 pub fn escape(text: &str) -> Cow<'_, str> {
     escaped(text, |out, hidden| match hidden {
         '\n' => out.push_str("\\n"),
@@ -22,8 +24,9 @@ pub fn escape_lines(text: &str) -> Cow<'_, str> {
     Cow::Owned(text.split('\n').map(escape).collect::<Vec<_>>().join("\n"))
 }
 
-/// Makes a JSON document safe to print: escapes control and invisible characters as in `\u001b`, but keeps line breaks.
-/// The parsed content does not change, because the escaped characters occur only inside JSON strings.
+/// Makes a JSON document safe to print: escapes control and invisible characters as in `\u001b`,
+/// but keeps line breaks. The parsed content does not change, because the escaped characters occur
+/// only inside JSON strings.
 pub fn escape_json(json: String) -> String {
     // Fast path: serialized JSON that is plain ASCII needs no further escaping.
     if json.bytes().all(|byte| byte < 0x7f) {
@@ -39,8 +42,9 @@ pub fn escape_json(json: String) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Whether the character is invisible in a terminal: a control character, a bidirectional control, a line separator or a zero-width character.
-/// Returns false for zero-width joiners, because some languages need them.
+/// Whether the character is invisible in a terminal: a control character, a bidirectional control,
+/// a line separator or a zero-width character. Returns false for zero-width joiners, because some
+/// languages need them.
 pub fn is_hidden(c: char) -> bool {
     c.is_control()
         || matches!(
@@ -65,7 +69,8 @@ fn escaped(text: &str, write_escape: impl Fn(&mut String, char)) -> Cow<'_, str>
 mod tests {
     use super::{escape, escape_json, escape_lines, is_hidden};
 
-    /// Regression test: escape sequences in texts from users reached the terminal of an operator (Q17).
+    /// Regression test: escape sequences in texts from users reached the terminal of an operator
+    /// (Q17).
     #[test]
     fn hidden_characters_are_escaped_and_all_others_stay() {
         let table = [
@@ -85,11 +90,15 @@ mod tests {
 
     #[test]
     fn json_stays_the_same_document() {
-        let value = serde_json::json!({"a\u{202e}": ["\u{1b}[2J\n", "\u{9b}\u{e0041}", "日本"], "b": 1});
+        let value =
+            serde_json::json!({"a\u{202e}": ["\u{1b}[2J\n", "\u{9b}\u{e0041}", "日本"], "b": 1});
         for text in [value.to_string(), serde_json::to_string_pretty(&value).expect("it is JSON")] {
             let told = escape_json(text);
             assert!(!told.chars().any(|c| c != '\n' && is_hidden(c)), "{told}");
-            assert_eq!(serde_json::from_str::<serde_json::Value>(&told).expect("it is JSON"), value);
+            assert_eq!(
+                serde_json::from_str::<serde_json::Value>(&told).expect("it is JSON"),
+                value
+            );
         }
     }
 }

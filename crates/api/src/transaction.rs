@@ -12,13 +12,16 @@ use crate::status_codes::{Exit, StatusCodes, of};
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Transaction {
-    /// The steps of the transaction. They are applied in order, and each step sees the effects of the earlier steps.
-    /// A step cannot have a `key` or a `request`: the transaction has a single request id.
+    /// The steps of the transaction. They are applied in order, and each step sees the effects of
+    /// the earlier steps. A step cannot have a `key` or a `request`: the transaction has a single
+    /// request id.
     #[serde(deserialize_with = "steps_without_request_ids")]
     pub steps: Vec<Mutation>,
 }
 
-fn steps_without_request_ids<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Mutation>, D::Error> {
+fn steps_without_request_ids<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<Mutation>, D::Error> {
     let steps = Vec::<Mutation>::deserialize(deserializer)?;
     if steps.iter().any(|step| step.key.is_some() || step.request.is_some()) {
         return Err(D::Error::custom(
@@ -40,7 +43,8 @@ pub enum TransactionOutcome {
     },
     /// The transaction was rejected, and no step was applied.
     Rejected {
-        /// The position of the rejected step, from 0. Absent if the transaction was rejected as a whole, before any step ran.
+        /// The position of the rejected step, from 0. Absent if the transaction was rejected as a
+        /// whole, before any step ran.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         step: Option<u64>,
         /// The reason for the rejection.

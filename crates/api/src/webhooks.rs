@@ -1,4 +1,5 @@
-//! Bodies of `/v1/webhooks`. A webhook is a URL that receives the events of the [feed](crate::feed).
+//! Bodies of `/v1/webhooks`. A webhook is a URL that receives the events of the
+//! [feed](crate::feed).
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +18,8 @@ pub struct SetWebhook {
     /// Whether delivery to the webhook is paused.
     #[serde(default, skip_serializing_if = "is_default")]
     pub paused: bool,
-    /// The webhook receives the events after this position. By default an existing webhook keeps its position, and a new webhook gets only future events.
+    /// The webhook receives the events after this position. By default an existing webhook keeps
+    /// its position, and a new webhook gets only future events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<Position>,
 }
@@ -45,7 +47,8 @@ pub struct WebhookStatus {
     pub state: WebhookState,
     /// The events up to this position were delivered.
     pub position: Position,
-    /// The number of events after `position`, including events that do not match the webhook's filter.
+    /// The number of events after `position`, including events that do not match the webhook's
+    /// filter.
     pub lag: u64,
     /// Why the last delivery failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -61,9 +64,11 @@ pub enum WebhookState {
     Active,
     /// An operator paused the webhook.
     Paused,
-    /// Delivery stopped after a restore from a backup, because the receiver may have seen events that the backup lacks. `PUT` resumes it.
+    /// Delivery stopped after a restore from a backup, because the receiver may have seen events
+    /// that the backup lacks. `PUT` resumes it.
     Restored,
-    /// Delivery stopped because the feed no longer keeps the webhook's next event. `PUT` with `from` resumes it.
+    /// Delivery stopped because the feed no longer keeps the webhook's next event. `PUT` with
+    /// `from` resumes it.
     Compacted,
 }
 

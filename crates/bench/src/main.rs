@@ -1,7 +1,8 @@
 //! Benchmarks for Quorate.
 //!
-//! Most run three node processes over loopback, with fsync, under a closed-loop load: each caller waits for its response before it proposes again.
-//! Throughput is compared with the *floor*, which is replication without consensus, measured in the same run.
+//! Most run three node processes over loopback, with fsync, under a closed-loop load: each caller
+//! waits for its response before it proposes again. Throughput is compared with the *floor*, which
+//! is replication without consensus, measured in the same run.
 
 mod capacity;
 mod faults;
@@ -58,15 +59,18 @@ enum Benchmark {
     Embedded(Load),
     /// Throughput and latency of three servers over HTTP
     ///
-    /// CPU time includes the load generator. The `quorate` binary must be in the same directory as `quorate-bench`.
+    /// CPU time includes the load generator. The `quorate` binary must be in the same directory as
+    /// `quorate-bench`.
     Server(Load),
     /// Throughput with one follower at half speed, stopped, or behind a slow link
     SlowFollower(Load),
-    /// Throughput with 1,000 clients that send one byte per second and 200 unfinished TLS handshakes
+    /// Throughput with 1,000 clients that send one byte per second and 200 unfinished TLS
+    /// handshakes
     SlowClients(Load),
     /// Throughput with 1,000 change feed readers
     Watchers(Load),
-    /// How long the Rust, Python and TypeScript clients stall when the leader gets SIGSTOP (needs `python3` and `node`)
+    /// How long the Rust, Python and TypeScript clients stall when the leader gets SIGSTOP (needs
+    /// `python3` and `node`)
     PausedLeader(paused_leader::PausedLeaderArgs),
     /// How many proposals an overloaded cluster rejects, how quickly, and how much memory it uses
     Overload(Load),
@@ -113,7 +117,8 @@ struct Load {
     /// Directory in which to create the nodes' temporary data
     #[arg(long, default_value = ".")]
     dir: PathBuf,
-    /// Use TLS, trace one proposal in 100, and scrape metrics every second (`embedded` and `server` only)
+    /// Use TLS, trace one proposal in 100, and scrape metrics every second (`embedded` and `server`
+    /// only)
     #[arg(long)]
     production: bool,
     /// Number of proposals per request (`server` only)
@@ -134,13 +139,21 @@ fn main() -> Result<()> {
     match Cli::parse().benchmark {
         Benchmark::Embedded(load) => measure(&load, "embedded", embedded::measure),
         Benchmark::Server(load) => measure(&load, "server", server::measure),
-        Benchmark::Floor(load) => {
-            measure(&load, "floor", |load, window, dir| floor::run(window, load.bytes, load.seconds, dir))
+        Benchmark::Floor(load) => measure(&load, "floor", |load, window, dir| {
+            floor::run(window, load.bytes, load.seconds, dir)
+        }),
+        Benchmark::SlowFollower(load) => {
+            in_temp_dir(&load.dir, |dir| slow_follower::measure(&load, dir))
         }
-        Benchmark::SlowFollower(load) => in_temp_dir(&load.dir, |dir| slow_follower::measure(&load, dir)),
-        Benchmark::SlowClients(load) => in_temp_dir(&load.dir, |dir| slow_clients::measure(&load, dir)),
-        Benchmark::Watchers(load) => in_temp_dir(&load.dir, |dir| slow_clients::measure_watchers(&load, dir)),
-        Benchmark::PausedLeader(args) => in_temp_dir(&args.dir, |dir| paused_leader::measure(&args, dir)),
+        Benchmark::SlowClients(load) => {
+            in_temp_dir(&load.dir, |dir| slow_clients::measure(&load, dir))
+        }
+        Benchmark::Watchers(load) => {
+            in_temp_dir(&load.dir, |dir| slow_clients::measure_watchers(&load, dir))
+        }
+        Benchmark::PausedLeader(args) => {
+            in_temp_dir(&args.dir, |dir| paused_leader::measure(&args, dir))
+        }
         Benchmark::Overload(load) => in_temp_dir(&load.dir, |dir| overload::measure(&load, dir)),
         Benchmark::Day(load) => in_temp_dir(&load.dir, |dir| soak::measure(&load, dir)),
         Benchmark::Reads(load) => in_temp_dir(&load.dir, |dir| reads::measure(&load, dir)),
@@ -164,15 +177,20 @@ fn in_temp_dir(parent: &Path, run: impl FnOnce(&Path) -> Result<()>) -> Result<(
     Ok(dir.close()?)
 }
 
-/// Runs a throughput benchmark several times for each number of proposals in flight, and prints the medians.
+/// Runs a throughput benchmark several times for each number of proposals in flight, and prints the
+/// medians.
 ///
-/// The floor is measured right before each run, so that other load on the host affects both equally.
+/// The floor is measured right before each run, so that other load on the host affects both
+/// equally.
 fn measure(
     load: &Load,
     name: &str,
     run: impl Fn(&Load, usize, &Path) -> Result<report::Measurement>,
 ) -> Result<()> {
-    anyhow::ensure!(load.window > 0 && load.seconds > 0.0, "--window and --seconds must be positive");
+    anyhow::ensure!(
+        load.window > 0 && load.seconds > 0.0,
+        "--window and --seconds must be positive"
+    );
     if !load.json {
         println!(
             "{name}, three processes over loopback, fsync on, {} bytes, median of {ROUNDS} runs, {} s per row",
@@ -186,7 +204,12 @@ fn measure(
         for _ in 0..ROUNDS {
             in_temp_dir(&load.dir, |dir| {
                 if !load.no_floor && name != "floor" {
-                    floors.push(floor::run(window, load.bytes, load.seconds.min(MAX_FLOOR_SECONDS), dir)?);
+                    floors.push(floor::run(
+                        window,
+                        load.bytes,
+                        load.seconds.min(MAX_FLOOR_SECONDS),
+                        dir,
+                    )?);
                 }
                 rounds.push(run(load, window, dir)?);
                 Ok(())

@@ -57,10 +57,13 @@ pub(crate) struct Vocabulary {
 }
 
 impl Vocabulary {
-    /// Collects the state and event names from the canonical JSON of a definition. Events are at `states.NAME.on.EVENT` and `on.EVENT`.
+    /// Collects the state and event names from the canonical JSON of a definition. Events are at
+    /// `states.NAME.on.EVENT` and `on.EVENT`.
     pub(crate) fn of(definition: &MachineDefinition) -> Vocabulary {
         let mut words = Vocabulary { states: Vec::new(), events: Vec::new() };
-        let Some(states) = definition.definition.get("states").and_then(|states| states.as_object()) else {
+        let Some(states) =
+            definition.definition.get("states").and_then(|states| states.as_object())
+        else {
             return words;
         };
         words.states.extend(states.keys().cloned());

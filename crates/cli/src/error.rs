@@ -50,7 +50,8 @@ impl CliError {
         CliError { hint: hints::for_error(&error, Some(machine)), ..CliError::from(error) }
     }
 
-    /// Converts the error of a write. If the cluster was unavailable, the message says that the write was not applied.
+    /// Converts the error of a write. If the cluster was unavailable, the message says that the
+    /// write was not applied.
     pub(crate) fn from_write(error: ClientError) -> CliError {
         let error = CliError::from(error);
         match error.exit == Exit::Unavailable {
@@ -117,7 +118,9 @@ impl From<ConfigError> for CliError {
             ConfigError::MissingCa(_) | ConfigError::InsecureToken(_) => {
                 "use https:// and pass a directory with ca.crt in --certs or QUORATE_CERTS"
             }
-            ConfigError::InvalidToken => "set QUORATE_TOKEN to the output of `quorate token create`",
+            ConfigError::InvalidToken => {
+                "set QUORATE_TOKEN to the output of `quorate token create`"
+            }
             ConfigError::InvalidEndpoint { .. } | ConfigError::NoEndpoints | _ => {
                 "use --endpoint HOST:PORT[,HOST:PORT...]"
             }
@@ -134,11 +137,13 @@ mod tests {
 
     use super::CliError;
 
-    /// A script must not repeat a command that may have been applied, so the exit code must show the commit status of each error.
+    /// A script must not repeat a command that may have been applied, so the exit code must show
+    /// the commit status of each error.
     #[test]
     fn the_exit_code_of_every_client_error_says_its_commit_status() {
-        let problem =
-            |applied| Box::new(Problem { applied, ..Problem::new(ProblemCode::Internal, "d", "h") });
+        let problem = |applied| {
+            Box::new(Problem { applied, ..Problem::new(ProblemCode::Internal, "d", "h") })
+        };
         let failures = || {
             vec![quorate_client::AttemptError {
                 endpoint: "n:1".into(),
@@ -173,6 +178,9 @@ mod tests {
     #[test]
     fn an_unaccepted_write_says_that_it_was_not_applied() {
         let problem = Problem::new(ProblemCode::NoLeader, "no leader", "wait");
-        assert_eq!(CliError::from_write(problem.into()).message, "not applied: the cluster: no leader");
+        assert_eq!(
+            CliError::from_write(problem.into()).message,
+            "not applied: the cluster: no leader"
+        );
     }
 }

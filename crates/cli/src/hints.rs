@@ -1,4 +1,5 @@
-//! Hints in terms of commands and flags. The server words its hints for HTTP clients, and adds a [`HintCode`] to those that have a command-line equivalent.
+//! Hints in terms of commands and flags. The server words its hints for HTTP clients, and adds a
+//! [`HintCode`] to those that have a command-line equivalent.
 
 use quorate_api::problem::HintCode;
 use quorate_client::{AttemptErrorKind, ClientError};
@@ -10,7 +11,10 @@ pub(crate) const LIST_MACHINES: &str =
 pub(crate) fn for_error(error: &ClientError, machine: Option<&str>) -> Option<String> {
     if let ClientError::NotAccepted { failures, .. } = error
         && let Some(first) = failures.first()
-        && matches!(first.kind, AttemptErrorKind::ConnectionRefused | AttemptErrorKind::Unreachable(_))
+        && matches!(
+            first.kind,
+            AttemptErrorKind::ConnectionRefused | AttemptErrorKind::Unreachable(_)
+        )
     {
         return Some("is `quorate dev` or `quorate server` running? Set the address with --endpoint or QUORATE_ENDPOINTS".to_owned());
     }
@@ -45,11 +49,16 @@ mod tests {
     #[test]
     fn only_the_code_decides_whether_a_hint_is_replaced() {
         let hint = |hint_code| {
-            let problem =
-                Problem { hint_code, ..Problem::new(ProblemCode::Refused, "", "see `GET /v1/machines`") };
+            let problem = Problem {
+                hint_code,
+                ..Problem::new(ProblemCode::Refused, "", "see `GET /v1/machines`")
+            };
             for_error(&problem.into(), Some("job")).unwrap()
         };
-        assert_eq!(hint(Some(HintCode::ListInstances)), "run `quorate list job` to see its instances");
+        assert_eq!(
+            hint(Some(HintCode::ListInstances)),
+            "run `quorate list job` to see its instances"
+        );
         assert_eq!(hint(None), "see `GET /v1/machines`");
         assert_eq!(hint(Some(HintCode::Other)), "see `GET /v1/machines`");
     }

@@ -1,6 +1,8 @@
 //! The `quorate` binary: parses the command line, runs one command and returns its exit code.
 //!
-//! `commands` has the command tree, with one module per command. `dev` and `import` are the two large commands. `output` prints results, `error` and `hints` report errors, and `options` has the global flags. Consensus and the semantics of definitions live in other crates.
+//! `commands` has the command tree, with one module per command. `dev` and `import` are the two
+//! large commands. `output` prints results, `error` and `hints` report errors, and `options` has
+//! the global flags. Consensus and the semantics of definitions live in other crates.
 
 mod commands;
 mod context;
@@ -30,9 +32,12 @@ pub fn run() -> ExitCode {
     let Cli { global, command } = match parsed {
         Ok(args) => args,
         Err(error) if error.use_stderr() => {
-            // The message quotes the user's arguments, which may contain terminal escape sequences, so print it through `stderr`, which escapes them.
-            let text =
-                error.render().to_string().replace("invalid digit found in string", "expected an integer");
+            // The message quotes the user's arguments, which may contain terminal escape sequences,
+            // so print it through `stderr`, which escapes them.
+            let text = error
+                .render()
+                .to_string()
+                .replace("invalid digit found in string", "expected an integer");
             match text.trim_end().strip_prefix("error: ") {
                 Some(what) => CliError::usage(what).report(),
                 None => note(text.trim_end()),
@@ -48,7 +53,9 @@ pub fn run() -> ExitCode {
             let run: Pin<Box<dyn Future<Output = _>>> = Box::pin(commands::run(&global, command));
             runtime.block_on(run)
         }
-        Err(error) => Err(CliError::new(Exit::Error, format!("cannot start the async runtime: {error}"))),
+        Err(error) => {
+            Err(CliError::new(Exit::Error, format!("cannot start the async runtime: {error}")))
+        }
     };
     let exit = ran.unwrap_or_else(|failure| {
         failure.report();

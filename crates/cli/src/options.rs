@@ -11,13 +11,15 @@ use serde_json::{Map, Value};
 use crate::error::CliError;
 use crate::output::OutputFormat;
 
-/// Flags that every command accepts. The environment variables are read by hand, because clap would show such flags as required in usage lines.
+/// Flags that every command accepts. The environment variables are read by hand, because clap would
+/// show such flags as required in usage lines.
 #[derive(Args, Debug)]
 pub(crate) struct GlobalArgs {
     /// Comma-separated node addresses [env: QUORATE_ENDPOINTS] [default: 127.0.0.1:7480]
     #[arg(long, global = true, value_name = "URL,...", help_heading = "Global options")]
     endpoint: Option<String>,
-    /// How long to wait for a response, e.g. 500ms or 1m [env: QUORATE_TIMEOUT] [default: 10s; import: 1m; backup: 10m]
+    /// How long to wait for a response, e.g. 500ms or 1m [env: QUORATE_TIMEOUT] [default: 10s;
+    /// import: 1m; backup: 10m]
     #[arg(long, global = true, value_parser = duration, value_name = "DURATION", help_heading = "Global options")]
     timeout: Option<Duration>,
     /// Directory with this client's or node's certificates; enables TLS [env: QUORATE_CERTS]
@@ -37,7 +39,9 @@ impl GlobalArgs {
 
     pub(crate) fn certs(&self) -> Option<PathBuf> {
         self.certs.clone().or_else(|| {
-            std::env::var_os("QUORATE_CERTS").filter(|directory| !directory.is_empty()).map(PathBuf::from)
+            std::env::var_os("QUORATE_CERTS")
+                .filter(|directory| !directory.is_empty())
+                .map(PathBuf::from)
         })
     }
 
@@ -53,8 +57,9 @@ impl GlobalArgs {
     pub(crate) fn timeout(&self, default: Duration) -> Result<Duration, CliError> {
         match (self.timeout, std::env::var("QUORATE_TIMEOUT")) {
             (Some(timeout), _) => Ok(timeout),
-            (None, Ok(text)) => duration(&text)
-                .map_err(|reason| CliError::usage(format!("invalid QUORATE_TIMEOUT `{text}`: {reason}"))),
+            (None, Ok(text)) => duration(&text).map_err(|reason| {
+                CliError::usage(format!("invalid QUORATE_TIMEOUT `{text}`: {reason}"))
+            }),
             (None, Err(_)) => Ok(default),
         }
     }

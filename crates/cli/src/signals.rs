@@ -11,7 +11,8 @@ use crate::output::stderr::note;
 pub(crate) enum SignalRequest {
     /// SIGINT or SIGTERM: shut down.
     Stop,
-    /// SIGHUP: by convention a request to reload the settings, which the server does not do. It is also sent when the terminal closes.
+    /// SIGHUP: by convention a request to reload the settings, which the server does not do. It is
+    /// also sent when the terminal closes.
     Reload,
     /// SIGUSR1: print the status of the node.
     Status,
@@ -25,7 +26,8 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
-    /// Installs handlers for SIGINT, SIGTERM, SIGHUP and SIGUSR1, which would otherwise kill the process.
+    /// Installs handlers for SIGINT, SIGTERM, SIGHUP and SIGUSR1, which would otherwise kill the
+    /// process.
     pub(crate) fn new() -> Result<Signals, CliError> {
         let listen = |kind| {
             signal(kind).map_err(|error| {

@@ -19,7 +19,8 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_ENDPOINTS: usize = 16;
 
-/// Prints the likely cause to stderr, once per stall, whenever `client` gets no response for [`STALL_THRESHOLD`].
+/// Prints the likely cause to stderr, once per stall, whenever `client` gets no response for
+/// [`STALL_THRESHOLD`].
 pub(crate) async fn report_stalls(client: Client, config: ClientConfig, timeout: Duration) {
     let is_stalled = || client.waiting_time().is_some_and(|time| time >= STALL_THRESHOLD);
     let timeout = humantime::format_duration(timeout);
@@ -54,11 +55,13 @@ pub(crate) fn statuses(responses: &[StatusResult]) -> Vec<ClusterStatus> {
     responses.iter().filter_map(|response| response.as_ref().ok().cloned()).collect()
 }
 
-/// Extra time for short timeouts if any endpoint needs DNS: the resolver takes 5 s to give up on a name server.
+/// Extra time for short timeouts if any endpoint needs DNS: the resolver takes 5 s to give up on a
+/// name server.
 pub(crate) fn lookup_time(config: &ClientConfig) -> Duration {
     let is_local_or_ip =
         |address: &str| address.starts_with("localhost:") || address.parse::<SocketAddr>().is_ok();
-    let needs_lookup = config.endpoints.iter().any(|endpoint| !is_local_or_ip(endpoint.authority()));
+    let needs_lookup =
+        config.endpoints.iter().any(|endpoint| !is_local_or_ip(endpoint.authority()));
     Duration::from_secs(if needs_lookup { 6 } else { 0 })
 }
 
@@ -88,14 +91,16 @@ fn reason(responses: &[StatusResult]) -> String {
     let statuses = statuses(responses);
     let Some(best) = best(&statuses) else { return no_response(responses) };
     let leader = best.leader.filter(|_| best.lost_leader().is_none());
-    let leader = leader.map(|leader| format!("node {leader} is the leader but has not responded yet"));
+    let leader =
+        leader.map(|leader| format!("node {leader} is the leader but has not responded yet"));
     let problems = findings(&statuses).into_iter().map(|finding| finding.what);
     leader.into_iter().chain(problems).collect::<Vec<_>>().join("; ")
 }
 
 /// Describes the errors when no endpoint has responded.
 pub(crate) fn no_response(responses: &[StatusResult]) -> String {
-    let failures = responses.iter().filter_map(|response| Some(response.as_ref().err()?.to_string()));
+    let failures =
+        responses.iter().filter_map(|response| Some(response.as_ref().err()?.to_string()));
     let mut failures = failures.collect::<Vec<_>>();
     failures.sort();
     format!("no node responded: {}", failures.join("; "))
@@ -114,7 +119,8 @@ mod tests {
                 "version": "0"})
         };
         let members = reached.iter().map(member).collect::<Vec<_>>();
-        let failed = missing.iter().map(|id| json!({"id": id, "reason": "refused"})).collect::<Vec<_>>();
+        let failed =
+            missing.iter().map(|id| json!({"id": id, "reason": "refused"})).collect::<Vec<_>>();
         let status = json!({"leader": leader, "members": members, "failed": failed});
         serde_json::from_value(status).expect("it is a status")
     }
@@ -132,7 +138,8 @@ mod tests {
         assert_eq!(text, "node 2 is the leader but has not responded yet");
     }
 
-    /// Regression test: a dead leader was reported as slow until the other nodes noticed its failure.
+    /// Regression test: a dead leader was reported as slow until the other nodes noticed its
+    /// failure.
     #[test]
     fn an_unreachable_leader_is_reported_as_such() {
         let text = reason(&[Ok(status(Some(2), &[1, 3], &[2]))]);

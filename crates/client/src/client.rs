@@ -1,4 +1,5 @@
-//! [`Client`] and its retry loop, which tries endpoints until one gives a final response and never resends a write that could be applied twice.
+//! [`Client`] and its retry loop, which tries endpoints until one gives a final response and never
+//! resends a write that could be applied twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,7 +23,8 @@ use crate::retry::policy::{Jitter, RetryPolicy, may_retry};
 ///
 /// # Errors
 ///
-/// Every operation can fail with a [`ClientError`]. A write that the state machine rejects is not an error: the rejection is its outcome.
+/// Every operation can fail with a [`ClientError`]. A write that the state machine rejects is not
+/// an error: the rejection is its outcome.
 #[derive(Clone, Debug)]
 pub struct Client {
     shared: Arc<Shared>,
@@ -47,7 +49,8 @@ struct Shared {
 struct State {
     balancer: Balancer,
     jitter: Jitter,
-    /// The last error of each failing endpoint, reported when all breakers are open and a call sends nothing.
+    /// The last error of each failing endpoint, reported when all breakers are open and a call
+    /// sends nothing.
     failures: Failures,
     active_calls: usize,
     /// When the last response arrived, or when an idle client started a call.
@@ -62,12 +65,14 @@ type Failures = BTreeMap<usize, AttemptError>;
 /// Counts a call in `active_calls` until dropped.
 struct CallGuard<'a>(&'a Client);
 
-/// The state of one call. A *round* gives each endpoint one attempt; the client backs off only between rounds.
+/// The state of one call. A *round* gives each endpoint one attempt; the client backs off only
+/// between rounds.
 pub(crate) struct Attempts {
     started: Instant,
     pub(crate) count: u32,
     deadline: Option<Instant>,
-    /// Whether any attempt of the call may have been applied. Once set, it stays true, even if a later attempt is refused.
+    /// Whether any attempt of the call may have been applied. Once set, it stays true, even if a
+    /// later attempt is refused.
     pub(crate) unknown: bool,
     failures: Failures,
     /// For each endpoint, whether it has had its turn in this round.
@@ -83,14 +88,16 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Fails if there are no endpoints, if an `https://` endpoint has no CA certificate, or if the token would be sent unencrypted to another host.
+    /// Fails if there are no endpoints, if an `https://` endpoint has no CA certificate, or if the
+    /// token would be sent unencrypted to another host.
     pub fn new(config: ClientConfig) -> Result<Client, ConfigError> {
         if let Some(endpoint) =
             config.endpoints.iter().find(|one| one.needs_certificates() && config.tls.is_none())
         {
             return Err(ConfigError::MissingCa(endpoint.to_string()));
         }
-        if let Some(endpoint) = config.endpoints.iter().find(|one| one.is_insecure(config.tls.is_some()))
+        if let Some(endpoint) =
+            config.endpoints.iter().find(|one| one.is_insecure(config.tls.is_some()))
             && config.token.is_some()
         {
             return Err(ConfigError::InsecureToken(endpoint.to_string()));
@@ -133,14 +140,18 @@ impl Client {
         self.state().removed.iter().cloned().collect()
     }
 
-    /// How long the calls in progress have gone without any response, or `None` if the client is idle.
+    /// How long the calls in progress have gone without any response, or `None` if the client is
+    /// idle.
     pub fn waiting_time(&self) -> Option<Duration> {
         let state = self.state();
         (state.active_calls > 0).then(|| state.waiting_since.elapsed())
     }
 
     /// Runs an operation with retries and decodes the JSON response.
-    pub(crate) async fn call<T: DeserializeOwned>(&self, call: &Operation) -> Result<T, ClientError> {
+    pub(crate) async fn call<T: DeserializeOwned>(
+        &self,
+        call: &Operation,
+    ) -> Result<T, ClientError> {
         decode(call, &self.send(call).await?)
     }
 
@@ -149,15 +160,20 @@ impl Client {
         Ok(String::from_utf8_lossy(&self.send(call).await?.body).into_owned())
     }
 
-    /// Runs a membership change or leadership transfer. Most of these cannot be retried after a timeout, so first find a node that is up and reaches the leader.
-    pub(crate) async fn call_admin<T: DeserializeOwned>(&self, call: &Operation) -> Result<T, ClientError> {
+    /// Runs a membership change or leadership transfer. Most of these cannot be retried after a
+    /// timeout, so first find a node that is up and reaches the leader.
+    pub(crate) async fn call_admin<T: DeserializeOwned>(
+        &self,
+        call: &Operation,
+    ) -> Result<T, ClientError> {
         if self.endpoints().len() == 1 {
             return self.call(call).await;
         }
         let started = Instant::now();
         let (endpoint, _) = self.best_status().await?;
         self.state().balancer.prefer(&endpoint);
-        let call_timeout = self.call_timeout.map(|timeout| timeout.saturating_sub(started.elapsed()));
+        let call_timeout =
+            self.call_timeout.map(|timeout| timeout.saturating_sub(started.elapsed()));
         Client { call_timeout, ..self.clone() }.call(call).await
     }
 
@@ -187,7 +203,8 @@ impl Client {
         &self.shared.transport
     }
 
-    /// Returns the cluster status and the endpoint it came from. If that node cannot reach the leader, asks all other endpoints in parallel and picks the most complete view.
+    /// Returns the cluster status and the endpoint it came from. If that node cannot reach the
+    /// leader, asks all other endpoints in parallel and picks the most complete view.
     pub(crate) async fn best_status(&self) -> Result<(String, ClusterStatus), ClientError> {
         // On this route `timeout` is how long the node waits for its peers.
         let call = Operation::get(&["v1", "cluster"]).without_timeout();
@@ -201,7 +218,8 @@ impl Client {
             let others = self.state().balancer.others(&responses[0].0);
             for (position, endpoint) in others {
                 in_flight.push(position, async move {
-                    let result = transport.send(&endpoint, call, time, &LastReceived::default()).await;
+                    let result =
+                        transport.send(&endpoint, call, time, &LastReceived::default()).await;
                     (position, endpoint, result)
                 });
             }
@@ -236,7 +254,9 @@ impl Client {
         }
     }
 
-    /// Sends a request until an endpoint gives a final response. The next attempt starts immediately after a failure, after a backoff at the end of a round, or alongside earlier attempts that have been silent for too long (hedging).
+    /// Sends a request until an endpoint gives a final response. The next attempt starts
+    /// immediately after a failure, after a backoff at the end of a round, or alongside earlier
+    /// attempts that have been silent for too long (hedging).
     pub(crate) async fn send_with_retry(
         &self,
         call: &Operation,
@@ -251,7 +271,9 @@ impl Client {
             if !in_flight.is_empty()
                 && let Some(received) = last_received.get()
             {
-                due = due.zip(received.checked_add(self.shared.hedge_after)).map(|(due, idle)| due.max(idle));
+                due = due
+                    .zip(received.checked_add(self.shared.hedge_after))
+                    .map(|(due, idle)| due.max(idle));
             }
             if due.is_some_and(|due| due <= Instant::now()) {
                 let delay = self.next_attempt(call, attempts, &mut in_flight, &last_received);
@@ -268,7 +290,8 @@ impl Client {
             attempts.last = position;
             let kind = match result {
                 Ok(response) => {
-                    // Attempts still in flight may yet be applied, even if this response is a refusal.
+                    // Attempts still in flight may yet be applied, even if this response is a
+                    // refusal.
                     attempts.unknown |= !in_flight.is_empty() && !call.is_read();
                     self.on_success(position, response.is_leader, &in_flight);
                     return final_response(call, response, attempts);
@@ -287,7 +310,8 @@ impl Client {
         }
     }
 
-    /// Sends the call to the next endpoint of this round, or ends the round. Returns the delay before the next attempt, or `None` if there is none.
+    /// Sends the call to the next endpoint of this round, or ends the round. Returns the delay
+    /// before the next attempt, or `None` if there is none.
     fn next_attempt<'a>(
         &'a self,
         call: &'a Operation,
@@ -296,7 +320,8 @@ impl Client {
         last_received: &'a LastReceived,
     ) -> Option<Duration> {
         let time_left = attempts.time_left();
-        // Do not start a retry just before the deadline: it would time out and make the outcome unknown.
+        // Do not start a retry just before the deadline: it would time out and make the outcome
+        // unknown.
         let needed = if attempts.count == 0 { Duration::from_nanos(1) } else { MIN_ATTEMPT_TIME };
         if time_left.is_some_and(|left| left < needed) {
             return None;
@@ -305,8 +330,10 @@ impl Client {
             return self.end_round(attempts, in_flight);
         };
         attempts.count += 1;
-        let (transport, time) =
-            (&self.shared.transport, CallTime { elapsed: attempts.started.elapsed(), left: time_left });
+        let (transport, time) = (
+            &self.shared.transport,
+            CallTime { elapsed: attempts.started.elapsed(), left: time_left },
+        );
         in_flight.push(position, async move {
             let result = transport.send(&endpoint, call, time, last_received).await;
             (position, endpoint, result)
@@ -314,8 +341,9 @@ impl Client {
         call.idempotent.then(|| self.shared.hedge_after.saturating_add(call.expected_delay()))
     }
 
-    /// Returns the backoff before the next round, or `None` if no endpoint can take part in it. A round does not wait for open attempts: otherwise
-    /// a paused node would block the retries at all others.
+    /// Returns the backoff before the next round, or `None` if no endpoint can take part in it. A
+    /// round does not wait for open attempts: otherwise a paused node would block the retries at
+    /// all others.
     fn end_round(&self, attempts: &mut Attempts, in_flight: &InFlight<'_>) -> Option<Duration> {
         let mut state = self.state();
         if attempts.count == 0 {
@@ -328,7 +356,8 @@ impl Client {
             *failed = failed.saturating_add(u32::from(!is_open));
             *tried = is_open || *failed >= self.shared.retry.max_attempts;
         }
-        let next_round = attempts.failed_rounds.iter().zip(&attempts.tried).filter(|(_, tried)| !**tried);
+        let next_round =
+            attempts.failed_rounds.iter().zip(&attempts.tried).filter(|(_, tried)| !**tried);
         let failed_rounds = next_round.map(|(failed, _)| *failed).min()?;
         let delay = state.jitter.up_to(self.shared.retry.delay_bound(failed_rounds));
         attempts.time_left().is_none_or(|left| delay < left).then_some(delay)
@@ -336,7 +365,8 @@ impl Client {
 
     /// Records that the attempt that ended last has failed.
     pub(crate) fn on_failure(&self, attempts: &mut Attempts, failure: AttemptError) {
-        // After status 429 (overloaded), back off instead of asking the other nodes: they would forward the call to the same leader.
+        // After status 429 (overloaded), back off instead of asking the other nodes: they would
+        // forward the call to the same leader.
         if matches!(failure.kind, AttemptErrorKind::Problem(429, _)) {
             attempts.tried.fill(true);
         }
@@ -344,7 +374,8 @@ impl Client {
         attempts.record_failure(attempts.last, failure);
     }
 
-    /// Records a final response. Endpoints that were asked earlier and are still silent count as failed.
+    /// Records a final response. Endpoints that were asked earlier and are still silent count as
+    /// failed.
     fn on_success(&self, position: usize, is_leader: Option<bool>, in_flight: &InFlight<'_>) {
         let now = self.shared.started.elapsed();
         let mut state = self.state();
@@ -403,15 +434,16 @@ pub(crate) fn decode<T: DeserializeOwned>(
     })
 }
 
-/// Turns a problem response into an error. A refusal becomes `Unknown` if an earlier attempt may have been applied.
+/// Turns a problem response into an error. A refusal becomes `Unknown` if an earlier attempt may
+/// have been applied.
 fn final_response(
     call: &Operation,
     response: RawResponse,
     attempts: &Attempts,
 ) -> Result<RawResponse, ClientError> {
     if !response.is_problem {
-        let rejection =
-            (attempts.unknown && response.status >= 400).then(|| serde_json::from_slice(&response.body).ok());
+        let rejection = (attempts.unknown && response.status >= 400)
+            .then(|| serde_json::from_slice(&response.body).ok());
         let Some(problem) = rejection.flatten().as_ref().and_then(unlogged_rejection) else {
             return Ok(response);
         };
@@ -423,7 +455,8 @@ fn final_response(
     let problem = match serde_json::from_slice::<Problem>(&body) {
         Ok(problem) => Box::new(problem),
         Err(error) => {
-            let (detail, applied) = (format!("status {status}: {error}"), call.applied_if_in_doubt());
+            let (detail, applied) =
+                (format!("status {status}: {error}"), call.applied_if_in_doubt());
             return Err(ClientError::InvalidResponse { endpoint, detail, applied });
         }
     };
@@ -431,7 +464,8 @@ fn final_response(
     Err(if attempts.unknown { error.after_unknown(attempts.count) } else { error })
 }
 
-/// Converts a rejection that never reached the log into a refusal: it says nothing about earlier attempts.
+/// Converts a rejection that never reached the log into a refusal: it says nothing about earlier
+/// attempts.
 pub(crate) fn unlogged_rejection(rejection: &Rejection) -> Option<Problem> {
     let Rejection { code, detail, index: None, .. } = rejection else { return None };
     let detail = format!("a retry was rejected ({}): {detail}", code.as_str());
@@ -470,7 +504,8 @@ impl Attempts {
         self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))
     }
 
-    /// Records an endpoint's latest error. A timeout does not replace an error response, because the last attempt often times out only because the call's deadline is near.
+    /// Records an endpoint's latest error. A timeout does not replace an error response, because
+    /// the last attempt often times out only because the call's deadline is near.
     fn record_failure(&mut self, position: usize, failure: AttemptError) {
         let has_responded = self
             .failures
@@ -481,7 +516,8 @@ impl Attempts {
         }
     }
 
-    /// The error for a call whose attempts have all failed. Error responses come before connection errors.
+    /// The error for a call whose attempts have all failed. Error responses come before connection
+    /// errors.
     fn give_up(&mut self) -> ClientError {
         let (responses, others): (Vec<_>, Vec<_>) = std::mem::take(&mut self.failures)
             .into_values()

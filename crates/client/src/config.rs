@@ -31,33 +31,41 @@ pub struct ClientConfig {
     pub endpoints: Vec<Endpoint>,
     /// The CA and optional client certificate. If set, endpoints without `http://` use TLS.
     pub tls: Option<ClientTls>,
-    /// A bearer token; see [`Token::from_env`]. Every endpoint must then use TLS or be a loopback address.
+    /// A bearer token; see [`Token::from_env`]. Every endpoint must then use TLS or be a loopback
+    /// address.
     pub token: Option<Token>,
     /// The timeout for opening a connection. Default: 2 s.
     pub connect_timeout: Duration,
     /// The timeout of one attempt. Default: 12 s.
     ///
-    /// Keep it above the node's proposal timeout, so that the client receives the node's own error, which says whether the proposal was accepted.
+    /// Keep it above the node's proposal timeout, so that the client receives the node's own error,
+    /// which says whether the proposal was accepted.
     pub request_timeout: Duration,
     /// The timeout of a call, including all retries. Default: none, so only `retry` limits a call.
     ///
     /// The remaining time is sent to the node, so that it can respond before the client gives up.
     pub call_timeout: Option<Duration>,
-    /// How long an idempotent call may be silent before it is also sent to the next endpoint. Default: 1 s, plus 1 s per 256 KiB of request body.
+    /// How long an idempotent call may be silent before it is also sent to the next endpoint.
+    /// Default: 1 s, plus 1 s per 256 KiB of request body.
     ///
     /// The first response wins, so a paused node costs this delay rather than `request_timeout`.
     pub hedge_after: Duration,
-    /// Whether writes and batch lines without a request id get a random idempotency key. Default: true.
+    /// Whether writes and batch lines without a request id get a random idempotency key. Default:
+    /// true.
     ///
-    /// A write without an id is neither hedged nor retried after an unknown outcome. Above 17,000 writes per second the cluster cannot keep keys long enough (see "Retries" in `docs/http.md`); use a session or turn this off.
+    /// A write without an id is neither hedged nor retried after an unknown outcome. Above 17,000
+    /// writes per second the cluster cannot keep keys long enough (see "Retries" in
+    /// `docs/http.md`); use a session or turn this off.
     pub generate_keys: bool,
     /// How long an idle connection is kept. Default: 20 s.
     ///
-    /// Keep it below the node's idle timeout, so that no request is sent on a connection that the node is closing.
+    /// Keep it below the node's idle timeout, so that no request is sent on a connection that the
+    /// node is closing.
     pub idle_timeout: Duration,
     /// The maximum number of idle connections per endpoint. Default: 1,024.
     pub max_idle_connections: usize,
-    /// The maximum size of a response body in bytes, except for backups and the change feed. Default: 64 MiB.
+    /// The maximum size of a response body in bytes, except for backups and the change feed.
+    /// Default: 64 MiB.
     pub max_response_bytes: usize,
     /// The number of attempts and the backoff between them.
     pub retry: RetryPolicy,

@@ -11,12 +11,14 @@ use crate::error::ConfigError;
 pub struct Endpoint {
     /// `HOST:PORT`
     authority: String,
-    /// Whether to use TLS. `None` if the address has no scheme: then TLS is used if the client has certificates.
+    /// Whether to use TLS. `None` if the address has no scheme: then TLS is used if the client has
+    /// certificates.
     encrypted: Option<bool>,
 }
 
 impl Endpoint {
-    /// Parses `[http[s]://]HOST[:PORT]`. The port defaults to 7480. Without a scheme, the client uses TLS if it has certificates.
+    /// Parses `[http[s]://]HOST[:PORT]`. The port defaults to 7480. Without a scheme, the client
+    /// uses TLS if it has certificates.
     ///
     /// # Errors
     ///
@@ -26,7 +28,8 @@ impl Endpoint {
             endpoint: text.to_owned(),
             reason: reason.to_owned(),
         };
-        let (rest, encrypted) = match (text.strip_prefix("http://"), text.strip_prefix("https://")) {
+        let (rest, encrypted) = match (text.strip_prefix("http://"), text.strip_prefix("https://"))
+        {
             (Some(rest), _) => (rest, Some(false)),
             (None, Some(rest)) => (rest, Some(true)),
             (None, None) => (text, None),
@@ -73,15 +76,18 @@ impl Endpoint {
         &self.authority
     }
 
-    /// The address as a URL. If the endpoint was given without a scheme, `has_certificates` selects `https`.
+    /// The address as a URL. If the endpoint was given without a scheme, `has_certificates` selects
+    /// `https`.
     pub(crate) fn url(&self, has_certificates: bool) -> String {
         let scheme = if self.encrypted.unwrap_or(has_certificates) { "https" } else { "http" };
         format!("{scheme}://{}", self.authority)
     }
 
-    /// Whether requests to this endpoint would cross the network unencrypted: no TLS, and no loopback address.
+    /// Whether requests to this endpoint would cross the network unencrypted: no TLS, and no
+    /// loopback address.
     pub(crate) fn is_insecure(&self, has_certificates: bool) -> bool {
-        let host = self.authority.rsplit_once(':').map_or(self.authority.as_str(), |(host, _)| host);
+        let host =
+            self.authority.rsplit_once(':').map_or(self.authority.as_str(), |(host, _)| host);
         let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
         let is_loopback = host == "localhost" || address.is_ok_and(|address| address.is_loopback());
         !is_loopback && !self.encrypted.unwrap_or(has_certificates)

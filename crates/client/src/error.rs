@@ -32,7 +32,8 @@ pub enum ConfigError {
     InvalidToken,
 }
 
-/// A failed call. The variants are grouped by how the caller should react; see also [`applied`](Self::applied).
+/// A failed call. The variants are grouped by how the caller should react; see also
+/// [`applied`](Self::applied).
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
@@ -48,7 +49,10 @@ pub enum ClientError {
         failures: Vec<AttemptError>,
     },
     /// The write may have been applied. Retry it only with the same request id.
-    #[error("outcome unknown: the write may have been applied (last error: {})", join_errors(failures))]
+    #[error(
+        "outcome unknown: the write may have been applied (last error: {})",
+        join_errors(failures)
+    )]
     Unknown {
         /// How many requests were sent.
         attempts: u32,
@@ -88,13 +92,20 @@ impl ClientError {
         }
     }
 
-    /// The error to report if an earlier attempt of the call may have been applied: it never says "not accepted".
+    /// The error to report if an earlier attempt of the call may have been applied: it never says
+    /// "not accepted".
     pub(crate) fn after_unknown(self, attempts: u32) -> ClientError {
         match self {
-            ClientError::NotAccepted { failures, .. } => ClientError::Unknown { attempts, failures },
-            ClientError::Refused { endpoint, status, problem } if problem.applied == WasApplied::No => {
-                let failures =
-                    vec![AttemptError { endpoint, kind: AttemptErrorKind::Problem(status, problem) }];
+            ClientError::NotAccepted { failures, .. } => {
+                ClientError::Unknown { attempts, failures }
+            }
+            ClientError::Refused { endpoint, status, problem }
+                if problem.applied == WasApplied::No =>
+            {
+                let failures = vec![AttemptError {
+                    endpoint,
+                    kind: AttemptErrorKind::Problem(status, problem),
+                }];
                 ClientError::Unknown { attempts, failures }
             }
             ClientError::InvalidArgument(_)
@@ -106,12 +117,15 @@ impl ClientError {
 
     /// The node's error response that explains this error, if there is one.
     ///
-    /// Always `None` for [`Unknown`](Self::Unknown): a response only describes one attempt, and an earlier one may have been applied.
+    /// Always `None` for [`Unknown`](Self::Unknown): a response only describes one attempt, and an
+    /// earlier one may have been applied.
     pub fn problem(&self) -> Option<&Problem> {
         match self {
             ClientError::Refused { problem, .. } => Some(problem),
             ClientError::NotAccepted { failures, .. } => {
-                let AttemptErrorKind::Problem(_, problem) = &failures.first()?.kind else { return None };
+                let AttemptErrorKind::Problem(_, problem) = &failures.first()?.kind else {
+                    return None;
+                };
                 Some(problem)
             }
             ClientError::InvalidArgument(_)
@@ -168,7 +182,9 @@ impl AttemptError {
     /// Whether the request may have been applied.
     pub fn applied(&self) -> WasApplied {
         match &self.kind {
-            AttemptErrorKind::ConnectionRefused | AttemptErrorKind::Unreachable(_) => WasApplied::No,
+            AttemptErrorKind::ConnectionRefused | AttemptErrorKind::Unreachable(_) => {
+                WasApplied::No
+            }
             AttemptErrorKind::TimedOut(_)
             | AttemptErrorKind::ConnectionLost(_)
             | AttemptErrorKind::ResponseTooLarge(_)
@@ -204,9 +220,14 @@ impl AttemptError {
             AttemptErrorKind::ConnectionRefused => {
                 format!("cannot connect to {endpoint}: connection refused")
             }
-            AttemptErrorKind::Unreachable(reason) => format!("cannot connect to {endpoint}: {reason}"),
+            AttemptErrorKind::Unreachable(reason) => {
+                format!("cannot connect to {endpoint}: {reason}")
+            }
             AttemptErrorKind::TimedOut(timeout) => {
-                format!("{endpoint} did not respond within {} ms", timeout.as_micros().div_ceil(1_000).max(1))
+                format!(
+                    "{endpoint} did not respond within {} ms",
+                    timeout.as_micros().div_ceil(1_000).max(1)
+                )
             }
             AttemptErrorKind::ConnectionLost(reason) => {
                 format!("lost the connection to {endpoint}: {reason}")
@@ -215,7 +236,9 @@ impl AttemptError {
                 format!("the response from {endpoint} exceeds {max_bytes} bytes")
             }
             AttemptErrorKind::Problem(_, problem) => format!("{endpoint}: {}", problem.detail),
-            AttemptErrorKind::Status(status) => format!("{endpoint} responded with HTTP status {status}"),
+            AttemptErrorKind::Status(status) => {
+                format!("{endpoint} responded with HTTP status {status}")
+            }
         }
     }
 }

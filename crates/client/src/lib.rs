@@ -49,7 +49,8 @@ pub use error::{AttemptError, AttemptErrorKind, ClientError, ConfigError};
 pub use operations::backup::Download;
 pub use operations::batch::{MAX_BATCH_BYTES, MAX_BATCH_LEN};
 pub use operations::options::{
-    DefinitionFormat, DiagramFormat, HistoryQuery, ListQuery, PageQuery, RequestId, WriteOptions, random_id,
+    DefinitionFormat, DiagramFormat, HistoryQuery, ListQuery, PageQuery, RequestId, WriteOptions,
+    random_id,
 };
 pub use operations::pipeline::Pipeline;
 pub use operations::watch::Watch;

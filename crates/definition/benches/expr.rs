@@ -28,11 +28,21 @@ const EXPRESSIONS: [(&str, &str); 3] = [
 
 fn expressions(criterion: &mut Criterion) {
     let definition = parse(MACHINE, Format::Toml).definition.expect("the machine is valid");
-    let context =
-        [Data::Int(250), Data::String("eu-42".into()), Data::List((0..1_000).map(Data::Int).collect())];
+    let context = [
+        Data::Int(250),
+        Data::String("eu-42".into()),
+        Data::List((0..1_000).map(Data::Int).collect()),
+    ];
     let meter = Meter::default();
-    let scope =
-        Scope { context: &context, event: &[], state: "New", id: "1", actor: None, now_ms: 0, meter: &meter };
+    let scope = Scope {
+        context: &context,
+        event: &[],
+        state: "New",
+        id: "1",
+        actor: None,
+        now_ms: 0,
+        meter: &meter,
+    };
     for (name, text) in EXPRESSIONS {
         let compile = || Expression::parse_filter(black_box(text), definition.context());
         criterion.bench_function(&format!("parse/{name}"), |bencher| bencher.iter(compile));

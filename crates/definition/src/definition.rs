@@ -1,6 +1,7 @@
 //! A validated, immutable machine definition.
 //!
-//! States and events are identified by their index in name order. A version never changes, so the indexes are the same on every node.
+//! States and events are identified by their index in name order. A version never changes, so the
+//! indexes are the same on every node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -65,7 +66,8 @@ pub struct Migration {
     pub states: BTreeMap<String, String>,
     /// The fields of the older version that `migrate.context` declares.
     pub(crate) context: Vec<Field>,
-    /// The fields that `assign` can read: those in `migrate.context`, plus the context of the new version.
+    /// The fields that `assign` can read: those in `migrate.context`, plus the context of the new
+    /// version.
     pub readable: Vec<Field>,
     /// Pairs of a context field index and the expression for its new value.
     pub assign: Vec<(usize, Arc<Expression>)>,
@@ -81,7 +83,8 @@ pub struct InvalidDefinition {
 
 /// One version of a state machine: its states, events, transitions and fields.
 ///
-/// Methods that take a [`StateId`] or an event index panic if it does not belong to this definition.
+/// Methods that take a [`StateId`] or an event index panic if it does not belong to this
+/// definition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Definition {
     name: Arc<str>,
@@ -98,7 +101,8 @@ pub struct Definition {
     context: Vec<Field>,
     /// The declared payload fields of each event, by event number.
     payloads: BTreeMap<u16, Vec<Field>>,
-    /// The global event handlers, sorted by event number. They apply if a state has no handler of its own for the event.
+    /// The global event handlers, sorted by event number. They apply if a state has no handler of
+    /// its own for the event.
     global: Vec<(u16, Handler)>,
     migration: Option<Migration>,
 }
@@ -123,7 +127,8 @@ impl Definition {
     pub fn from_canonical_json(text: &str) -> Result<Definition, InvalidDefinition> {
         let mut report = Report::new(Format::Json);
         report.suggests = false;
-        let draft = json::read(text, &mut report).and_then(|root| document::draft(&root, &mut report));
+        let draft =
+            json::read(text, &mut report).and_then(|root| document::draft(&root, &mut report));
         let definition = match (report.first_error(), draft) {
             (None, Some(draft)) => Definition::build(&draft),
             (error, _) => {
@@ -132,12 +137,15 @@ impl Definition {
             }
         };
         if definition.canonical_json() != text {
-            return Err(InvalidDefinition { detail: "definition is not in canonical form".to_owned() });
+            return Err(InvalidDefinition {
+                detail: "definition is not in canonical form".to_owned(),
+            });
         }
         Ok(definition)
     }
 
-    /// The built-in machine `lifecycle`, version 1: Init -start-> Running -stop-> Stopped -reset-> Init.
+    /// The built-in machine `lifecycle`, version 1: Init -start-> Running -stop-> Stopped -reset->
+    /// Init.
     pub fn lifecycle() -> Definition {
         let on_event = |event: &str, target: &str| {
             (event.to_owned(), DraftHandler::Transitions(vec![DraftTransition::to(target)]))
@@ -164,7 +172,8 @@ impl Definition {
         })
     }
 
-    /// Builds the definition from `draft`, its parsed source. The draft must have passed validation.
+    /// Builds the definition from `draft`, its parsed source. The draft must have passed
+    /// validation.
     pub(crate) fn build(draft: &Draft) -> Definition {
         let canonical_json = canonical(&draft.to_value());
         let handled = draft.states.iter().flat_map(|state| &state.on).chain(&draft.on);
@@ -178,7 +187,9 @@ impl Definition {
             StateId(index_u16(index.expect("validation resolves every target")))
         };
         let event_index = |name: &String| {
-            index_u16(events.binary_search(name).expect("every event of the draft was collected above"))
+            index_u16(
+                events.binary_search(name).expect("every event of the draft was collected above"),
+            )
         };
         let transition = |draft: &DraftTransition| Transition {
             target: state_index(&draft.target),
@@ -190,7 +201,9 @@ impl Definition {
         let handlers = |on: &Handlers| {
             let handler = |handler: &DraftHandler| match handler {
                 DraftHandler::Ignore => Handler::Ignore,
-                DraftHandler::Transitions(all) => Handler::Transitions(all.iter().map(transition).collect()),
+                DraftHandler::Transitions(all) => {
+                    Handler::Transitions(all.iter().map(transition).collect())
+                }
             };
             let mut handlers: Vec<_> =
                 on.iter().map(|(event, what)| (event_index(event), handler(what))).collect();
@@ -208,7 +221,8 @@ impl Definition {
                 on_timeout: state.on_timeout.iter().map(transition).collect(),
             })
             .collect();
-        let payloads = draft.payloads.iter().map(|(event, fields)| (event_index(event), fields.clone()));
+        let payloads =
+            draft.payloads.iter().map(|(event, fields)| (event_index(event), fields.clone()));
         Definition {
             name: draft.machine.as_str().into(),
             version: draft.version,
@@ -235,7 +249,8 @@ impl Definition {
         self.payloads.get(&event).map(Vec::as_slice)
     }
 
-    /// Returns the `limit.max` of `state`, if it has one, and the value of its `limit.per` field in `context`.
+    /// Returns the `limit.max` of `state`, if it has one, and the value of its `limit.per` field in
+    /// `context`.
     pub fn limit(&self, state: StateId, context: &[Data]) -> Option<(u64, Option<Data>)> {
         let limit = self.get(state).limit.as_ref()?;
         Some((limit.max, limit.per.map(|field| context[field].clone())))
@@ -334,9 +349,11 @@ impl Definition {
         self.events.iter().map(AsRef::as_ref)
     }
 
-    /// Returns the events that `state` handles, including global events, each with its effect. They are sorted by name.
+    /// Returns the events that `state` handles, including global events, each with its effect. They
+    /// are sorted by name.
     pub fn handlers(&self, state: StateId) -> impl Iterator<Item = (u16, &Handler)> {
-        (0..index_u16(self.events.len())).filter_map(move |event| Some((event, self.handler(state, event)?)))
+        (0..index_u16(self.events.len()))
+            .filter_map(move |event| Some((event, self.handler(state, event)?)))
     }
 
     /// The events that a state handles itself, with their effects.
@@ -344,15 +361,18 @@ impl Definition {
         &self.get(state).handlers
     }
 
-    /// The global events with their effects. They apply in each non-final state that does not handle the event itself.
+    /// The global events with their effects. They apply in each non-final state that does not
+    /// handle the event itself.
     pub(crate) fn global_handlers(&self) -> &[(u16, Handler)] {
         &self.global
     }
 
-    /// Returns the events that have a transition from `state`, sorted by name. Guards and roles are not considered.
+    /// Returns the events that have a transition from `state`, sorted by name. Guards and roles are
+    /// not considered.
     pub fn allowed(&self, state: StateId) -> impl Iterator<Item = &str> {
-        let goes =
-            |(event, handler)| matches!(handler, &Handler::Transitions(_)).then(|| self.event_name(event));
+        let goes = |(event, handler)| {
+            matches!(handler, &Handler::Transitions(_)).then(|| self.event_name(event))
+        };
         self.handlers(state).filter_map(goes)
     }
 
@@ -374,8 +394,9 @@ impl Definition {
     /// The effect of an event in a state. `None` if the state does not handle the event.
     pub fn handler(&self, state: StateId, event: u16) -> Option<&Handler> {
         let State { handlers, is_final, .. } = self.get(state);
-        let find =
-            |handlers: &'_ [(u16, Handler)]| handlers.binary_search_by_key(&event, |(event, _)| *event).ok();
+        let find = |handlers: &'_ [(u16, Handler)]| {
+            handlers.binary_search_by_key(&event, |(event, _)| *event).ok()
+        };
         match find(handlers) {
             Some(index) => Some(&handlers[index].1),
             None if *is_final => None,
@@ -388,7 +409,8 @@ impl Definition {
     }
 }
 
-/// Converts the position of a state or an event to `u16`. A definition has at most 1,024 states and 1,024 events.
+/// Converts the position of a state or an event to `u16`. A definition has at most 1,024 states and
+/// 1,024 events.
 fn index_u16(index: usize) -> u16 {
     u16::try_from(index).expect("validation bounds states and events far below 2^16")
 }

@@ -44,8 +44,8 @@ pub struct Diagnostic {
 }
 
 impl Diagnostic {
-    /// Renders the diagnostic in the style of rustc, without colors and with a final line break. `file` names the source, and `source` is the text
-    /// that was parsed.
+    /// Renders the diagnostic in the style of rustc, without colors and with a final line break.
+    /// `file` names the source, and `source` is the text that was parsed.
     ///
     /// ```text
     /// error: unknown target state "Runing"
@@ -62,7 +62,8 @@ impl Diagnostic {
             Severity::Warning => Level::WARNING,
         };
         let line = source.lines().nth(self.line.saturating_sub(1)).unwrap_or("");
-        let marked = source.get(self.span.start..self.span.end).and_then(|text| text.lines().next());
+        let marked =
+            source.get(self.span.start..self.span.end).and_then(|text| text.lines().next());
         let column = self.column.saturating_sub(1);
         let skipped = if column > MAX_LINE_CHARS * 3 / 4 { column - MAX_LINE_CHARS / 2 } else { 0 };
         let (excerpt, range) = excerpt(line, skipped, column, marked.unwrap_or(""));
@@ -70,7 +71,9 @@ impl Diagnostic {
         let annotation = AnnotationKind::Primary.span(range).label(label);
         let group = level
             .primary_title(&self.message)
-            .element(Snippet::source(excerpt).path(file).line_start(self.line).annotation(annotation))
+            .element(
+                Snippet::source(excerpt).path(file).line_start(self.line).annotation(annotation),
+            )
             .elements(self.hint.as_ref().map(|hint| Level::HELP.message(hint)));
         // The excerpt is already short, so the renderer need not trim it again.
         let rendered = Renderer::plain().term_width(8 * MAX_LINE_CHARS).render(&[group]) + "\n";
@@ -79,7 +82,8 @@ impl Diagnostic {
         rendered.replacen(&location(self.column - skipped), &location(self.column), 1)
     }
 
-    /// Converts the diagnostic to its HTTP representation, which includes the output of [`render`](Self::render).
+    /// Converts the diagnostic to its HTTP representation, which includes the output of
+    /// [`render`](Self::render).
     pub fn to_api(&self, file: &str, source: &str) -> DefinitionError {
         DefinitionError {
             line: self.line as u64,
@@ -92,14 +96,23 @@ impl Diagnostic {
     }
 }
 
-/// Returns a part of `line` that starts after `skipped` characters, and the byte range in it of `marked`, which starts at the character `column`.
+/// Returns a part of `line` that starts after `skipped` characters, and the byte range in it of
+/// `marked`, which starts at the character `column`.
 ///
-/// A minified definition is one line of up to 1 MiB, which is too slow to lay out for each of 100 errors. Control characters are replaced, so that a
-/// source cannot send escape sequences to the terminal.
-fn excerpt(line: &str, skipped: usize, column: usize, marked: &str) -> (String, std::ops::Range<usize>) {
-    let visible = |c: char| if c.is_control() && c != '\t' { char::REPLACEMENT_CHARACTER } else { c };
+/// A minified definition is one line of up to 1 MiB, which is too slow to lay out for each of 100
+/// errors. Control characters are replaced, so that a source cannot send escape sequences to the
+/// terminal.
+fn excerpt(
+    line: &str,
+    skipped: usize,
+    column: usize,
+    marked: &str,
+) -> (String, std::ops::Range<usize>) {
+    let visible =
+        |c: char| if c.is_control() && c != '\t' { char::REPLACEMENT_CHARACTER } else { c };
     let text: String = line.chars().skip(skipped).take(MAX_LINE_CHARS).map(visible).collect();
-    let offset = |column: usize| text.char_indices().nth(column - skipped).map_or(text.len(), |(at, _)| at);
+    let offset =
+        |column: usize| text.char_indices().nth(column - skipped).map_or(text.len(), |(at, _)| at);
     let range = offset(column)..offset(column + marked.chars().count());
     (text, range)
 }
@@ -107,7 +120,8 @@ fn excerpt(line: &str, skipped: usize, column: usize, marked: &str) -> (String, 
 /// The maximum length of a source line in a diagnostic, in characters.
 const MAX_LINE_CHARS: usize = 160;
 
-/// Collects the errors and warnings of one source. `finish` converts their byte positions into lines and columns.
+/// Collects the errors and warnings of one source. `finish` converts their byte positions into
+/// lines and columns.
 #[derive(Debug)]
 pub(crate) struct Report {
     pub(crate) format: Format,
@@ -117,7 +131,8 @@ pub(crate) struct Report {
     warnings: DiagnosticList,
 }
 
-/// A list of errors or of warnings. It stores the first [`MAX_DIAGNOSTICS`] items and only counts the rest.
+/// A list of errors or of warnings. It stores the first [`MAX_DIAGNOSTICS`] items and only counts
+/// the rest.
 #[derive(Debug, Default)]
 struct DiagnosticList {
     kept: Vec<PendingDiagnostic>,
@@ -145,7 +160,13 @@ impl Report {
         }
     }
 
-    pub(crate) fn error(&mut self, span: Span, path: &str, message: impl Into<String>, hint: Option<String>) {
+    pub(crate) fn error(
+        &mut self,
+        span: Span,
+        path: &str,
+        message: impl Into<String>,
+        hint: Option<String>,
+    ) {
         self.errors.add(span, path, message, hint);
     }
 
@@ -163,7 +184,8 @@ impl Report {
         !self.errors.kept.is_empty()
     }
 
-    /// Returns a "did you mean" hint for `word`. Gives up after `MAX_DIAGNOSTICS` errors, because comparing thousands of misspelled names with all valid names would take minutes.
+    /// Returns a "did you mean" hint for `word`. Gives up after `MAX_DIAGNOSTICS` errors, because
+    /// comparing thousands of misspelled names with all valid names would take minutes.
     pub(crate) fn suggestion<'a>(
         &self,
         word: &str,
@@ -183,7 +205,10 @@ impl Report {
 
     /// The errors and the warnings, in the order of the source.
     pub(crate) fn finish(self, source: &str) -> (Vec<Diagnostic>, Vec<Diagnostic>) {
-        (self.errors.finish(Severity::Error, source), self.warnings.finish(Severity::Warning, source))
+        (
+            self.errors.finish(Severity::Error, source),
+            self.warnings.finish(Severity::Warning, source),
+        )
     }
 }
 
@@ -193,7 +218,12 @@ impl DiagnosticList {
             self.omitted += 1;
             return;
         }
-        self.kept.push(PendingDiagnostic { span, path: path.to_owned(), message: message.into(), hint });
+        self.kept.push(PendingDiagnostic {
+            span,
+            path: path.to_owned(),
+            message: message.into(),
+            hint,
+        });
     }
 
     fn finish(mut self, severity: Severity, source: &str) -> Vec<Diagnostic> {
@@ -206,7 +236,12 @@ impl DiagnosticList {
         let mut diagnostics: Vec<Diagnostic> = self.kept.into_iter().map(index).collect();
         if let (true, Some(last)) = (self.omitted > 0, diagnostics.last()) {
             let message = format!("{} more not shown", self.omitted);
-            diagnostics.push(Diagnostic { message, hint: None, path: String::new(), ..last.clone() });
+            diagnostics.push(Diagnostic {
+                message,
+                hint: None,
+                path: String::new(),
+                ..last.clone()
+            });
         }
         diagnostics
     }
@@ -224,8 +259,8 @@ impl<'a> Lines<'a> {
         Lines { source, line: 1, line_start: 0 }
     }
 
-    /// Converts a byte offset to a line and a column, both from 1. The scan only moves forward, so `at` must not be on an earlier line than in the
-    /// previous call.
+    /// Converts a byte offset to a line and a column, both from 1. The scan only moves forward, so
+    /// `at` must not be on an earlier line than in the previous call.
     fn locate(&mut self, at: usize) -> (usize, usize) {
         let mut at = at.min(self.source.len());
         while !self.source.is_char_boundary(at) {

@@ -1,4 +1,5 @@
-//! Draws a machine: as text for a terminal, as SVG, and as a Mermaid diagram. A drawing can also show the number of instances in each state.
+//! Draws a machine: as text for a terminal, as SVG, and as a Mermaid diagram. A drawing can also
+//! show the number of instances in each state.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -10,7 +11,8 @@ pub type Counts = BTreeMap<String, u64>;
 
 /// One transition, drawn as an arrow.
 struct Edge {
-    /// The source state. `None`: every state that is not final and does not handle the event itself.
+    /// The source state. `None`: every state that is not final and does not handle the event
+    /// itself.
     from: Option<StateId>,
     to: StateId,
     label: String,
@@ -18,7 +20,8 @@ struct Edge {
     condition: String,
 }
 
-/// Lists the states and their transitions for a terminal, in breadth-first order from the initial state.
+/// Lists the states and their transitions for a terminal, in breadth-first order from the initial
+/// state.
 pub fn text(definition: &Definition, counts: &Counts) -> String {
     let edges = edges(definition);
     let mut out = format!("{}, version {}\n", definition.name(), definition.version());
@@ -72,7 +75,8 @@ pub fn mermaid(definition: &Definition, counts: &Counts) -> String {
     }
     for Edge { from, to, label, condition } in &edges {
         let from = from.map_or_else(|| "any".to_owned(), |from| format!("s{}", from.0));
-        let label = if condition.is_empty() { label.clone() } else { format!("{label} {condition}") };
+        let label =
+            if condition.is_empty() { label.clone() } else { format!("{label} {condition}") };
         // Escape the characters that have a special meaning in Mermaid.
         let escaped = |c| match c {
             '#' | ';' | ':' => format!("#{};", u32::from(c)),
@@ -87,7 +91,8 @@ pub fn mermaid(definition: &Definition, counts: &Counts) -> String {
     out
 }
 
-/// Draws the states in columns, by their distance from the initial state. If there are too many arrows to read, draws a table instead.
+/// Draws the states in columns, by their distance from the initial state. If there are too many
+/// arrows to read, draws a table instead.
 pub fn svg(definition: &Definition, counts: &Counts) -> String {
     let edges = edges(definition);
     let merged = merged(&edges);
@@ -110,9 +115,10 @@ pub fn svg(definition: &Definition, counts: &Counts) -> String {
         graph(definition, &edges, &labels, &merged, box_width)
     };
     let common = edges.iter().filter(|edge| edge.from.is_none());
-    notes.extend(
-        common.map(|edge| format!("all others: {} → {}", edge.label, definition.state_name(edge.to))),
-    );
+    notes
+        .extend(common.map(|edge| {
+            format!("all others: {} → {}", edge.label, definition.state_name(edge.to))
+        }));
     format!(
         r#"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}" height="{height}" role="img"><title>{} version {}</title><style>{STYLE}</style><defs><marker id="tip" viewBox="0 0 8 8" refX="8" refY="4" markerWidth="8" markerHeight="8" orient="auto"><path d="M0 0 L8 4 L0 8 z"/></marker></defs>{content}<text class="note" x="{MARGIN}" y="{}">{}</text></svg>
 "#,
@@ -123,7 +129,8 @@ pub fn svg(definition: &Definition, counts: &Counts) -> String {
     )
 }
 
-/// Draws a table with a dot where a transition leads from the row's state to the column's state. Returns the SVG, its width and its height.
+/// Draws a table with a dot where a transition leads from the row's state to the column's state.
+/// Returns the SVG, its width and its height.
 fn matrix(
     labels: &[String],
     merged: &BTreeMap<(u16, u16), String>,
@@ -150,14 +157,20 @@ fn matrix(
         }
     }
     for ((from, to), label) in merged {
-        let (x, y) = (left + usize::from(*to) * CELL + CELL / 2, top + usize::from(*from) * CELL + CELL / 2);
-        let _ = write!(out, r#"<circle cx="{x}" cy="{y}" r="7"><title>{}</title></circle>"#, escaped(label));
+        let (x, y) =
+            (left + usize::from(*to) * CELL + CELL / 2, top + usize::from(*from) * CELL + CELL / 2);
+        let _ = write!(
+            out,
+            r#"<circle cx="{x}" cy="{y}" r="7"><title>{}</title></circle>"#,
+            escaped(label)
+        );
     }
     out.push_str("</g>");
     (out, left + labels.len() * CELL + box_width * 3 / 4, top + labels.len() * CELL + 2 * LINE)
 }
 
-/// Draws the states as boxes with arrows between them. Returns the SVG elements, and the width and height of the drawing.
+/// Draws the states as boxes with arrows between them. Returns the SVG elements, and the width and
+/// height of the drawing.
 fn graph(
     definition: &Definition,
     edges: &[Edge],
@@ -180,8 +193,8 @@ fn graph(
             positions.insert(state.0, (MARGIN + column * column_width, top + row * ROW));
         }
     }
-    // No arrow crosses the box of a state. Arrows within one column curve beside the column. Backward arrows run between the columns and below all
-    // states, each on its own line.
+    // No arrow crosses the box of a state. Arrows within one column curve beside the column.
+    // Backward arrows run between the columns and below all states, each on its own line.
     let (mut arrows, mut back) = (String::new(), 0);
     for ((from, to), label) in merged {
         let ((x1, y1), (x2, y2)) = (positions[from], positions[to]);
@@ -192,7 +205,8 @@ fn graph(
             let path = format!("M{begin} {middle} C{bend} {middle} {bend} {target} {end} {target}");
             (path, bend, (middle + target) / 2)
         } else if from == to {
-            let (begin, end, top) = (x1 + box_width / 3, x1 + box_width * 2 / 3, y1 - HEIGHT * 3 / 4);
+            let (begin, end, top) =
+                (x1 + box_width / 3, x1 + box_width * 2 / 3, y1 - HEIGHT * 3 / 4);
             (
                 format!("M{begin} {y1} C{begin} {top} {end} {top} {end} {y1}"),
                 (begin + end) / 2,
@@ -208,13 +222,20 @@ fn graph(
             )
         } else {
             back += 1;
-            let (low, aside) = (MARGIN + rows * ROW + back * LINE, LANE_WIDTH + back % LANES * LANE_WIDTH);
+            let (low, aside) =
+                (MARGIN + rows * ROW + back * LINE, LANE_WIDTH + back % LANES * LANE_WIDTH);
             let (right, left, target) =
                 (x1 + box_width + aside, x2.saturating_sub(aside), y2 + HEIGHT * 3 / 4);
-            let path = format!("M{} {middle} H{right} V{low} H{left} V{target} H{x2}", x1 + box_width);
+            let path =
+                format!("M{} {middle} H{right} V{low} H{left} V{target} H{x2}", x1 + box_width);
             (path, (right + left) / 2, low)
         };
-        let _ = write!(arrows, r#"<path d="{path}"/><text x="{x}" y="{}">{}</text>"#, y - 5, escaped(label));
+        let _ = write!(
+            arrows,
+            r#"<path d="{path}"/><text x="{x}" y="{}">{}</text>"#,
+            y - 5,
+            escaped(label)
+        );
     }
     let mut boxes = String::new();
     for (state, label) in definition.states().zip(labels) {
@@ -229,7 +250,11 @@ fn graph(
         );
     }
     let width = 2 * MARGIN + columns.len().saturating_sub(1) * column_width + box_width;
-    (format!(r#"<g class="arrows">{arrows}</g>{boxes}"#), width, MARGIN + rows * ROW + (back + 1) * LINE)
+    (
+        format!(r#"<g class="arrows">{arrows}</g>{boxes}"#),
+        width,
+        MARGIN + rows * ROW + (back + 1) * LINE,
+    )
 }
 
 const MARGIN: usize = 64;
@@ -248,7 +273,8 @@ const ROW: usize = 80;
 const LINE: usize = 28;
 /// The horizontal spacing of backward arrows between two columns, in pixels.
 const LANE_WIDTH: usize = 9;
-/// The number of backward arrows that fit side by side between two columns of states in the SVG diagram.
+/// The number of backward arrows that fit side by side between two columns of states in the SVG
+/// diagram.
 const LANES: usize = 5;
 /// How far an arrow between two states of the same column curves to the side, in pixels.
 const BEND: usize = 60;
@@ -281,7 +307,8 @@ fn escaped(text: &str) -> String {
 fn edges(definition: &Definition) -> Vec<Edge> {
     let edge = |from, label: &str, transition: &Transition| {
         let guard = transition.guard.iter().map(|guard| format!("if {}", guard.text));
-        let roles = (!transition.roles.is_empty()).then(|| format!("for {}", transition.roles.join(" or ")));
+        let roles = (!transition.roles.is_empty())
+            .then(|| format!("for {}", transition.roles.join(" or ")));
         let condition = guard.chain(roles).collect::<Vec<_>>().join(", ");
         Edge { from, to: transition.target, label: label.to_owned(), condition }
     };
@@ -289,7 +316,9 @@ fn edges(definition: &Definition) -> Vec<Edge> {
     let mut add = |from, handlers: &[(u16, Handler)]| {
         for (event, handler) in handlers {
             let Handler::Transitions(all) = handler else { continue };
-            edges.extend(all.iter().map(|transition| edge(from, definition.event_name(*event), transition)));
+            edges.extend(
+                all.iter().map(|transition| edge(from, definition.event_name(*event), transition)),
+            );
         }
     };
     for state in definition.states() {
@@ -310,7 +339,9 @@ fn edges(definition: &Definition) -> Vec<Edge> {
 /// Formats a duration in the syntax of a definition, as in `1h30m`.
 fn format_duration(mut left_ms: u64) -> String {
     let mut text = String::new();
-    for (unit, unit_ms) in [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)] {
+    for (unit, unit_ms) in
+        [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)]
+    {
         if left_ms >= unit_ms {
             let _ = write!(text, "{}{unit}", left_ms / unit_ms);
             left_ms %= unit_ms;
@@ -319,7 +350,8 @@ fn format_duration(mut left_ms: u64) -> String {
     text
 }
 
-/// The states with their distance from the initial state, the nearest first. States that no path reaches are last.
+/// The states with their distance from the initial state, the nearest first. States that no path
+/// reaches are last.
 fn ranked(definition: &Definition, edges: &[Edge]) -> Vec<(StateId, usize)> {
     let mut ranked = vec![(definition.initial(), 0)];
     let mut visited = 0;
@@ -327,7 +359,8 @@ fn ranked(definition: &Definition, edges: &[Edge]) -> Vec<(StateId, usize)> {
         let Some((state, rank)) = ranked.get(visited).copied() else {
             let is_new = |state: &StateId| ranked.iter().all(|(known, _)| known != state);
             let last = ranked.last().map_or(0, |(_, rank)| *rank);
-            let unreached = definition.states().find(is_new).expect("not all states were looked at");
+            let unreached =
+                definition.states().find(is_new).expect("not all states were looked at");
             ranked.push((unreached, last + 1));
             continue;
         };

@@ -32,7 +32,8 @@ pub struct Field {
     pub(crate) max_length: Option<i64>,
 }
 
-/// The constraint that a value violates. The message continues a sentence that starts with the field's name.
+/// The constraint that a value violates. The message continues a sentence that starts with the
+/// field's name.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FieldErrorKind {
     /// A required field of this type is missing.
@@ -95,7 +96,9 @@ impl Field {
             Data::String(text) if exceeds(text.len()) && exceeds(text.chars().count()) => {
                 Err(FieldErrorKind::TooLong(max_length))
             }
-            Data::List(items) if exceeds(items.len()) => Err(FieldErrorKind::TooManyItems(max_length)),
+            Data::List(items) if exceeds(items.len()) => {
+                Err(FieldErrorKind::TooManyItems(max_length))
+            }
             Data::Null | Data::Bool(_) | Data::Int(_) | Data::String(_) | Data::List(_) => Ok(()),
         }
     }
@@ -110,7 +113,11 @@ pub fn position(fields: &[Field], name: &str) -> Option<usize> {
 ///
 /// # Errors
 /// Returns the first undeclared, missing or invalid field.
-pub fn read_values(fields: &[Field], object: &Object, meter: &Meter) -> Result<Vec<Data>, FieldError> {
+pub fn read_values(
+    fields: &[Field],
+    object: &Object,
+    meter: &Meter,
+) -> Result<Vec<Data>, FieldError> {
     meter.charge(FIELD_COST * fields.len());
     if let Some(unknown) = object.keys().find(|name| position(fields, name).is_none()) {
         let field = unknown.chars().take(MAX_NAME_BYTES).collect();
@@ -154,7 +161,8 @@ pub fn size_cost(values: &[Data]) -> usize {
 
 /// Converts `values` to a JSON object, omitting optional fields that are not set.
 ///
-/// Keys are inserted in sorted order, so the order is the same with and without serde_json's `preserve_order`.
+/// Keys are inserted in sorted order, so the order is the same with and without serde_json's
+/// `preserve_order`.
 pub fn to_json(fields: &[Field], values: &[Data]) -> Map<String, serde_json::Value> {
     let set = fields.iter().zip(values).filter(|(_, value)| **value != Data::Null);
     set.map(|(field, value)| (field.name.clone(), value.to_json())).collect()

@@ -1,7 +1,9 @@
-//! The language in which Quorate state machines are declared: parser, checker, expressions and diagrams.
+//! The language in which Quorate state machines are declared: parser, checker, expressions and
+//! diagrams.
 //!
-//! [`parse`](fn@parse) turns TOML or JSON into an immutable [`Definition`], or into [`Diagnostic`]s that point into the source. The language is
-//! described in `docs/machines.md`. This crate does no I/O and does not depend on the replication engine.
+//! [`parse`](fn@parse) turns TOML or JSON into an immutable [`Definition`], or into [`Diagnostic`]s
+//! that point into the source. The language is described in `docs/machines.md`. This crate does no
+//! I/O and does not depend on the replication engine.
 //!
 //! ```
 //! use quorate_definition::{Format, parse};
@@ -19,8 +21,9 @@
 //! # Ok::<(), &str>(())
 //! ```
 //!
-//! A source passes through `syntax` (text to a tree with spans) and `check` (tree to a validated draft), which compiles guards and assignments with
-//! [`expr`]. At run time, [`object`] reads the JSON of a proposal, [`field`] validates its values, and [`meter`] bounds the work.
+//! A source passes through `syntax` (text to a tree with spans) and `check` (tree to a validated
+//! draft), which compiles guards and assignments with [`expr`]. At run time, [`object`] reads the
+//! JSON of a proposal, [`field`] validates its values, and [`meter`] bounds the work.
 
 #![forbid(unsafe_code)]
 
@@ -38,11 +41,14 @@ mod parse;
 mod suggest;
 mod syntax;
 
-pub use check::document::{MAX_DESCRIPTION_BYTES, MAX_EVENTS, MAX_STATES, MAX_TAGS, MAX_TRANSITIONS};
+pub use check::document::{
+    MAX_DESCRIPTION_BYTES, MAX_EVENTS, MAX_STATES, MAX_TAGS, MAX_TRANSITIONS,
+};
 pub use check::transitions::MAX_TIMEOUT_MS;
 pub use check::wording::quoted;
 pub use definition::{
-    BUILT_IN, Definition, Handler, InvalidDefinition, Migration, StateId, TimeoutDuration, Transition,
+    BUILT_IN, Definition, Handler, InvalidDefinition, Migration, StateId, TimeoutDuration,
+    Transition,
 };
 pub use diagnostic::{Diagnostic, Severity, Span};
 pub use hash::Hash;

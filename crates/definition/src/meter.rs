@@ -1,8 +1,10 @@
 //! Deterministic accounting of the work in `apply`.
 //!
-//! All other commands wait while an entry is applied, on every node and again at each restart. So every loop whose length depends on a command, a
-//! definition or the state charges a [`Meter`] and stops when its budget is spent. Work is counted, never timed, so that all nodes stop at the same
-//! point. One unit is roughly one operation of an expression. The costs decide outcomes: changing one changes the meaning of the log.
+//! All other commands wait while an entry is applied, on every node and again at each restart. So
+//! every loop whose length depends on a command, a definition or the state charges a [`Meter`] and
+//! stops when its budget is spent. Work is counted, never timed, so that all nodes stop at the same
+//! point. One unit is roughly one operation of an expression. The costs decide outcomes: changing
+//! one changes the meaning of the log.
 
 use std::cell::Cell;
 
@@ -22,8 +24,9 @@ pub const ITEMS_PER_UNIT: usize = 16;
 
 /// Counts the work of one log entry or one query.
 ///
-/// There are two budgets. The budget of the entry is checked only between steps (events, instances, steps of a transaction), so an entry can exceed it
-/// by one step, and the result of a step never depends on the work before it. The budget for expressions starts again with each instance.
+/// There are two budgets. The budget of the entry is checked only between steps (events, instances,
+/// steps of a transaction), so an entry can exceed it by one step, and the result of a step never
+/// depends on the work before it. The budget for expressions starts again with each instance.
 #[derive(Debug)]
 pub struct Meter {
     budget: usize,
@@ -49,7 +52,8 @@ impl Meter {
         self.spent.set(self.spent.get().saturating_add(cost));
     }
 
-    /// Charges for evaluating a part of an expression. Returns false if the budget for expressions is spent.
+    /// Charges for evaluating a part of an expression. Returns false if the budget for expressions
+    /// is spent.
     pub fn charge_expression(&self, cost: usize) -> bool {
         self.charge(cost);
         let left = self.expression_left.get();

@@ -52,10 +52,12 @@ pub fn check_name(text: &str) -> Result<(), NameError> {
 /// Checks an instance id.
 ///
 /// # Errors
-/// Fails if `text` is blank, is longer than 256 bytes, contains a control character, or is `.` or `..`.
+/// Fails if `text` is blank, is longer than 256 bytes, contains a control character, or is `.` or
+/// `..`.
 pub fn check_id(text: &str) -> Result<(), NameError> {
-    let is_invisible =
-        |c: char| c.is_whitespace() || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}');
+    let is_invisible = |c: char| {
+        c.is_whitespace() || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
+    };
     if text.chars().all(is_invisible) {
         return Err(NameError::BlankId);
     }

@@ -1,7 +1,9 @@
-//! Reads the JSON objects that commands carry: the `data` of a proposal and the `context` of a new instance.
+//! Reads the JSON objects that commands carry: the `data` of a proposal and the `context` of a new
+//! instance.
 //!
-//! This runs in `apply`, so it does not use `serde_json::Value`. Cargo unifies features, and `raw_value`, `arbitrary_precision` and
-//! `preserve_order` all change what a `Value` accepts or contains. Two builds of one release could then disagree about a command.
+//! This runs in `apply`, so it does not use `serde_json::Value`. Cargo unifies features, and
+//! `raw_value`, `arbitrary_precision` and `preserve_order` all change what a `Value` accepts or
+//! contains. Two builds of one release could then disagree about a command.
 //!
 //! Whatever is accepted here can be read back by serde_json with any of these features.
 
@@ -18,7 +20,8 @@ use crate::syntax::scanner::{Scanner, SyntaxError};
 /// The deepest nesting that serde_json reads.
 const MAX_NESTING: usize = 127;
 
-/// The members of a JSON object. A member is `None` if no field could hold it: a float, an object, or a nested or mixed list.
+/// The members of a JSON object. A member is `None` if no field could hold it: a float, an object,
+/// or a nested or mixed list.
 pub type Object = BTreeMap<String, Option<Data>>;
 
 /// The text is not an acceptable JSON object.
@@ -32,7 +35,8 @@ pub struct JsonError {
 /// Checks that `text` is a JSON object, without building it.
 ///
 /// # Errors
-/// Fails on a syntax error, on more than 127 levels of nesting, on a number outside the range of `f64`, and on a key that serde_json reserves.
+/// Fails on a syntax error, on more than 127 levels of nesting, on a number outside the range of
+/// `f64`, and on a key that serde_json reserves.
 pub fn check_object(text: &str) -> Result<(), JsonError> {
     document(text, |scanner| skip(scanner, 1))
 }
@@ -109,7 +113,11 @@ fn number(scanner: &mut Scanner<'_>) -> Result<Option<i64>, SyntaxError> {
 
 fn check_key(key: &str, span: Span) -> Result<(), SyntaxError> {
     if key.starts_with(RESERVED_KEY_PREFIX) {
-        return Err(SyntaxError { span, message: format!("reserved key {}", quoted(key)), hint: None });
+        return Err(SyntaxError {
+            span,
+            message: format!("reserved key {}", quoted(key)),
+            hint: None,
+        });
     }
     Ok(())
 }

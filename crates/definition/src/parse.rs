@@ -1,4 +1,5 @@
-//! Parses and checks a definition in TOML or JSON. It reports all errors and warnings, not only the first one.
+//! Parses and checks a definition in TOML or JSON. It reports all errors and warnings, not only the
+//! first one.
 
 use std::sync::Arc;
 
@@ -28,7 +29,8 @@ impl Checked {
     #[must_use]
     pub fn strict(mut self) -> Checked {
         let warnings = self.warnings.drain(..);
-        self.errors.extend(warnings.map(|warning| Diagnostic { severity: Severity::Error, ..warning }));
+        self.errors
+            .extend(warnings.map(|warning| Diagnostic { severity: Severity::Error, ..warning }));
         self.errors.sort_by_key(|error| error.span.start);
         if !self.errors.is_empty() {
             self.definition = None;
@@ -37,11 +39,13 @@ impl Checked {
     }
 }
 
-/// Parses and checks a definition of at most [`MAX_SOURCE_BYTES`]. Never panics, whatever the input.
+/// Parses and checks a definition of at most [`MAX_SOURCE_BYTES`]. Never panics, whatever the
+/// input.
 pub fn parse(text: &str, format: Format) -> Checked {
     let mut report = Report::new(format);
     if text.len() > MAX_SOURCE_BYTES {
-        let message = format!("definition is too large: {} bytes (limit {MAX_SOURCE_BYTES})", text.len());
+        let message =
+            format!("definition is too large: {} bytes (limit {MAX_SOURCE_BYTES})", text.len());
         report.error(Span::default(), "", message, None);
         return finish(None, report, text);
     }
@@ -66,7 +70,8 @@ pub fn parse_bytes(bytes: &[u8], format: Format) -> Checked {
         Ok(text) => parse(text, format),
         Err(error) => {
             let mut report = Report::new(format);
-            let valid = bytes.get(..error.valid_up_to()).and_then(|valid| std::str::from_utf8(valid).ok());
+            let valid =
+                bytes.get(..error.valid_up_to()).and_then(|valid| std::str::from_utf8(valid).ok());
             let valid = valid.unwrap_or("");
             let span = Span { start: valid.len(), end: valid.len() };
             report.error(span, "", "invalid UTF-8", None);

@@ -6,8 +6,12 @@ const MAX_EDITS: usize = 3;
 
 /// Returns the candidate closest to `word`, ignoring case. The first candidate wins a tie.
 ///
-/// A candidate qualifies if its edit distance (optimal string alignment) is at most a third of the word's length, rounded up, and at most 3.
-pub fn did_you_mean<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+/// A candidate qualifies if its edit distance (optimal string alignment) is at most a third of the
+/// word's length, rounded up, and at most 3.
+pub fn did_you_mean<'a>(
+    word: &str,
+    candidates: impl IntoIterator<Item = &'a str>,
+) -> Option<&'a str> {
     let length = word.chars().count();
     if length == 0 || length > MAX_WORD_CHARS {
         return None;

@@ -1,4 +1,5 @@
-//! What every node does for each command: decode it, apply it and encode the reply. Run with `cargo bench -p quorate-machine`.
+//! What every node does for each command: decode it, apply it and encode the reply. Run with
+//! `cargo bench -p quorate-machine`.
 
 #![allow(missing_docs, reason = "criterion's macros generate public functions")]
 
@@ -50,7 +51,8 @@ impl Bench {
     fn apply(&mut self, command: &Bytes) -> Reply {
         self.index += 1;
         let context = Context::new(EntryId { term: Term(1), index: Index(self.index) }, self.index);
-        let reply = self.registry.apply(&context, Command::decode(command).expect("the command is valid"));
+        let reply =
+            self.registry.apply(&context, Command::decode(command).expect("the command is valid"));
         self.reply.clear();
         reply.encode(&mut self.reply);
         reply

@@ -1,7 +1,9 @@
-//! Declared state machines as a replicated [`StateMachine`](quorate_replica::state_machine::StateMachine).
+//! Declared state machines as a replicated
+//! [`StateMachine`](quorate_replica::state_machine::StateMachine).
 //!
-//! The [`Registry`] holds every [`Definition`] and its instances. A [`Command`] changes it and yields a [`Reply`]. The crate is deterministic: it
-//! does no I/O, and its only clock is the timestamp of the log entry.
+//! The [`Registry`] holds every [`Definition`] and its instances. A [`Command`] changes it and
+//! yields a [`Reply`]. The crate is deterministic: it does no I/O, and its only clock is the
+//! timestamp of the log entry.
 //!
 //! | module | contents |
 //! |---|---|
@@ -26,13 +28,16 @@ pub use apply::payload::Payload;
 pub use command::error::CheckError;
 pub use command::reason::{FieldSource, Reason};
 pub use command::reply::{
-    DefineOutcome, Defined, InstanceState, Migrated, Rejected, Reply, TableChanged, TakenReply, Transacted,
+    DefineOutcome, Defined, InstanceState, Migrated, Rejected, Reply, TableChanged, TakenReply,
+    Transacted,
 };
-pub use command::signed::{MAX_SIGNED_BYTES, SignatureError, SignedProposal, Statement, verify_signature};
+pub use command::signed::{
+    MAX_SIGNED_BYTES, SignatureError, SignedProposal, Statement, verify_signature,
+};
 pub use command::table_outcome::TableOutcome;
 pub use command::{
-    Command, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, ProposeCommand, TakeCommand,
-    Trigger,
+    Command, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, ProposeCommand,
+    TakeCommand, Trigger,
 };
 pub use limits::Limits;
 pub use quorate_api::feed::{EventFilter, LogPosition};
@@ -43,13 +48,18 @@ pub use quorate_definition::expr::{EvalError, EvalErrorKind, Type};
 pub use quorate_definition::field::{FieldError, FieldErrorKind};
 pub use quorate_definition::meter::Meter;
 pub use quorate_definition::{
-    BUILT_IN, Checked, Definition, Diagnostic, Format, Hash, MAX_ID_BYTES, MAX_NAME_BYTES, MAX_SOURCE_BYTES,
-    NameError, Severity, StateId, check_id, check_name, diagram, did_you_mean, parse, parse_bytes,
+    BUILT_IN, Checked, Definition, Diagnostic, Format, Hash, MAX_ID_BYTES, MAX_NAME_BYTES,
+    MAX_SOURCE_BYTES, NameError, Severity, StateId, check_id, check_name, diagram, did_you_mean,
+    parse, parse_bytes,
 };
 pub use registry::{MAX_FEATURE_LEVEL, Registry};
 pub use store::feed::{FeedEvent, FeedPage};
 pub use store::instance::StateChange;
-pub use store::principals::{AccessChange, MAX_GRANTS, Principal, Principals, PublicKey, Requester};
+pub use store::principals::{
+    AccessChange, MAX_GRANTS, Principal, Principals, PublicKey, Requester,
+};
 pub use store::query::{Filter, MAX_LIST_SCAN, QueryError};
-pub use store::webhooks::{MAX_WEBHOOK_ERROR_BYTES, MAX_WEBHOOKS, Webhook, WebhookChange, Webhooks};
+pub use store::webhooks::{
+    MAX_WEBHOOK_ERROR_BYTES, MAX_WEBHOOKS, Webhook, WebhookChange, Webhooks,
+};
 pub use wire::snapshot::snapshot_totals;

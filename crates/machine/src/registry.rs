@@ -19,12 +19,15 @@ use crate::wire::snapshot;
 
 /// The highest feature level that this release of the registry supports.
 ///
-/// A release that adds a command or changes the effect of one must raise it, and must keep the old behavior while the cluster's level is lower.
+/// A release that adds a command or changes the effect of one must raise it, and must keep the old
+/// behavior while the cluster's level is lower.
 pub const MAX_FEATURE_LEVEL: u16 = 1;
 
-/// The replicated state: all machines and their instances, the change feed, principals and webhooks.
+/// The replicated state: all machines and their instances, the change feed, principals and
+/// webhooks.
 ///
-/// The built-in machine `lifecycle` always exists. Commands arrive through [`StateMachine::apply`]; the inherent methods are queries.
+/// The built-in machine `lifecycle` always exists. Commands arrive through [`StateMachine::apply`];
+/// the inherent methods are queries.
 ///
 /// ```
 /// let registry = quorate_machine::Registry::new();
@@ -47,7 +50,8 @@ pub struct Registry {
     observer: Observer,
 }
 
-/// The callback of [`Registry::observe_principals`]. It belongs to one node and is not replicated, so a clone does not inherit it.
+/// The callback of [`Registry::observe_principals`]. It belongs to one node and is not replicated,
+/// so a clone does not inherit it.
 #[derive(Default)]
 struct Observer(Option<Box<ObserverFn>>);
 
@@ -109,10 +113,11 @@ impl Registry {
         self.principals.clone()
     }
 
-    /// Registers a callback that receives the principals after each successful change to them, and after each `restore`.
+    /// Registers a callback that receives the principals after each successful change to them, and
+    /// after each `restore`.
     ///
-    /// It runs inside `apply`, before the reply is sent, so it must not block. It replaces any earlier callback, and clones of the registry do not
-    /// inherit it.
+    /// It runs inside `apply`, before the reply is sent, so it must not block. It replaces any
+    /// earlier callback, and clones of the registry do not inherit it.
     pub fn observe_principals(&mut self, observer: impl Fn(&Principals) + Send + Sync + 'static) {
         self.observer = Observer(Some(Box::new(observer)));
     }
@@ -154,8 +159,9 @@ impl StateMachine for Registry {
         self.feed.evict_to_fit(self.limits.max_feed_bytes);
     }
 
-    /// Takes a cheap copy-on-write snapshot. It copies only pointers to chunks of instances: a few thousand pointers for a million instances. A chunk
-    /// or an instance is copied only if it changes before the snapshot is written.
+    /// Takes a cheap copy-on-write snapshot. It copies only pointers to chunks of instances: a few
+    /// thousand pointers for a million instances. A chunk or an instance is copied only if it
+    /// changes before the snapshot is written.
     fn snapshot(&self, _level: u16) -> Snapshot {
         let copy = Registry {
             limits: self.limits.clone(),

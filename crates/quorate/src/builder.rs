@@ -109,9 +109,9 @@ impl<S: StateMachine> NodeBuilder<S> {
 
     /// Sets the token that all initial members share. Defaults to `"quorate"`.
     ///
-    /// A node only forms or adopts a cluster that has the same token, which keeps nodes from joining
-    /// the wrong cluster by accident. The token does not authenticate peers; use [`tls`](Self::tls)
-    /// for that.
+    /// A node only forms or adopts a cluster that has the same token, which keeps nodes from
+    /// joining the wrong cluster by accident. The token does not authenticate peers; use
+    /// [`tls`](Self::tls) for that.
     pub fn cluster_token(mut self, token: impl Into<String>) -> Self {
         self.options.cluster_token = token.into();
         self
@@ -122,8 +122,8 @@ impl<S: StateMachine> NodeBuilder<S> {
     ///
     /// Every initial member needs the same ids. Host names are resolved on each connection attempt.
     ///
-    /// A new cluster forms once *all* of these nodes are running. From then on a majority is enough,
-    /// and a node that loses its data directory rejoins automatically.
+    /// A new cluster forms once *all* of these nodes are running. From then on a majority is
+    /// enough, and a node that loses its data directory rejoins automatically.
     pub fn peers<A: Into<String>>(mut self, peers: impl IntoIterator<Item = (NodeId, A)>) -> Self {
         self.options.peers = peers.into_iter().map(|(id, address)| (id, address.into())).collect();
         self
@@ -139,8 +139,8 @@ impl<S: StateMachine> NodeBuilder<S> {
         self
     }
 
-    /// Sets the address to bind for peer connections, such as `0.0.0.0:7481`. Defaults to this node's
-    /// address in [`peers`](Self::peers), or to a free port on the loopback interface.
+    /// Sets the address to bind for peer connections, such as `0.0.0.0:7481`. Defaults to this
+    /// node's address in [`peers`](Self::peers), or to a free port on the loopback interface.
     pub fn listen(mut self, address: impl Into<String>) -> Self {
         self.options.listen = Listen::Address(address.into());
         self
@@ -152,8 +152,8 @@ impl<S: StateMachine> NodeBuilder<S> {
         self
     }
 
-    /// Sets the address (`host:port`) that a joined node announces to its peers. Use it when the node
-    /// has moved since [`Node::add_member`].
+    /// Sets the address (`host:port`) that a joined node announces to its peers. Use it when the
+    /// node has moved since [`Node::add_member`].
     ///
     /// A node that is listed in [`peers`](Self::peers) announces that address instead.
     pub fn advertise(mut self, address: impl Into<String>) -> Self {
@@ -183,8 +183,8 @@ impl<S: StateMachine> NodeBuilder<S> {
         self
     }
 
-    /// Skips a log entry on which `apply` panics, and which would otherwise stop every node on every
-    /// start.
+    /// Skips a log entry on which `apply` panics, and which would otherwise stop every node on
+    /// every start.
     ///
     /// `name` has the form `term:index:checksum`; copy it from [`NodeError::Panicked`]. The skipped
     /// proposal fails with [`ProposeError::Malformed`], even if it is retried with its request id.
@@ -203,8 +203,8 @@ impl<S: StateMachine> NodeBuilder<S> {
 
     /// Opens or creates the data directory, and starts the node on threads of its own.
     ///
-    /// `machine` is the initial state, and must be the same on every node and on every start. The node
-    /// brings it up to date from the latest snapshot and the log.
+    /// `machine` is the initial state, and must be the same on every node and on every start. The
+    /// node brings it up to date from the latest snapshot and the log.
     ///
     /// Returns without waiting for a leader; see [`Node::ready`].
     ///
@@ -224,8 +224,8 @@ impl NodeOptions {
         own.map_or(ANY_LOCAL_PORT, |(_, address)| address)
     }
 
-    /// Checks the options, and returns the initial members with their addresses. A node that joins a
-    /// cluster has none.
+    /// Checks the options, and returns the initial members with their addresses. A node that joins
+    /// a cluster has none.
     pub(crate) fn validate(&self) -> Result<BTreeMap<NodeId, String>, ConfigError> {
         self.config.validate()?;
         if let Some(tls) = &self.tls {
@@ -249,7 +249,9 @@ impl NodeOptions {
         }
         if !members.contains_key(&self.id) {
             let id = self.id.get();
-            return invalid(format!("node {id} is not among the members: the list must include this node"));
+            return invalid(format!(
+                "node {id} is not among the members: the list must include this node"
+            ));
         }
         Ok(members)
     }

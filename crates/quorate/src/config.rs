@@ -8,7 +8,8 @@ use quorate_transport::{MAX_WIRE_VERSION, MIN_WIRE_VERSION};
 
 use crate::error::ConfigError;
 
-/// Half of a network frame: a message may exceed `max_append_bytes` by one command, and must still fit.
+/// Half of a network frame: a message may exceed `max_append_bytes` by one command, and must still
+/// fit.
 const MAX_COMMAND_BYTES: usize = 8 << 20;
 /// This much may be written to one segment at once.
 const MAX_WRITE_BYTES: usize = 256 << 20;
@@ -42,31 +43,32 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 pub struct Config {
     /// The resolution of all protocol timers. Other durations are rounded down to whole ticks.
     ///
-    /// Defaults to 10 ms; the minimum is 1 ms. A shorter tick makes timers more precise, and wakes the node
-    /// more often.
+    /// Defaults to 10 ms; the minimum is 1 ms. A shorter tick makes timers more precise, and wakes
+    /// the node more often.
     pub tick: Duration,
-    /// How long a follower waits without hearing from the leader before it starts an election. Each wait is
-    /// randomized between this value and twice this value.
+    /// How long a follower waits without hearing from the leader before it starts an election. Each
+    /// wait is randomized between this value and twice this value.
     ///
-    /// Defaults to 1 s, and must be at least three heartbeats. A lower value replaces a hung leader sooner,
-    /// but lets shorter disk or network stalls cause needless elections.
+    /// Defaults to 1 s, and must be at least three heartbeats. A lower value replaces a hung leader
+    /// sooner, but lets shorter disk or network stalls cause needless elections.
     pub election_timeout: Duration,
     /// The interval between the leader's heartbeats.
     ///
-    /// Defaults to 100 ms, and must be at least one tick. Each heartbeat costs one small round trip per peer.
+    /// Defaults to 100 ms, and must be at least one tick. Each heartbeat costs one small round trip
+    /// per peer.
     pub heartbeat: Duration,
-    /// How strongly this node is preferred as leader, from 0 to 100. While the cluster is idle, leadership
-    /// moves to a healthy, up-to-date voter with a higher priority. A node with priority 0 only leads if no
-    /// other node can.
+    /// How strongly this node is preferred as leader, from 0 to 100. While the cluster is idle,
+    /// leadership moves to a healthy, up-to-date voter with a higher priority. A node with priority
+    /// 0 only leads if no other node can.
     ///
     /// Defaults to 100. Proposals wait briefly during each move.
     pub priority: u8,
-    /// How long a proposal waits for its reply. It then fails with `TimedOut`, or with `NoLeader` if it never
-    /// left this node.
+    /// How long a proposal waits for its reply. It then fails with `TimedOut`, or with `NoLeader`
+    /// if it never left this node.
     ///
-    /// Defaults to 10 s, and must be at least `election_timeout`. Values above 30 s act as 30 s, because the
-    /// node's own retries are only deduplicated for that long. A longer timeout rides out longer outages, but
-    /// more proposals pile up meanwhile.
+    /// Defaults to 10 s, and must be at least `election_timeout`. Values above 30 s act as 30 s,
+    /// because the node's own retries are only deduplicated for that long. A longer timeout rides
+    /// out longer outages, but more proposals pile up meanwhile.
     pub proposal_timeout: Duration,
     /// How long a linearizable read waits for confirmation before it fails with `TimedOut`.
     ///
@@ -76,106 +78,115 @@ pub struct Config {
     ///
     /// Defaults to [`ReadMode::ReadIndex`].
     pub read_mode: ReadMode,
-    /// With [`ReadMode::Lease`], how much faster one node's clock may run than another's, in percent. The
-    /// leader shortens its lease to `election_timeout / (1 + percent / 100)`, minus 1 ms.
+    /// With [`ReadMode::Lease`], how much faster one node's clock may run than another's, in
+    /// percent. The leader shortens its lease to `election_timeout / (1 + percent / 100)`, minus
+    /// 1 ms.
     ///
-    /// Defaults to 10, and must be between 1 and 100. If the real drift is larger, a read may miss recent
-    /// writes; writes stay safe.
+    /// Defaults to 10, and must be between 1 and 100. If the real drift is larger, a read may miss
+    /// recent writes; writes stay safe.
     pub max_clock_drift_percent: u64,
-    /// The capacity of the event loop's inbox, in events. When it is full, calls fail with `Overloaded` and
-    /// peers are slowed down by TCP.
+    /// The capacity of the event loop's inbox, in events. When it is full, calls fail with
+    /// `Overloaded` and peers are slowed down by TCP.
     ///
     /// Defaults to 16,384. A larger inbox absorbs larger bursts, and adds latency under overload.
     pub max_inbox_len: usize,
-    /// The total size of the commands in the inbox, in bytes, above which proposals fail with `Overloaded`.
+    /// The total size of the commands in the inbox, in bytes, above which proposals fail with
+    /// `Overloaded`.
     ///
     /// Defaults to 64 MiB, and must be at least `max_command_bytes`. This memory is part of
     /// `max_pending_bytes`.
     pub max_inbox_bytes: usize,
-    /// The maximum number of events that the event loop handles in one turn. They share one disk write.
+    /// The maximum number of events that the event loop handles in one turn. They share one disk
+    /// write.
     ///
-    /// Defaults to 256. Longer turns make larger batches; shorter ones let the disk and the peers start on one
-    /// batch while the loop prepares the next.
+    /// Defaults to 256. Longer turns make larger batches; shorter ones let the disk and the peers
+    /// start on one batch while the loop prepares the next.
     pub max_turn_len: usize,
     /// The maximum size of an encoded command, in bytes. Larger commands fail with `TooLarge`.
     ///
     /// Defaults to 1 MiB; the maximum is 8 MiB. A large command delays every command behind it.
     pub max_command_bytes: usize,
-    /// The total size of local callers' commands that have no reply yet, in bytes, above which proposals fail
-    /// with `Overloaded`. Commands forwarded by peers do not count.
+    /// The total size of local callers' commands that have no reply yet, in bytes, above which
+    /// proposals fail with `Overloaded`. Commands forwarded by peers do not count.
     ///
-    /// Defaults to 64 MiB, and must be at least `max_command_bytes`. The node may use this much memory.
+    /// Defaults to 64 MiB, and must be at least `max_command_bytes`. The node may use this much
+    /// memory.
     pub max_pending_bytes: usize,
     /// The total size of a leader's uncommitted entries, in bytes, above which proposals fail with
     /// `Overloaded`.
     ///
-    /// Defaults to 64 MiB, and must be between `max_command_bytes` and 256 MiB. A leader that has lost its
-    /// quorum may use this much memory.
+    /// Defaults to 64 MiB, and must be between `max_command_bytes` and 256 MiB. A leader that has
+    /// lost its quorum may use this much memory.
     pub max_uncommitted_bytes: usize,
-    /// The size of the in-memory cache of recent entries, in bytes. A follower that lags by more is served
-    /// from disk.
+    /// The size of the in-memory cache of recent entries, in bytes. A follower that lags by more is
+    /// served from disk.
     ///
-    /// Defaults to 64 MiB, and must be at least `max_command_bytes`. The node may use twice this much memory
-    /// while its disk or state machine is behind.
+    /// Defaults to 64 MiB, and must be at least `max_command_bytes`. The node may use twice this
+    /// much memory while its disk or state machine is behind.
     pub max_window_bytes: usize,
-    /// The size of the entries in one message to a peer, in bytes. A message always has at least one entry.
+    /// The size of the entries in one message to a peer, in bytes. A message always has at least
+    /// one entry.
     ///
-    /// Defaults to 1 MiB; the maximum is 8 MiB. Larger messages have less overhead, but delay heartbeats on a
-    /// slow link.
+    /// Defaults to 1 MiB; the maximum is 8 MiB. Larger messages have less overhead, but delay
+    /// heartbeats on a slow link.
     pub max_append_bytes: usize,
     /// The maximum number of unacknowledged messages with entries, per peer.
     ///
     /// Defaults to 64. A deeper pipeline hides more network latency, and resends more after a loss.
     pub max_inflight_appends: usize,
-    /// The total size of unacknowledged entries, per peer, in bytes. Replication cannot go faster than this
-    /// much per round trip.
+    /// The total size of unacknowledged entries, per peer, in bytes. Replication cannot go faster
+    /// than this much per round trip.
     ///
     /// Defaults to 16 MiB; the maximum is 256 MiB. The leader may buffer this much for each peer.
     pub max_inflight_bytes: usize,
-    /// The capacity of each connection's send queue, in messages. When it is full, messages are dropped and
-    /// Raft resends them.
+    /// The capacity of each connection's send queue, in messages. When it is full, messages are
+    /// dropped and Raft resends them.
     ///
-    /// Defaults to 4,096, and must exceed `max_inflight_appends`. Each queue is also limited to 64 MiB.
+    /// Defaults to 4,096, and must exceed `max_inflight_appends`. Each queue is also limited to
+    /// 64 MiB.
     pub max_peer_queue_len: usize,
     /// The size of a log segment file, in bytes.
     ///
-    /// Defaults to 16 MiB. Must be a multiple of 512, at least twice `max_command_bytes` plus 64 KiB, and at
-    /// most 1 GiB. The current and the next segment are preallocated, and compaction frees whole segments.
+    /// Defaults to 16 MiB. Must be a multiple of 512, at least twice `max_command_bytes` plus
+    /// 64 KiB, and at most 1 GiB. The current and the next segment are preallocated, and compaction
+    /// frees whole segments.
     pub segment_bytes: u64,
-    /// How much the log must grow before the node takes a snapshot, in bytes. If the last snapshot is larger
-    /// than this, its size is used instead.
+    /// How much the log must grow before the node takes a snapshot, in bytes. If the last snapshot
+    /// is larger than this, its size is used instead.
     ///
-    /// Defaults to 64 MiB. A lower value saves disk space and shortens restarts, but writes the whole state
-    /// more often.
+    /// Defaults to 64 MiB. A lower value saves disk space and shortens restarts, but writes the
+    /// whole state more often.
     pub min_snapshot_log_bytes: u64,
-    /// A second snapshot trigger, for small commands: the log has grown by this many entries, and by at least a
-    /// quarter of the size of the last snapshot.
+    /// A second snapshot trigger, for small commands: the log has grown by this many entries, and
+    /// by at least a quarter of the size of the last snapshot.
     ///
     /// Defaults to 500,000. The trade-off is the same as for `min_snapshot_log_bytes`.
     pub min_snapshot_entries: u64,
     /// The rate at which this node sends snapshots to all peers together, in bytes per second.
     ///
-    /// Defaults to 64 MiB; the minimum is 1,000. A higher rate brings a new node up sooner, and competes with
-    /// replication for disk and network bandwidth.
+    /// Defaults to 64 MiB; the minimum is 1,000. A higher rate brings a new node up sooner, and
+    /// competes with replication for disk and network bandwidth.
     pub snapshot_send_bytes_per_second: u64,
     /// The size of the chunks in which snapshots are checksummed and sent, in bytes.
     ///
-    /// Defaults to 256 KiB; the maximum is 4 MiB. A transfer keeps eight chunks in flight, so larger chunks are
-    /// faster on a long link, and use more memory.
+    /// Defaults to 256 KiB; the maximum is 4 MiB. A transfer keeps eight chunks in flight, so
+    /// larger chunks are faster on a long link, and use more memory.
     pub snapshot_chunk_bytes: usize,
-    /// How far entry timestamps may deviate from the wall clocks of a quorum. A clock that is off by more is
-    /// logged as a warning. Safety never depends on timestamps.
+    /// How far entry timestamps may deviate from the wall clocks of a quorum. A clock that is off
+    /// by more is logged as a warning. Safety never depends on timestamps.
     ///
-    /// Defaults to 1 s, and must be at least three heartbeats. Synchronized clocks agree far more closely, but a
-    /// peer's last report of its time may be ten heartbeats old.
+    /// Defaults to 1 s, and must be at least three heartbeats. Synchronized clocks agree far more
+    /// closely, but a peer's last report of its time may be ten heartbeats old.
     pub max_clock_skew: Duration,
-    /// The newest version of the wire protocol that this node offers. Each connection uses the newest version
-    /// that both ends support, so upgrades need no change here.
+    /// The newest version of the wire protocol that this node offers. Each connection uses the
+    /// newest version that both ends support, so upgrades need no change here.
     ///
-    /// Defaults to the newest version in this release. A lower value makes the node behave like an older one.
+    /// Defaults to the newest version in this release. A lower value makes the node behave like an
+    /// older one.
     pub max_wire_version: u16,
-    /// Caps the feature level that this node reports. The cluster only raises its level once all members report
-    /// a higher one, so the cap keeps a downgrade possible, and new features disabled.
+    /// Caps the feature level that this node reports. The cluster only raises its level once all
+    /// members report a higher one, so the cap keeps a downgrade possible, and new features
+    /// disabled.
     ///
     /// Defaults to `None`, which reports
     /// [`StateMachine::max_feature_level`](crate::StateMachine::max_feature_level).
@@ -190,17 +201,17 @@ pub struct Config {
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
 #[non_exhaustive]
 pub enum ReadMode {
-    /// Exchange heartbeats with a quorum, once for all waiting reads (Raft thesis, section 6.4). Costs a network
-    /// round trip, and does not depend on clocks.
+    /// Exchange heartbeats with a quorum, once for all waiting reads (Raft thesis, section 6.4).
+    /// Costs a network round trip, and does not depend on clocks.
     #[default]
     ReadIndex,
-    /// Skip the round trip while a quorum has promised not to vote for another node (section 6.4.1), and fall
-    /// back to `ReadIndex` otherwise. Requires that clocks run at the same rate, within
-    /// [`Config::max_clock_drift_percent`].
+    /// Skip the round trip while a quorum has promised not to vote for another node (section
+    /// 6.4.1), and fall back to `ReadIndex` otherwise. Requires that clocks run at the same rate,
+    /// within [`Config::max_clock_drift_percent`].
     ///
-    /// A node that starts does not vote for one election timeout, because an earlier promise may still hold.
-    /// Before you switch a node back to `ReadIndex` or shorten its `election_timeout`, keep it stopped for the
-    /// old election timeout.
+    /// A node that starts does not vote for one election timeout, because an earlier promise may
+    /// still hold. Before you switch a node back to `ReadIndex` or shorten its `election_timeout`,
+    /// keep it stopped for the old election timeout.
     Lease,
 }
 
@@ -241,7 +252,11 @@ impl Default for Config {
 
 /// Fails with "`setting` must be `requirement`" unless `holds`.
 fn require(setting: &'static str, holds: bool, requirement: &str) -> Result<(), ConfigError> {
-    if holds { Ok(()) } else { Err(ConfigError::new(setting, format!("{setting} must be {requirement}"))) }
+    if holds {
+        Ok(())
+    } else {
+        Err(ConfigError::new(setting, format!("{setting} must be {requirement}")))
+    }
 }
 
 impl Config {
@@ -303,8 +318,9 @@ impl Config {
         )?;
         require(
             "heartbeat",
-            self.lease()
-                .is_none_or(|lease| self.heartbeat < Duration::from_micros(lease.lease_us(lease.promise_us))),
+            self.lease().is_none_or(|lease| {
+                self.heartbeat < Duration::from_micros(lease.lease_us(lease.promise_us))
+            }),
             "shorter than the lease, which is election_timeout / (1 + max_clock_drift_percent / 100) minus 1 ms",
         )
     }
@@ -318,9 +334,10 @@ impl Config {
         ] {
             require(setting, value > 0, "at least 1")?;
         }
-        for (setting, bytes) in
-            [("max_command_bytes", self.max_command_bytes), ("max_append_bytes", self.max_append_bytes)]
-        {
+        for (setting, bytes) in [
+            ("max_command_bytes", self.max_command_bytes),
+            ("max_append_bytes", self.max_append_bytes),
+        ] {
             require(setting, bytes <= MAX_COMMAND_BYTES, "at most 8 MiB, half of a network frame")?;
         }
         for (setting, bytes) in [
@@ -369,13 +386,14 @@ impl Config {
         )
     }
 
-    /// Returns the lease settings if leases are enabled. A follower's promise not to vote lasts for the minimum
-    /// election timeout, so it never delays an election.
+    /// Returns the lease settings if leases are enabled. A follower's promise not to vote lasts for
+    /// the minimum election timeout, so it never delays an election.
     pub(crate) fn lease(&self) -> Option<LeaseConfig> {
         let promise = self.duration_of(self.ticks(self.election_timeout));
         let promise_us = u64::try_from(promise.as_micros()).unwrap_or(u64::MAX);
         let max_clock_drift_percent = self.max_clock_drift_percent;
-        (self.read_mode == ReadMode::Lease).then_some(LeaseConfig { promise_us, max_clock_drift_percent })
+        (self.read_mode == ReadMode::Lease)
+            .then_some(LeaseConfig { promise_us, max_clock_drift_percent })
     }
 
     /// Applies `max_feature_level` and `max_engine_level` to the level that the binary supports.
@@ -398,7 +416,9 @@ impl Config {
 
     /// Converts a duration to ticks, at least one.
     pub(crate) fn ticks(&self, duration: Duration) -> u64 {
-        u64::try_from(duration.as_micros() / self.tick.as_micros().max(1)).unwrap_or(u64::MAX).max(1)
+        u64::try_from(duration.as_micros() / self.tick.as_micros().max(1))
+            .unwrap_or(u64::MAX)
+            .max(1)
     }
 }
 
@@ -414,8 +434,8 @@ mod tests {
         error.setting()
     }
 
-    /// Valid settings must not stall replication (with an entry that fits in no frame), create a file that
-    /// recovery rejects, or cause a panic.
+    /// Valid settings must not stall replication (with an entry that fits in no frame), create a
+    /// file that recovery rejects, or cause a panic.
     #[test]
     fn settings_that_would_break_a_running_cluster_are_rejected() {
         let with = |change: fn(&mut Config)| {
@@ -468,7 +488,9 @@ mod tests {
             ..Config::default()
         };
         assert_eq!(with_tick(10).validate(), Ok(()), "the lease is 14 ms");
-        assert!(with_tick(1).validate().expect_err("the lease is 0.5 ms").to_string().contains("lease"));
+        assert!(
+            with_tick(1).validate().expect_err("the lease is 0.5 ms").to_string().contains("lease")
+        );
     }
 
     /// docs/limits.md must list each limit with its default value.

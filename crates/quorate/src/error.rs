@@ -48,8 +48,8 @@ pub enum StartError {
         /// The underlying error.
         source: io::Error,
     },
-    /// The data directory is locked, read-only or damaged, belongs to another node or cluster, or was
-    /// written by a newer binary.
+    /// The data directory is locked, read-only or damaged, belongs to another node or cluster, or
+    /// was written by a newer binary.
     #[error("cannot use the data directory {}: {source}{}", .directory.display(), start_hint(.source))]
     Data {
         /// The path of the data directory.
@@ -85,7 +85,8 @@ pub enum NodeError {
     #[error("the node was stopped")]
     Stopped,
     /// Reading or writing the data directory failed, so its contents can no longer be trusted.
-    /// Acknowledged writes are safe on the quorum. Repair or replace the disk, then restart the node.
+    /// Acknowledged writes are safe on the quorum. Repair or replace the disk, then restart the
+    /// node.
     #[error("the node stopped because the disk failed: {}{}", .0, storage_hint(.0))]
     Storage(#[source] Arc<LogError>),
     /// A thread panicked, either in your state machine or because of a bug in Quorate. A panic in
@@ -105,8 +106,8 @@ pub enum NodeError {
         /// The name of the thread that fell behind.
         component: &'static str,
     },
-    /// The cluster uses a feature level or snapshot format that this binary does not support. Nothing
-    /// is lost: restart the node with the same binary as its peers.
+    /// The cluster uses a feature level or snapshot format that this binary does not support.
+    /// Nothing is lost: restart the node with the same binary as its peers.
     #[error("the node stopped because its binary is too old: {0}")]
     BinaryTooOld(#[source] Arc<dyn Error + Send + Sync>),
     /// [`StateMachine::restore`](crate::StateMachine::restore) failed on an intact snapshot from a
@@ -115,13 +116,13 @@ pub enum NodeError {
     Restore(#[source] Arc<LogError>),
     /// This node's state differs from that of a quorum after applying the same entries.
     ///
-    /// Either `apply` is not deterministic (it uses a clock, randomness, I/O or the iteration order of
-    /// a hash map), the nodes run different binaries, or the hardware is faulty. The data directory
-    /// is marked so that the node cannot start from it again. Fix the cause, then start the node with
-    /// an empty directory.
+    /// Either `apply` is not deterministic (it uses a clock, randomness, I/O or the iteration order
+    /// of a hash map), the nodes run different binaries, or the hardware is faulty. The data
+    /// directory is marked so that the node cannot start from it again. Fix the cause, then start
+    /// the node with an empty directory.
     ///
-    /// Nodes compare a hash of all replies every 64 entries, so a difference that affects no reply goes
-    /// undetected.
+    /// Nodes compare a hash of all replies every 64 entries, so a difference that affects no reply
+    /// goes undetected.
     #[error(
         "the node stopped because its state differs from that of a quorum {peers:?} after entry {index}. Either `apply` is not \
          deterministic, the nodes run different binaries, or the hardware is faulty. Fix the cause, then start the node with an \
@@ -133,7 +134,8 @@ pub enum NodeError {
         /// The nodes that disagree with this one.
         peers: Vec<NodeId>,
     },
-    /// Another process was started on a copy of this node's data directory, and the peers accepted it.
+    /// Another process was started on a copy of this node's data directory, and the peers accepted
+    /// it.
     #[error(
         "the node stopped because another process is running on a copy of its data directory, and node {} has accepted that \
          process. Keep one of the two directories and delete the other",
@@ -143,8 +145,8 @@ pub enum NodeError {
         /// The peer that rejected this process.
         by: NodeId,
     },
-    /// The node found its cluster after [`NodeBuilder::start`](crate::NodeBuilder::start) had returned,
-    /// and then failed to create its log or its threads.
+    /// The node found its cluster after [`NodeBuilder::start`](crate::NodeBuilder::start) had
+    /// returned, and then failed to create its log or its threads.
     #[error("the node could not finish starting: {0}")]
     Bootstrap(#[source] Arc<StartError>),
     /// A thread exited without an error. Reported only when no other cause is known.
@@ -169,7 +171,8 @@ impl NodeError {
     }
 }
 
-/// The status of a member is unavailable. See [`Node::cluster_status`](crate::Node::cluster_status).
+/// The status of a member is unavailable. See
+/// [`Node::cluster_status`](crate::Node::cluster_status).
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StatusError {
@@ -207,19 +210,26 @@ pub enum BackupError {
     )]
     SnapshotFailed,
     /// The latest snapshot is unreadable. The node is replacing it.
-    #[error("cannot read the latest snapshot of this node ({0}): a new one is being taken, so retry")]
+    #[error(
+        "cannot read the latest snapshot of this node ({0}): a new one is being taken, so retry"
+    )]
     Unreadable(#[source] io::Error),
 }
 
-/// Tells whether restoring the snapshot that ends at `last` failed because of the file or because of
-/// the state machine.
+/// Tells whether restoring the snapshot that ends at `last` failed because of the file or because
+/// of the state machine.
 pub(crate) fn classify_restore_error(last: EntryId, error: &io::Error) -> LogError {
     let file = format!("the snapshot up to {last}");
     if error.kind() == io::ErrorKind::Unsupported {
         return LogError::StateUnreadable { file, reason: error.to_string() };
     }
-    if error.raw_os_error().is_some() || error.get_ref().is_some_and(|cause| cause.is::<LogError>()) {
-        return LogError::Corrupt { file, offset: 0, reason: format!("cannot read the state: {error}") };
+    if error.raw_os_error().is_some() || error.get_ref().is_some_and(|cause| cause.is::<LogError>())
+    {
+        return LogError::Corrupt {
+            file,
+            offset: 0,
+            reason: format!("cannot read the state: {error}"),
+        };
     }
     let hint = "Run the binary that wrote the snapshot, or fix `StateMachine::restore`";
     LogError::StateUnreadable { file, reason: format!("cannot restore the state: {error}. {hint}") }
@@ -249,8 +259,11 @@ mod tests {
 
     #[test]
     fn only_read_errors_count_as_snapshot_corruption() {
-        let corrupt =
-            LogError::Corrupt { file: "f".to_owned(), offset: 0, reason: "a wrong checksum".to_owned() };
+        let corrupt = LogError::Corrupt {
+            file: "f".to_owned(),
+            offset: 0,
+            reason: "a wrong checksum".to_owned(),
+        };
         for (error, is_corrupt) in [
             (io::Error::new(io::ErrorKind::InvalidData, corrupt), true),
             (io::Error::from_raw_os_error(5), true),

@@ -28,19 +28,22 @@ use serde::de::DeserializeOwned;
 ///
 /// # Compatibility
 ///
-/// Commands stay in the log across upgrades, and two releases read them during one. Give each new field a `#[serde(default)]`, and do not rename
-/// fields. An older node rejects a new variant and diverges, so only propose one after the feature level has risen (see "Upgrades" in
+/// Commands stay in the log across upgrades, and two releases read them during one. Give each new
+/// field a `#[serde(default)]`, and do not rename fields. An older node rejects a new variant and
+/// diverges, so only propose one after the feature level has risen (see "Upgrades" in
 /// `docs/library.md`).
 ///
 /// # Panics
 ///
-/// Encoding panics if the value has no JSON representation, such as a map whose keys are neither strings nor numbers.
+/// Encoding panics if the value has no JSON representation, such as a map whose keys are neither
+/// strings nor numbers.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Json<T>(pub T);
 
 impl<T: Serialize + DeserializeOwned + Send + 'static> Codec for Json<T> {
     fn encode(&self, out: &mut Vec<u8>) {
-        serde_json::to_writer(out, &self.0).expect("commands and replies must be representable in JSON");
+        serde_json::to_writer(out, &self.0)
+            .expect("commands and replies must be representable in JSON");
     }
 
     fn decode(bytes: &Bytes) -> Result<Json<T>, DecodeError> {

@@ -81,11 +81,15 @@ pub use quorate_raft::level::Level;
 pub use quorate_raft::membership::AdminRefusal;
 pub use quorate_raft::snapshot::LevelTooNew;
 pub use quorate_raft::status::Role;
-pub use quorate_raft::types::{ClusterId, EntryId, Index, InvalidClusterId, InvalidNodeId, NodeId, Term};
+pub use quorate_raft::types::{
+    ClusterId, EntryId, Index, InvalidClusterId, InvalidNodeId, NodeId, Term,
+};
 pub use quorate_replica::admin::ClusterError;
 pub use quorate_replica::error::{ProposeError, ReadError, WasApplied};
 pub use quorate_replica::request::{PrincipalId, RequestId};
-pub use quorate_replica::state_machine::{BoxError, Codec, Context, DecodeError, Snapshot, StateMachine};
+pub use quorate_replica::state_machine::{
+    BoxError, Codec, Context, DecodeError, Snapshot, StateMachine,
+};
 pub use quorate_replica::status::Histogram;
 pub use quorate_replica::trace::{Step, StepKind};
 pub use quorate_tls::{Tls, TlsError};

@@ -12,8 +12,12 @@ use quorate_raft::types::{EntryId, Index, NodeId, Term};
 
 fn append_request(count: u64) -> Envelope {
     let payload = Payload::Command(Bytes::from(vec![7; 128]));
-    let entry =
-        |index| Entry { id: EntryId::new(1, index), timestamp_ms: 1, uptime_ms: 1, payload: payload.clone() };
+    let entry = |index| Entry {
+        id: EntryId::new(1, index),
+        timestamp_ms: 1,
+        uptime_ms: 1,
+        payload: payload.clone(),
+    };
     let entries = (1..=count).map(entry).collect();
     let message = Message::AppendRequest { prev: EntryId::ZERO, entries, commit: Index(0) };
     Envelope { from: NodeId::new(1), to: NodeId::new(2), term: Term(1), message }

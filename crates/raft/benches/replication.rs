@@ -38,8 +38,8 @@ fn commit(c: &mut Criterion) {
     let command = Bytes::from(vec![7; 128]);
     let mut group = c.benchmark_group("commit");
     for batch in [1, 256] {
-        let mut nodes =
-            ids.map(|id| Raft::new(Config::new(id), Stored::bootstrap(Membership::from_voters(ids))));
+        let mut nodes = ids
+            .map(|id| Raft::new(Config::new(id), Stored::bootstrap(Membership::from_voters(ids))));
         nodes[0].step(Input::Campaign);
         settle(&mut nodes);
         group.throughput(Throughput::Elements(batch));
@@ -47,7 +47,11 @@ fn commit(c: &mut Criterion) {
             b.iter(|| {
                 let expected = nodes[0].commit_index().plus(batch);
                 for ticket in 0..batch {
-                    nodes[0].step(Input::Propose { ticket, command: command.clone(), timestamp_ms: 0 });
+                    nodes[0].step(Input::Propose {
+                        ticket,
+                        command: command.clone(),
+                        timestamp_ms: 0,
+                    });
                 }
                 settle(&mut nodes);
                 assert_eq!(nodes[0].commit_index(), expected);

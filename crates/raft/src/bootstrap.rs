@@ -1,13 +1,24 @@
-//! Bootstrap: how a node with an empty data directory forms a new cluster, or finds the one that it belongs to (ADR 37).
+//! Bootstrap: how a node with an empty data directory forms a new cluster, or finds the one that it
+//! belongs to (ADR 37).
 //!
-//! An empty node cannot tell a first start from a lost disk, so it probes the other initial members:
+//! An empty node cannot tell a first start from a lost disk, so it probes the other initial
+//! members:
 //!
-//! - If one of them belongs to a cluster, the node adopts that cluster. It starts as a voter only if its own incarnation is among the founders. Otherwise it has lost its data, and rejoins as a [rolled back](crate::entry::HardState::rolled_back) node.
-//! - If all of them are empty, the member with the lowest id (the coordinator) forms a cluster with a random id. The others adopt it.
+//! - If one of them belongs to a cluster, the node adopts that cluster. It starts as a voter only
+//!   if its own incarnation is among the founders. Otherwise it has lost its data, and rejoins as a
+//!   [rolled back](crate::entry::HardState::rolled_back) node.
+//! - If all of them are empty, the member with the lowest id (the coordinator) forms a cluster with
+//!   a random id. The others adopt it.
 //!
-//! The coordinator probes every member twice. An incarnation never becomes empty again, so two equal replies from each member prove that all were empty at one moment between the two rounds (the "double collect" of Afek et al., *Atomic Snapshots of Shared Memory*, 1993). The second probe also makes the member discard replies that are still in flight, because they could carry the id of a cluster whose last disk is gone. So the initial members never hold two different cluster ids, however crashes and wiped disks interleave.
+//! The coordinator probes every member twice. An incarnation never becomes empty again, so two
+//! equal replies from each member prove that all were empty at one moment between the two rounds
+//! (the "double collect" of Afek et al., *Atomic Snapshots of Shared Memory*, 1993). The second
+//! probe also makes the member discard replies that are still in flight, because they could carry
+//! the id of a cluster whose last disk is gone. So the initial members never hold two different
+//! cluster ids, however crashes and wiped disks interleave.
 //!
-//! Only the outcome is persisted, and no peer hears of it before it is durable. A node that crashes earlier simply starts over.
+//! Only the outcome is persisted, and no peer hears of it before it is durable. A node that crashes
+//! earlier simply starts over.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +30,8 @@ use crate::types::{ClusterId, NodeId};
 pub struct ClusterRecord {
     /// The random id of the cluster.
     pub id: ClusterId,
-    /// The initial members, each with the [`fingerprint`] of the incarnation that confirmed the bootstrap. Empty on a node that joined later.
+    /// The initial members, each with the [`fingerprint`] of the incarnation that confirmed the
+    /// bootstrap. Empty on a node that joined later.
     pub founders: BTreeMap<NodeId, u64>,
 }
 
@@ -86,8 +98,9 @@ pub struct BootstrapConfig {
 
 /// The bootstrap protocol of one node, without I/O.
 ///
-/// The caller sends [`Bootstrap::probe`] to each other initial member at intervals, and passes on the replies. Once there is a
-/// [`Bootstrap::decision`], the caller persists it and calls [`Bootstrap::on_persisted`].
+/// The caller sends [`Bootstrap::probe`] to each other initial member at intervals, and passes on
+/// the replies. Once there is a [`Bootstrap::decision`], the caller persists it and calls
+/// [`Bootstrap::on_persisted`].
 ///
 /// ```
 /// use quorate_raft::bootstrap::{Bootstrap, BootstrapConfig};
@@ -121,7 +134,8 @@ struct Search {
     may_form: bool,
     /// The members that were seen empty, with their incarnations.
     empty: BTreeMap<NodeId, u64>,
-    /// The members that have replied to the second probe. `None` until the coordinator has seen all members empty.
+    /// The members that have replied to the second probe. `None` until the coordinator has seen all
+    /// members empty.
     confirmed: Option<BTreeSet<NodeId>>,
 }
 
@@ -133,7 +147,13 @@ impl Bootstrap {
     pub fn new(config: BootstrapConfig) -> Bootstrap {
         assert!(config.members.contains(&config.node), "only initial members bootstrap");
         let empty = BTreeMap::from([(config.node, fingerprint(config.incarnation))]);
-        Bootstrap(State::Searching(Search { config, round: 0, may_form: false, empty, confirmed: None }))
+        Bootstrap(State::Searching(Search {
+            config,
+            round: 0,
+            may_form: false,
+            empty,
+            confirmed: None,
+        }))
     }
 
     /// Creates the state of a node that already belongs to a cluster. It only replies to probes.
@@ -159,7 +179,8 @@ impl Bootstrap {
         self.0 = State::Member(self.decision().expect("only a decision is persisted").clone());
     }
 
-    /// Allows this node to form a new cluster. The caller should first give an existing cluster time to connect ([`Bootstrap::on_inbound_connection`]).
+    /// Allows this node to form a new cluster. The caller should first give an existing cluster
+    /// time to connect ([`Bootstrap::on_inbound_connection`]).
     pub fn allow_forming(&mut self) {
         if let State::Searching(search) = &mut self.0 {
             search.may_form = true;
@@ -177,14 +198,18 @@ impl Bootstrap {
 
     /// Replies to a peer's probe.
     pub fn on_probe(&mut self, probe: &Probe) -> ProbeReply {
-        let agrees = self.probe().is_some_and(|own| (own.token, own.members) == (probe.token, probe.members));
+        let agrees = self
+            .probe()
+            .is_some_and(|own| (own.token, own.members) == (probe.token, probe.members));
         match &mut self.0 {
             State::Searching(search) if agrees => {
                 search.round += u64::from(probe.confirm);
                 ProbeReply::Empty { incarnation: fingerprint(search.config.incarnation) }
             }
             // The members may have changed since the bootstrap, so only the token must match.
-            State::Member(record) if record.id.has_token(probe.token) => ProbeReply::Member(record.clone()),
+            State::Member(record) if record.id.has_token(probe.token) => {
+                ProbeReply::Member(record.clone())
+            }
             State::Decided(_) => ProbeReply::Busy,
             State::Searching(_) | State::Member(_) => ProbeReply::Mismatch,
         }
@@ -214,7 +239,9 @@ impl Bootstrap {
 
     /// Handles a connection from a member of `cluster` that expects this node at this address.
     ///
-    /// If `from` is not an initial member, the cluster has grown since this node was configured, and probes might never reach it. Connections from initial members are ignored, because their replies also say whether this node is a founder.
+    /// If `from` is not an initial member, the cluster has grown since this node was configured,
+    /// and probes might never reach it. Connections from initial members are ignored, because their
+    /// replies also say whether this node is a founder.
     pub fn on_inbound_connection(&mut self, from: NodeId, cluster: ClusterId) {
         if let State::Searching(Search { config, .. }) = &self.0
             && !config.members.contains(&from)
@@ -224,7 +251,8 @@ impl Bootstrap {
         }
     }
 
-    /// On the coordinator: begins the second round once all members were seen empty, and forms the cluster once all have confirmed.
+    /// On the coordinator: begins the second round once all members were seen empty, and forms the
+    /// cluster once all have confirmed.
     fn advance(&mut self) {
         let State::Searching(search) = &mut self.0 else { return };
         let BootstrapConfig { node, token, members, random, .. } = &search.config;

@@ -1,6 +1,9 @@
-//! The binary encoding of entries, memberships and messages, shared by the log and the wire protocol.
+//! The binary encoding of entries, memberships and messages, shared by the log and the wire
+//! protocol.
 //!
-//! Integers are little-endian. Every length is checked against the input before anything is allocated, so a forged length cannot exhaust memory. Decoded commands are zero-copy slices of the input.
+//! Integers are little-endian. Every length is checked against the input before anything is
+//! allocated, so a forged length cannot exhaust memory. Decoded commands are zero-copy slices of
+//! the input.
 //!
 //! ```text
 //! id          term u64 | index u64
@@ -34,7 +37,9 @@
 //! 13 VoteCatchUp         prev: id | entries
 //! ```
 //!
-//! [`Message`] documents the fields. `forced`, `transfer` and `round` encode a [`CampaignReason`]: (0, 0, 0) for a timeout, (1, 0, 0) for an operator's request, and (1, 1, round) for a leadership transfer.
+//! [`Message`] documents the fields. `forced`, `transfer` and `round` encode a [`CampaignReason`]:
+//! (0, 0, 0) for a timeout, (1, 0, 0) for an operator's request, and (1, 1, round) for a leadership
+//! transfer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -75,7 +80,8 @@ impl Entry {
     pub fn encode(&self, out: &mut BytesMut) {
         let payload_len = u32::try_from(self.payload.encoded_len());
         let payload_len = payload_len.expect("commands are limited to less than 2^32 bytes");
-        // Build the header in an array first: one append to `out` is much faster than one append for each field.
+        // Build the header in an array first: one append to `out` is much faster than one append
+        // for each field.
         let mut header = [0; ENTRY_HEADER_BYTES];
         header[0] = match &self.payload {
             Payload::Noop => 0,
@@ -93,13 +99,15 @@ impl Entry {
         }
     }
 
-    /// Reads one entry from the front of `bytes`; later bytes are left unread. A command is not copied.
+    /// Reads one entry from the front of `bytes`; later bytes are left unread. A command is not
+    /// copied.
     ///
     /// # Errors
     /// If the bytes do not begin with an entry. How much of `bytes` was consumed is then undefined.
     pub fn decode(bytes: &mut Bytes) -> Result<Entry, DecodeError> {
         let mut from = Reader(bytes);
-        let (kind, id, timestamp_ms, uptime_ms) = (from.u8()?, from.id()?, from.u64()?, from.u64()?);
+        let (kind, id, timestamp_ms, uptime_ms) =
+            (from.u8()?, from.id()?, from.u64()?, from.u64()?);
         let len = from.len_u32(1)?;
         let mut payload = from.bytes(len)?;
         let payload = match kind {
@@ -133,14 +141,16 @@ impl Membership {
     pub fn encoded_len(&self) -> usize {
         let nodes = self.voters.len() + self.voters_outgoing.len() + self.learners.len();
         let addresses: usize = self.addresses.values().map(|address| 8 + 2 + address.len()).sum();
-        let reserved = if self.reserved_ids.is_empty() { 0 } else { 2 + 8 * self.reserved_ids.len() };
+        let reserved =
+            if self.reserved_ids.is_empty() { 0 } else { 2 + 8 * self.reserved_ids.len() };
         5 * 2 + 8 * nodes + 16 * self.promotions.len() + addresses + 8 + reserved
     }
 
     /// Encodes this membership and appends the bytes to `out`.
     ///
     /// # Panics
-    /// If a list in the membership has more than [`MAX_ENCODED_MEMBERS`] nodes, or an address is too long.
+    /// If a list in the membership has more than [`MAX_ENCODED_MEMBERS`] nodes, or an address is
+    /// too long.
     pub fn encode(&self, out: &mut BytesMut) {
         let put_len = |out: &mut BytesMut, len: usize, max_len: usize| {
             assert!(len <= max_len, "members and their addresses are bounded");
@@ -172,8 +182,9 @@ impl Membership {
     /// Reads one membership from the front of `bytes`. Ignores the rest.
     ///
     /// # Errors
-    /// If the bytes do not begin with a valid membership: they are too short, a list is too long or not ascending, there is no voter, a
-    /// learner is also a voter, or a promotion or an address belongs to a node that is not a member.
+    /// If the bytes do not begin with a valid membership: they are too short, a list is too long or
+    /// not ascending, there is no voter, a learner is also a voter, or a promotion or an address
+    /// belongs to a node that is not a member.
     pub fn decode(bytes: &mut Bytes) -> Result<Membership, DecodeError> {
         let mut from = Reader(bytes);
         let mut nodes = || Ok(from.by_node(|_| Ok(()))?.into_keys().collect::<BTreeSet<NodeId>>());
@@ -195,8 +206,11 @@ impl Membership {
         let flagged = from.u64()?;
         let max_used_id = flagged & !HAS_RESERVED_IDS;
         let has_reserved = flagged != max_used_id;
-        let reserved_ids =
-            if has_reserved { from.by_node(|_| Ok(()))?.into_keys().collect() } else { BTreeSet::new() };
+        let reserved_ids = if has_reserved {
+            from.by_node(|_| Ok(()))?.into_keys().collect()
+        } else {
+            BTreeSet::new()
+        };
         if max_used_id > MAX_NUMBER || has_reserved && reserved_ids.is_empty() {
             return Err(DecodeError::Invalid("highest node id"));
         }
@@ -262,7 +276,15 @@ impl Envelope {
                 out.put_u64_le(rollback.map_or(0, |rollback| rollback.id));
                 put_id(out, rollback.map_or(EntryId::ZERO, |rollback| rollback.rejoin_at));
             }
-            Message::HeartbeatResponse { round, health, wall_ms, features, promise_us, rollback_id, mac } => {
+            Message::HeartbeatResponse {
+                round,
+                health,
+                wall_ms,
+                features,
+                promise_us,
+                rollback_id,
+                mac,
+            } => {
                 out.put_u64_le(*round);
                 let PeerHealth { priority, disk_ticks, in_cooldown, full, may_vote } = *health;
                 out.put_u8(priority);
@@ -338,7 +360,8 @@ fn put_entries(out: &mut BytesMut, entries: &[Entry]) {
     entries.iter().for_each(|entry| entry.encode(out));
 }
 
-/// A cursor over untrusted bytes. Every method fails with a [`DecodeError`] if the input ends early or the value is out of range.
+/// A cursor over untrusted bytes. Every method fails with a [`DecodeError`] if the input ends early
+/// or the value is out of range.
 #[derive(Debug)]
 pub struct Reader<'a>(pub &'a mut Bytes);
 
@@ -379,7 +402,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads a term, an index or a round. Refuses values above [`MAX_NUMBER`], so that adding two of them cannot overflow.
+    /// Reads a term, an index or a round. Refuses values above [`MAX_NUMBER`], so that adding two
+    /// of them cannot overflow.
     pub fn number(&mut self, what: &'static str) -> Result<u64, DecodeError> {
         let number = self.u64()?;
         if number > MAX_NUMBER { Err(DecodeError::Invalid(what)) } else { Ok(number) }
@@ -423,7 +447,8 @@ impl Reader<'_> {
         String::from_utf8(self.bytes(len)?.into()).map_err(|_| DecodeError::Invalid("UTF-8 string"))
     }
 
-    /// Reads the length of a list whose items take at least `each` bytes. Fails if too few bytes remain for that many items.
+    /// Reads the length of a list whose items take at least `each` bytes. Fails if too few bytes
+    /// remain for that many items.
     pub fn len_u32(&mut self, each: usize) -> Result<usize, DecodeError> {
         let len = usize::try_from(self.u32()?).map_err(|_| DecodeError::Invalid("length"))?;
         if self.0.len() < len.saturating_mul(each) { Err(DecodeError::Truncated) } else { Ok(len) }
@@ -443,7 +468,8 @@ impl Reader<'_> {
         if self.0.is_empty() { Ok(()) } else { Err(DecodeError::Trailing) }
     }
 
-    /// Reads a map from node ids to values, each value with `item`. The ids must be strictly ascending.
+    /// Reads a map from node ids to values, each value with `item`. The ids must be strictly
+    /// ascending.
     fn by_node<T>(
         &mut self,
         mut item: impl FnMut(&mut Self) -> Result<T, DecodeError>,
@@ -541,6 +567,7 @@ pub const MAX_ENCODED_MEMBERS: usize = 1_024;
 const HAS_RESERVED_IDS: u64 = 1 << 63;
 /// The first byte of an encoded envelope: the version of the wire format.
 const ENVELOPE_FORMAT: u8 = 1;
-/// The buffer space reserved before an envelope is encoded. Enough for any message without a list of entries or entry ids.
+/// The buffer space reserved before an envelope is encoded. Enough for any message without a list
+/// of entries or entry ids.
 const ENVELOPE_RESERVE_BYTES: usize = 128;
 const ENTRY_HEADER_BYTES: usize = 1 + 8 + 8 + 8 + 8 + 4;

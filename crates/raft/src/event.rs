@@ -5,7 +5,8 @@ use std::sync::Arc;
 use crate::types::entry::Membership;
 use crate::types::{EntryId, Index, NodeId, Term};
 
-/// A notable change in a node's state, for logs, metrics and tests. Events are informational: the protocol does not depend on how the caller handles them.
+/// A notable change in a node's state, for logs, metrics and tests. Events are informational: the
+/// protocol does not depend on how the caller handles them.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum RaftEvent {
     /// The leader refuses connections, so the node no longer regards it as alive.
@@ -45,7 +46,8 @@ pub enum RaftEvent {
         /// The node that is to become the leader.
         to: NodeId,
     },
-    /// A voter sent this candidate entries that the candidate lacked. The candidate has appended them to its log.
+    /// A voter sent this candidate entries that the candidate lacked. The candidate has appended
+    /// them to its log.
     CaughtUpFromVoter {
         /// The voter that sent the entries.
         from: NodeId,
@@ -61,11 +63,13 @@ pub enum RaftEvent {
     },
     /// The leader gives up its lease because of a leadership transfer.
     LeaseReleased,
-    /// This node refused a vote or did not campaign, because a lease promise to a leader may still forbid it.
+    /// This node refused a vote or did not campaign, because a lease promise to a leader may still
+    /// forbid it.
     VoteWithheld {
         /// The candidate that did not get the vote; it may be this node itself.
         from: NodeId,
-        /// Whether the vote was withheld because this node has just started, and may have forgotten a lease promise.
+        /// Whether the vote was withheld because this node has just started, and may have forgotten
+        /// a lease promise.
         after_start: bool,
     },
     /// The successor did not take over in time. The old leader continues to lead.
@@ -87,7 +91,8 @@ pub enum RaftEvent {
         /// The last entry that the snapshot covers.
         last: EntryId,
     },
-    /// Entries on disk are damaged. The node requests them from its peers, and does not campaign meanwhile.
+    /// Entries on disk are damaged. The node requests them from its peers, and does not campaign
+    /// meanwhile.
     DamageDetected {
         /// The number of lost entries.
         entries: u64,
@@ -96,8 +101,9 @@ pub enum RaftEvent {
         /// The last damaged entry of the log.
         last: EntryId,
     },
-    /// The leader advanced its commit index after a peer reported the loss of its own snapshot. The report shows that the peer once held all entries
-    /// that the snapshot covered. So the leader counts the report as an acknowledgement of those entries.
+    /// The leader advanced its commit index after a peer reported the loss of its own snapshot. The
+    /// report shows that the peer once held all entries that the snapshot covered. So the leader
+    /// counts the report as an acknowledgement of those entries.
     CommitInferred {
         /// The entry at the new commit index.
         last: EntryId,
@@ -116,24 +122,31 @@ pub enum RaftEvent {
         /// The peer that sent the intact entries.
         from: NodeId,
     },
-    /// All damage is repaired: the replacements are on the disk, or a snapshot that covers the damage is being written. If the power fails before that write is durable, the next startup finds the damage again and reports it.
+    /// All damage is repaired: the replacements are on the disk, or a snapshot that covers the
+    /// damage is being written. If the power fails before that write is durable, the next startup
+    /// finds the damage again and reports it.
     RepairCompleted,
-    /// The data directory is an older copy, so the node has lost data that it acknowledged. It neither votes nor counts toward quorums until it has rejoined.
+    /// The data directory is an older copy, so the node has lost data that it acknowledged. It
+    /// neither votes nor counts toward quorums until it has rejoined.
     RollbackDetected {
         /// The last entry that the node still holds.
         last: EntryId,
     },
-    /// A rolled back node again has every entry that it may have acknowledged, and counts as a member.
+    /// A rolled back node again has every entry that it may have acknowledged, and counts as a
+    /// member.
     Rejoined {
-        /// The entry that it had to reach: the first one appended after the leader learned of the rollback.
+        /// The entry that it had to reach: the first one appended after the leader learned of the
+        /// rollback.
         through: EntryId,
     },
-    /// A member's wall clock now differs from the quorum's time by more than the allowed skew, or has become correct again.
+    /// A member's wall clock now differs from the quorum's time by more than the allowed skew, or
+    /// has become correct again.
     ClockSkew {
         /// The member whose wall clock was compared with the clocks of a quorum.
         node: NodeId,
-        /// The member's clock skew in milliseconds: positive if its clock is ahead, negative if it is behind. The reference is the latest time that
-        /// the clocks of a quorum have all reached.
+        /// The member's clock skew in milliseconds: positive if its clock is ahead, negative if it
+        /// is behind. The reference is the latest time that the clocks of a quorum have all
+        /// reached.
         skew_ms: i64,
         /// Whether the clock skew exceeds `Config::max_clock_skew_ms`.
         exceeds_limit: bool,

@@ -1,6 +1,8 @@
 //! The invariants of a single node, in executable form.
 //!
-//! They are the local consequences of Raft's safety properties (thesis figure 3.2). Tests and the model checker call [`check`] and [`check_step`] after every step. A constant-time subset also runs after every step in production.
+//! They are the local consequences of Raft's safety properties (thesis figure 3.2). Tests and the
+//! model checker call [`check`] and [`check_step`] after every step. A constant-time subset also
+//! runs after every step in production.
 
 use std::sync::Arc;
 
@@ -51,13 +53,19 @@ pub fn check(raft: &Raft) {
             "messages that wait for a write belong to the current term"
         );
     }
-    assert!(raft.lease_promises.leader.term <= raft.hard_state.term, "no lease promise is for a future term");
+    assert!(
+        raft.lease_promises.leader.term <= raft.hard_state.term,
+        "no lease promise is for a future term"
+    );
     assert!(
         raft.election_due_ticks >= raft.config.election_timeout_ticks,
         "the election timer is at least one timeout"
     );
     let is_leaderless = matches!(raft.role, RoleState::Follower(None) | RoleState::PreCandidate(_));
-    assert!(raft.suspicion.is_none() || is_leaderless, "a node does not follow a leader that it suspects");
+    assert!(
+        raft.suspicion.is_none() || is_leaderless,
+        "a node does not follow a leader that it suspects"
+    );
     match &raft.role {
         RoleState::Leader(leader) => check_leader(raft, leader),
         RoleState::Follower(leader) => {
@@ -79,7 +87,10 @@ fn check_log(log: &RaftLog, commit: Index) {
     let mut uncommitted_bytes = 0;
     for entry in &log.window {
         assert!(entry.id.index == expected, "entries in the window are consecutive");
-        assert!(log.term_at(entry.id.index) == Some(entry.id.term), "term starts cover every entry");
+        assert!(
+            log.term_at(entry.id.index) == Some(entry.id.term),
+            "term starts cover every entry"
+        );
         assert!(entry.timestamp_ms >= timestamp_ms, "timestamps never decrease along the log");
         // Installing a snapshot drops older memberships from `log.memberships`.
         if let Payload::Membership(membership) = &entry.payload
@@ -119,9 +130,13 @@ fn check_log(log: &RaftLog, commit: Index) {
 /// Each membership is valid and follows from the one before it (thesis 4.3).
 fn check_memberships(log: &RaftLog) {
     let memberships = &log.memberships;
-    assert!(memberships.iter().all(|(_, membership)| membership.is_valid()), "memberships are valid");
+    assert!(
+        memberships.iter().all(|(_, membership)| membership.is_valid()),
+        "memberships are valid"
+    );
     // A damaged entry between the two may be the membership that connects them.
-    let follow = |pair: &&[(Index, Arc<Membership>)]| !log.damage.has_damage_between(pair[0].0, pair[1].0);
+    let follow =
+        |pair: &&[(Index, Arc<Membership>)]| !log.damage.has_damage_between(pair[0].0, pair[1].0);
     for pair in memberships.windows(2).filter(follow) {
         let (before, after) = (&pair[0].1, &pair[1].1);
         assert!(after.follows(before), "voters change by joint consensus, and ids are not reused");
@@ -130,21 +145,32 @@ fn check_memberships(log: &RaftLog) {
 
 fn check_leader(raft: &Raft, leader: &Leader) {
     let uncommitted = raft.log.memberships.iter().filter(|(index, _)| *index > raft.commit).count();
-    let begun = raft.log.memberships.last().is_some_and(|(index, _)| *index >= leader.term_start_index);
-    assert!(!begun || uncommitted <= 1, "a leader begins a change only when the one before it is committed");
+    let begun =
+        raft.log.memberships.last().is_some_and(|(index, _)| *index >= leader.term_start_index);
+    assert!(
+        !begun || uncommitted <= 1,
+        "a leader begins a change only when the one before it is committed"
+    );
     let last = raft.log.last;
     assert!(last.term == raft.hard_state.term, "a leader's last entry has its term");
     if leader.term_start_index > raft.log.base.index {
-        assert!(raft.log.term_at(leader.term_start_index) == Some(last.term), "a term begins with a no-op");
+        assert!(
+            raft.log.term_at(leader.term_start_index) == Some(last.term),
+            "a term begins with a no-op"
+        );
     }
     assert!(!leader.peers.contains_key(&raft.config.node), "a leader is not its own peer");
-    assert!(leader.reads.len <= raft.config.max_reads_len, "the number of waiting reads is bounded");
+    assert!(
+        leader.reads.len <= raft.config.max_reads_len,
+        "the number of waiting reads is bounded"
+    );
     assert!(raft.successor() != Some(raft.config.node), "a leader is not its own successor");
     let members = raft.membership().members();
     let is_known = |node: &NodeId| *node == raft.config.node || leader.peers.contains_key(node);
     assert!(members.iter().all(is_known), "a leader knows all members");
-    let is_wanted =
-        |(node, peer): (&NodeId, &Progress)| members.contains(node) != peer.ticks_since_removal.is_some();
+    let is_wanted = |(node, peer): (&NodeId, &Progress)| {
+        members.contains(node) != peer.ticks_since_removal.is_some()
+    };
     assert!(leader.peers.iter().all(is_wanted), "each peer is either a member or being removed");
     let recorded = &leader.lease.rounds;
     assert!(
@@ -227,9 +253,13 @@ pub fn check_step(before: &Raft, after: &Raft) {
     );
     assert!(after.write_number >= before.write_number, "write numbers never decrease");
     assert!(after.log.base.index >= before.log.base.index, "the base of the log never decreases");
-    let kept = |start: &&EntryId| start.index <= before.commit && start.index > after.log.base.index;
+    let kept =
+        |start: &&EntryId| start.index <= before.commit && start.index > after.log.base.index;
     for start in before.log.term_starts.iter().filter(kept) {
-        assert!(after.log.term_at(start.index) == Some(start.term), "committed entries never change");
+        assert!(
+            after.log.term_at(start.index) == Some(start.term),
+            "committed entries never change"
+        );
     }
     if before.commit >= after.log.base.index {
         let is_same = after.log.term_at(before.commit) == before.log.term_at(before.commit);
@@ -240,19 +270,26 @@ pub fn check_step(before: &Raft, after: &Raft) {
     assert!(last.index >= last_before.index || is_other, "a log is only truncated at a conflict");
     if let (RoleState::Leader(leader), RoleState::Leader(later)) = (&before.role, &after.role) {
         assert!(new.term == old.term, "a leader's term never changes");
-        assert!(after.log.term_at(last_before.index) == Some(last_before.term), "a leader only appends");
+        assert!(
+            after.log.term_at(last_before.index) == Some(last_before.term),
+            "a leader only appends"
+        );
         for (node, progress) in &leader.peers {
             let matched = later.peers.get(node).map(|peer| peer.matched);
             let is_gone = matched.is_none() && !after.membership().members().contains(node);
             let rollback = later.peers.get(node).and_then(|peer| peer.rollback);
             let has_lost = rollback.is_some() && rollback != progress.rollback;
-            assert!(is_gone || has_lost || matched >= Some(progress.matched), "`matched` never decreases");
+            assert!(
+                is_gone || has_lost || matched >= Some(progress.matched),
+                "`matched` never decreases"
+            );
         }
     }
     check_transition(before, after);
 }
 
-/// Checks that a change of role in one step is allowed, and that a leader has followed the commit rule.
+/// Checks that a change of role in one step is allowed, and that a leader has followed the commit
+/// rule.
 fn check_transition(before: &Raft, after: &Raft) {
     let (was, is) = (before.role(), after.role());
     let is_candidate = matches!(is, Role::PreCandidate | Role::Candidate);

@@ -1,6 +1,8 @@
-//! The entry point: [`Raft::step`] takes an input, and [`Raft::ready`] returns what the caller must do.
+//! The entry point: [`Raft::step`] takes an input, and [`Raft::ready`] returns what the caller must
+//! do.
 //!
-//! This file also applies the term rules that are common to all messages (thesis 3.3), and then dispatches to the `election`, `replication` and `storage` modules.
+//! This file also applies the term rules that are common to all messages (thesis 3.3), and then
+//! dispatches to the `election`, `replication` and `storage` modules.
 
 use crate::config::Config;
 use crate::election::failover::{EarlyRequest, Suspicion};
@@ -24,7 +26,9 @@ use crate::types::{EntryId, Index, NodeId, Term, WriteNumber};
 
 /// One Raft node, as a deterministic state machine without I/O.
 ///
-/// The caller drives it in *turns*: any number of calls to [`step`](Raft::step), then one call to [`ready`](Raft::ready). All entries appended in a turn share one disk write and, size permitting, one message per follower (thesis 10.2.2).
+/// The caller drives it in *turns*: any number of calls to [`step`](Raft::step), then one call to
+/// [`ready`](Raft::ready). All entries appended in a turn share one disk write and, size
+/// permitting, one message per follower (thesis 10.2.2).
 ///
 /// # Examples
 ///
@@ -69,16 +73,19 @@ use crate::types::{EntryId, Index, NodeId, Term, WriteNumber};
 pub struct Raft {
     pub(crate) config: Config,
     pub(crate) rng: Rng,
-    /// `currentTerm` and `votedFor` in thesis figure 3.1. Invariant: the term never decreases, and a vote never changes within its term.
+    /// `currentTerm` and `votedFor` in thesis figure 3.1. Invariant: the term never decreases, and
+    /// a vote never changes within its term.
     pub(crate) hard_state: HardState,
     /// Whether `hard_state` changed since the last write.
     pub(crate) hard_state_dirty: bool,
     pub(crate) log: RaftLog,
-    /// The last entry that the newest durable snapshot covers. Invariant: between the base of the log and `commit`.
+    /// The last entry that the newest durable snapshot covers. Invariant: between the base of the
+    /// log and `commit`.
     pub(crate) snapshot: EntryId,
     /// The received snapshot that the next write installs.
     pub(crate) install: Option<SnapshotMeta>,
-    /// A received snapshot and the pending write that installs it. Kept until the write is durable, for a retry if the disk is full.
+    /// A received snapshot and the pending write that installs it. Kept until the write is durable,
+    /// for a retry if the disk is full.
     pub(crate) installing: Option<(WriteNumber, SnapshotMeta)>,
     /// Set while the disk is full.
     pub(crate) pause: Option<Pause>,
@@ -90,17 +97,21 @@ pub struct Raft {
     pub(crate) submitted_vote: (Term, Option<NodeId>),
     /// The `rolled_back` flag of the last durable hard state.
     pub(crate) rolled_back_on_disk: bool,
-    /// `commitIndex` in thesis figure 3.1. Invariant: never decreases, and is at most the last index.
+    /// `commitIndex` in thesis figure 3.1. Invariant: never decreases, and is at most the last
+    /// index.
     pub(crate) commit: Index,
     /// `lastApplied` in thesis figure 3.1. Invariant: never decreases, and is at most `commit`.
     pub(crate) applied: Index,
     pub(crate) role: RoleState,
     pub(crate) health: NodeHealth,
-    /// Ticks since the election timer was restarted. On a follower with a known leader, this is the time since the leader's last message.
+    /// Ticks since the election timer was restarted. On a follower with a known leader, this is the
+    /// time since the leader's last message.
     pub(crate) election_elapsed_ticks: u64,
-    /// The election timer fires after this many ticks: between one and two election timeouts, plus a delay for a low priority.
+    /// The election timer fires after this many ticks: between one and two election timeouts, plus
+    /// a delay for a low priority.
     pub(crate) election_due_ticks: u64,
-    /// Set while this node suspects that the leader has died. Cleared when a leader is heard, the term changes or the election timer restarts.
+    /// Set while this node suspects that the leader has died. Cleared when a leader is heard, the
+    /// term changes or the election timer restarts.
     pub(crate) suspicion: Option<Suspicion>,
     /// The last vote or pre-vote request that was refused because the leader seemed alive.
     pub(crate) early_request: Option<EarlyRequest>,
@@ -112,7 +123,8 @@ pub struct Raft {
     pub(crate) write_number: WriteNumber,
     /// Whether the state machine waits for entries that are being read back from the log.
     pub(crate) reading_back: bool,
-    /// The index of the last membership reported as `RaftEvent::MembershipChanged`. Between turns it is the index of the newest membership.
+    /// The index of the last membership reported as `RaftEvent::MembershipChanged`. Between turns
+    /// it is the index of the newest membership.
     pub(crate) reported_membership: Index,
     pub(crate) repair: Repair,
     /// Set while this node must wait before it votes after a start.
@@ -121,9 +133,11 @@ pub struct Raft {
     pub(crate) rollback_id: u64,
     /// The term whose leader has echoed `rollback_id`, and so no longer counts this node.
     pub(crate) rollback_acked_in: Option<Term>,
-    /// Votes and acknowledgements that must wait until this node's state is durable. Dropped when the term changes.
+    /// Votes and acknowledgements that must wait until this node's state is durable. Dropped when
+    /// the term changes.
     pub(crate) messages_after_sync: Vec<Envelope>,
-    /// The outputs collected during the turn, until `ready` returns them. Messages that wait for a write are in `messages_after_sync` instead.
+    /// The outputs collected during the turn, until `ready` returns them. Messages that wait for a
+    /// write are in `messages_after_sync` instead.
     pub(crate) out: Ready,
 }
 
@@ -136,8 +150,9 @@ impl Raft {
         if let Err(error) = config.validate() {
             panic!("invalid Raft configuration: {error}");
         }
-        // Adopt the term of the snapshot if it is newer: the node may have crashed before it persisted that term. Otherwise the node could
-        // acknowledge the snapshot to an outdated leader, whose log has different entries at the same indices.
+        // Adopt the term of the snapshot if it is newer: the node may have crashed before it
+        // persisted that term. Otherwise the node could acknowledge the snapshot to an outdated
+        // leader, whose log has different entries at the same indices.
         let mut hard_state = stored.hard_state;
         let snapshot_term = stored.snapshot.as_ref().map_or(Term(0), |snapshot| snapshot.term);
         if snapshot_term > hard_state.term {
@@ -154,7 +169,10 @@ impl Raft {
         // Compacted entries are committed, even if the snapshot that covered them is lost.
         let commit = snapshot.index.max(stored.base.index);
         assert!(snapshot.index <= stored.last.index, "there is no gap between snapshot and log");
-        assert!(hard_state.term >= stored.last.term, "the term of a node is at least that of its last entry");
+        assert!(
+            hard_state.term >= stored.last.term,
+            "the term of a node is at least that of its last entry"
+        );
         let mut raft = Raft {
             rng: Rng::new(config.seed),
             hard_state,
@@ -201,12 +219,14 @@ impl Raft {
     /// Processes one input. Its effects accumulate until the next call to [`Raft::ready`].
     ///
     /// # Panics
-    /// If the caller breaks the contract of an [`Input`], for example by reporting a write that was never requested. Invalid messages from peers are dropped and reported as events.
+    /// If the caller breaks the contract of an [`Input`], for example by reporting a write that was
+    /// never requested. Invalid messages from peers are dropped and reported as events.
     pub fn step(&mut self, input: Input) {
         let was_damaged = !self.log.damage.is_empty();
         match input {
             Input::Tick { elapsed, wall_ms } => self.on_tick(elapsed, wall_ms),
-            // The clock input comes in every turn and cannot break the invariants, so it skips the checks at the end of `step`.
+            // The clock input comes in every turn and cannot break the invariants, so it skips the
+            // checks at the end of `step`.
             Input::Clock { monotonic_us } => return self.on_clock(monotonic_us),
             Input::Received(envelope) => self.on_envelope(envelope),
             Input::Propose { ticket, command, timestamp_ms } => {
@@ -250,21 +270,24 @@ impl Raft {
             self.cap_to_written(&mut messages_after_sync);
         }
         let mut ready = std::mem::take(&mut self.out);
-        // Even with nothing new to write, votes and acknowledgements may depend on a pending write. Writes complete in order, so an empty
-        // write holds these messages back until the pending write is durable.
+        // Even with nothing new to write, votes and acknowledgements may depend on a pending write.
+        // Writes complete in order, so an empty write holds these messages back until the pending
+        // write is durable.
         let must_wait = !messages_after_sync.is_empty() && self.log.pending_writes() > 0;
         if writes_log || writes_hard_state || must_wait {
             ready.write = Some(self.begin_write(messages_after_sync));
         } else {
             ready.messages.extend(messages_after_sync);
         }
-        // Apply only what is on the local disk, or the state machine could be ahead of the log after a crash.
+        // Apply only what is on the local disk, or the state machine could be ahead of the log
+        // after a crash.
         ready.apply_through = self.commit.min(self.log.persisted());
         self.check_cheap_invariants();
         ready
     }
 
-    /// Builds the next write from the unwritten hard state, snapshot and entries, with the messages that must wait for it.
+    /// Builds the next write from the unwritten hard state, snapshot and entries, with the messages
+    /// that must wait for it.
     fn begin_write(&mut self, mut messages_after_sync: Vec<Envelope>) -> Write {
         self.write_number =
             WriteNumber(self.write_number.0.checked_add(1).expect("write numbers do not overflow"));
@@ -281,8 +304,10 @@ impl Raft {
             install = self.install.take();
             repaired = self.log.damage.begin_write(number);
             self.installing = install.clone().map(|meta| (number, meta)).or(self.installing.take());
-            // A retry on a full disk is kept small: its entries are limited like those of one append message.
-            let max_bytes = if self.is_paused() { self.config.max_append_bytes } else { usize::MAX };
+            // A retry on a full disk is kept small: its entries are limited like those of one
+            // append message.
+            let max_bytes =
+                if self.is_paused() { self.config.max_append_bytes } else { usize::MAX };
             let carries_more = install.is_some() || !repaired.is_empty();
             entries = self.log.begin_write(number, max_bytes, carries_more);
             if carries_more || !entries.is_empty() || hard_state.is_some() {
@@ -303,7 +328,8 @@ impl Raft {
         }
     }
 
-    /// Once its writes are durable, a candidate may count its own vote, and a leader its own copy of the entries (thesis 10.2.1).
+    /// Once its writes are durable, a candidate may count its own vote, and a leader its own copy
+    /// of the entries (thesis 10.2.1).
     fn on_persisted(&mut self, number: WriteNumber) {
         assert!(number <= self.write_number, "only a submitted write becomes durable");
         if !self.log.on_persisted(number) {
@@ -325,9 +351,13 @@ impl Raft {
         }
     }
 
-    /// Records that a disk read of entries for the state machine has begun or ended. A completed read shows that the disk works.
+    /// Records that a disk read of entries for the state machine has begun or ended. A completed
+    /// read shows that the disk works.
     fn on_reading_back(&mut self, reading: bool) {
-        assert!(self.reading_back != reading, "one batch is read back for the state machine at a time");
+        assert!(
+            self.reading_back != reading,
+            "one batch is read back for the state machine at a time"
+        );
         self.reading_back = reading;
         if let RoleState::Leader(leader) = &mut self.role
             && !reading
@@ -345,9 +375,13 @@ impl Raft {
         self.log.evict(self.applied, replicated.unwrap_or(self.applied));
     }
 
-    /// Validates a message, applies the term rules (thesis 3.3) and dispatches it. A newer term is adopted. A request with an older term is rejected, which tells its sender the current term.
+    /// Validates a message, applies the term rules (thesis 3.3) and dispatches it. A newer term is
+    /// adopted. A request with an older term is rejected, which tells its sender the current term.
     ///
-    /// There are two exceptions, both of which keep a returning node from deposing a working leader. Pre-votes name a term that has not begun, so it is not adopted (thesis 9.6). And a voter with a live leader refuses a vote request without adopting its term (thesis 4.2.3), unless an operator or that leader asked for the election.
+    /// There are two exceptions, both of which keep a returning node from deposing a working
+    /// leader. Pre-votes name a term that has not begun, so it is not adopted (thesis 9.6). And a
+    /// voter with a live leader refuses a vote request without adopting its term (thesis 4.2.3),
+    /// unless an operator or that leader asked for the election.
     pub(crate) fn on_envelope(&mut self, envelope: Envelope) {
         let Envelope { from, to, term, message } = envelope;
         if to != self.config.node || from == to {
@@ -357,7 +391,8 @@ impl Raft {
             return self.drop_invalid(from, reason);
         }
         self.record_repair_peer(from);
-        // These messages skip the term rules: pre-votes name a future term, and repair messages are valid in every term.
+        // These messages skip the term rules: pre-votes name a future term, and repair messages are
+        // valid in every term.
         let is_of_any_term = matches!(
             message,
             Message::PreVoteRequest { .. }
@@ -367,7 +402,8 @@ impl Raft {
         );
         if !is_of_any_term && term > self.hard_state.term {
             if let Message::VoteRequest { last, reason, two_voters } = message {
-                let has_live_leader = reason == CampaignReason::ElectionTimeout && self.has_live_leader();
+                let has_live_leader =
+                    reason == CampaignReason::ElectionTimeout && self.has_live_leader();
                 let withheld = !has_live_leader && self.withholds_vote(term, reason);
                 if withheld {
                     self.emit_vote_withheld(from);
@@ -385,8 +421,10 @@ impl Raft {
             }
             self.adopt_term(term);
         }
-        // The entries of a catch-up were created by a leader, so the voter's own term is irrelevant.
-        let is_older = term < self.hard_state.term && !matches!(message, Message::VoteCatchUp { .. });
+        // The entries of a catch-up were created by a leader, so the voter's own term is
+        // irrelevant.
+        let is_older =
+            term < self.hard_state.term && !matches!(message, Message::VoteCatchUp { .. });
         if is_older && !is_of_any_term {
             self.on_older_term(from, &message);
         } else {
@@ -410,7 +448,9 @@ impl Raft {
             Message::VoteRequest { last, reason, two_voters } => {
                 self.on_vote_request(from, last, reason, two_voters);
             }
-            Message::VoteResponse { granted, wall_ms } => self.on_vote_response(from, granted, wall_ms),
+            Message::VoteResponse { granted, wall_ms } => {
+                self.on_vote_response(from, granted, wall_ms)
+            }
             Message::AppendRequest { prev, entries, commit } => {
                 self.on_append_request(from, prev, entries, commit)
             }
@@ -420,16 +460,27 @@ impl Raft {
             Message::Heartbeat { commit, round, requests_lease, last_acked, mac, rollback } => {
                 self.on_heartbeat(from, commit, round, requests_lease, (last_acked, mac, rollback));
             }
-            Message::HeartbeatResponse { round, health, wall_ms, features, promise_us, rollback_id, mac } => {
+            Message::HeartbeatResponse {
+                round,
+                health,
+                wall_ms,
+                features,
+                promise_us,
+                rollback_id,
+                mac,
+            } => {
                 if let Some(peer) = self.role.peer_mut(from) {
                     (peer.health, peer.features, peer.mac) = (Some(health), features, mac);
                 }
                 self.on_rollback_report(from, round, rollback_id);
-                // A peer that has lost data may have forgotten its vote for a newer leader, so its promise gives no lease.
+                // A peer that has lost data may have forgotten its vote for a newer leader, so its
+                // promise gives no lease.
                 let promise_us = if rollback_id == 0 { promise_us } else { 0 };
                 self.on_heartbeat_response(from, round, wall_ms, promise_us);
             }
-            Message::VoteCatchUp { prev, entries } => self.on_vote_catch_up(from, term, prev, entries),
+            Message::VoteCatchUp { prev, entries } => {
+                self.on_vote_catch_up(from, term, prev, entries)
+            }
             Message::TimeoutNow { round } => self.on_timeout_now(from, round),
             Message::RepairRequest { wanted, lost_snapshot } => {
                 self.on_repair_request(from, &wanted, lost_snapshot);
@@ -440,7 +491,9 @@ impl Raft {
         }
     }
 
-    /// Rejects a request from an older term, so that its sender learns the current one. Otherwise a stale leader and this node could ignore each other forever (etcd #8243). Stale responses are dropped.
+    /// Rejects a request from an older term, so that its sender learns the current one. Otherwise a
+    /// stale leader and this node could ignore each other forever (etcd #8243). Stale responses are
+    /// dropped.
     fn on_older_term(&mut self, from: NodeId, message: &Message) {
         let hint = EntryId::ZERO;
         match message {
@@ -451,7 +504,8 @@ impl Raft {
             Message::SnapshotOffer { .. } => {
                 self.send(from, Message::AppendRejected { prev: Index(0), hint });
             }
-            // Round 0 confirms nothing. Rounds restart in each term, so if the sender has been re-elected since, it could mistake the old round for a new one.
+            // Round 0 confirms nothing. Rounds restart in each term, so if the sender has been
+            // re-elected since, it could mistake the old round for a new one.
             Message::Heartbeat { .. } => self.send_heartbeat_response(from, 0, 0),
             Message::PreVoteRequest { .. }
             | Message::PreVoteResponse { .. }
@@ -466,7 +520,8 @@ impl Raft {
         }
     }
 
-    /// Enters a newer term as a follower. This does not restart a follower's election timer: only hearing from the leader, granting a vote or campaigning does (thesis figure 3.1).
+    /// Enters a newer term as a follower. This does not restart a follower's election timer: only
+    /// hearing from the leader, granting a vote or campaigning does (thesis figure 3.1).
     pub(crate) fn adopt_term(&mut self, term: Term) {
         assert!(term > self.hard_state.term, "terms only increase");
         self.become_follower(None, "saw a higher term");
@@ -474,8 +529,8 @@ impl Raft {
         self.set_hard_state(HardState { term, vote: None, ..self.hard_state });
     }
 
-    /// Changes term and vote. If the term changes, this drops the unsent votes and acknowledgements of the old term. They could confirm data that
-    /// will now never reach the disk.
+    /// Changes term and vote. If the term changes, this drops the unsent votes and acknowledgements
+    /// of the old term. They could confirm data that will now never reach the disk.
     pub(crate) fn set_hard_state(&mut self, hard_state: HardState) {
         assert!(hard_state.term >= self.hard_state.term, "terms only increase");
         if hard_state.term == self.hard_state.term {
@@ -504,7 +559,8 @@ impl Raft {
             return;
         }
         let envelope = Envelope { from: self.config.node, to, term: self.hard_state.term, message };
-        let is_merged = self.messages_after_sync.last_mut().is_some_and(|last| last.merge(&envelope));
+        let is_merged =
+            self.messages_after_sync.last_mut().is_some_and(|last| last.merge(&envelope));
         if !is_merged && !self.messages_after_sync.contains(&envelope) {
             self.messages_after_sync.push(envelope);
         }
@@ -524,20 +580,23 @@ impl Raft {
         assert!(self.commit >= index, "the commit index never decreases");
     }
 
-    /// The number of ticks until the next timer fires, at least 1. The caller may sleep that long if no other input arrives.
+    /// The number of ticks until the next timer fires, at least 1. The caller may sleep that long
+    /// if no other input arrives.
     pub fn next_deadline_ticks(&self) -> u64 {
         let left = if let RoleState::Leader(leader) = &self.role {
             self.config.heartbeat_ticks.saturating_sub(leader.heartbeat_elapsed_ticks)
         } else {
             self.election_due_ticks.saturating_sub(self.election_elapsed_ticks)
         };
-        // A suspecting node checks at each tick whether its lease promise has ended and its turn has come.
+        // A suspecting node checks at each tick whether its lease promise has ended and its turn
+        // has come.
         let pre_vote = self.suspicion.map(|_| 1);
         let due = [self.repair_deadline_ticks(), self.next_pause_ticks(), pre_vote];
         due.into_iter().flatten().fold(left, u64::min).max(1)
     }
 
-    /// The entries `from..=through`, limited to `max_bytes` but at least one if the range is not empty. Returns `None` if `from` is no longer in memory and must be read from disk.
+    /// The entries `from..=through`, limited to `max_bytes` but at least one if the range is not
+    /// empty. Returns `None` if `from` is no longer in memory and must be read from disk.
     pub fn entries(&self, from: Index, through: Index, max_bytes: usize) -> Option<Vec<Entry>> {
         self.log.entries(from, through, max_bytes)
     }
@@ -600,7 +659,8 @@ impl Raft {
         }
     }
 
-    /// Ticks since a follower last heard from its leader, or a leader from a quorum. `None` if no leader is known.
+    /// Ticks since a follower last heard from its leader, or a leader from a quorum. `None` if no
+    /// leader is known.
     pub fn contact_ticks(&self) -> Option<u64> {
         match &self.role {
             RoleState::Follower(leader) => leader.map(|_| self.election_elapsed_ticks),

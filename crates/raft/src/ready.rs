@@ -1,6 +1,9 @@
 //! The interface between the core and its caller: [`Input`]s go in, and a [`Ready`] comes out.
 //!
-//! Raft is only safe if a node persists its state before it tells others about it (thesis 3.8). Here that rule is a type. Votes and acknowledgements are locked in the [`Barrier`] of the write they depend on, and only a [`Durable`] unlocks them. Other messages, including the leader's appends, are sent in parallel with the write (thesis 10.2.1).
+//! Raft is only safe if a node persists its state before it tells others about it (thesis 3.8).
+//! Here that rule is a type. Votes and acknowledgements are locked in the [`Barrier`] of the write
+//! they depend on, and only a [`Durable`] unlocks them. Other messages, including the leader's
+//! appends, are sent in parallel with the write (thesis 10.2.1).
 
 use bytes::Bytes;
 
@@ -12,17 +15,24 @@ use crate::types::{EntryId, Index, NodeId, Term, WriteNumber};
 
 pub use crate::event::RaftEvent;
 
-/// An input to the Raft core: elapsed time, a message, a request, or a report from the disk, the network or the state machine.
+/// An input to the Raft core: elapsed time, a message, a request, or a report from the disk, the
+/// network or the state machine.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Input {
     /// Advances the timers of the node, and updates its wall clock.
     Tick {
-        /// The time since the previous `Input::Tick`, measured in ticks. One input can report several ticks.
+        /// The time since the previous `Input::Tick`, measured in ticks. One input can report
+        /// several ticks.
         elapsed: u64,
-        /// The wall clock in milliseconds, for the timestamps of entries that the core creates itself.
+        /// The wall clock in milliseconds, for the timestamps of entries that the core creates
+        /// itself.
         wall_ms: u64,
     },
-    /// The monotonic clock in microseconds, with any origin. It never decreases, and keeps running while the process or the host is suspended. In each turn, the caller first collects the other inputs, then reads the clock, and passes this input before the others. Leases and the uptime of entries depend on it. A node with leases does not vote until it has received this input.
+    /// The monotonic clock in microseconds, with any origin. It never decreases, and keeps running
+    /// while the process or the host is suspended. In each turn, the caller first collects the
+    /// other inputs, then reads the clock, and passes this input before the others. Leases and the
+    /// uptime of entries depend on it. A node with leases does not vote until it has received this
+    /// input.
     Clock {
         /// The reading of the monotonic clock, in microseconds.
         monotonic_us: u64,
@@ -35,69 +45,82 @@ pub enum Input {
         ticket: u64,
         /// The bytes for the state machine.
         command: Bytes,
-        /// The wall clock at the time of the proposal, in milliseconds since the Unix epoch. The timestamp of the entry is based on it.
+        /// The wall clock at the time of the proposal, in milliseconds since the Unix epoch. The
+        /// timestamp of the entry is based on it.
         timestamp_ms: u64,
     },
-    /// Requests a read index: the index that must be applied before a linearizable read is served (thesis 6.4). Only a leader accepts it.
+    /// Requests a read index: the index that must be applied before a linearizable read is served
+    /// (thesis 6.4). Only a leader accepts it.
     ReadIndex {
-        /// Identifies the read. It is returned in [`Ready::reads`], [`Ready::lease_reads`] or [`Ready::refused`].
+        /// Identifies the read. It is returned in [`Ready::reads`], [`Ready::lease_reads`] or
+        /// [`Ready::refused`].
         ticket: u64,
     },
     /// All writes up to this number are durable.
     Persisted(WriteNumber),
-    /// The disk had no space for write `from`, so neither it nor any later write was performed. The caller must discard writes until it gets one with [`Write::after_disk_full`] set.
+    /// The disk had no space for write `from`, so neither it nor any later write was performed. The
+    /// caller must discard writes until it gets one with [`Write::after_disk_full`] set.
     DiskFull {
         /// The number of the write that failed because the disk was full.
         from: WriteNumber,
     },
-    /// The state machine has applied all entries up to this index. The core may drop them from memory.
+    /// The state machine has applied all entries up to this index. The core may drop them from
+    /// memory.
     Applied(Index),
-    /// The response to a [`Fetch`]: entries for a lagging peer, read from disk because they are no longer in memory.
+    /// The response to a [`Fetch`]: entries for a lagging peer, read from disk because they are no
+    /// longer in memory.
     Fetched {
         /// The peer that needs the entries.
         peer: NodeId,
         /// Consecutive entries from the requested index on; at least one.
         entries: Vec<Entry>,
     },
-    /// Entries that the caller has read from the log, as requested by a [`Fetch`]. A peer needs them to repair its log or to become the leader.
+    /// Entries that the caller has read from the log, as requested by a [`Fetch`]. A peer needs
+    /// them to repair its log or to become the leader.
     FetchedForRepair {
         /// The peer that needs the entries.
         peer: NodeId,
-        /// Consecutive entries from the requested index on; none if the log has been compacted meanwhile.
+        /// Consecutive entries from the requested index on; none if the log has been compacted
+        /// meanwhile.
         entries: Vec<Entry>,
     },
-    /// Whether the state machine waits for entries that are being read back from the log. Sent when such a read begins and when it ends. A
-    /// leader uses it to detect a hanging disk.
+    /// Whether the state machine waits for entries that are being read back from the log. Sent when
+    /// such a read begins and when it ends. A leader uses it to detect a hanging disk.
     ReadingBack(bool),
     /// This node has taken a snapshot of its own state. The snapshot is durable.
     SnapshotTaken {
         /// The last entry that the snapshot covers.
         last: EntryId,
     },
-    /// A snapshot from a peer has arrived completely and is on disk, but not installed yet. In the same turn, the core responds with [`Write::install`] or [`Ready::refused_snapshot`].
+    /// A snapshot from a peer has arrived completely and is on disk, but not installed yet. In the
+    /// same turn, the core responds with [`Write::install`] or [`Ready::refused_snapshot`].
     SnapshotReceived(SnapshotMeta),
     /// The log has removed all entries up to this one. A snapshot holds their state.
     Compacted {
         /// The entry before the first one in the log.
         base: EntryId,
     },
-    /// Messages to this peer were dropped before they were sent, for example because its queue overflowed. The leader goes back to probing.
+    /// Messages to this peer were dropped before they were sent, for example because its queue
+    /// overflowed. The leader goes back to probing.
     Dropped {
         /// The peer whose messages were dropped.
         peer: NodeId,
     },
-    /// A peer accepted a connection from this node, which means that it is alive and has not detected a rollback.
+    /// A peer accepted a connection from this node, which means that it is alive and has not
+    /// detected a rollback.
     Accepted {
         /// The peer that accepted the connection.
         by: NodeId,
     },
-    /// The connection to a peer was closed, and the reconnect was refused: its process has probably died. If the peer is the leader, this node
-    /// starts a pre-vote early. The hint may be wrong, late or repeated.
+    /// The connection to a peer was closed, and the reconnect was refused: its process has probably
+    /// died. If the peer is the leader, this node starts a pre-vote early. The hint may be wrong,
+    /// late or repeated.
     ConnectionRefused {
         /// The peer that refused the connection.
         peer: NodeId,
     },
-    /// A peer refused this node's connection because it remembers a later start of this node. The data directory must be an older copy.
+    /// A peer refused this node's connection because it remembers a later start of this node. The
+    /// data directory must be an older copy.
     RollbackDetected,
     /// Starts an election immediately, without a pre-vote.
     Campaign,
@@ -121,7 +144,8 @@ pub enum Input {
 #[derive(Clone, Default, Hash, Debug)]
 #[must_use = "dropping a Ready loses messages and writes"]
 pub struct Ready {
-    /// Data to persist, with the messages that depend on it. Writes must be performed in order, and reported with [`Input::Persisted`].
+    /// Data to persist, with the messages that depend on it. Writes must be performed in order, and
+    /// reported with [`Input::Persisted`].
     pub write: Option<Write>,
     /// Messages that may be sent immediately, because they depend on no pending write.
     pub messages: Vec<Envelope>,
@@ -129,23 +153,32 @@ pub struct Ready {
     pub accepted: Vec<(u64, EntryId)>,
     /// Proposals and reads that were refused before they had any effect. A retry is safe.
     pub refused: Vec<(u64, Refusal)>,
-    /// Reads that a heartbeat round has confirmed: ticket and read index. A read is linearizable once its index is applied.
+    /// Reads that a heartbeat round has confirmed: ticket and read index. A read is linearizable
+    /// once its index is applied.
     pub reads: Vec<(u64, Index)>,
-    /// Reads that the lease has confirmed without a heartbeat round: ticket and read index. A read is linearizable once its index is applied.
+    /// Reads that the lease has confirmed without a heartbeat round: ticket and read index. A read
+    /// is linearizable once its index is applied.
     pub lease_reads: Vec<(u64, Index)>,
-    /// The timestamp for the reads in `Ready::reads` and `Ready::lease_reads`, in milliseconds since the Unix epoch. The leader would give the same timestamp to a new entry.
+    /// The timestamp for the reads in `Ready::reads` and `Ready::lease_reads`, in milliseconds
+    /// since the Unix epoch. The leader would give the same timestamp to a new entry.
     pub read_ms: u64,
     /// All entries up to this index may be applied: min(commit index, persisted index).
     pub apply_through: Index,
-    /// Entries to read back from disk. The caller returns them in [`Input::Fetched`] or [`Input::FetchedForRepair`].
+    /// Entries to read back from disk. The caller returns them in [`Input::Fetched`] or
+    /// [`Input::FetchedForRepair`].
     pub fetches: Vec<Fetch>,
-    /// Completed leadership transfers and membership changes, by ticket. Each request is reported exactly once.
+    /// Completed leadership transfers and membership changes, by ticket. Each request is reported
+    /// exactly once.
     pub admin_outcomes: Vec<(u64, AdminOutcome)>,
-    /// Snapshots that this node needs and a peer offers: the peer, and the last entry that the snapshot covers. The peer is the leader, or any node that responds to a repair request. An offer is repeated until this node has caught up.
+    /// Snapshots that this node needs and a peer offers: the peer, and the last entry that the
+    /// snapshot covers. The peer is the leader, or any node that responds to a repair request. An
+    /// offer is repeated until this node has caught up.
     pub snapshot_offers: Vec<(NodeId, EntryId)>,
-    /// The last entry of a received snapshot that this node does not install, because the snapshot is not needed or not valid.
+    /// The last entry of a received snapshot that this node does not install, because the snapshot
+    /// is not needed or not valid.
     pub refused_snapshot: Option<EntryId>,
-    /// Whether the caller should take a new snapshot soon: a peer has lost its snapshot, and this node's snapshot is too old to replace it.
+    /// Whether the caller should take a new snapshot soon: a peer has lost its snapshot, and this
+    /// node's snapshot is too old to replace it.
     pub snapshot_wanted: bool,
     /// Events for logging and metrics. The caller may ignore them.
     pub events: Vec<RaftEvent>,
@@ -156,25 +189,30 @@ pub struct Ready {
 pub struct Write {
     /// The number of this write, one higher than that of the write before.
     pub number: WriteNumber,
-    /// Whether this is the first write since [`Input::DiskFull`]. The caller must discard all earlier writes that are still pending.
+    /// Whether this is the first write since [`Input::DiskFull`]. The caller must discard all
+    /// earlier writes that are still pending.
     pub after_disk_full: bool,
     /// Term and vote, if they changed.
     pub hard_state: Option<HardState>,
-    /// A received snapshot to install before `entries` are appended. If the log holds the last entry of the snapshot, the entries after it stay,
-    /// because this node has acknowledged them. Otherwise all entries are removed. In both cases the log then starts after the snapshot.
+    /// A received snapshot to install before `entries` are appended. If the log holds the last
+    /// entry of the snapshot, the entries after it stay, because this node has acknowledged them.
+    /// Otherwise all entries are removed. In both cases the log then starts after the snapshot.
     pub install: Option<SnapshotMeta>,
-    /// Entries that replace damaged ones with the same ids ([`crate::stored::Stored::damaged`]), in ascending order. The log stores them at their old
-    /// indices and truncates nothing. Once the write is durable the entries are repaired. Within the write, the order is `install`, `repaired`,
-    /// `entries`.
+    /// Entries that replace damaged ones with the same ids ([`crate::stored::Stored::damaged`]), in
+    /// ascending order. The log stores them at their old indices and truncates nothing. Once the
+    /// write is durable the entries are repaired. Within the write, the order is `install`,
+    /// `repaired`, `entries`.
     pub repaired: Vec<Entry>,
-    /// Entries to append. If the log already holds the index of the first one, the log is truncated there first. May be empty: then the
-    /// write only carries messages that wait for earlier writes.
+    /// Entries to append. If the log already holds the index of the first one, the log is truncated
+    /// there first. May be empty: then the write only carries messages that wait for earlier
+    /// writes.
     pub entries: Vec<Entry>,
     /// The messages that depend on this write.
     pub barrier: Barrier,
 }
 
-/// Messages that must not be sent before a write is durable. Only a [`Durable`] that covers the write releases them.
+/// Messages that must not be sent before a write is durable. Only a [`Durable`] that covers the
+/// write releases them.
 #[derive(Clone, Hash, Debug)]
 pub struct Barrier {
     number: WriteNumber,
@@ -192,10 +230,12 @@ impl Barrier {
         self.number
     }
 
-    /// Returns the messages that this barrier has held back until a disk write was durable. The caller may now send them.
+    /// Returns the messages that this barrier has held back until a disk write was durable. The
+    /// caller may now send them.
     ///
     /// # Panics
-    /// If `durable` does not prove that this disk write is durable. Sending an acknowledgement before the fsync could lose data.
+    /// If `durable` does not prove that this disk write is durable. Sending an acknowledgement
+    /// before the fsync could lose data.
     pub fn release(self, durable: Durable) -> Vec<Envelope> {
         assert!(durable.0 >= self.number, "a barrier is released only after its write is durable");
         self.messages
@@ -209,7 +249,8 @@ pub struct Durable(WriteNumber);
 impl Durable {
     /// Attests that all writes up to `number` are durable.
     ///
-    /// Only the storage layer should call this, after fsync has returned. A false attestation can lose committed entries.
+    /// Only the storage layer should call this, after fsync has returned. A false attestation can
+    /// lose committed entries.
     pub fn attest(number: WriteNumber) -> Durable {
         Durable(number)
     }
@@ -225,7 +266,8 @@ impl Durable {
 pub struct Fetch {
     /// The peer that needs the entries.
     pub peer: NodeId,
-    /// Why the peer needs entries from the log. The purpose decides which `Input` the caller must use to deliver the entries that it has read.
+    /// Why the peer needs entries from the log. The purpose decides which `Input` the caller must
+    /// use to deliver the entries that it has read.
     pub purpose: FetchKind,
     /// The index of the first entry to read.
     pub from: Index,
@@ -238,9 +280,11 @@ pub struct Fetch {
 /// Why a peer needs entries from the log.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub enum FetchKind {
-    /// The peer needs entries that the leader no longer has in memory. The response is [`Input::Fetched`].
+    /// The peer needs entries that the leader no longer has in memory. The response is
+    /// [`Input::Fetched`].
     Append,
-    /// The peer has damaged entries, or is a candidate that needs to catch up. The response is [`Input::FetchedForRepair`].
+    /// The peer has damaged entries, or is a candidate that needs to catch up. The response is
+    /// [`Input::FetchedForRepair`].
     Repair,
 }
 
@@ -252,11 +296,13 @@ pub enum Refusal {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// This node is transferring leadership. That ends within an election timeout, one way or the other.
+    /// This node is transferring leadership. That ends within an election timeout, one way or the
+    /// other.
     TransferInProgress,
     /// The disk of this node is full, so it gives up leadership.
     DiskFull,
-    /// The leader has reached a limit: too many bytes wait to be committed or applied, or too many reads wait.
+    /// The leader has reached a limit: too many bytes wait to be committed or applied, or too many
+    /// reads wait.
     Overloaded,
     /// The command is larger than `Config::max_command_bytes`.
     TooLarge,
@@ -265,18 +311,22 @@ pub enum Refusal {
 /// The outcome of a leadership transfer or membership change.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum AdminOutcome {
-    /// The request succeeded: the membership change is committed, or the target of the transfer already leads. A node that was added as a
-    /// voter starts as a learner, and is promoted automatically.
+    /// The request succeeded: the membership change is committed, or the target of the transfer
+    /// already leads. A node that was added as a voter starts as a learner, and is promoted
+    /// automatically.
     Done {
-        /// The node that the request added, if any. If the request was a leadership transfer to the current leader, this is the leader's id instead.
+        /// The node that the request added, if any. If the request was a leadership transfer to the
+        /// current leader, this is the leader's id instead.
         node: Option<NodeId>,
     },
-    /// This node has stopped leading during a transfer. Most likely the successor leads, or will lead in a moment.
+    /// This node has stopped leading during a transfer. Most likely the successor leads, or will
+    /// lead in a moment.
     Transferred {
         /// The term that this node led.
         from: Term,
     },
-    /// This node lost leadership during a membership change. If the next leader has the change in its log, that leader completes the change.
+    /// This node lost leadership during a membership change. If the next leader has the change in
+    /// its log, that leader completes the change.
     LeadershipLost,
     /// The request was refused for this reason. Nothing was changed.
     Refused(AdminRefusal),

@@ -7,7 +7,8 @@ use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 
 use crate::config::NO_JITTER_SEED;
 
-/// xoshiro256**, seeded with SplitMix64. A named algorithm, so that a seed replays the same run on every platform and after dependency updates. `None` always yields 0.
+/// xoshiro256**, seeded with SplitMix64. A named algorithm, so that a seed replays the same run on
+/// every platform and after dependency updates. `None` always yields 0.
 #[derive(Clone, Debug)]
 pub(crate) struct Rng(Option<Xoshiro256StarStar>);
 
@@ -37,8 +38,9 @@ impl Hash for Rng {
 mod tests {
     use super::Rng;
 
-    /// A seed must always give the same random numbers, or recorded seeds would no longer reproduce their runs. The expected values come from the
-    /// reference implementations of SplitMix64 and xoshiro256**.
+    /// A seed must always give the same random numbers, or recorded seeds would no longer reproduce
+    /// their runs. The expected values come from the reference implementations of SplitMix64 and
+    /// xoshiro256**.
     #[test]
     fn the_stream_of_a_seed_never_changes() {
         let mut rng = Rng::new(0);

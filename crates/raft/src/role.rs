@@ -1,4 +1,5 @@
-//! The state of each role (thesis figure 3.3, and 9.6 for the pre-candidate). State that belongs to a role is dropped with it, so nothing can leak from one term of leadership into the next.
+//! The state of each role (thesis figure 3.3, and 9.6 for the pre-candidate). State that belongs to
+//! a role is dropped with it, so nothing can leak from one term of leadership into the next.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +25,8 @@ pub(crate) enum RoleState {
 /// State of a candidate or pre-candidate.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Candidate {
-    /// The votes received. The candidate's own vote counts only once it is durable; otherwise it could win, crash, and vote for another node in the same term.
+    /// The votes received. The candidate's own vote counts only once it is durable; otherwise it
+    /// could win, crash, and vote for another node in the same term.
     pub(crate) votes: BTreeMap<NodeId, bool>,
     /// The wall clock that each voter reported in its vote response, if it reported one.
     pub(crate) clocks: BTreeMap<NodeId, u64>,
@@ -43,7 +45,8 @@ pub(crate) struct Leader {
     pub(crate) round: u64,
     /// Reads that wait for a heartbeat round.
     pub(crate) reads: ReadQueue,
-    /// The index of the no-op that began the term. Once it is committed, this leader knows the newest commit index (thesis 6.4).
+    /// The index of the no-op that began the term. Once it is committed, this leader knows the
+    /// newest commit index (thesis 6.4).
     pub(crate) term_start_index: Index,
     /// The leadership transfer that is in progress.
     pub(crate) transfer: Option<Transfer>,
@@ -54,7 +57,8 @@ pub(crate) struct Leader {
     pub(crate) clocks: Clocks,
     /// The cluster uptime at the end of the previous term. New entries continue from it.
     pub(crate) uptime_start_ms: u64,
-    /// The monotonic clock of this leader at its election, in microseconds; `None` if it had received no `Input::Clock`.
+    /// The monotonic clock of this leader at its election, in microseconds; `None` if it had
+    /// received no `Input::Clock`.
     pub(crate) elected_us: Option<u64>,
     /// The send times of heartbeat rounds, from which the read lease is measured.
     pub(crate) lease: Lease,
@@ -67,7 +71,8 @@ impl RoleState {
 
     /// The leader state, for steps that only run after the role has been checked.
     ///
-    /// Prefer passing a `&Leader`, which proves the role. That is not possible when the step also needs `&mut Raft`.
+    /// Prefer passing a `&Leader`, which proves the role. That is not possible when the step also
+    /// needs `&mut Raft`.
     #[track_caller]
     pub(crate) fn expect_leader(&self) -> &Leader {
         self.as_leader().expect("this node must be the leader")
@@ -80,7 +85,8 @@ impl RoleState {
         leader
     }
 
-    /// The replication progress of `peer`. `None` if this node is not the leader or does not know the peer.
+    /// The replication progress of `peer`. `None` if this node is not the leader or does not know
+    /// the peer.
     pub(crate) fn peer_mut(&mut self, peer: NodeId) -> Option<&mut Progress> {
         let RoleState::Leader(leader) = self else { return None };
         leader.peers.get_mut(&peer)

@@ -12,7 +12,8 @@ pub enum Role {
     /// Accepts entries from the leader, or waits for one. Every node starts in this role.
     #[default]
     Follower,
-    /// The node asks the voters whether they would vote for it (pre-vote). It starts a new term only if a quorum agrees.
+    /// The node asks the voters whether they would vote for it (pre-vote). It starts a new term
+    /// only if a quorum agrees.
     PreCandidate,
     /// The node has started an election and asks the voters for their votes.
     Candidate,
@@ -62,15 +63,20 @@ pub struct Status {
     pub window_bytes: usize,
     /// How suitable the node is as leader.
     pub health: PeerHealth,
-    /// How many log entries are damaged and not yet repaired. The node does not campaign until all are repaired.
+    /// How many log entries are damaged and not yet repaired. The node does not campaign until all
+    /// are repaired.
     pub damaged_entries: u64,
-    /// Whether the snapshot that covered the compacted entries is lost. The node applies nothing until a peer has sent a snapshot.
+    /// Whether the snapshot that covered the compacted entries is lost. The node applies nothing
+    /// until a peer has sent a snapshot.
     pub snapshot_lost: bool,
-    /// Whether the node has lost data that it may have acknowledged; see [`HardState::rolled_back`](crate::entry::HardState::rolled_back). Stays true until the cleared flag is durable.
+    /// Whether the node has lost data that it may have acknowledged; see
+    /// [`HardState::rolled_back`](crate::entry::HardState::rolled_back). Stays true until the
+    /// cleared flag is durable.
     pub rolled_back: bool,
     /// The leader's view of each peer, ordered by id. Empty unless this node is the leader.
     pub peers: Vec<PeerStatus>,
-    /// The remaining time of the leader's read lease in microseconds, as of its last turn; `None` without a lease.
+    /// The remaining time of the leader's read lease in microseconds, as of its last turn; `None`
+    /// without a lease.
     pub lease_left_us: Option<u64>,
 }
 
@@ -91,7 +97,8 @@ pub struct PeerStatus {
     pub inflight: usize,
     /// Whether the peer has responded within the election timeout.
     pub recently_active: bool,
-    /// How far the peer's wall clock was ahead of the leader's at its last response, if known. Network delay makes the value slightly too low.
+    /// How far the peer's wall clock was ahead of the leader's at its last response, if known.
+    /// Network delay makes the value slightly too low.
     pub clock_skew_ms: Option<i64>,
     /// The feature level that the peer's binary supports; 0 if the peer has not reported it.
     pub features: Level,
@@ -100,7 +107,8 @@ pub struct PeerStatus {
 /// How entries are sent to a peer.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum PeerState {
-    /// The leader is still searching for the last entry that its log shares with the peer's log. It sends one append request at a time.
+    /// The leader is still searching for the last entry that its log shares with the peer's log. It
+    /// sends one append request at a time.
     Probe,
     /// The leader streams entries to the peer, up to the limit for unacknowledged appends.
     Replicate,
@@ -109,9 +117,14 @@ pub enum PeerState {
 }
 
 impl fmt::Display for Status {
-    /// Formats the status as one line. `n3 t2 follower  last 2:3 commit 3  following n2` is node 3 in term 2, whose last entry has term 2 and index 3.
+    /// Formats the status as one line. `n3 t2 follower  last 2:3 commit 3  following n2` is node 3
+    /// in term 2, whose last entry has term 2 and index 3.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} {:<9} last {} commit {}", self.node, self.term, self.role, self.last, self.commit)?;
+        write!(
+            f,
+            "{} {} {:<9} last {} commit {}",
+            self.node, self.term, self.role, self.last, self.commit
+        )?;
         if let Some(leader) = self.leader.filter(|leader| *leader != self.node) {
             write!(f, "  following {leader}")?;
         }

@@ -5,11 +5,13 @@
 pub struct ReplicaConfig {
     /// The id of the node's own session. It must be random and new at each process start.
     ///
-    /// It also seeds the request numbers, so that a late response from before a restart cannot match a new request.
+    /// It also seeds the request numbers, so that a late response from before a restart cannot
+    /// match a new request.
     pub session: u128,
     /// The seed for retry jitter.
     pub seed: u64,
-    /// The largest command body. Raft's limit includes the envelope, so it must be `MAX_ENVELOPE_BYTES` higher.
+    /// The largest command body. Raft's limit includes the envelope, so it must be
+    /// `MAX_ENVELOPE_BYTES` higher.
     pub max_command_bytes: usize,
     /// The length of a tick in microseconds, for converting the state machine's timers.
     pub tick_us: u64,
@@ -17,7 +19,8 @@ pub struct ReplicaConfig {
     pub proposal_timeout_ticks: u64,
     /// The timeout of a read, in ticks.
     pub read_timeout_ticks: u64,
-    /// The delay before retrying a rejected proposal or read. Jitter of up to the same length is added.
+    /// The delay before retrying a rejected proposal or read. Jitter of up to the same length is
+    /// added.
     pub retry_delay_ticks: u64,
     /// How long to wait for the leader's response before resending a request.
     pub forward_retry_ticks: u64,
@@ -25,13 +28,16 @@ pub struct ReplicaConfig {
     pub max_pending_len: usize,
     /// The most command bytes in pending local proposals. More fail with `Overloaded`.
     pub max_pending_bytes: usize,
-    /// A `Forward` or `ForwardResponses` message is full once its commands or replies reach this many bytes. The last item may exceed the limit.
+    /// A `Forward` or `ForwardResponses` message is full once its commands or replies reach this
+    /// many bytes. The last item may exceed the limit.
     pub max_forward_bytes: usize,
-    /// The largest reply sent to a peer. A larger one fails with `ReplyMalformed`. This plus `max_forward_bytes` must fit in a frame.
+    /// The largest reply sent to a peer. A larger one fails with `ReplyMalformed`. This plus
+    /// `max_forward_bytes` must fit in a frame.
     pub max_reply_bytes: usize,
     /// The most proposals from peers pending at the leader. More fail with `Overloaded`.
     pub max_forwarded_len: usize,
-    /// The most pending reads, counted separately for local callers and peers. Further local reads fail with `Overloaded`; peers get `NotLeader` and retry.
+    /// The most pending reads, counted separately for local callers and peers. Further local reads
+    /// fail with `Overloaded`; peers get `NotLeader` and retry.
     pub max_reads_len: usize,
     /// The largest batch for the applier, in bytes. A batch holds at least one entry.
     pub max_apply_batch_bytes: usize,
@@ -39,24 +45,31 @@ pub struct ReplicaConfig {
     pub max_apply_batch_len: u64,
     /// The most batches in flight to the applier. Further committed entries wait in the log.
     pub max_apply_inflight: usize,
-    /// How many committed entries the leader's applier may lag before proposals fail with `Overloaded`.
+    /// How many committed entries the leader's applier may lag before proposals fail with
+    /// `Overloaded`.
     pub max_apply_lag_len: u64,
-    /// A snapshot is due when the log has grown by this many bytes since the last snapshot. If the last snapshot is larger than this value, the log
-    /// must grow by the size of that snapshot instead.
+    /// A snapshot is due when the log has grown by this many bytes since the last snapshot. If the
+    /// last snapshot is larger than this value, the log must grow by the size of that snapshot
+    /// instead.
     pub min_snapshot_log_bytes: u64,
-    /// A snapshot is due after this many new entries, provided that their total size is at least a quarter of the last snapshot's size.
+    /// A snapshot is due after this many new entries, provided that their total size is at least a
+    /// quarter of the last snapshot's size.
     pub min_snapshot_entries: u64,
     /// The most chunks requested but not yet stored while fetching a snapshot.
     pub snapshot_window_len: u64,
-    /// The delay before re-requesting missing chunks or retrying a failed snapshot. After four timeouts in a row a fetch is abandoned, so that another source can be tried.
+    /// The delay before re-requesting missing chunks or retrying a failed snapshot. After four
+    /// timeouts in a row a fetch is abandoned, so that another source can be tried.
     pub snapshot_retry_ticks: u64,
-    /// The most bytes of snapshots that this node sends in a tick, to all peers together. At least one chunk is sent.
+    /// The most bytes of snapshots that this node sends in a tick, to all peers together. At least
+    /// one chunk is sent.
     pub snapshot_send_bytes_per_tick: u64,
     /// The most queued chunk requests from peers. Further ones are dropped, and the peers retry.
     pub max_snapshot_requests_len: usize,
-    /// A snapshot, and the log entries after it, are kept for this many ticks after a peer last requested a chunk.
+    /// A snapshot, and the log entries after it, are kept for this many ticks after a peer last
+    /// requested a chunk.
     pub snapshot_pin_ticks: u64,
-    /// The most bytes of log that are kept for a peer that fetches a snapshot. Beyond that, the peer must fetch a newer snapshot.
+    /// The most bytes of log that are kept for a peer that fetches a snapshot. Beyond that, the
+    /// peer must fetch a newer snapshot.
     pub max_snapshot_pin_log_bytes: u64,
     /// The most proposals traced at once. Further ones run untraced.
     pub max_traces_len: usize,

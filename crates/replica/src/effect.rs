@@ -49,7 +49,8 @@ pub enum Effect {
         /// The most bytes of entries to read. At least one entry is read.
         max_bytes: usize,
     },
-    /// Take a snapshot once all earlier batches are applied, and write it in the background. Then feed `Input::SnapshotTaken` or `Input::SnapshotFailed`.
+    /// Take a snapshot once all earlier batches are applied, and write it in the background. Then
+    /// feed `Input::SnapshotTaken` or `Input::SnapshotFailed`.
     TakeSnapshot {
         /// The node's current term.
         term: Term,
@@ -58,16 +59,18 @@ pub enum Effect {
     Compact {
         /// The last index that may be removed.
         through: Index,
-        /// The snapshots that must not be deleted, because peers are fetching them. The newest snapshot is always kept.
+        /// The snapshots that must not be deleted, because peers are fetching them. The newest
+        /// snapshot is always kept.
         keep: Vec<EntryId>,
     },
-    /// Restore the state machine from this snapshot, after all earlier batches are applied. Then pass the `Input::Applied` from `Applier::restored`
-    /// to the replica.
+    /// Restore the state machine from this snapshot, after all earlier batches are applied. Then
+    /// pass the `Input::Applied` from `Applier::restored` to the replica.
     Restore {
         /// The last entry of the snapshot.
         last: EntryId,
     },
-    /// Read a chunk of a snapshot for a peer, without blocking the runtime. Then feed `Input::ChunkRead`.
+    /// Read a chunk of a snapshot for a peer, without blocking the runtime. Then feed
+    /// `Input::ChunkRead`.
     ReadChunk {
         /// The peer that requested this chunk of the snapshot file.
         to: NodeId,
@@ -76,8 +79,8 @@ pub enum Effect {
         /// The zero-based chunk number.
         chunk: u64,
     },
-    /// Store a chunk of the snapshot that this node fetches. Chunk 0 starts a new file. Then feed `Input::ChunkStored`, `Input::ChunkDiskFull` or
-    /// `Input::ChunkInvalid`.
+    /// Store a chunk of the snapshot that this node fetches. Chunk 0 starts a new file. Then feed
+    /// `Input::ChunkStored`, `Input::ChunkDiskFull` or `Input::ChunkInvalid`.
     StoreChunk {
         /// The zero-based chunk number.
         chunk: u64,
@@ -100,16 +103,19 @@ pub enum Effect {
         /// The cause.
         error: ReadError,
     },
-    /// This node's state differs from that of others. If it is outvoted it must stop; otherwise, report the mismatch.
+    /// This node's state differs from that of others. If it is outvoted it must stop; otherwise,
+    /// report the mismatch.
     Diverged(Divergence),
     /// Use a start number above `known` in handshakes from now on.
     ///
-    /// A peer rejected the current one because the data directory was rolled back. The rollback is now durably recorded, so the node may rejoin.
+    /// A peer rejected the current one because the data directory was rolled back. The rollback is
+    /// now durably recorded, so the node may rejoin.
     RaiseStartNumber {
         /// The highest start number the peer has seen from this node.
         known: u64,
     },
-    /// Stop the node: another process has started on a copy of its data directory, and peers accept only that one.
+    /// Stop the node: another process has started on a copy of its data directory, and peers accept
+    /// only that one.
     Superseded {
         /// The peer that accepted this process before and rejects it now.
         by: NodeId,
@@ -123,8 +129,10 @@ pub enum Effect {
     },
     /// Export the trace of a proposal with a trace context. The runtime may drop it.
     Traced(Box<LeaderTrace>),
-    /// An event that the runtime logs. Two events also need an action: after `RaftEvent::MembershipChanged` the runtime connects to the new members, and after
-    /// `RaftEvent::InvalidMessage` it closes the connection of the peer that sent the ignored message.
+    /// An event that the runtime logs. Two events also need an action: after
+    /// `RaftEvent::MembershipChanged` the runtime connects to the new members, and after
+    /// `RaftEvent::InvalidMessage` it closes the connection of the peer that sent the ignored
+    /// message.
     RaftEvent(RaftEvent),
 }
 
@@ -144,9 +152,11 @@ pub struct Waiter {
     pub index: Index,
     /// Identifies the caller.
     pub ticket: Ticket,
-    /// Whether the outcome goes back to the replica rather than to a local caller. Set for forwarded proposals, and for opening the node's own session.
+    /// Whether the outcome goes back to the replica rather than to a local caller. Set for
+    /// forwarded proposals, and for opening the node's own session.
     pub forwarded: bool,
-    /// The trace so far of a traced local proposal. For forwarded ones, the replica keeps the trace.
+    /// The trace so far of a traced local proposal. For forwarded ones, the replica keeps the
+    /// trace.
     pub trace: Option<Box<Trace>>,
 }
 

@@ -61,7 +61,9 @@ pub enum ProposeError {
     TimedOut,
     /// The request id is too old to deduplicate. An earlier attempt may have been applied; this and
     /// later attempts are not.
-    #[error("the request id has expired: an earlier attempt may have been applied, this one was not")]
+    #[error(
+        "the request id has expired: an earlier attempt may have been applied, this one was not"
+    )]
     RequestIdExpired,
     /// The session was never opened, or has expired. An earlier attempt may have been applied.
     #[error("the session is not open or has expired")]
@@ -70,12 +72,12 @@ pub enum ProposeError {
     #[error("the request id was already used for a different command")]
     IdempotencyConflict,
     /// The command failed to decode, failed
-    /// [`StateMachine::check`](crate::state_machine::StateMachine::check), or its entry was skipped by
-    /// an operator. The message is for humans and may differ between nodes.
+    /// [`StateMachine::check`](crate::state_machine::StateMachine::check), or its entry was skipped
+    /// by an operator. The message is for humans and may differ between nodes.
     #[error("invalid command: {0}")]
     Malformed(String),
-    /// The command was applied, but its reply failed to decode on this node or was too large to send
-    /// from the leader. Do not retry without a request id.
+    /// The command was applied, but its reply failed to decode on this node or was too large to
+    /// send from the leader. Do not retry without a request id.
     #[error("the proposal was applied, but this node cannot return its reply: {0}")]
     ReplyMalformed(String),
     /// The node is shutting down or has failed.

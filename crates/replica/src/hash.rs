@@ -1,6 +1,8 @@
 //! A fast, stable 64-bit hash for commands, the state hash and retry jitter.
 //!
-//! It detects accidents: a key reused for a different command, or a diverged node. Inputs that differ in a single word never collide. It is not cryptographic: by crafting a collision, an attacker gets the cached reply to an earlier request with the same id.
+//! It detects accidents: a key reused for a different command, or a diverged node. Inputs that
+//! differ in a single word never collide. It is not cryptographic: by crafting a collision, an
+//! attacker gets the cached reply to an earlier request with the same id.
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};

@@ -11,7 +11,8 @@ use crate::apply::divergence::StateChecksum;
 use crate::request::CommandEnvelope;
 use crate::wire::PeerMessage;
 
-/// Identifies a waiting caller. The runtime assigns tickets and never reuses one while the node runs.
+/// Identifies a waiting caller. The runtime assigns tickets and never reuses one while the node
+/// runs.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Ticket(pub u64);
 
@@ -57,7 +58,8 @@ pub enum Input {
         /// The received message.
         message: PeerMessage,
     },
-    /// A local proposal. It gets exactly one response, from the applier or through `Effect::Respond`.
+    /// A local proposal. It gets exactly one response, from the applier or through
+    /// `Effect::Respond`.
     Propose {
         /// Identifies the caller.
         ticket: Ticket,
@@ -65,7 +67,8 @@ pub enum Input {
         command: CommandEnvelope,
         /// Whether the caller wants a trace of the proposal (`ProposalResponse::trace`).
         explain: bool,
-        /// The caller's timeout, if shorter than the node's. The replica enforces it because only it knows whether the proposal was sent.
+        /// The caller's timeout, if shorter than the node's. The replica enforces it because only
+        /// it knows whether the proposal was sent.
         timeout_ticks: Option<u64>,
     },
     /// A local linearizable read. It leads to exactly one `Effect::Read` or `Effect::RejectRead`.
@@ -75,7 +78,8 @@ pub enum Input {
     },
     /// All log writes up to the given write number are durable.
     Persisted(WriteNumber),
-    /// The disk is full. The log write `from` and all later writes requested so far were discarded (`quorate_raft::ready::Input::DiskFull`).
+    /// The disk is full. The log write `from` and all later writes requested so far were discarded
+    /// (`quorate_raft::ready::Input::DiskFull`).
     DiskFull {
         /// The number of the first log write that was discarded because the disk is full.
         from: WriteNumber,
@@ -84,7 +88,8 @@ pub enum Input {
     Applied {
         /// The last index of the batch.
         through: Index,
-        /// Outcomes that the replica must handle: of proposals that peers forwarded, and of the command that opens the node's own session.
+        /// Outcomes that the replica must handle: of proposals that peers forwarded, and of the
+        /// command that opens the node's own session.
         forwarded: Vec<(Ticket, crate::effect::ProposeResult)>,
         /// The sessions for which local callers got `SessionUnknown` in this batch.
         unknown_sessions: Vec<u128>,
@@ -102,7 +107,8 @@ pub enum Input {
         /// Consecutive entries. Empty if the log was compacted in the meantime.
         entries: Vec<Entry>,
     },
-    /// A snapshot of this node is durable. At startup, the runtime also reports the snapshot that it found on disk with this input.
+    /// A snapshot of this node is durable. At startup, the runtime also reports the snapshot that
+    /// it found on disk with this input.
     SnapshotTaken {
         /// Identifies the snapshot by its last entry, size and checksum.
         name: SnapshotId,
@@ -111,7 +117,8 @@ pub enum Input {
     SnapshotFailed,
     /// Take a snapshot if the newest snapshot does not cover the index `through`.
     SnapshotWanted {
-        /// The index that the snapshot must cover. `u64::MAX` if the newest snapshot is damaged: then a new one is always taken.
+        /// The index that the snapshot must cover. `u64::MAX` if the newest snapshot is damaged:
+        /// then a new one is always taken.
         through: Index,
     },
     /// The log was compacted.
@@ -141,7 +148,8 @@ pub enum Input {
     },
     /// A snapshot chunk was not stored, because the disk is full. The earlier chunks are kept.
     ChunkDiskFull,
-    /// A received snapshot chunk was invalid, or the complete snapshot does not match the description in its first chunk.
+    /// A received snapshot chunk was invalid, or the complete snapshot does not match the
+    /// description in its first chunk.
     ChunkInvalid,
     /// A peer accepted a connection from this node. Earlier messages may have been lost.
     Connected {
@@ -150,7 +158,8 @@ pub enum Input {
         /// The start number of this node that the peer accepted.
         start: u64,
     },
-    /// A peer rejected the connection because it has seen a newer start of this node, whose data directory may have been rolled back.
+    /// A peer rejected the connection because it has seen a newer start of this node, whose data
+    /// directory may have been rolled back.
     StaleStart {
         /// The peer.
         peer: NodeId,
@@ -162,7 +171,8 @@ pub enum Input {
         /// The peer that opened the connection.
         peer: NodeId,
     },
-    /// The connection to a peer was closed, and the reconnect was refused (`quorate_raft::ready::Input::ConnectionRefused`).
+    /// The connection to a peer was closed, and the reconnect was refused
+    /// (`quorate_raft::ready::Input::ConnectionRefused`).
     ConnectionRefused {
         /// The peer whose process has probably died.
         peer: NodeId,
@@ -186,6 +196,7 @@ pub enum Input {
         /// The ticket of the request.
         ticket: Ticket,
     },
-    /// Whether a quorum rejects this node's connections as coming from a non-member. This is how a node learns that it was removed while it was down.
+    /// Whether a quorum rejects this node's connections as coming from a non-member. This is how a
+    /// node learns that it was removed while it was down.
     RejectedAsNonMember(bool),
 }

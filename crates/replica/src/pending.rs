@@ -26,7 +26,8 @@ impl Origin {
 /// Pending requests, keyed by request number.
 #[derive(Debug)]
 pub(crate) struct PendingRequests<T> {
-    /// Sorted by request number. A request that completes before an older one leaves `None`; the first slot is never `None`.
+    /// Sorted by request number. A request that completes before an older one leaves `None`; the
+    /// first slot is never `None`.
     slots: VecDeque<(u64, Option<PendingRequest<T>>)>,
     /// The number of occupied slots.
     len: usize,
@@ -63,7 +64,8 @@ impl<T> PendingRequests<T> {
     }
 
     fn slot(&mut self, number: u64) -> Option<&mut Option<PendingRequest<T>>> {
-        // Request numbers are often consecutive, so try the offset from the first number before the binary search.
+        // Request numbers are often consecutive, so try the offset from the first number before the
+        // binary search.
         let guess = usize::try_from(number.checked_sub(self.slots.front()?.0)?).ok();
         let guess = guess.filter(|at| self.slots.get(*at).is_some_and(|slot| slot.0 == number));
         let at = guess.or_else(|| self.slots.binary_search_by_key(&number, |slot| slot.0).ok())?;
@@ -71,7 +73,14 @@ impl<T> PendingRequests<T> {
     }
 
     /// Adds a request, to be sent at tick `due`.
-    pub(crate) fn insert(&mut self, number: u64, origin: Origin, request: T, due: u64, deadline: u64) {
+    pub(crate) fn insert(
+        &mut self,
+        number: u64,
+        origin: Origin,
+        request: T,
+        due: u64,
+        deadline: u64,
+    ) {
         assert!(self.slots.back().is_none_or(|last| last.0 < number), "request numbers increase");
         self.slots.push_back((number, Some(PendingRequest { origin, request, due, deadline })));
         self.len += 1;
@@ -108,7 +117,8 @@ impl<T> PendingRequests<T> {
         self.due.pop_first().map(|(_, number)| number)
     }
 
-    /// Returns the requests that have timed out. This scans the table, so a large table is scanned only every few ticks.
+    /// Returns the requests that have timed out. This scans the table, so a large table is scanned
+    /// only every few ticks.
     pub(crate) fn expired(&mut self, tick: u64) -> Vec<u64> {
         if tick < self.expiry {
             return Vec::new();
@@ -122,7 +132,8 @@ impl<T> PendingRequests<T> {
 
     /// Returns the numbers of the matching requests in ascending order.
     pub(crate) fn all(&self, is_wanted: impl Fn(&PendingRequest<T>) -> bool) -> Vec<u64> {
-        let wanted = self.slots.iter().filter(|(_, caller)| caller.as_ref().is_some_and(&is_wanted));
+        let wanted =
+            self.slots.iter().filter(|(_, caller)| caller.as_ref().is_some_and(&is_wanted));
         wanted.map(|(number, _)| *number).collect()
     }
 
@@ -148,7 +159,9 @@ mod tests {
         assert!([0, 7, 100].into_iter().all(|number| requests.get_mut(number).is_none()));
         for number in &numbers[1..] {
             assert_eq!(requests.remove(*number).map(|caller| caller.request), Some(*number));
-            assert!(requests.remove(*number).is_none() && requests.slots.len() <= 2 * requests.len());
+            assert!(
+                requests.remove(*number).is_none() && requests.slots.len() <= 2 * requests.len()
+            );
         }
         requests.send_at(1, 5);
         assert_eq!([4, 5, 5].map(|tick| requests.next_to_send(tick)), [None, Some(1), None]);

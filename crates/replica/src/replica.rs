@@ -1,6 +1,8 @@
 //! The [`Replica`]: the Raft core, and the requests that wait on it.
 //!
-//! A turn is one `begin_turn`, any number of `step`s, and one `drain`. `step` only records an input; `drain` turns everything that changed into effects. All inputs of a turn therefore share one log write, one message per peer and one batch for the applier.
+//! A turn is one `begin_turn`, any number of `step`s, and one `drain`. `step` only records an
+//! input; `drain` turns everything that changed into effects. All inputs of a turn therefore share
+//! one log write, one message per peer and one batch for the applier.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -32,7 +34,8 @@ use crate::wire::{ForwardResponse, PeerMessage};
 
 /// One member of the cluster, without I/O.
 ///
-/// Every local request gets exactly one response. All request numbers come from a single increasing counter, so a late response can never be mistaken for another request's.
+/// Every local request gets exactly one response. All request numbers come from a single increasing
+/// counter, so a late response can never be mistaken for another request's.
 pub struct Replica {
     pub(crate) config: ReplicaConfig,
     pub(crate) raft: Raft,
@@ -46,7 +49,8 @@ pub struct Replica {
     pub(crate) proposals: Proposals,
     /// New local proposals are rejected until this tick, because the leader reported overload.
     pub(crate) leader_overloaded_until: u64,
-    /// Proposals in this node's log, as (index, request number), sorted by index. An overwritten entry is detected when its index is dispatched, appended again, or truncated.
+    /// Proposals in this node's log, as (index, request number), sorted by index. An overwritten
+    /// entry is detected when its index is dispatched, appended again, or truncated.
     pub(crate) waiters: VecDeque<(Index, u64)>,
     pub(crate) reads: Reads,
     pub(crate) apply: ApplyQueue,
@@ -138,7 +142,8 @@ impl Replica {
         }
     }
 
-    /// Replaces the empty Raft state of a node that has just been bootstrapped. Pending requests keep waiting for a leader.
+    /// Replaces the empty Raft state of a node that has just been bootstrapped. Pending requests
+    /// keep waiting for a leader.
     ///
     /// # Panics
     ///
@@ -160,7 +165,8 @@ impl Replica {
         self.raft.step(ready::Input::Clock { monotonic_us: now.monotonic_us });
     }
 
-    /// Processes one input. The peer messages `StatusRequest` and `StatusResponse` are ignored, because the runtime handles them.
+    /// Processes one input. The peer messages `StatusRequest` and `StatusResponse` are ignored,
+    /// because the runtime handles them.
     pub fn step(&mut self, input: Input) {
         match input {
             Input::Tick { elapsed } => self.on_tick(elapsed),
@@ -171,7 +177,14 @@ impl Replica {
             Input::Read { ticket } => self.on_read(Origin::Local(ticket)),
             Input::Persisted(number) => self.raft.step(ready::Input::Persisted(number)),
             Input::DiskFull { from } => self.raft.step(ready::Input::DiskFull { from }),
-            Input::Applied { through, forwarded, unknown_sessions, checksums, level, wake_at_ms } => {
+            Input::Applied {
+                through,
+                forwarded,
+                unknown_sessions,
+                checksums,
+                level,
+                wake_at_ms,
+            } => {
                 assert!(level.includes(self.level), "the feature level never decreases");
                 self.level = level;
                 self.timer.on_applied(through, wake_at_ms);
@@ -217,12 +230,18 @@ impl Replica {
                 self.resend_if_leader(peer);
             }
             Input::PeerConnected { peer } => self.resend_if_leader(peer),
-            Input::ConnectionRefused { peer } => self.raft.step(ready::Input::ConnectionRefused { peer }),
+            Input::ConnectionRefused { peer } => {
+                self.raft.step(ready::Input::ConnectionRefused { peer })
+            }
             Input::StaleStart { peer, known } => self.on_stale_start(peer, known),
             Input::Dropped { peer } => self.raft.step(ready::Input::Dropped { peer }),
             Input::Campaign => self.raft.step(ready::Input::Campaign),
-            Input::Admin { ticket, request } => self.on_admin_request(Origin::Local(ticket), request),
-            Input::AdminUnsent { ticket } => self.requeue_admin_request(ticket.0, AdminStage::Queued),
+            Input::Admin { ticket, request } => {
+                self.on_admin_request(Origin::Local(ticket), request)
+            }
+            Input::AdminUnsent { ticket } => {
+                self.requeue_admin_request(ticket.0, AdminStage::Queued)
+            }
             Input::RejectedAsNonMember(is_rejected) => self.is_rejected = is_rejected,
         }
     }
@@ -260,7 +279,8 @@ impl Replica {
             self.next_snapshot_tick(),
             self.next_wake_tick(),
         ];
-        let own = due.into_iter().flatten().min().map_or(u64::MAX, |at| at.saturating_sub(self.tick));
+        let own =
+            due.into_iter().flatten().min().map_or(u64::MAX, |at| at.saturating_sub(self.tick));
         own.min(self.raft.next_deadline_ticks()).max(1)
     }
 
@@ -314,7 +334,8 @@ impl Replica {
         self.leader.map(|(leader, _)| leader)
     }
 
-    /// Whether this node was removed, according to its log or to a quorum of peers. A removed leader counts as a member until it steps down.
+    /// Whether this node was removed, according to its log or to a quorum of peers. A removed
+    /// leader counts as a member until it steps down.
     pub fn is_removed(&self) -> bool {
         !self.is_leader() && (self.raft.was_removed() || self.is_rejected)
     }
@@ -323,7 +344,8 @@ impl Replica {
         self.raft.role() == Role::Leader
     }
 
-    /// Whether this node was elected before the current turn. A peer's request that arrives in the turn of the election cannot be meant for the new term.
+    /// Whether this node was elected before the current turn. A peer's request that arrives in the
+    /// turn of the election cannot be meant for the new term.
     pub(crate) fn leads_since_last_turn(&self) -> bool {
         self.is_leader() && self.leading == Some(self.raft.term())
     }
@@ -337,12 +359,17 @@ impl Replica {
         self.effects.push(Effect::Send { to, message });
     }
 
-    /// Handles a peer that has seen a newer start (`known`) of this node. Either the data directory was rolled back, or a second process runs on a copy of it.
+    /// Handles a peer that has seen a newer start (`known`) of this node. Either the data directory
+    /// was rolled back, or a second process runs on a copy of it.
     ///
-    /// 1. On the first rejection, the node only records the rollback: it may lack entries that it acknowledged.
-    /// 2. It acts on a later rejection, once that record is durable or the node has caught up since. If the peer accepted this process before, another one has replaced it and it stops. Otherwise it raises its start number above `known`.
+    /// 1. On the first rejection, the node only records the rollback: it may lack entries that it
+    ///    acknowledged.
+    /// 2. It acts on a later rejection, once that record is durable or the node has caught up
+    ///    since. If the peer accepted this process before, another one has replaced it and it
+    ///    stops. Otherwise it raises its start number above `known`.
     ///
-    /// Catching up clears the record, so without that second condition the node could repeat step 1 forever.
+    /// Catching up clears the record, so without that second condition the node could repeat step 1
+    /// forever.
     fn on_stale_start(&mut self, peer: NodeId, known: u64) {
         let accepted = self.accepted_by.get(&peer).copied();
         let has_caught_up = !self.raft.is_rolled_back() && known <= self.marked_for;
@@ -421,8 +448,9 @@ impl Replica {
         }
     }
 
-    /// A connection to or from `peer` was replaced. If `peer` leads, forwarded proposals and reads, or their
-    /// responses, may have been lost with the old one, so they are sent again now rather than after a timeout.
+    /// A connection to or from `peer` was replaced. If `peer` leads, forwarded proposals and reads,
+    /// or their responses, may have been lost with the old one, so they are sent again now rather
+    /// than after a timeout.
     fn resend_if_leader(&mut self, peer: NodeId) {
         if self.raft.leader() == Some(peer) {
             self.send_to_new_leader();
@@ -439,7 +467,8 @@ impl Replica {
             self.redirect_admin_requests();
             self.timer.wake = None;
         }
-        // The same node may lead again in a later term. Requests that were sent in the earlier term may be lost, so they are sent again.
+        // The same node may lead again in a later term. Requests that were sent in the earlier term
+        // may be lost, so they are sent again.
         let leader = self.raft.leader().map(|leader| (leader, self.raft.term()));
         if leader.is_some() && self.leader != leader {
             self.leader = leader;
@@ -451,7 +480,8 @@ impl Replica {
         }
     }
 
-    /// Turns Raft's output into effects. Messages that promise nothing go out before the write, so that the peers' disks work in parallel with this one (thesis 10.2.1).
+    /// Turns Raft's output into effects. Messages that promise nothing go out before the write, so
+    /// that the peers' disks work in parallel with this one (thesis 10.2.1).
     fn handle_ready(&mut self, ready: Ready) {
         if !ready.messages.is_empty() || ready.write.is_some() {
             self.effects.reserve(ready.messages.len() + EFFECTS_SPARE_LEN);
@@ -466,7 +496,8 @@ impl Replica {
             self.discard_snapshot();
         }
         for (from, last) in ready.snapshot_offers {
-            if !self.apply.is_installing_snapshot() && self.fetcher.on_offer(from, last, self.tick) {
+            if !self.apply.is_installing_snapshot() && self.fetcher.on_offer(from, last, self.tick)
+            {
                 self.metrics.snapshot_fetches += 1;
             }
         }
@@ -507,7 +538,8 @@ impl Replica {
         self.apply.on_apply_through(ready.apply_through);
         for event in ready.events {
             if event == RaftEvent::WritesPaused {
-                // The disk is full: compact the log up to the last snapshot now, and request a new snapshot to compact more.
+                // The disk is full: compact the log up to the last snapshot now, and request a new
+                // snapshot to compact more.
                 self.snapshot_policy.on_full();
                 self.compact_log();
             }
@@ -545,7 +577,8 @@ impl Replica {
         self.metrics.batches_dispatched += 1;
         self.metrics.entries_dispatched += entries.len() as u64;
         let mut waiters = Vec::with_capacity(self.waiters.len().min(entries.len()));
-        while let Some(&(index, number)) = self.waiters.front().filter(|(index, _)| *index <= last) {
+        while let Some(&(index, number)) = self.waiters.front().filter(|(index, _)| *index <= last)
+        {
             self.waiters.pop_front();
             assert!(index >= first, "no batch skips an entry that a proposal waits for");
             let at = usize::try_from(index.0 - first.0).expect("a batch fits into memory");
@@ -573,14 +606,19 @@ impl Replica {
 
     fn on_checksums(&mut self, from: NodeId, checksums: Vec<StateChecksum>) {
         let (membership, node) = (self.raft.membership(), self.raft.node());
-        // A peer that was down or lagging missed this node's checksums, and would never learn that it has diverged.
-        let mismatches =
-            if from == node { Vec::new() } else { self.divergence.mismatches(node, from, &checksums) };
+        // A peer that was down or lagging missed this node's checksums, and would never learn that
+        // it has diverged.
+        let mismatches = if from == node {
+            Vec::new()
+        } else {
+            self.divergence.mismatches(node, from, &checksums)
+        };
         if !mismatches.is_empty() {
             self.send(from, PeerMessage::StateChecksums { checksums: mismatches });
         }
-        self.effects
-            .extend(self.divergence.on_checksums(&membership, node, from, checksums).map(Effect::Diverged));
+        self.effects.extend(
+            self.divergence.on_checksums(&membership, node, from, checksums).map(Effect::Diverged),
+        );
     }
 
     fn send_checksums(&mut self) {

@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 
-/// Makes a proposal idempotent: a retry with the same id gets the first attempt's reply and is not applied again.
+/// Makes a proposal idempotent: a retry with the same id gets the first attempt's reply and is not
+/// applied again.
 ///
-/// Keys are the simplest choice. Sessions suit high request rates, because acknowledged replies are freed immediately.
+/// Keys are the simplest choice. Sessions suit high request rates, because acknowledged replies are
+/// freed immediately.
 ///
 /// # Examples
 ///
@@ -20,21 +22,26 @@ use bytes::Bytes;
 pub enum RequestId {
     /// A request in an open session.
     Session {
-        /// The session id. The client chooses it at random or derives it from its input; for example, an import derives it from the imported file.
+        /// The session id. The client chooses it at random or derives it from its input; for
+        /// example, an import derives it from the imported file.
         session: u128,
-        /// The request's number within the session, starting at 1. Requests may arrive in any order.
+        /// The request's number within the session, starting at 1. Requests may arrive in any
+        /// order.
         sequence: u64,
-        /// The client has received all replies up to this sequence, so the cluster may delete them. 0: none.
+        /// The client has received all replies up to this sequence, so the cluster may delete them.
+        /// 0: none.
         acknowledged: u64,
     },
     /// An idempotency key of 1 to 64 bytes. The cluster retains a limited number of keys.
     Key(Bytes),
 }
 
-/// Identifies an authenticated caller, so that the tables of idempotency keys and sessions can give each caller a fair share.
+/// Identifies an authenticated caller, so that the tables of idempotency keys and sessions can give
+/// each caller a fair share.
 ///
-/// The application chooses the numbers, for example a hash of the caller's name. The default, 0, is shared by anonymous callers and the nodes. All
-/// attempts of a request must carry the same id. Eviction takes time linear in the number of principals, so use at most a few thousand.
+/// The application chooses the numbers, for example a hash of the caller's name. The default, 0, is
+/// shared by anonymous callers and the nodes. All attempts of a request must carry the same id.
+/// Eviction takes time linear in the number of principals, so use at most a few thousand.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct PrincipalId(pub u64);
 
@@ -44,10 +51,11 @@ pub enum CommandKind {
     /// A command for the application's state machine.
     #[default]
     User,
-    /// Opens a client session. The command's request id names the session and must have sequence 0. A session that is already open stays open and
-    /// keeps its replies.
+    /// Opens a client session. The command's request id names the session and must have sequence 0.
+    /// A session that is already open stays open and keeps its replies.
     OpenSession,
-    /// Raises the feature level to the level in the body (four bytes, `Level::to_bytes`). Only leaders propose this command.
+    /// Raises the feature level to the level in the body (four bytes, `Level::to_bytes`). Only
+    /// leaders propose this command.
     RaiseLevel,
     /// Wakes the state machine if its timer is due. The body is empty. Only leaders propose it.
     Wake,
@@ -62,15 +70,18 @@ pub struct CommandEnvelope {
     pub request_id: Option<RequestId>,
     /// The principal whose share of the tables holds the key or session of this request.
     pub principal: PrincipalId,
-    /// The user or system that sent the proposal. The state machine gets this name and can record it in a history.
+    /// The user or system that sent the proposal. The state machine gets this name and can record
+    /// it in a history.
     pub actor: Option<String>,
     /// The W3C trace context (`traceparent`) of a sampled proposal.
     pub trace: Option<String>,
     /// The W3C baggage of a sampled proposal.
     pub baggage: Option<String>,
-    /// For keyed requests, the milliseconds since the client's first attempt. It tells the cluster whether the key may have been evicted since.
+    /// For keyed requests, the milliseconds since the client's first attempt. It tells the cluster
+    /// whether the key may have been evicted since.
     pub age_ms: u64,
-    /// Whether a node generated the request id because the caller gave none. The state machine does not see a generated id.
+    /// Whether a node generated the request id because the caller gave none. The state machine does
+    /// not see a generated id.
     pub node_session: bool,
     /// The encoded command of the application.
     pub body: Bytes,

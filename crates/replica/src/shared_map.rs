@@ -1,8 +1,8 @@
 //! Copy-on-write collections for state that is cloned into snapshots.
 //!
 //! No command is applied while the state is being cloned, so the clone has to be fast. These
-//! collections keep their entries in reference-counted chunks: a clone copies one pointer per chunk,
-//! and a chunk itself is copied only when it is first modified.
+//! collections keep their entries in reference-counted chunks: a clone copies one pointer per
+//! chunk, and a chunk itself is copied only when it is first modified.
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, VecDeque};
@@ -150,14 +150,18 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     }
 
     /// Iterates in key order over the entries after `key`, or over all entries if it is `None`.
-    pub fn after<'a, Q: Ord + ?Sized>(&'a self, key: Option<&'a Q>) -> impl Iterator<Item = (&'a K, &'a V)>
+    pub fn after<'a, Q: Ord + ?Sized>(
+        &'a self,
+        key: Option<&'a Q>,
+    ) -> impl Iterator<Item = (&'a K, &'a V)>
     where
         K: Borrow<Q>,
     {
         let first = key.and_then(|key| self.chunks.range(up_to(key)).next_back());
         let first = first.map_or(Bound::Unbounded, |(bound, _)| Bound::Included(bound));
         self.chunks.range::<K, _>((first, Bound::Unbounded)).flat_map(move |(_, chunk)| {
-            let start = key.map_or(0, |key| chunk.partition_point(|(other, _)| other.borrow() <= key));
+            let start =
+                key.map_or(0, |key| chunk.partition_point(|(other, _)| other.borrow() <= key));
             chunk.range(start..).map(|(key, value)| (key, value))
         })
     }
@@ -168,14 +172,18 @@ fn up_to<Q: ?Sized>(key: &Q) -> (Bound<&Q>, Bound<&Q>) {
 }
 
 /// A binary search with a fast path for appending.
-fn find<K: Borrow<Q>, Q: Ord + ?Sized, V>(chunk: &VecDeque<(K, V)>, key: &Q) -> Result<usize, usize> {
+fn find<K: Borrow<Q>, Q: Ord + ?Sized, V>(
+    chunk: &VecDeque<(K, V)>,
+    key: &Q,
+) -> Result<usize, usize> {
     match chunk.back() {
         Some((last, _)) if last.borrow() < key => Err(chunk.len()),
         _ => chunk.binary_search_by(|(other, _)| other.borrow().cmp(key)),
     }
 }
 
-/// Keeps memory proportional to the entries: many chunks may each keep one of the hundreds they held.
+/// Keeps memory proportional to the entries: many chunks may each keep one of the hundreds they
+/// held.
 fn release_capacity<T>(chunk: &mut VecDeque<T>) {
     if chunk.len() < chunk.capacity() / 4 {
         chunk.shrink_to(chunk.capacity() / 2);
@@ -231,7 +239,8 @@ impl<T: Clone + PartialEq> PartialEq for SharedQueue<T> {
 
 impl<T: Clone + Eq> Eq for SharedQueue<T> {}
 
-/// At this size a chunk is copied in microseconds, and a million entries need a few thousand chunks.
+/// At this size a chunk is copied in microseconds, and a million entries need a few thousand
+/// chunks.
 const MAX_CHUNK_LEN: usize = 512;
 
 #[cfg(test)]
@@ -284,7 +293,10 @@ mod tests {
             queue.push_back(step);
             model.push_back(step);
             if step % 3 != 0 && step > 2_000 {
-                assert_eq!((queue.pop_front(), queue.pop_front()), (model.pop_front(), model.pop_front()));
+                assert_eq!(
+                    (queue.pop_front(), queue.pop_front()),
+                    (model.pop_front(), model.pop_front())
+                );
             }
             assert_eq!((queue.len(), queue.back()), (model.len(), model.back()));
             if step % 1_000 == 0 {
@@ -315,12 +327,18 @@ mod tests {
         queue.push_back(0);
         queue.pop_front();
         assert_eq!((shared(&map), shared(&copy)), (map.chunks.len() - 1, copy.chunks.len() - 1));
-        assert_eq!(shared(&queue.0), queue_copy.0.chunks.len() - 2, "the first and the last one are copied");
+        assert_eq!(
+            shared(&queue.0),
+            queue_copy.0.chunks.len() - 2,
+            "the first and the last one are copied"
+        );
     }
 
     /// Generates `count` distinct map keys in pseudo-random order.
     fn ids(count: u64) -> impl Iterator<Item = Arc<str>> {
-        (0..count).map(|number| Arc::from(format!("{:016x}", SplitMix64::seed_from_u64(number).next_u64())))
+        (0..count).map(|number| {
+            Arc::from(format!("{:016x}", SplitMix64::seed_from_u64(number).next_u64()))
+        })
     }
 
     fn check(map: &SharedMap<Arc<str>, u64>, model: &BTreeMap<Arc<str>, u64>) {
@@ -332,7 +350,10 @@ mod tests {
             assert!(map.after(Some(&**id)).take(3).eq(after), "after {id}");
             let absent = format!("{id}-");
             assert_eq!(map.get(&*absent), None);
-            assert!(map.after(Some(&*absent)).take(3).eq(map.after(Some(&**id)).take(3)), "after {absent}");
+            assert!(
+                map.after(Some(&*absent)).take(3).eq(map.after(Some(&**id)).take(3)),
+                "after {absent}"
+            );
         }
         assert!(map.after::<str>(None).eq(model.iter()));
         assert!(map.after(Some("")).eq(model.iter()), "a key below the first chunk");

@@ -65,17 +65,18 @@ pub trait StateMachine: Send + 'static {
 
     /// Returns the highest feature level this binary supports, at least 1.
     ///
-    /// Increment it in each release that changes what `apply` does, and keep the old behaviour while
-    /// [`Context::level`] is below the new value. Both releases can then run in one cluster.
+    /// Increment it in each release that changes what `apply` does, and keep the old behaviour
+    /// while [`Context::level`] is below the new value. Both releases can then run in one cluster.
     fn max_feature_level(&self) -> u16 {
         MIN_FEATURE_LEVEL
     }
 
     /// Validates a command on the node that receives it, before it enters the log.
     ///
-    /// Use this to keep out commands that `apply` cannot handle. It has no access to the state, which
-    /// may change before the command is applied; report such failures in the reply instead. `apply`
-    /// must not rely on this check alone, since an older release may have admitted the command.
+    /// Use this to keep out commands that `apply` cannot handle. It has no access to the state,
+    /// which may change before the command is applied; report such failures in the reply instead.
+    /// `apply` must not rely on this check alone, since an older release may have admitted the
+    /// command.
     ///
     /// # Errors
     ///
@@ -94,8 +95,8 @@ pub trait StateMachine: Send + 'static {
     /// binary that handles the command, or call `NodeBuilder::skip_entry` on all nodes.
     fn apply(&mut self, context: &Context, command: Self::Command) -> Self::Reply;
 
-    /// Returns when the earliest timer is due, in milliseconds since the Unix epoch on the log's clock
-    /// ([`Context::timestamp_ms`]).
+    /// Returns when the earliest timer is due, in milliseconds since the Unix epoch on the log's
+    /// clock ([`Context::timestamp_ms`]).
     ///
     /// It must depend only on the state. It is called after every batch, so keep it cheap.
     fn wake_at_ms(&self) -> Option<u64> {
@@ -104,9 +105,9 @@ pub trait StateMachine: Send + 'static {
 
     /// Fires the timer reported by [`wake_at_ms`](Self::wake_at_ms).
     ///
-    /// Every node calls this at the same log entry, and the rules of [`apply`](Self::apply) hold. If
-    /// `wake_at_ms` is still in the past afterwards, another call follows shortly, so a large backlog
-    /// can be processed in parts.
+    /// Every node calls this at the same log entry, and the rules of [`apply`](Self::apply) hold.
+    /// If `wake_at_ms` is still in the past afterwards, another call follows shortly, so a large
+    /// backlog can be processed in parts.
     ///
     /// A timer never fires early on the log's clock, which follows the wall clocks of a quorum and
     /// jumps forward if they do. It fires late if the cluster has no leader when it is due.
@@ -123,8 +124,8 @@ pub trait StateMachine: Send + 'static {
     /// format that a binary at that level can read.
     fn snapshot(&self, level: u16) -> Snapshot;
 
-    /// Replaces the state with one written by [`snapshot`](Self::snapshot). It must read `source` to
-    /// the end.
+    /// Replaces the state with one written by [`snapshot`](Self::snapshot). It must read `source`
+    /// to the end.
     ///
     /// # Errors
     ///
@@ -151,7 +152,8 @@ pub struct Context {
     pub actor: Option<String>,
     /// The request id supplied by the caller. Ids that a node generated are not exposed.
     pub request_id: Option<RequestId>,
-    /// The cluster's feature level. It rises once all members support a higher one, and never decreases.
+    /// The cluster's feature level. It rises once all members support a higher one, and never
+    /// decreases.
     pub level: u16,
 }
 
@@ -227,8 +229,8 @@ pub trait Codec: Sized + Send + 'static {
     ///
     /// # Errors
     ///
-    /// A command that fails to decode is rejected. All nodes must agree on that, so propose a new kind
-    /// of command only after the feature level has risen.
+    /// A command that fails to decode is rejected. All nodes must agree on that, so propose a new
+    /// kind of command only after the feature level has risen.
     fn decode(bytes: &Bytes) -> Result<Self, DecodeError>;
 }
 
@@ -284,7 +286,8 @@ impl Codec for u64 {
     }
 
     fn decode(bytes: &Bytes) -> Result<u64, DecodeError> {
-        let number = bytes[..].try_into().map_err(|_| DecodeError::expected("eight bytes", bytes))?;
+        let number =
+            bytes[..].try_into().map_err(|_| DecodeError::expected("eight bytes", bytes))?;
         Ok(u64::from_le_bytes(number))
     }
 }

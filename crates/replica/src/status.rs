@@ -29,7 +29,8 @@ pub struct ReplicaStatus {
     pub apply_inflight: usize,
     /// The feature level after the last applied entry. 0 if nothing was applied since the start.
     pub level: Level,
-    /// How late the timer of the state machine is, in milliseconds. 0 if it is not due, or if this node does not lead.
+    /// How late the timer of the state machine is, in milliseconds. 0 if it is not due, or if this
+    /// node does not lead.
     pub timer_late_ms: u64,
     /// The replica's metrics, counted since the process started.
     pub metrics: ReplicaMetrics,
@@ -88,14 +89,15 @@ pub struct ReplicaMetrics {
     pub snapshot_bytes_sent: u64,
     /// Bytes of snapshots received from peers.
     pub snapshot_bytes_received: u64,
-    /// The time from admitting a local proposal until its entry is dispatched to the applier or the leader's reply arrives.
+    /// The time from admitting a local proposal until its entry is dispatched to the applier or the
+    /// leader's reply arrives.
     pub commit_latency_us: Histogram,
     /// The time from dispatching a batch until it is applied.
     pub apply_latency_us: Histogram,
 }
 
-/// A histogram of durations. Bucket `n` counts durations from `2^(n-1)` up to but not including `2^n` microseconds. The last bucket counts all
-/// longer ones.
+/// A histogram of durations. Bucket `n` counts durations from `2^(n-1)` up to but not including
+/// `2^n` microseconds. The last bucket counts all longer ones.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Histogram {
     /// The number of durations in each bucket.
@@ -120,7 +122,8 @@ impl Histogram {
         self.buckets.iter().sum()
     }
 
-    /// Returns the exclusive upper bound of bucket `n` in microseconds, or `None` for the last bucket.
+    /// Returns the exclusive upper bound of bucket `n` in microseconds, or `None` for the last
+    /// bucket.
     pub fn bound_us(n: usize) -> Option<u64> {
         if n + 1 < Histogram::BUCKETS { Some(1 << n) } else { None }
     }

@@ -20,7 +20,8 @@ pub(crate) async fn run(node: Node<Registry>, seed: String, tls: Option<Tls>) {
         match ask(&node, &seed, tls.as_ref()).await {
             Ok(status) => {
                 last_error = None;
-                // Only members that answered the seed: its addresses of the others may be outdated too.
+                // Only members that answered the seed: its addresses of the others may be outdated
+                // too.
                 for member in status.members {
                     if let (Some(id), Some(address)) = (NodeId::checked(member.id), member.peer) {
                         node.suggest_address(id, address).await;
@@ -29,14 +30,22 @@ pub(crate) async fn run(node: Node<Registry>, seed: String, tls: Option<Tls>) {
             }
             Err(error) if last_error.as_ref() == Some(&error) => {}
             Err(error) => {
-                tracing::info!(seed, error, "cannot ask `cluster.join` for the addresses of the members");
+                tracing::info!(
+                    seed,
+                    error,
+                    "cannot ask `cluster.join` for the addresses of the members"
+                );
                 last_error = Some(error);
             }
         }
     }
 }
 
-async fn ask(node: &Node<Registry>, seed: &str, tls: Option<&Tls>) -> Result<ClusterStatus, String> {
+async fn ask(
+    node: &Node<Registry>,
+    seed: &str,
+    tls: Option<&Tls>,
+) -> Result<ClusterStatus, String> {
     let endpoint = Endpoint::parse(seed).map_err(|error| error.to_string())?;
     let (tls, retry) = (tls.map(Tls::api_client), RetryPolicy::never());
     let mut config = ClientConfig::new(vec![endpoint]).with_retry(retry);

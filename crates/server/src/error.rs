@@ -13,7 +13,11 @@ pub(crate) type Result<T, E = ApiError> = std::result::Result<T, E>;
 
 impl ApiError {
     /// An error for a request that was not applied.
-    pub(crate) fn new(code: ProblemCode, detail: impl Into<String>, hint: impl Into<String>) -> Self {
+    pub(crate) fn new(
+        code: ProblemCode,
+        detail: impl Into<String>,
+        hint: impl Into<String>,
+    ) -> Self {
         ApiError(Box::new(Problem::new(code, detail, hint)))
     }
 
@@ -70,7 +74,8 @@ impl ApiError {
             format!("invalid {subject}: {}", quorate_api::strict::json_error_message(error)),
             "/openapi.json describes the fields of each request",
         );
-        invalid.0.place = Some(Place { line: error.line() as u64, column: error.column().max(1) as u64 });
+        invalid.0.place =
+            Some(Place { line: error.line() as u64, column: error.column().max(1) as u64 });
         invalid
     }
 
@@ -95,7 +100,8 @@ impl ApiError {
     /// Converts an error of the node, given its code and hint.
     fn from_node(error: &dyn std::error::Error, (code, hint): (ProblemCode, &str)) -> Self {
         let mut converted = ApiError::new(code, error.to_string(), hint);
-        converted.0.hint_code = hint.contains("`GET /v1/cluster`").then_some(HintCode::ClusterStatus);
+        converted.0.hint_code =
+            hint.contains("`GET /v1/cluster`").then_some(HintCode::ClusterStatus);
         converted
     }
 }
@@ -127,7 +133,10 @@ impl From<ProposeError> for ApiError {
             ProposeError::IdempotencyConflict => {
                 (ProblemCode::IdempotencyConflict, "use a new key for each distinct request")
             }
-            _ => (ProblemCode::Internal, "the nodes may run different versions, or the reply is too large"),
+            _ => (
+                ProblemCode::Internal,
+                "the nodes may run different versions, or the reply is too large",
+            ),
         };
         ApiError::from_node(&error, mapping).with_applied(was_applied(error.applied()))
     }
@@ -152,9 +161,10 @@ impl From<ClusterError> for ApiError {
     fn from(error: ClusterError) -> Self {
         let mapping = match &error {
             ClusterError::NoLeader { .. } => NO_LEADER,
-            ClusterError::Overloaded => {
-                (ProblemCode::Overloaded, "wait for the pending changes to finish; see `GET /v1/cluster`")
-            }
+            ClusterError::Overloaded => (
+                ProblemCode::Overloaded,
+                "wait for the pending changes to finish; see `GET /v1/cluster`",
+            ),
             ClusterError::Removed => REMOVED,
             ClusterError::Refused(refusal) => (ProblemCode::Refused, refusal_hint(refusal)),
             ClusterError::TimedOut | ClusterError::Stopped { sent: true } => {
@@ -171,11 +181,15 @@ impl From<BackupError> for ApiError {
     fn from(error: BackupError) -> Self {
         let mapping = match &error {
             BackupError::Read(error) => return error.clone().into(),
-            BackupError::InProgress => (ProblemCode::Overloaded, "a node serves one backup at a time"),
+            BackupError::InProgress => {
+                (ProblemCode::Overloaded, "a node serves one backup at a time")
+            }
             BackupError::SnapshotFailed => {
                 (ProblemCode::DiskFull, "a backup needs disk space for one more snapshot")
             }
-            BackupError::Unreadable(_) => (ProblemCode::NotReady, "check the disk for further corruption"),
+            BackupError::Unreadable(_) => {
+                (ProblemCode::NotReady, "check the disk for further corruption")
+            }
             _ => UNEXPECTED,
         };
         ApiError::from_node(&error, mapping)
@@ -235,7 +249,10 @@ fn was_applied(applied: quorate::WasApplied) -> WasApplied {
     }
 }
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "the list of members explains all other refusals")]
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "the list of members explains all other refusals"
+)]
 fn refusal_hint(refusal: &AdminRefusal) -> &'static str {
     match refusal {
         AdminRefusal::TransferInProgress { .. } => {
@@ -244,7 +261,9 @@ fn refusal_hint(refusal: &AdminRefusal) -> &'static str {
         AdminRefusal::NoSuccessor => {
             "bring another node back first; `GET /v1/cluster` shows which nodes are reachable"
         }
-        AdminRefusal::LevelTooLow { .. } => "start the new node with the version that the members run",
+        AdminRefusal::LevelTooLow { .. } => {
+            "start the new node with the version that the members run"
+        }
         AdminRefusal::TransferTimedOut { .. } => {
             "check with `GET /v1/cluster` that the node is up and has caught up, or choose another node"
         }

@@ -47,9 +47,10 @@ mod telemetry;
 mod tests;
 
 pub use config::{
-    AccessSettings, AdvertiseSettings, ClusterSettings, ConfigError, EffectiveSetting, InvalidSetting,
-    LimitSettings, ListenSettings, LogFormat, LogSettings, MemberSettings, NodeSettings, Origin, Override,
-    ReadSettings, ServerConfig, TimeoutSettings, TlsSettings, TraceSettings, WebhookSettings,
+    AccessSettings, AdvertiseSettings, ClusterSettings, ConfigError, EffectiveSetting,
+    InvalidSetting, LimitSettings, ListenSettings, LogFormat, LogSettings, MemberSettings,
+    NodeSettings, Origin, Override, ReadSettings, ServerConfig, TimeoutSettings, TlsSettings,
+    TraceSettings, WebhookSettings,
 };
 pub use grpc::proto;
 pub use http::console_file;

@@ -1,7 +1,7 @@
 //! Startup and shutdown.
 //!
-//! The server binds both sockets before the node opens its data, so nothing is written if a port is in
-//! use. If the node fails, the server stops too.
+//! The server binds both sockets before the node opens its data, so nothing is written if a port is
+//! in use. If the node fails, the server stops too.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -23,8 +23,8 @@ use crate::net::connection_limit::connection_capacity;
 use crate::service::Service;
 use crate::telemetry::export_proposal_traces;
 
-/// Starts a Quorate node with its HTTP and gRPC interfaces. See the [crate documentation](crate) for an
-/// example.
+/// Starts a Quorate node with its HTTP and gRPC interfaces. See the [crate documentation](crate)
+/// for an example.
 #[derive(Debug)]
 pub struct Server;
 
@@ -39,8 +39,8 @@ pub struct Listeners {
 
 /// A running server.
 ///
-/// It runs until [`RunningServer::shutdown`] is called or its node fails. Dropping it stops the server
-/// without waiting for open requests.
+/// It runs until [`RunningServer::shutdown`] is called or its node fails. Dropping it stops the
+/// server without waiting for open requests.
 pub struct RunningServer {
     pub(crate) service: Service,
     api_address: SocketAddr,
@@ -89,7 +89,10 @@ impl Server {
     ///
     /// # Errors
     /// See [`StartError`].
-    pub async fn start_on(config: ServerConfig, listeners: Listeners) -> Result<RunningServer, StartError> {
+    pub async fn start_on(
+        config: ServerConfig,
+        listeners: Listeners,
+    ) -> Result<RunningServer, StartError> {
         start(config, listeners, Registry::new()).await
     }
 }
@@ -103,7 +106,8 @@ pub(crate) fn start(
     Box::pin(async move {
         config.validate()?;
         if config.joined()?.is_none() && config.cluster.join.is_some() {
-            let message = "this node has not been added to the cluster yet; run `quorate server --join`";
+            let message =
+                "this node has not been added to the cluster yet; run `quorate server --join`";
             return Err(ConfigError::new("cluster.join", message).into());
         }
         let tls = config.load_tls()?;
@@ -121,7 +125,8 @@ pub(crate) fn start(
             "listen.api",
             tokio::net::TcpListener::from_std,
         )?;
-        let (peer, peer_address) = bind(listeners.peer, "peers", &config.listen.peer, "listen.peer", Ok)?;
+        let (peer, peer_address) =
+            bind(listeners.peer, "peers", &config.listen.peer, "listen.peer", Ok)?;
         let (registry, principals) = observed_registry(registry);
         let node = node_builder(&config, tls.clone(), peer_address, api_address)
             .listener(peer)
@@ -175,13 +180,16 @@ impl RunningServer {
         self.shutdown_with_all().await;
     }
 
-    /// Like [`RunningServer::shutdown`], but without transferring the leadership. Use it when the whole
-    /// cluster is stopping.
+    /// Like [`RunningServer::shutdown`], but without transferring the leadership. Use it when the
+    /// whole cluster is stopping.
     pub async fn shutdown_with_all(mut self) {
         self.service.stopping.cancel();
         let _ = (&mut self.acceptor).await;
         self.connections.close();
-        if tokio::time::timeout(self.service.timeouts.shutdown, self.connections.wait()).await.is_err() {
+        if tokio::time::timeout(self.service.timeouts.shutdown, self.connections.wait())
+            .await
+            .is_err()
+        {
             tracing::warn!(
                 open = self.connections.len(),
                 "open requests did not finish in time; stopping anyway"
@@ -279,14 +287,19 @@ fn bind<T>(
 ) -> Result<(T, SocketAddr), StartError> {
     let listen = || {
         let listener = bound.map_or_else(|| quorate::bind_listener(address), Ok)?;
-        // The kernel caps this. With the default backlog of 128, a burst of clients would have to wait a
-        // second for a TCP retransmission.
+        // The kernel caps this. With the default backlog of 128, a burst of clients would have to
+        // wait a second for a TCP retransmission.
         socket2::SockRef::from(&listener).listen(i32::MAX)?;
         listener.set_nonblocking(true)?;
         let local_address = listener.local_addr()?;
         Ok((convert(listener)?, local_address))
     };
-    listen().map_err(|source| StartError::Listen { side, address: address.to_owned(), setting, source })
+    listen().map_err(|source| StartError::Listen {
+        side,
+        address: address.to_owned(),
+        setting,
+        source,
+    })
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "`ErrorKind` is non-exhaustive")]
@@ -294,7 +307,9 @@ fn listen_hint(error: &io::Error, setting: &str) -> String {
     let cause = match error.kind() {
         io::ErrorKind::AddrInUse => "the port is in use, perhaps by another node".to_owned(),
         io::ErrorKind::AddrNotAvailable => "this host has no such address".to_owned(),
-        io::ErrorKind::PermissionDenied => "permission denied (ports below 1024 are privileged)".to_owned(),
+        io::ErrorKind::PermissionDenied => {
+            "permission denied (ports below 1024 are privileged)".to_owned()
+        }
         _ => error.to_string(),
     };
     let variable = setting.to_ascii_uppercase().replace('.', "__");
@@ -310,8 +325,12 @@ mod tests {
     #[test]
     #[ignore = "needs a kernel that allows a listen backlog of 300 (net.core.somaxconn)"]
     fn many_connections_can_wait_to_be_accepted() {
-        let (_listener, address) = super::bind(None, "clients", "127.0.0.1:0", "listen.api", Ok).unwrap();
+        let (_listener, address) =
+            super::bind(None, "clients", "127.0.0.1:0", "listen.api", Ok).unwrap();
         let connect = |_| TcpStream::connect_timeout(&address, Duration::from_secs(10));
-        (0..300).map(connect).collect::<Result<Vec<_>, _>>().expect("the backlog holds all connections");
+        (0..300)
+            .map(connect)
+            .collect::<Result<Vec<_>, _>>()
+            .expect("the backlog holds all connections");
     }
 }

@@ -1,7 +1,8 @@
 //! Seeded random numbers and non-cryptographic hashes that are identical on every platform.
 //!
-//! The raw bits come from `rand_xoshiro`, whose output is fixed by the published algorithms. Ranges and distributions are computed here,
-//! because `rand` may change its sampling between versions, and saved seeds would then replay different runs.
+//! The raw bits come from `rand_xoshiro`, whose output is fixed by the published algorithms. Ranges
+//! and distributions are computed here, because `rand` may change its sampling between versions,
+//! and saved seeds would then replay different runs.
 
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 use rand_xoshiro::{SplitMix64, Xoshiro256StarStar};
@@ -21,8 +22,9 @@ impl Rng {
         Rng(Xoshiro256StarStar::seed_from_u64(seed))
     }
 
-    /// A separate generator for the part of a run called `name`. Disabling one fault then does not change the random numbers of other
-    /// parts, so a failing run can be shrunk and still fail in the same way. The name is part of the seed: renaming a stream changes every run.
+    /// A separate generator for the part of a run called `name`. Disabling one fault then does not
+    /// change the random numbers of other parts, so a failing run can be shrunk and still fail in
+    /// the same way. The name is part of the seed: renaming a stream changes every run.
     pub fn stream(seed: u64, name: &str) -> Rng {
         Rng::new(hash_bytes(hash_word(HASH_START, seed), name.as_bytes()))
     }
@@ -38,7 +40,8 @@ impl Rng {
     /// If `bound` is zero.
     pub fn below(&mut self, bound: u64) -> u64 {
         assert!(bound > 0, "the bound must be positive");
-        // Scale a random 64-bit number to `0..bound`: multiply it by `bound` and keep the high 64 bits. The bias of `bound` / 2^64 is negligible.
+        // Scale a random 64-bit number to `0..bound`: multiply it by `bound` and keep the high 64
+        // bits. The bias of `bound` / 2^64 is negligible.
         let wide = u128::from(self.next_u64()) * u128::from(bound);
         u64::try_from(wide >> 64).expect("the high half of a 128-bit product has 64 bits")
     }
@@ -49,7 +52,8 @@ impl Rng {
     /// If `low` is above `high`, or the range has 2^64 numbers.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         assert!(low <= high, "low must not exceed high");
-        low + self.below((high - low).checked_add(1).expect("the range must have fewer than 2^64 values"))
+        low + self
+            .below((high - low).checked_add(1).expect("the range must have fewer than 2^64 values"))
     }
 
     /// True in `per_mille` of 1,000 draws.
@@ -57,10 +61,12 @@ impl Rng {
         self.below(1000) < per_mille
     }
 
-    /// A random number with roughly an exponential distribution and the given mean, computed with integers only. Never above 16 times the mean.
+    /// A random number with roughly an exponential distribution and the given mean, computed with
+    /// integers only. Never above 16 times the mean.
     pub fn exponential(&mut self, mean: u64) -> u64 {
-        // The result is a random number of half-lives (one half-life is `mean` * ln 2). The whole part is the count of leading zeros in a random
-        // `u64`: each further zero is half as likely. The fractional part is uniformly random.
+        // The result is a random number of half-lives (one half-life is `mean` * ln 2). The whole
+        // part is the count of leading zeros in a random `u64`: each further zero is half as
+        // likely. The fractional part is uniformly random.
         let half_lives = u64::from(self.next_u64().leading_zeros()).min(20);
         let half_life = mean.saturating_mul(7) / 10;
         half_lives * half_life + self.below(half_life + 1)
@@ -79,7 +85,8 @@ impl Rng {
 /// The initial value of a running hash.
 pub const HASH_START: u64 = 0xcbf2_9ce4_8422_2325;
 
-/// Adds a number to a running hash. For fingerprints of traces and states, not against an adversary.
+/// Adds a number to a running hash. For fingerprints of traces and states, not against an
+/// adversary.
 #[must_use]
 pub fn hash_word(hash: u64, word: u64) -> u64 {
     SplitMix64::seed_from_u64(hash ^ word.wrapping_mul(0x9e37_79b9_7f4a_7c15)).next_u64()
@@ -101,10 +108,12 @@ pub fn hash_bytes(hash: u64, bytes: &[u8]) -> u64 {
     hash_word(running, u64::from_le_bytes(word))
 }
 
-/// Hashes the content of an entry. Faster than [`hash_bytes`], because it needs only one multiplication for each 8-byte word.
-/// Speed matters: each entry is hashed twice on each node. Contents that differ in a single word always have different hashes.
+/// Hashes the content of an entry. Faster than [`hash_bytes`], because it needs only one
+/// multiplication for each 8-byte word. Speed matters: each entry is hashed twice on each node.
+/// Contents that differ in a single word always have different hashes.
 pub(crate) fn hash_content(start: u64, bytes: &[u8]) -> u64 {
-    let step = |hash: u64, word: u64| (hash.rotate_left(23) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let step =
+        |hash: u64, word: u64| (hash.rotate_left(23) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let (words, rest) = bytes.as_chunks::<8>();
     let hash = words.iter().fold(start, |hash, word| step(hash, u64::from_le_bytes(*word)));
     let mut last = [0; 8];

@@ -75,7 +75,9 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     };
     let file = std::fs::File::open(path).map_err(|error| invalid(error.to_string()))?;
     let mut bytes = Vec::new();
-    file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(|error| invalid(error.to_string()))?;
+    file.take(MAX_FILE_BYTES + 1)
+        .read_to_end(&mut bytes)
+        .map_err(|error| invalid(error.to_string()))?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(invalid(format!("larger than {MAX_FILE_BYTES} bytes")));
     }
@@ -85,8 +87,13 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
 /// The certificates in a file.
 fn certificates(bytes: &[u8], file: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let found = CertificateDer::pem_slice_iter(bytes).collect::<Result<Vec<_>, _>>();
-    let found = found.map_err(|error| TlsError(format!("{file} is not a PEM certificate: {error}")))?;
-    if found.is_empty() { Err(TlsError(format!("{file} contains no certificate"))) } else { Ok(found) }
+    let found =
+        found.map_err(|error| TlsError(format!("{file} is not a PEM certificate: {error}")))?;
+    if found.is_empty() {
+        Err(TlsError(format!("{file} contains no certificate")))
+    } else {
+        Ok(found)
+    }
 }
 
 fn own_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
@@ -94,9 +101,9 @@ fn own_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
         .map_err(|error| TlsError(format!("{KEY_FILE} is not a PEM private key: {error}")))?;
     match provider().key_provider.load_private_key(key.clone_key()) {
         Ok(_) => Ok(key),
-        Err(_) => {
-            Err(TlsError(format!("{KEY_FILE} has an unsupported algorithm or key size: use {KEY_TYPES}")))
-        }
+        Err(_) => Err(TlsError(format!(
+            "{KEY_FILE} has an unsupported algorithm or key size: use {KEY_TYPES}"
+        ))),
     }
 }
 
@@ -105,7 +112,8 @@ fn own_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
 pub struct ClientTls(Arc<ClientConfig>);
 
 impl ClientTls {
-    /// Reads a directory. It needs only `ca.crt`; with `tls.crt` and `tls.key` the client presents its certificate.
+    /// Reads a directory. It needs only `ca.crt`; with `tls.crt` and `tls.key` the client presents
+    /// its certificate.
     ///
     /// # Errors
     /// If a file is missing or invalid, or if no node would accept the certificate: it has no
@@ -115,17 +123,18 @@ impl ClientTls {
         client_config(directory).map(|config| ClientTls(Arc::new(config))).map_err(in_directory)
     }
 
-    /// TLS settings for servers outside of the cluster: trusts the certificate authorities in the file `roots`.
+    /// TLS settings for servers outside of the cluster: trusts the certificate authorities in the
+    /// file `roots`.
     ///
     /// # Errors
     /// If the file is missing or has no certificates.
     pub fn public(roots: &Path) -> Result<ClientTls, TlsError> {
-        let bytes =
-            std::fs::read(roots).map_err(|error| TlsError(format!("{}: {error}", roots.display())))?;
+        let bytes = std::fs::read(roots)
+            .map_err(|error| TlsError(format!("{}: {error}", roots.display())))?;
         let mut trusted = RootCertStore::empty();
         trusted.add_parsable_certificates(certificates(&bytes, &roots.to_string_lossy())?);
-        let builder =
-            ClientConfig::builder_with_provider(provider()).with_protocol_versions(rustls::ALL_VERSIONS);
+        let builder = ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(rustls::ALL_VERSIONS);
         let builder = builder.expect("the provider has the suites of these versions");
         Ok(ClientTls(Arc::new(builder.with_root_certificates(trusted).with_no_client_auth())))
     }
@@ -139,10 +148,12 @@ impl ClientTls {
 /// The default trusts no certificate authority, so every TLS connection fails.
 impl Default for ClientTls {
     fn default() -> ClientTls {
-        let builder =
-            ClientConfig::builder_with_provider(provider()).with_protocol_versions(rustls::ALL_VERSIONS);
+        let builder = ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(rustls::ALL_VERSIONS);
         let builder = builder.expect("the provider has the suites of these versions");
-        ClientTls(Arc::new(builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth()))
+        ClientTls(Arc::new(
+            builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth(),
+        ))
     }
 }
 
@@ -169,7 +180,8 @@ fn client_config(directory: &Path) -> Result<ClientConfig, TlsError> {
         Some((chain, key)) => {
             let chain = certificates(&chain, CERTIFICATE_FILE)?;
             name_in(&chain).map_err(|why| certificate_error(&why))?;
-            // The node decides about issuer and validity: its CAs and its clock may differ from ours.
+            // The node decides about issuer and validity: its CAs and its clock may differ from
+            // ours.
             if let Err(error) = trust.check_client(&chain, UnixTime::now())
                 && let Error::InvalidCertificate(
                     CertificateError::InvalidPurposeContext { .. }
@@ -214,20 +226,27 @@ impl NodeConfigs {
         let own = name_in(&own_chain).map_err(|why| certificate_error(&why))?;
         // A node is the TLS server on some peer connections and the TLS client on others.
         let now = UnixTime::now();
-        let checked = trust.check_server(&own_chain, now).and_then(|()| trust.check_client(&own_chain, now));
+        let checked =
+            trust.check_server(&own_chain, now).and_then(|()| trust.check_client(&own_chain, now));
         checked.map_err(|error| certificate_error(&describe(&error)))?;
         let own_key = own_key(key)?;
         let provider = || Arc::clone(&trust.provider);
         let server = |versions, verifier| {
-            let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(versions);
+            let builder =
+                ServerConfig::builder_with_provider(provider()).with_protocol_versions(versions);
             let builder = builder.map_err(config_error)?.with_client_cert_verifier(verifier);
             builder.with_single_cert(own_chain.clone(), own_key.clone_key()).map_err(config_error)
         };
         let client = |verifier: Arc<dyn ServerCertVerifier>| {
-            let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(TLS13_ONLY);
             let builder =
-                builder.map_err(config_error)?.dangerous().with_custom_certificate_verifier(verifier);
-            builder.with_client_auth_cert(own_chain.clone(), own_key.clone_key()).map_err(config_error)
+                ClientConfig::builder_with_provider(provider()).with_protocol_versions(TLS13_ONLY);
+            let builder = builder
+                .map_err(config_error)?
+                .dangerous()
+                .with_custom_certificate_verifier(verifier);
+            builder
+                .with_client_auth_cert(own_chain.clone(), own_key.clone_key())
+                .map_err(config_error)
         };
         let api = Arc::new(ApiVerifier { trust: Arc::clone(&trust), domain: own.domain.clone() });
         let mut from_clients = server(rustls::ALL_VERSIONS, Arc::clone(&api) as _)?;
@@ -254,13 +273,18 @@ impl TrustStore {
             roots.add(certificate).map_err(|error| TlsError(format!("{CA_FILE}: {error}")))?;
         }
         let (roots, provider) = (Arc::new(roots), provider());
-        let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
+        let clients =
+            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
         let clients = clients.build().map_err(|error| TlsError(format!("{CA_FILE}: {error}")))?;
         Ok(TrustStore { roots, provider, clients })
     }
 
     /// Checks that a server's certificate is signed by a trusted CA and valid at `now`.
-    pub(crate) fn check_server(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
+    pub(crate) fn check_server(
+        &self,
+        chain: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
         let (own, others) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
         let algorithms = self.provider.signature_verification_algorithms.all;
         let own = ParsedCertificate::try_from(own)?;
@@ -268,7 +292,11 @@ impl TrustStore {
     }
 
     /// Checks that a client's certificate is signed by a trusted CA and valid at `now`.
-    pub(crate) fn check_client(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
+    pub(crate) fn check_client(
+        &self,
+        chain: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
         let (own, others) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
         self.clients.verify_client_cert(own, others, now).map(|_| ())
     }
@@ -277,11 +305,18 @@ impl TrustStore {
 impl TrustStore {
     /// When `chain` expires. During a CA rotation `roots` holds several CAs; only those that have
     /// signed the chain count.
-    fn expiry(&self, chain: &[CertificateDer<'_>], roots: &[CertificateDer<'_>], now: UnixTime) -> Expiry {
+    fn expiry(
+        &self,
+        chain: &[CertificateDer<'_>],
+        roots: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Expiry {
         let issuers = roots.iter().filter(|root| {
             let mut alone = RootCertStore::empty();
             alone.add((*root).clone()).is_ok()
-                && TrustStore { roots: Arc::new(alone), ..self.clone() }.check_server(chain, now).is_ok()
+                && TrustStore { roots: Arc::new(alone), ..self.clone() }
+                    .check_server(chain, now)
+                    .is_ok()
         });
         Expiry::of(chain, issuers)
     }
@@ -415,8 +450,9 @@ impl ServerCertVerifier for ApiVerifier {
     }
 }
 
-/// Verifies that the cluster's certificate authority has signed the certificate of a node. The host name is not checked, because
-/// a node may move. The caller checks the node id in the certificate instead.
+/// Verifies that the cluster's certificate authority has signed the certificate of a node. The host
+/// name is not checked, because a node may move. The caller checks the node id in the certificate
+/// instead.
 impl ServerCertVerifier for TrustStore {
     fn verify_server_cert(
         &self,
@@ -426,7 +462,8 @@ impl ServerCertVerifier for TrustStore {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let chain: Vec<_> = [own].into_iter().chain(others).map(|one| one.clone().into_owned()).collect();
+        let chain: Vec<_> =
+            [own].into_iter().chain(others).map(|one| one.clone().into_owned()).collect();
         self.check_server(&chain, now).map(|()| ServerCertVerified::assertion())
     }
 
@@ -468,7 +505,8 @@ impl ServerCertVerifier for TrustStore {
 pub struct TlsFailure {
     /// Why the TLS connection failed, as a message for the user.
     pub reason: String,
-    /// Whether the other side has refused this side's certificate, or required a missing one. If true, the other side has not read any request.
+    /// Whether the other side has refused this side's certificate, or required a missing one. If
+    /// true, the other side has not read any request.
     pub refused: bool,
 }
 
@@ -494,9 +532,12 @@ pub fn tls_failure(error: &(dyn std::error::Error + 'static)) -> Option<TlsFailu
             );
             return Some(TlsFailure { reason: describe(found), refused });
         }
-        // `io::Error::source` skips the wrapped error and returns that error's source. `get_ref` returns the wrapped error itself.
+        // `io::Error::source` skips the wrapped error and returns that error's source. `get_ref`
+        // returns the wrapped error itself.
         let inner = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
-        next = inner.map(|inner| inner as &(dyn std::error::Error + 'static)).or_else(|| error.source());
+        next = inner
+            .map(|inner| inner as &(dyn std::error::Error + 'static))
+            .or_else(|| error.source());
     }
     None
 }
@@ -510,7 +551,9 @@ pub(crate) fn describe(error: &Error) -> String {
         Error::InvalidMessage(_) => return "the other side does not use TLS".into(),
         Error::AlertReceived(alert) => {
             let hint = alert_hint(*alert);
-            return format!("the other side rejected the certificate or the connection ({alert:?}){hint}");
+            return format!(
+                "the other side rejected the certificate or the connection ({alert:?}){hint}"
+            );
         }
         Error::NoCertificatesPresented => return "the other side presented no certificate".into(),
         other => return other.to_string(),
@@ -549,7 +592,8 @@ pub(crate) fn describe(error: &Error) -> String {
 fn webpki_problem(error: &webpki::Error) -> String {
     match error {
         webpki::Error::UnsupportedCertVersion => {
-            "the certificate is not X.509 v3: issue it with extensions, including a quorate:// name".into()
+            "the certificate is not X.509 v3: issue it with extensions, including a quorate:// name"
+                .into()
         }
         webpki::Error::CaUsedAsEndEntity => "the certificate is a CA certificate (CA:TRUE)".into(),
         other => format!("invalid certificate: {other}"),
@@ -563,8 +607,12 @@ fn alert_hint(alert: rustls::AlertDescription) -> &'static str {
     match alert {
         Alert::UnknownCA => ": it does not trust the CA that signed tls.crt",
         Alert::CertificateExpired => ": by its clock, tls.crt has expired or is not valid yet",
-        Alert::UnsupportedCertificate => ": tls.crt lacks the extended key usage clientAuth or serverAuth",
-        Alert::DecryptError => ": tls.crt is signed by another CA, or with an unsupported algorithm",
+        Alert::UnsupportedCertificate => {
+            ": tls.crt lacks the extended key usage clientAuth or serverAuth"
+        }
+        Alert::DecryptError => {
+            ": tls.crt is signed by another CA, or with an unsupported algorithm"
+        }
         Alert::CertificateUnknown => {
             ": tls.crt needs a quorate:// name in the cluster's domain; the node's log has details"
         }

@@ -40,7 +40,15 @@ impl Expiry {
 fn not_after(certificate: &CertificateDer<'_>) -> Option<u64> {
     let never = UnixTime::since_unix_epoch(Duration::MAX);
     let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
-    match certificate.verify_for_usage(&[], &[], &[], never, webpki::KeyUsage::server_auth(), None, None) {
+    match certificate.verify_for_usage(
+        &[],
+        &[],
+        &[],
+        never,
+        webpki::KeyUsage::server_auth(),
+        None,
+        None,
+    ) {
         Err(webpki::Error::CertExpired { not_after, .. }) => Some(not_after.as_secs()),
         Ok(_) | Err(_) => None,
     }

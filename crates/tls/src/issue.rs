@@ -20,7 +20,8 @@ use rustls::pki_types::pem::PemObject as _;
 use crate::directory::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, TlsError};
 use crate::name::{Holder, Name, SCHEME, is_valid_label};
 
-/// The certificate authority of a cluster. Its directory holds `ca.crt` and `ca.key`. Do not copy `ca.key` to the nodes.
+/// The certificate authority of a cluster. Its directory holds `ca.crt` and `ca.key`. Do not copy
+/// `ca.key` to the nodes.
 pub struct CertificateAuthority {
     domain: String,
     certificate: String,
@@ -46,8 +47,9 @@ impl CertificateAuthority {
             )));
         }
         // `ca.crt` alone is the normal case on a node, or after the key was moved offline.
-        if let Some(file) =
-            [CA_KEY_FILE, CA_FILE].iter().find(|file| directory.join(file).symlink_metadata().is_ok())
+        if let Some(file) = [CA_KEY_FILE, CA_FILE]
+            .iter()
+            .find(|file| directory.join(file).symlink_metadata().is_ok())
         {
             return Err(TlsError(format!(
                 "{} already contains a CA ({file}); a new one would invalidate all its certificates",
@@ -60,7 +62,11 @@ impl CertificateAuthority {
         make_directory(directory)?;
         write(&directory.join(CA_FILE), &certificate, 0o644)?;
         write(&directory.join(CA_KEY_FILE), &key.serialize_pem(), 0o600)?;
-        Ok(CertificateAuthority { domain: domain.to_owned(), certificate, issuer: Issuer::new(params, key) })
+        Ok(CertificateAuthority {
+            domain: domain.to_owned(),
+            certificate,
+            issuer: Issuer::new(params, key),
+        })
     }
 
     /// Loads the CA from `ca.crt` and `ca.key` in `directory`.
@@ -72,25 +78,35 @@ impl CertificateAuthority {
         let read = |name: &str| {
             fs::read_to_string(directory.join(name)).map_err(|error| {
                 let path = directory.join(name);
-                TlsError(format!("{}: {error}; create a CA with `quorate cert init`", path.display()))
+                TlsError(format!(
+                    "{}: {error}; create a CA with `quorate cert init`",
+                    path.display()
+                ))
             })
         };
         let (certificate, key) = (read(CA_FILE)?, read(CA_KEY_FILE)?);
         let domain = CertificateDer::from_pem_slice(certificate.as_bytes()).ok().and_then(|der| {
             let certificate = webpki::EndEntityCert::try_from(&der).ok()?;
-            certificate.valid_uri_names().find_map(|uri| uri.strip_prefix(SCHEME).map(str::to_owned))
+            certificate
+                .valid_uri_names()
+                .find_map(|uri| uri.strip_prefix(SCHEME).map(str::to_owned))
         });
         let domain = domain.ok_or_else(|| {
-            TlsError(format!("{} was not created by `quorate cert init`", directory.join(CA_FILE).display()))
+            TlsError(format!(
+                "{} was not created by `quorate cert init`",
+                directory.join(CA_FILE).display()
+            ))
         })?;
         let key = KeyPair::from_pem(&key).map_err(failed)?;
         let issuer = Issuer::new(ca_params(&domain)?, key);
         Ok(CertificateAuthority { domain, certificate, issuer })
     }
 
-    /// Issues a certificate and writes it to `directory` with its key and the CA certificate, replacing existing files. A running node picks them up within seconds.
+    /// Issues a certificate and writes it to `directory` with its key and the CA certificate,
+    /// replacing existing files. A running node picks them up within seconds.
     ///
-    /// `hosts` are the names and addresses at which clients reach a node; `localhost` is always included.
+    /// `hosts` are the names and addresses at which clients reach a node; `localhost` is always
+    /// included.
     ///
     /// # Errors
     ///
@@ -134,7 +150,8 @@ impl CertificateAuthority {
     }
 }
 
-/// Generates a key pair on the curve P-256. With P-384, the default of `rcgen`, a TLS handshake costs 15 times as much.
+/// Generates a key pair on the curve P-256. With P-384, the default of `rcgen`, a TLS handshake
+/// costs 15 times as much.
 fn new_key() -> Result<KeyPair, TlsError> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)
 }
@@ -150,7 +167,8 @@ fn ca_params(domain: &str) -> Result<CertificateParams, TlsError> {
     Ok(params)
 }
 
-/// Returns a validity period that ends `time` from now. It starts a day ago, to allow for clock skew.
+/// Returns a validity period that ends `time` from now. It starts a day ago, to allow for clock
+/// skew.
 pub fn valid_for(time: Duration) -> RangeInclusive<SystemTime> {
     SystemTime::now() - DAY..=SystemTime::now() + time
 }
@@ -160,18 +178,22 @@ fn uri(name: &str) -> Result<SanType, TlsError> {
 }
 
 fn text(name: &str) -> Result<Ia5String, TlsError> {
-    Ia5String::try_from(name)
-        .map_err(|_| TlsError(format!("{name:?} is not a valid host name; write non-ASCII names as xn--…")))
+    Ia5String::try_from(name).map_err(|_| {
+        TlsError(format!("{name:?} is not a valid host name; write non-ASCII names as xn--…"))
+    })
 }
 
 /// Creates a directory that only its owner can read.
 fn make_directory(directory: &Path) -> Result<(), TlsError> {
     let made = fs::create_dir_all(directory)
         .and_then(|()| fs::set_permissions(directory, Permissions::from_mode(0o700)));
-    made.map_err(|error| TlsError(format!("cannot create the directory {}: {error}", directory.display())))
+    made.map_err(|error| {
+        TlsError(format!("cannot create the directory {}: {error}", directory.display()))
+    })
 }
 
-/// Writes a file under a temporary name and then renames it, so that a reader never sees a partial file.
+/// Writes a file under a temporary name and then renames it, so that a reader never sees a partial
+/// file.
 fn write(path: &Path, text: &str, mode: u32) -> Result<(), TlsError> {
     let new = path.with_extension("new");
     let written = fs::remove_file(&new).or(Ok(())).and_then(|()| {

@@ -6,9 +6,13 @@
 //! - `tls.crt`: the certificate of this node or client
 //! - `tls.key`: its private key
 //!
-//! A certificate names its holder by URI: `quorate://DOMAIN/node/3` or `quorate://DOMAIN/client/alice`. Nodes check this name rather than the address, so a node keeps its certificate when it moves. The operator chooses the domain; unlike the cluster id, it survives a restore.
+//! A certificate names its holder by URI: `quorate://DOMAIN/node/3` or
+//! `quorate://DOMAIN/client/alice`. Nodes check this name rather than the address, so a node keeps
+//! its certificate when it moves. The operator chooses the domain; unlike the cluster id, it
+//! survives a restore.
 //!
-//! [`Tls`] is a node's side and [`ClientTls`] a client's. With the `issue` feature, the crate can also create certificates.
+//! [`Tls`] is a node's side and [`ClientTls`] a client's. With the `issue` feature, the crate can
+//! also create certificates.
 
 #![warn(missing_debug_implementations)]
 

@@ -21,7 +21,8 @@ pub enum Holder {
 }
 
 impl Name {
-    /// Parses the URI in a certificate. `None` unless it is `quorate://DOMAIN/node/ID` or `quorate://DOMAIN/client/NAME`.
+    /// Parses the URI in a certificate. `None` unless it is `quorate://DOMAIN/node/ID` or
+    /// `quorate://DOMAIN/client/NAME`.
     pub fn parse(uri: &str) -> Option<Name> {
         let mut parts = uri.strip_prefix(SCHEME)?.split('/');
         let (domain, kind, holder) = (parts.next()?, parts.next()?, parts.next()?);
@@ -53,7 +54,8 @@ impl fmt::Display for Holder {
     }
 }
 
-/// Whether `text` is a valid domain or client name. It must be 1 to 64 characters long, and contain only ASCII letters, digits, `.`, `-` and `_`.
+/// Whether `text` is a valid domain or client name. It must be 1 to 64 characters long, and contain
+/// only ASCII letters, digits, `.`, `-` and `_`.
 pub(crate) fn is_valid_label(text: &str) -> bool {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
     (1..=64).contains(&text.len()) && text.bytes().all(fits)

@@ -100,22 +100,28 @@ impl Tls {
         let loaded = NodeConfigs::new(files)?;
         let (before, after) = (self.name(), &loaded.own);
         if before != *after {
-            return Err(TlsError(format!("the new certificate is for {after}, the old one for {before}")));
+            return Err(TlsError(format!(
+                "the new certificate is for {after}, the old one for {before}"
+            )));
         }
         self.loaded.send_replace(Arc::new(loaded));
         Ok(true)
     }
 
-    /// Reloads the directory every ten seconds, so that new certificates need no signal or restart. Never returns.
+    /// Reloads the directory every ten seconds, so that new certificates need no signal or restart.
+    /// Never returns.
     pub async fn reload_periodically(self) {
         let mut last = None;
         let mut warned = false;
         loop {
             tokio::time::sleep(RELOAD_INTERVAL).await;
             let directory = self.directory.display();
-            // Reload on a blocking thread: if the disk hangs, the async tasks that send heartbeats must keep running.
+            // Reload on a blocking thread: if the disk hangs, the async tasks that send heartbeats
+            // must keep running.
             let tls = self.clone();
-            let Ok(result) = tokio::task::spawn_blocking(move || tls.reload()).await else { continue };
+            let Ok(result) = tokio::task::spawn_blocking(move || tls.reload()).await else {
+                continue;
+            };
             match &result {
                 Ok(true) => tracing::info!(%directory, "reloaded TLS certificates"),
                 Ok(false) => {}
@@ -134,7 +140,8 @@ impl Tls {
         }
     }
 
-    /// Accepts the TLS connection of another node. The caller must check that the certificate names the same node as the transport handshake.
+    /// Accepts the TLS connection of another node. The caller must check that the certificate names
+    /// the same node as the transport handshake.
     ///
     /// # Errors
     /// If the other side does not use TLS, or does not present a valid certificate.
@@ -151,9 +158,11 @@ impl Tls {
     /// As [`Tls::accept_node`].
     pub async fn connect_node(&self, stream: TcpStream) -> io::Result<(Stream, PeerCertificate)> {
         let loaded = Arc::clone(&self.loaded.borrow());
-        // The server name is a placeholder that is neither sent nor checked. A peer is identified by the node id in its certificate.
+        // The server name is a placeholder that is neither sent nor checked. A peer is identified
+        // by the node id in its certificate.
         let address = ServerName::try_from("node").map_err(io::Error::other)?;
-        let connected = TlsConnector::from(Arc::clone(&loaded.to_nodes)).connect(address, stream).await;
+        let connected =
+            TlsConnector::from(Arc::clone(&loaded.to_nodes)).connect(address, stream).await;
         let (stream, certificate) = loaded.identify_peer(connected.map(TlsStream::from))?;
         Ok((stream, certificate.ok_or(io::ErrorKind::PermissionDenied)?))
     }
@@ -162,13 +171,17 @@ impl Tls {
     ///
     /// # Errors
     /// If the client does not use TLS, or presents an invalid certificate.
-    pub async fn accept_client(&self, stream: TcpStream) -> io::Result<(Stream, Option<PeerCertificate>)> {
+    pub async fn accept_client(
+        &self,
+        stream: TcpStream,
+    ) -> io::Result<(Stream, Option<PeerCertificate>)> {
         let loaded = Arc::clone(&self.loaded.borrow());
         let client = stream.peer_addr();
         let accepted = TlsAcceptor::from(Arc::clone(&loaded.from_clients)).accept(stream).await;
         let error = accepted.as_ref().err().and_then(|error| error.get_ref()?.downcast_ref());
         if let (Some(error @ rustls::Error::InvalidCertificate(_)), Ok(client)) = (error, client) {
-            // The client only gets an alert code. At most one line a second, as anyone can cause it.
+            // The client only gets an alert code. At most one line a second, as anyone can cause
+            // it.
             let now_s = UnixTime::now().as_secs();
             if self.warned_at_s.swap(now_s, Ordering::Relaxed) != now_s {
                 tracing::warn!(%client, reason = describe(error), "rejected a client certificate");
@@ -177,7 +190,9 @@ impl Tls {
         loaded.identify_peer(accepted.map(TlsStream::from))
     }
 
-    /// Waits until the certificate of an open connection has expired or its CA is no longer trusted, and returns why. Peer connections last for months, so checking in the handshake is not enough.
+    /// Waits until the certificate of an open connection has expired or its CA is no longer
+    /// trusted, and returns why. Peer connections last for months, so checking in the handshake is
+    /// not enough.
     pub async fn until_invalid(&self, certificate: &PeerCertificate) -> TlsError {
         let mut changes = self.loaded.subscribe();
         loop {
@@ -211,8 +226,8 @@ impl NodeConfigs {
         stream: io::Result<TlsStream<TcpStream>>,
     ) -> io::Result<(Stream, Option<PeerCertificate>)> {
         let refuse = |why: String| io::Error::new(io::ErrorKind::PermissionDenied, why);
-        let stream =
-            stream.map_err(|error| tls_failure(&error).map_or(error, |failure| refuse(failure.reason)))?;
+        let stream = stream
+            .map_err(|error| tls_failure(&error).map_or(error, |failure| refuse(failure.reason)))?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
         let by_server = matches!(stream, TlsStream::Client(_));
         let stream = Stream::Tls(Box::new(stream));

@@ -7,49 +7,58 @@ use crate::frame::{FRAME_HEADER_BYTES, MAX_WIRE_VERSION};
 /// The limits of the connections between nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransportConfig {
-    /// The largest frame body, checked before allocating. Use the same value on all nodes: a receiver with a lower limit closes the connection.
+    /// The largest frame body, checked before allocating. Use the same value on all nodes: a
+    /// receiver with a lower limit closes the connection.
     pub max_frame_body_bytes: usize,
-    /// The maximum number of frames in the send queue for one peer. It must exceed the number of messages that the Raft core keeps in flight;
-    /// otherwise the queue overflows even for a healthy peer. If the queue is full, [`crate::Link::try_send`] returns an error.
+    /// The maximum number of frames in the send queue for one peer. It must exceed the number of
+    /// messages that the Raft core keeps in flight; otherwise the queue overflows even for a
+    /// healthy peer. If the queue is full, [`crate::Link::try_send`] returns an error.
     pub max_peer_queue_len: usize,
-    /// How many bytes of frames may wait for one peer, headers included. Must hold at least one frame of the largest
-    /// size.
+    /// How many bytes of frames may wait for one peer, headers included. Must hold at least one
+    /// frame of the largest size.
     pub max_peer_queue_bytes: usize,
-    /// Small frames are copied into one buffer of up to this many bytes, so that they share a write. A body that does not fit is written
-    /// together with the buffer, without a copy.
+    /// Small frames are copied into one buffer of up to this many bytes, so that they share a
+    /// write. A body that does not fit is written together with the buffer, without a copy.
     pub max_write_batch_bytes: usize,
     /// The largest read from the socket in bytes.
     pub read_buffer_bytes: usize,
     /// How many frames one message to the inbox may hold.
     pub max_inbound_batch_len: usize,
-    /// How many bytes of frames of one connection may wait in the inbox, headers included. Above that the connection
-    /// is not read, so that TCP slows the sender down. Must hold at least one frame of the largest size.
+    /// How many bytes of frames of one connection may wait in the inbox, headers included. Above
+    /// that the connection is not read, so that TCP slows the sender down. Must hold at least one
+    /// frame of the largest size.
     pub max_inbound_bytes: usize,
-    /// The maximum total size of the received frames that wait in the inbox, over all connections, in bytes. It should be several times
-    /// `max_inbound_bytes`, so that one peer cannot fill the inbox alone.
+    /// The maximum total size of the received frames that wait in the inbox, over all connections,
+    /// in bytes. It should be several times `max_inbound_bytes`, so that one peer cannot fill the
+    /// inbox alone.
     pub max_inbound_bytes_total: usize,
-    /// How many incoming connections may be in their handshake at once. Above the limit the oldest is closed.
+    /// How many incoming connections may be in their handshake at once. Above the limit the oldest
+    /// is closed.
     pub max_handshakes: usize,
-    /// How many incoming connections this node keeps. Above the limit the oldest is closed. Allow at least two for each
-    /// member.
+    /// How many incoming connections this node keeps. Above the limit the oldest is closed. Allow
+    /// at least two for each member.
     pub max_connections: usize,
-    /// The maximum number of incoming connections from nodes that are not cluster members. Above this limit, the oldest of them is closed.
+    /// The maximum number of incoming connections from nodes that are not cluster members. Above
+    /// this limit, the oldest of them is closed.
     pub max_non_member_connections: usize,
-    /// The time limit for connecting to one IP address, in milliseconds. It does not include the DNS lookup.
+    /// The time limit for connecting to one IP address, in milliseconds. It does not include the
+    /// DNS lookup.
     pub connect_timeout_ms: u64,
     /// The time limit for a handshake on both sides, in milliseconds.
     pub handshake_timeout_ms: u64,
     /// A connection is closed if its socket accepts no byte for this many milliseconds.
     pub write_timeout_ms: u64,
-    /// A connection is closed if sent bytes get no TCP acknowledgement for this many milliseconds (Linux only). Without this limit, TCP would
-    /// retransmit at growing intervals during an outage, and the connection could stall for minutes after the network is back.
+    /// A connection is closed if sent bytes get no TCP acknowledgement for this many milliseconds
+    /// (Linux only). Without this limit, TCP would retransmit at growing intervals during an
+    /// outage, and the connection could stall for minutes after the network is back.
     pub unacknowledged_timeout_ms: u64,
-    /// The initial upper bound of the random reconnect delay. It doubles after each failure. A lost connection first gets a few quick attempts.
+    /// The initial upper bound of the random reconnect delay. It doubles after each failure. A lost
+    /// connection first gets a few quick attempts.
     pub initial_backoff_ms: u64,
     /// The largest delay between connection attempts.
     pub max_backoff_ms: u64,
-    /// After this time without data the operating system probes the connection, in milliseconds (rounded up to
-    /// seconds).
+    /// After this time without data the operating system probes the connection, in milliseconds
+    /// (rounded up to seconds).
     pub keepalive_idle_ms: u64,
     /// The time between two TCP keepalive probes, in milliseconds (rounded up to seconds).
     pub keepalive_interval_ms: u64,
@@ -126,7 +135,11 @@ impl TransportConfig {
         for (setting, holds) in positive {
             require(holds, setting, "be at least 1")?;
         }
-        require(u32::try_from(self.max_frame_body_bytes).is_ok(), "max_frame_body_bytes", "fit in 32 bits")?;
+        require(
+            u32::try_from(self.max_frame_body_bytes).is_ok(),
+            "max_frame_body_bytes",
+            "fit in 32 bits",
+        )?;
         let max_frame_bytes = self.max_frame_body_bytes + FRAME_HEADER_BYTES;
         require(
             self.max_peer_queue_bytes >= max_frame_bytes,
@@ -164,5 +177,6 @@ impl TransportConfig {
     }
 }
 
-/// The upper limit for `max_inbound_bytes` and `max_inbound_bytes_total`: their semaphores take 32-bit counts.
+/// The upper limit for `max_inbound_bytes` and `max_inbound_bytes_total`: their semaphores take
+/// 32-bit counts.
 const INBOUND_BYTES_CAP: usize = 1 << 30;

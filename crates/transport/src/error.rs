@@ -5,10 +5,12 @@ use std::{fmt, io};
 use quorate_raft::types::StartId;
 use quorate_tls::{TlsError, tls_failure};
 
-/// Why a frame was dropped instead of queued. The caller reports the loss to Raft, which probes the peer.
+/// Why a frame was dropped instead of queued. The caller reports the loss to Raft, which probes the
+/// peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
-    /// The link is not connected. Frames are not kept for the next connection, because they would be outdated by then.
+    /// The link is not connected. Frames are not kept for the next connection, because they would
+    /// be outdated by then.
     #[error("the link is down")]
     Down,
     /// The queue is full: the peer or the network is slower than the sender.
@@ -67,7 +69,9 @@ pub enum HandshakeError {
     #[error("incomplete handshake")]
     Incomplete,
     /// The first bytes are those of an HTTP request or response.
-    #[error("the other side speaks HTTP: this is the peer port of a node, clients use the HTTP port")]
+    #[error(
+        "the other side speaks HTTP: this is the peer port of a node, clients use the HTTP port"
+    )]
     Http,
     /// The other side sent TLS data instead of a Quorate handshake.
     #[error(
@@ -105,15 +109,18 @@ pub enum RejectionCode {
     WrongCluster,
     /// The connecting node belongs to another Raft group (`GroupId`) of the cluster.
     WrongGroup,
-    /// The connecting node expected a different node at this address, or both nodes have the same id.
+    /// The connecting node expected a different node at this address, or both nodes have the same
+    /// id.
     WrongNode,
     /// The accepting node does not know the connecting one as a member.
     UnknownNode,
     /// The connecting node's incarnation differs from the recorded one.
     OtherIncarnation,
-    /// An internal error prevented the accepting node from checking whether the connecting node is a known member.
+    /// An internal error prevented the accepting node from checking whether the connecting node is
+    /// a known member.
     CheckFailed,
-    /// The accepting node has seen a newer start of the connecting one; see [`HandshakeRejection::known_start`].
+    /// The accepting node has seen a newer start of the connecting one; see
+    /// [`HandshakeRejection::known_start`].
     StaleStart,
     /// The certificate of a node was issued for a different node id.
     WrongCertificate,
@@ -206,10 +213,12 @@ pub enum LinkError {
     /// A newer connection of the same peer has taken over, or this node closed the connection.
     #[error("replaced by a newer connection from the same peer, or closed by this node")]
     Replaced,
-    /// The handshake was aborted, because more than `max_handshakes` were running and it was the oldest.
+    /// The handshake was aborted, because more than `max_handshakes` were running and it was the
+    /// oldest.
     #[error("too many handshakes in progress: the oldest one was closed")]
     Evicted,
-    /// The handshake only carried a bootstrap probe, or was put off until this node knows its cluster.
+    /// The handshake only carried a bootstrap probe, or was put off until this node knows its
+    /// cluster.
     #[error("{0}")]
     Bootstrapping(&'static str),
     /// The node is stopping.
@@ -218,15 +227,18 @@ pub enum LinkError {
 }
 
 impl LinkError {
-    /// Whether the other side was reached, but one side rejected the other's identity, certificate or protocol.
+    /// Whether the other side was reached, but one side rejected the other's identity, certificate
+    /// or protocol.
     pub(crate) fn is_rejection(&self) -> bool {
         if let LinkError::Io { source, .. } = self {
-            // `Tls` reports rejected certificates as `PermissionDenied`; so does a local firewall, with an OS error.
+            // `Tls` reports rejected certificates as `PermissionDenied`; so does a local firewall,
+            // with an OS error.
             let is_denied =
                 source.kind() == io::ErrorKind::PermissionDenied && source.raw_os_error().is_none();
             return is_denied || tls_failure(source).is_some_and(|failure| failure.refused);
         }
-        if let LinkError::Rejected(rejection) | LinkError::RejectedLocally { rejection, .. } = self {
+        if let LinkError::Rejected(rejection) | LinkError::RejectedLocally { rejection, .. } = self
+        {
             // A node that waits for its bootstrap has nothing against the caller.
             return rejection.code != RejectionCode::NoCluster;
         }

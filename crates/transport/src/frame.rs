@@ -8,7 +8,9 @@
 //!    u32      u8     u8      u16      u32         length bytes           little endian
 //! ```
 //!
-//! Frames carry a CRC because TCP's 16-bit checksum misses about one corrupt segment in 65,536, and network hardware may recompute it. The header has its own check, or a corrupt length would go unnoticed until that many bytes had arrived.
+//! Frames carry a CRC because TCP's 16-bit checksum misses about one corrupt segment in 65,536, and
+//! network hardware may recompute it. The header has its own check, or a corrupt length would go
+//! unnoticed until that many bytes had arrived.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -23,10 +25,12 @@ pub const MAX_WIRE_VERSION: u16 = 1;
 /// The length of a frame's header in bytes.
 pub const FRAME_HEADER_BYTES: usize = 12;
 
-/// A body smaller than `read_buffer_bytes / COPY_SHARE` is copied out of the read buffer: see [`FrameReader`].
+/// A body smaller than `read_buffer_bytes / COPY_SHARE` is copied out of the read buffer: see
+/// [`FrameReader`].
 const COPY_SHARE: usize = 8;
 
-/// If less than `read_buffer_bytes / SPARE_SHARE` is free in the read buffer, the reader reserves more memory.
+/// If less than `read_buffer_bytes / SPARE_SHARE` is free in the read buffer, the reader reserves
+/// more memory.
 const SPARE_SHARE: usize = 4;
 
 /// A message between two nodes. Its body is opaque to the transport.
@@ -56,7 +60,8 @@ impl Frame {
 
     /// Appends only the header. On the wire, the body must follow it.
     pub(crate) fn encode_header(&self, into: &mut BytesMut) {
-        let length = u32::try_from(self.body.len()).expect("the sender checks the limit, which fits 32 bits");
+        let length = u32::try_from(self.body.len())
+            .expect("the sender checks the limit, which fits 32 bits");
         let mut head = [0u8; 8];
         head[0..4].copy_from_slice(&length.to_le_bytes());
         head[4] = self.kind;
@@ -69,11 +74,12 @@ impl Frame {
 
 /// Splits the bytes of one connection into frames.
 ///
-/// The body of a frame is a slice of the read buffer, so a large message is never copied. A body below an eighth of
-/// the read buffer is copied. Otherwise a small entry that stays in memory for long would keep the whole buffer
-/// alive.
+/// The body of a frame is a slice of the read buffer, so a large message is never copied. A body
+/// below an eighth of the read buffer is copied. Otherwise a small entry that stays in memory for
+/// long would keep the whole buffer alive.
 ///
-/// After an error the reader must not be used again, because the beginning of the next frame is unknown.
+/// After an error the reader must not be used again, because the beginning of the next frame is
+/// unknown.
 #[derive(Debug)]
 pub struct FrameReader {
     buffer: BytesMut,
@@ -84,15 +90,18 @@ pub struct FrameReader {
 }
 
 impl FrameReader {
-    /// Creates a reader that rejects bodies above `max_body_bytes` and reads up to `read_buffer_bytes` at once.
+    /// Creates a reader that rejects bodies above `max_body_bytes` and reads up to
+    /// `read_buffer_bytes` at once.
     pub fn new(max_body_bytes: usize, read_buffer_bytes: usize) -> FrameReader {
         FrameReader { buffer: BytesMut::new(), max_body_bytes, read_buffer_bytes, wanted_bytes: 0 }
     }
 
-    /// Returns the read buffer, with free capacity for the next read from the socket. The caller must only append to it.
+    /// Returns the read buffer, with free capacity for the next read from the socket. The caller
+    /// must only append to it.
     ///
-    /// If the free capacity is low, reserves `read_buffer_bytes` or the missing bytes of the current frame, whichever is larger. A frame's length is
-    /// used only after it was checked against the limit.
+    /// If the free capacity is low, reserves `read_buffer_bytes` or the missing bytes of the
+    /// current frame, whichever is larger. A frame's length is used only after it was checked
+    /// against the limit.
     pub fn space(&mut self) -> &mut BytesMut {
         let missing = self.wanted_bytes.saturating_sub(self.buffer.len());
         let spare = self.buffer.capacity() - self.buffer.len();
@@ -175,7 +184,8 @@ impl FrameReader {
     }
 }
 
-/// The low 16 bits of the inverted CRC-32C of length, kind and flags. Inverting makes an all-zero header invalid.
+/// The low 16 bits of the inverted CRC-32C of length, kind and flags. Inverting makes an all-zero
+/// header invalid.
 fn header_check(head: &[u8]) -> u16 {
     let [low, high, _, _] = (!crc32c::crc32c(&head[0..6])).to_le_bytes();
     u16::from_le_bytes([low, high])

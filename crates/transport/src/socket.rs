@@ -42,8 +42,10 @@ fn bind_dual_stack(ipv6: io::Result<Socket>, any: SocketAddr) -> io::Result<TcpL
 
 /// Sets the socket options of a new connection.
 ///
-/// - `TCP_NODELAY`: the link already batches its frames, so Nagle's algorithm would only add latency.
-/// - Keepalive: the receiving side never sends, so it needs probes to notice that the peer's host has disappeared.
+/// - `TCP_NODELAY`: the link already batches its frames, so Nagle's algorithm would only add
+///   latency.
+/// - Keepalive: the receiving side never sends, so it needs probes to notice that the peer's host
+///   has disappeared.
 /// - `TCP_USER_TIMEOUT`: see [`TransportConfig::unacknowledged_timeout_ms`].
 pub(crate) fn prepare(stream: &TcpStream, config: &TransportConfig) -> io::Result<()> {
     stream.set_nodelay(true)?;
@@ -58,7 +60,8 @@ pub(crate) fn prepare(stream: &TcpStream, config: &TransportConfig) -> io::Resul
     Ok(())
 }
 
-/// Rounds up to whole seconds, at least 1, because operating systems count keepalive times in seconds.
+/// Rounds up to whole seconds, at least 1, because operating systems count keepalive times in
+/// seconds.
 fn whole_seconds(time_ms: u64) -> Duration {
     Duration::from_secs(time_ms.div_ceil(1_000).max(1))
 }

@@ -1,4 +1,5 @@
-//! Starts all tasks of this crate. Each task has a name that appears in its log lines. A `TaskTracker` lets the node wait for the tasks at shutdown.
+//! Starts all tasks of this crate. Each task has a name that appears in its log lines. A
+//! `TaskTracker` lets the node wait for the tasks at shutdown.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -23,7 +24,8 @@ pub(crate) enum Task {
         /// The id of the local node.
         node: NodeId,
     },
-    /// Serves one connection that a peer opened, until the connection ends or the listener is stopped.
+    /// Serves one connection that a peer opened, until the connection ends or the listener is
+    /// stopped.
     Inbound {
         /// The address of the peer.
         address: SocketAddr,
@@ -31,7 +33,11 @@ pub(crate) enum Task {
 }
 
 /// Starts a task.
-pub(crate) fn spawn(tasks: &TaskTracker, task: Task, future: impl Future<Output = ()> + Send + 'static) {
+pub(crate) fn spawn(
+    tasks: &TaskTracker,
+    task: Task,
+    future: impl Future<Output = ()> + Send + 'static,
+) {
     // Error-level spans are enabled at every log level.
     let span = match task {
         Task::Link { node, peer } => tracing::error_span!("link", %node, %peer),

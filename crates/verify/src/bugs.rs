@@ -1,4 +1,5 @@
-//! Bug patches: classic protocol bugs, kept in `crates/verify/bugs` to show that the checks can fail.
+//! Bug patches: classic protocol bugs, kept in `crates/verify/bugs` to show that the checks can
+//! fail.
 //!
 //! A patch is a header followed by a unified diff of one file, normally without context lines:
 //!
@@ -17,8 +18,9 @@
 //! +        if held > self.commit {
 //! ```
 //!
-//! `Check` is part of the message with which the simulator must fail, and `Seeds` are known to cause it. The two `Explore` fields are
-//! optional. Hunks are located by their text, so a patch survives changes to the lines around it.
+//! `Check` is part of the message with which the simulator must fail, and `Seeds` are known to
+//! cause it. The two `Explore` fields are optional. Hunks are located by their text, so a patch
+//! survives changes to the lines around it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -98,7 +100,8 @@ impl BugPatch {
     pub fn apply(&self, source: &str) -> anyhow::Result<String> {
         let mut lines: Vec<&str> = source.lines().collect();
         for Hunk { old, new } in &self.hunks {
-            let is_match = |window: &[&str]| window.iter().zip(old).all(|(a, b)| a.trim() == b.trim());
+            let is_match =
+                |window: &[&str]| window.iter().zip(old).all(|(a, b)| a.trim() == b.trim());
             let starts: Vec<usize> = (0..)
                 .zip(lines.windows(old.len()))
                 .filter(|(_, window)| is_match(window))
@@ -121,7 +124,11 @@ impl BugPatch {
 
 /// The root of the source tree from which this crate was built.
 pub fn workspace_root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate is in crates/").to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .ancestors()
+        .nth(2)
+        .expect("the crate is in crates/")
+        .to_owned()
 }
 
 /// Reads all patches in `crates/verify/bugs`, sorted by name.
@@ -131,7 +138,11 @@ pub fn workspace_root() -> PathBuf {
 pub fn read_all() -> anyhow::Result<Vec<BugPatch>> {
     let read = |path: &PathBuf| {
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
-        BugPatch::parse(&name, &fs::read_to_string(path)?).with_context(|| path.display().to_string())
+        BugPatch::parse(&name, &fs::read_to_string(path)?)
+            .with_context(|| path.display().to_string())
     };
-    crate::files_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("bugs"), "patch")?.iter().map(read).collect()
+    crate::files_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("bugs"), "patch")?
+        .iter()
+        .map(read)
+        .collect()
 }

@@ -1,7 +1,8 @@
 //! The regression corpus: runs that once failed, one file each.
 //!
-//! `sweep` saves a failing run with the fields `run`, `failure`, `commit` and `date`. Whoever fixes the bug describes it below the line
-//! `analysis:`, because the seed alone stops meaning anything as soon as the simulator changes.
+//! `sweep` saves a failing run with the fields `run`, `failure`, `commit` and `date`. Whoever fixes
+//! the bug describes it below the line `analysis:`, because the seed alone stops meaning anything
+//! as soon as the simulator changes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -47,7 +48,8 @@ impl CorpusEntry {
                 _ => bail!("{at}: expected `run`, `failure`, `commit`, `date` or `analysis:`"),
             }
         }
-        let config = config.with_context(|| format!("{}: missing line `run --seed S`", path.display()))?;
+        let config =
+            config.with_context(|| format!("{}: missing line `run --seed S`", path.display()))?;
         let analysis = lines.map(|(_, line)| line).collect::<Vec<_>>().join(" ");
         Ok(CorpusEntry { path: path.to_owned(), config, analysis })
     }
@@ -86,8 +88,9 @@ pub fn new_entry(config: &RunConfig, outcome: &RunOutcome, commit: &str, date: &
 /// The name of a run's corpus file: its options, joined by hyphens.
 pub fn file_name(config: &RunConfig) -> String {
     let options = config.to_string();
-    let words =
-        options.split(|c: char| !c.is_ascii_alphanumeric() && c != '.').filter(|word| !word.is_empty());
+    let words = options
+        .split(|c: char| !c.is_ascii_alphanumeric() && c != '.')
+        .filter(|word| !word.is_empty());
     let mut name = words.collect::<Vec<_>>().join("-");
     name.truncate(MAX_FILE_NAME_LEN);
     name + ".txt"
@@ -102,7 +105,10 @@ pub fn read(directory: &Path) -> anyhow::Result<Vec<CorpusEntry>> {
         return Ok(Vec::new());
     }
     let read = |path: &PathBuf| {
-        CorpusEntry::parse(path, &fs::read_to_string(path).with_context(|| path.display().to_string())?)
+        CorpusEntry::parse(
+            path,
+            &fs::read_to_string(path).with_context(|| path.display().to_string())?,
+        )
     };
     crate::files_in(directory, "txt")?.iter().map(read).collect()
 }

@@ -1,7 +1,8 @@
-//! The experiment of "Protocol-Aware Recovery" (FAST 2018): three nodes hold the same four entries, and each of the twelve copies is either
-//! intact or corrupt.
+//! The experiment of "Protocol-Aware Recovery" (FAST 2018): three nodes hold the same four entries,
+//! and each of the twelve copies is either intact or corrupt.
 //!
-//! If every entry has an intact copy, the cluster must recover. Otherwise no node may lead or truncate its log until a copy is restored.
+//! If every entry has an intact copy, the cluster must recover. Otherwise no node may lead or
+//! truncate its log until a copy is restored.
 
 use std::collections::BTreeSet;
 
@@ -23,22 +24,26 @@ const ENTRIES: u64 = 4;
 const RETRY_US: u64 = SECOND_US / 4;
 const RECOVERY_TIMEOUT_US: u64 = 60 * SECOND_US;
 
-/// The number of damage patterns. Bit `4 * node + entry` of a pattern is set if that copy is corrupt.
+/// The number of damage patterns. Bit `4 * node + entry` of a pattern is set if that copy is
+/// corrupt.
 pub const PATTERNS: u16 = 1 << (NODES * ENTRIES);
 
 /// The results of all patterns with the same number of corrupt copies.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Row {
-    /// Patterns after which every node applied the whole log and a new proposal was committed, without help.
+    /// Patterns after which every node applied the whole log and a new proposal was committed,
+    /// without help.
     pub recovered: u32,
-    /// Patterns after which the cluster was safely unavailable until one node's files were restored.
+    /// Patterns after which the cluster was safely unavailable until one node's files were
+    /// restored.
     pub unavailable: u32,
 }
 
 /// Runs the given patterns. Returns one row for each number of corrupt copies, from 0 to 12.
 ///
 /// # Errors
-/// If the cluster fails to recover from recoverable damage, elects a leader despite unrecoverable damage, or violates another check.
+/// If the cluster fails to recover from recoverable damage, elects a leader despite unrecoverable
+/// damage, or violates another check.
 pub fn run(patterns: impl IntoIterator<Item = u16>) -> Result<[Row; 13], Violation> {
     let baseline = Baseline::new()?;
     let mut rows = [Row::default(); 13];
@@ -80,30 +85,41 @@ impl Baseline {
         Ok(Baseline { disks, entries })
     }
 
-    /// Returns true if the cluster recovered by itself, and false if a node's files had to be restored first.
+    /// Returns true if the cluster recovered by itself, and false if a node's files had to be
+    /// restored first.
     fn try_pattern(&self, pattern: u16) -> Result<bool, Violation> {
         let seed = u64::from(pattern) + 1;
         let mut rng = Rng::new(seed);
-        let disks: Vec<SimDisk> = self.disks.iter().map(|disk| disk.fork(Rng::new(rng.next_u64()))).collect();
+        let disks: Vec<SimDisk> =
+            self.disks.iter().map(|disk| disk.fork(Rng::new(rng.next_u64()))).collect();
         let is_corrupt = |node: u64, entry: u64| pattern >> (node * ENTRIES + entry) & 1 == 1;
         for (node, disk) in (0..).zip(&disks) {
             for (_, id) in (0..).zip(&self.entries).filter(|(entry, _)| is_corrupt(node, *entry)) {
-                Corruption::Bit.inject(disk, *id, &mut rng).expect("every disk holds all four entries");
+                Corruption::Bit
+                    .inject(disk, *id, &mut rng)
+                    .expect("every disk holds all four entries");
             }
         }
         let mut trial = Trial::start(seed, &disks)?;
-        let is_recoverable = (0..ENTRIES).all(|entry| (0..NODES).any(|node| !is_corrupt(node, entry)));
+        let is_recoverable =
+            (0..ENTRIES).all(|entry| (0..NODES).any(|node| !is_corrupt(node, entry)));
         if !is_recoverable {
             trial.advance(10 * SECOND_US, |_| false)?;
-            let keeps_log =
-                |member: &SimNode| member.status().map(|status| status.last) == self.entries.last().copied();
-            if trial.world.env.checks.leaders() > 0 || !trial.world.members.values().all(keeps_log) {
-                return Err(trial.violation("an entry without an intact copy is never skipped", pattern));
+            let keeps_log = |member: &SimNode| {
+                member.status().map(|status| status.last) == self.entries.last().copied()
+            };
+            if trial.world.env.checks.leaders() > 0 || !trial.world.members.values().all(keeps_log)
+            {
+                return Err(
+                    trial.violation("an entry without an intact copy is never skipped", pattern)
+                );
             }
             self.restore(&mut trial.world, NodeId::new(1 + rng.below(NODES)))?;
         }
         if !trial.commits(ENTRIES + 1)? {
-            return Err(trial.violation("the cluster recovers if every entry has an intact copy", pattern));
+            return Err(
+                trial.violation("the cluster recovers if every entry has an intact copy", pattern)
+            );
         }
         Ok(is_recoverable)
     }
@@ -148,7 +164,8 @@ impl Trial {
         Ok(Trial { world, acknowledged: BTreeSet::new() })
     }
 
-    /// Proposes `value`, with retries. Returns true if it was acknowledged in time and all nodes have applied the values 1 to `value`.
+    /// Proposes `value`, with retries. Returns true if it was acknowledged in time and all nodes
+    /// have applied the values 1 to `value`.
     fn commits(&mut self, value: u64) -> Result<bool, Violation> {
         let deadline_us = self.world.now_us() + RECOVERY_TIMEOUT_US;
         let expected: Vec<u64> = (1..=value).collect();
@@ -170,12 +187,19 @@ impl Trial {
         Ok(false)
     }
 
-    /// Runs for `duration_us`, or until `is_done` holds after a response. Returns whether `is_done` holds.
-    fn advance(&mut self, duration_us: u64, is_done: impl Fn(&Trial) -> bool) -> Result<bool, Violation> {
+    /// Runs for `duration_us`, or until `is_done` holds after a response. Returns whether `is_done`
+    /// holds.
+    fn advance(
+        &mut self,
+        duration_us: u64,
+        is_done: impl Fn(&Trial) -> bool,
+    ) -> Result<bool, Violation> {
         let until_us = self.world.now_us() + duration_us;
         while let Some(event) = self.world.env.take_before(until_us) {
             let is_response = matches!(event, Event::Response(_));
-            if let Event::Response(Response { request, kind: ResponseKind::Proposed(Ok(_)) }) = &event {
+            if let Event::Response(Response { request, kind: ResponseKind::Proposed(Ok(_)) }) =
+                &event
+            {
                 self.acknowledged.insert(request.operation);
             }
             self.world.handle(event)?;

@@ -8,8 +8,8 @@ use quorate_sim::runner::profile::{Profile, SECOND_US};
 use quorate_sim::world::World;
 use quorate_sim::world::trace::TraceMode;
 
-/// Kills the leader of a cluster of `nodes` voters. Returns the time until a new leader has committed
-/// an entry, in thousandths of the shortest election timeout.
+/// Kills the leader of a cluster of `nodes` voters. Returns the time until a new leader has
+/// committed an entry, in thousandths of the shortest election timeout.
 ///
 /// # Errors
 /// The first violation, or no commit within [`MAX_TIMEOUTS`] election timeouts.
@@ -18,7 +18,8 @@ pub fn measure(seed: u64, nodes: u64) -> Result<u64, Violation> {
     world.begin()?;
     world.advance_for(WARMUP_US + Rng::stream(seed, "failover").below(SECOND_US))?;
     let leader = world.leader().and_then(|leader| world.members.get_mut(&leader));
-    let leader = leader.ok_or_else(|| Violation::liveness("a cluster elects a leader", String::new()))?;
+    let leader =
+        leader.ok_or_else(|| Violation::liveness("a cluster elects a leader", String::new()))?;
     let (known, killed_us) = (leader.last_index().unwrap_or_default(), world.env.now_us);
     leader.crash(&mut world.env, false);
     let timeout_us = world.env.profile.limits.election_timeout_ticks * TICK_US;

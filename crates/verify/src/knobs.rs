@@ -1,4 +1,5 @@
-//! Knobs are the limits and fault rates that a seed chooses, each with a default value. Shrinking resets the knobs that a failure does not need, so the remaining ones help to explain it.
+//! Knobs are the limits and fault rates that a seed chooses, each with a default value. Shrinking
+//! resets the knobs that a failure does not need, so the remaining ones help to explain it.
 
 use quorate_sim::runner::profile::{FaultRates, Limits, Profile};
 
@@ -7,14 +8,17 @@ use quorate_sim::runner::profile::{FaultRates, Limits, Profile};
 pub struct Knob {
     /// The name of the setting in the option `--knobs`.
     pub name: &'static str,
-    /// A function that copies this one setting from its second argument to its first. Each argument holds all settings of a simulator run.
+    /// A function that copies this one setting from its second argument to its first. Each argument
+    /// holds all settings of a simulator run.
     take: fn(&mut Profile, &Profile),
-    /// Compares two profiles (the settings of two runs). Returns true if this setting has the same value in both.
+    /// Compares two profiles (the settings of two runs). Returns true if this setting has the same
+    /// value in both.
     same: fn(&Profile, &Profile) -> bool,
 }
 
 impl Knob {
-    /// Finds the setting that is called `name` in the option `--knobs`. Returns `None` for an unknown name.
+    /// Finds the setting that is called `name` in the option `--knobs`. Returns `None` for an
+    /// unknown name.
     pub fn named(name: &str) -> Option<Knob> {
         KNOBS.into_iter().find(|knob| knob.name == name)
     }
@@ -32,7 +36,8 @@ impl Knob {
     }
 }
 
-/// A copy of `profile` with default settings: ordinary limits, a reliable network, accurate clocks, fast disks.
+/// A copy of `profile` with default settings: ordinary limits, a reliable network, accurate clocks,
+/// fast disks.
 fn plain(profile: &Profile) -> Profile {
     let faults = FaultRates {
         loss_per_mille: 0,
@@ -64,7 +69,12 @@ pub const KNOBS: [Knob; 26] = [
     knob!("timing", limits.election_timeout_ticks, limits.heartbeat_ticks),
     knob!("turn", limits.max_turn_inputs),
     knob!("late-turns", limits.max_turn_delay_us),
-    knob!("snapshots", limits.min_snapshot_log_bytes, limits.min_snapshot_entries, limits.chunk_bytes),
+    knob!(
+        "snapshots",
+        limits.min_snapshot_log_bytes,
+        limits.min_snapshot_entries,
+        limits.chunk_bytes
+    ),
     knob!("sync", limits.max_sync_writes),
     knob!("message", limits.max_append_bytes),
     knob!("in-flight", limits.max_inflight_appends),

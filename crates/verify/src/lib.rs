@@ -1,6 +1,7 @@
 //! Tools that verify Quorate itself, built on [`quorate_sim`]. This crate is not published.
 //!
-//! - [`run_config`], [`knobs`], [`shrink`] and [`corpus`] reproduce, minimize and keep failing simulator runs.
+//! - [`run_config`], [`knobs`], [`shrink`] and [`corpus`] reproduce, minimize and keep failing
+//!   simulator runs.
 //! - [`declared`] adds declared machines to the workload of those runs.
 //! - [`explore`] is a model checker for small clusters.
 //! - [`golden`] runs protocol scenarios written as text.

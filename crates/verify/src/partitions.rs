@@ -1,6 +1,7 @@
-//! Measures how long a cluster of five nodes is unavailable in a partial network partition. In such partitions, some protocols elect no leader or
-//! change the leader all the time (Omni-Paxos, EuroSys 2023). Each run puts the cluster under load, cuts some links, and waits for the first commit
-//! of a new entry.
+//! Measures how long a cluster of five nodes is unavailable in a partial network partition. In such
+//! partitions, some protocols elect no leader or change the leader all the time (Omni-Paxos,
+//! EuroSys 2023). Each run puts the cluster under load, cuts some links, and waits for the first
+//! commit of a new entry.
 
 use quorate_raft::types::NodeId;
 
@@ -16,20 +17,25 @@ use quorate_sim::world::trace::TraceMode;
 /// A kind of partial network partition among five nodes.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Partition {
-    /// Only the links to and from one follower work. The leader has lost its quorum, and only that follower can win an election.
+    /// Only the links to and from one follower work. The leader has lost its quorum, and only that
+    /// follower can win an election.
     QuorumLoss,
     /// Each node reaches its two neighbours in a chain, and the leader is at one end of it.
     Chained,
     /// The leader is isolated. Among the followers, only the links to and from one node work.
     Constrained,
-    /// The leader is isolated, and only one follower can reach a majority. That follower lacks the last committed entries, so its log is too old to
-    /// win an election.
+    /// The leader is isolated, and only one follower can reach a majority. That follower lacks the
+    /// last committed entries, so its log is too old to win an election.
     ConstrainedBehind,
 }
 
 /// All kinds of partial partition that are measured.
-pub const PARTITIONS: [Partition; 4] =
-    [Partition::QuorumLoss, Partition::Chained, Partition::Constrained, Partition::ConstrainedBehind];
+pub const PARTITIONS: [Partition; 4] = [
+    Partition::QuorumLoss,
+    Partition::Chained,
+    Partition::Constrained,
+    Partition::ConstrainedBehind,
+];
 
 impl Partition {
     /// The name of the partition shape in the printed table.
@@ -42,8 +48,9 @@ impl Partition {
         }
     }
 
-    /// The time from the partition to the first commit of a new entry, in thousandths of the longest election timeout. `None` if no
-    /// new entry is committed within [`MAX_TIMEOUTS`] timeouts.
+    /// The time from the partition to the first commit of a new entry, in thousandths of the
+    /// longest election timeout. `None` if no new entry is committed within [`MAX_TIMEOUTS`]
+    /// timeouts.
     ///
     /// # Errors
     /// The first violation.
@@ -66,8 +73,14 @@ impl Partition {
         }
         self.cut(&mut world, leader, &others)?;
         let cut_us = world.env.now_us;
-        // Entries from before the partition do not count as progress, and neither does the no-op of a new leader.
-        let known = world.members.values().filter_map(|member| member.last_index()).max().unwrap_or_default();
+        // Entries from before the partition do not count as progress, and neither does the no-op of
+        // a new leader.
+        let known = world
+            .members
+            .values()
+            .filter_map(|member| member.last_index())
+            .max()
+            .unwrap_or_default();
         let timeout_us = 2 * world.env.profile.limits.election_timeout_ticks * TICK_US;
         while world.env.checks.committed() <= known.next() {
             if world.env.now_us > cut_us + MAX_TIMEOUTS * timeout_us {
@@ -89,7 +102,9 @@ impl Partition {
             Partition::QuorumLoss => keep_links(env, |from, to| from == one || to == one),
             Partition::Chained => {
                 let chain = [&[leader], others].concat();
-                let place = |node: NodeId| chain.iter().position(|other| *other == node).unwrap_or_default();
+                let place = |node: NodeId| {
+                    chain.iter().position(|other| *other == node).unwrap_or_default()
+                };
                 keep_links(env, |from, to| place(from).abs_diff(place(to)) == 1);
             }
             Partition::Constrained | Partition::ConstrainedBehind => {
@@ -101,7 +116,8 @@ impl Partition {
     }
 }
 
-/// A profile of five nodes under load, with the standard clock drift and delays, and no other faults.
+/// A profile of five nodes under load, with the standard clock drift and delays, and no other
+/// faults.
 pub(crate) fn profile(seed: u64) -> Profile {
     let standard = Profile::standard(seed);
     let faults = FaultRates {
@@ -119,7 +135,8 @@ pub(crate) fn profile(seed: u64) -> Profile {
 
 /// The minimum time for which the cluster serves before the partition, in microseconds.
 pub(crate) const WARMUP_US: u64 = 2 * SECOND_US;
-/// For `ConstrainedBehind`: how long the lagging node gets no messages from the leader before the partition. Less than an election timeout.
+/// For `ConstrainedBehind`: how long the lagging node gets no messages from the leader before the
+/// partition. Less than an election timeout.
 const BEHIND_US: u64 = 100_000;
 /// The time limit of a measurement, as a multiple of the longest election timeout.
 pub const MAX_TIMEOUTS: u64 = 25;

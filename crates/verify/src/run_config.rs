@@ -1,6 +1,8 @@
-//! The description of a simulator run: a seed, and optional overrides of the settings that the seed chooses.
+//! The description of a simulator run: a seed, and optional overrides of the settings that the seed
+//! chooses.
 //!
-//! It is parsed from and displayed as command-line options, so a failure report or a corpus file can be pasted into a shell.
+//! It is parsed from and displayed as command-line options, so a failure report or a corpus file
+//! can be pasted into a shell.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -54,7 +56,8 @@ impl RunConfig {
 
     /// The settings of the run.
     pub fn profile(&self) -> Profile {
-        let mut profile = if self.standard { Profile::standard(self.seed) } else { Profile::draw(self.seed) };
+        let mut profile =
+            if self.standard { Profile::standard(self.seed) } else { Profile::draw(self.seed) };
         if let Some(kept) = &self.knobs {
             for knob in KNOBS.into_iter().filter(|knob| !kept.contains(knob.name)) {
                 knob.reset(&mut profile);
@@ -75,7 +78,8 @@ impl RunConfig {
 
     /// Builds the simulation, ready to run.
     pub fn world(&self, trace: TraceMode) -> World {
-        let world = crate::declared::world(self.seed, self.profile(), trace).with_self_test(self.self_test);
+        let world =
+            crate::declared::world(self.seed, self.profile(), trace).with_self_test(self.self_test);
         match &self.only {
             Some(only) => world.with_faults(self.seed, only.clone()),
             None => world,
@@ -138,7 +142,10 @@ fn format_micros(us: u64) -> String {
 
 fn parse_micros(text: &str) -> anyhow::Result<u64> {
     let duration = humantime::parse_duration(text)?;
-    ensure!(duration.subsec_nanos().is_multiple_of(1000), "virtual time has microsecond resolution");
+    ensure!(
+        duration.subsec_nanos().is_multiple_of(1000),
+        "virtual time has microsecond resolution"
+    );
     Ok(duration.as_micros().try_into()?)
 }
 

@@ -1,6 +1,8 @@
-//! Makes a failing run smaller, as long as the same rule is still broken: fewer nodes and clients, a shorter time, fewer faults,
-//! default settings, fewer operations. Sets are halved by delta debugging (Zeller and Hildebrandt 2002), numbers by bisection. Each
-//! fault and each client has its own random generator, so the remaining ones behave as before, as long as their inputs are the same.
+//! Makes a failing run smaller, as long as the same rule is still broken: fewer nodes and clients,
+//! a shorter time, fewer faults, default settings, fewer operations. Sets are halved by delta
+//! debugging (Zeller and Hildebrandt 2002), numbers by bisection. Each fault and each client has
+//! its own random generator, so the remaining ones behave as before, as long as their inputs are
+//! the same.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,7 +11,8 @@ use quorate_sim::world::World;
 
 use crate::run_config::RunConfig;
 
-/// Describes how large a failing run is: its nodes, clients, operations, faults and duration. The counts end at the moment of the failure.
+/// Describes how large a failing run is: its nodes, clients, operations, faults and duration. The
+/// counts end at the moment of the failure.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RunSize {
     /// The number of initial nodes.
@@ -57,7 +60,8 @@ pub struct Shrunk {
     pub runs: u64,
 }
 
-/// Makes a failing run smaller. `fails` executes a run and returns `Some` if it breaks the same rule. It is called at most `max_runs` times.
+/// Makes a failing run smaller. `fails` executes a run and returns `Some` if it breaks the same
+/// rule. It is called at most `max_runs` times.
 pub fn shrink(
     config: RunConfig,
     size: RunSize,
@@ -65,7 +69,8 @@ pub fn shrink(
     fails: impl FnMut(&RunConfig) -> Option<RunSize>,
 ) -> Shrunk {
     let mut shrinking = Shrinking { best: Shrunk { config, size, runs: 0 }, max_runs, fails };
-    // Repeat all shrinking steps, because one reduction of the run may make further reductions possible.
+    // Repeat all shrinking steps, because one reduction of the run may make further reductions
+    // possible.
     for _ in 0..MAX_ROUNDS {
         let before = shrinking.best.config.clone();
         shrinking.cut();
@@ -89,7 +94,8 @@ struct Shrinking<F> {
 }
 
 impl<F: FnMut(&RunConfig) -> Option<RunSize>> Shrinking<F> {
-    /// Applies `change` to the smallest failing run so far. If the changed run still fails, keeps it and returns true.
+    /// Applies `change` to the smallest failing run so far. If the changed run still fails, keeps
+    /// it and returns true.
     fn try_with(&mut self, change: impl FnOnce(&mut RunConfig)) -> bool {
         let mut config = self.best.config.clone();
         change(&mut config);
@@ -103,8 +109,8 @@ impl<F: FnMut(&RunConfig) -> Option<RunSize>> Shrinking<F> {
         true
     }
 
-    /// Tries to shorten the run: stops injecting faults right after the time at which the rule was broken. Does nothing if fault injection already
-    /// ends by then.
+    /// Tries to shorten the run: stops injecting faults right after the time at which the rule was
+    /// broken. Does nothing if fault injection already ends by then.
     fn cut(&mut self) {
         let end_us = self.best.size.at_us + 1;
         if end_us < self.best.size.until_us {
@@ -131,9 +137,12 @@ impl<F: FnMut(&RunConfig) -> Option<RunSize>> Shrinking<F> {
     fn faults(&mut self) {
         let all = self.best.size.faults.clone();
         let everything: BTreeSet<u64> = all.iter().copied().collect();
-        // Keep only the faults that were injected before the run failed. Then try to remove some of those too.
+        // Keep only the faults that were injected before the run failed. Then try to remove some of
+        // those too.
         self.try_with(|config| config.only = Some(everything));
-        minimize(all, |left| self.try_with(|config| config.only = Some(left.iter().copied().collect())));
+        minimize(all, |left| {
+            self.try_with(|config| config.only = Some(left.iter().copied().collect()))
+        });
     }
 
     fn knobs(&mut self) {
@@ -143,7 +152,8 @@ impl<F: FnMut(&RunConfig) -> Option<RunSize>> Shrinking<F> {
         });
     }
 
-    /// Uses bisection to find the smallest number of operations for each client with which the run still fails.
+    /// Uses bisection to find the smallest number of operations for each client with which the run
+    /// still fails.
     fn operations(&mut self) {
         let (mut low, mut high) = (0, self.best.size.operations);
         self.try_with(|config| config.operations = Some(high));
@@ -157,7 +167,8 @@ impl<F: FnMut(&RunConfig) -> Option<RunSize>> Shrinking<F> {
         }
     }
 
-    /// Uses bisection to find the shortest fault phase with which the run still fails, to a hundredth of a second.
+    /// Uses bisection to find the shortest fault phase with which the run still fails, to a
+    /// hundredth of a second.
     fn until(&mut self) {
         self.cut();
         let (mut low, mut high) = (0, self.best.size.until_us.min(self.best.size.at_us + 1));
@@ -176,7 +187,8 @@ impl<F: FnMut(&RunConfig) -> Option<RunSize>> Shrinking<F> {
     }
 }
 
-/// Removes items as long as `fails` stays true, and returns the rest. It tries to remove all items, then halves, quarters, and finally single items.
+/// Removes items as long as `fails` stays true, and returns the rest. It tries to remove all items,
+/// then halves, quarters, and finally single items.
 pub fn minimize<T: Clone>(mut items: Vec<T>, mut fails: impl FnMut(&[T]) -> bool) -> Vec<T> {
     let mut chunk = items.len().max(1);
     loop {
@@ -201,7 +213,8 @@ pub fn minimize<T: Clone>(mut items: Vec<T>, mut fails: impl FnMut(&[T]) -> bool
 
 impl fmt::Display for RunSize {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let RunSize { nodes, clients, operations, faults, knobs, at_us, until_us: _, events } = self;
+        let RunSize { nodes, clients, operations, faults, knobs, at_us, until_us: _, events } =
+            self;
         write!(
             f,
             "{nodes} nodes, {clients} clients, {operations} operations per client, {} faults, {} knobs [{}], {events} events, \

@@ -1,6 +1,7 @@
 //! Appending to and reading from a log in the system's temporary directory.
 //!
-//! `write` measures encoding, checksums and the write to the page cache. `write_and_sync` adds the fsync, so set `TMPDIR` to the device that you care about.
+//! `write` measures encoding, checksums and the write to the page cache. `write_and_sync` adds the
+//! fsync, so set `TMPDIR` to the device that you care about.
 
 #![allow(missing_docs, reason = "criterion's macros generate undocumented functions")]
 
@@ -17,14 +18,19 @@ const BATCHES: u64 = 64;
 fn open() -> (Log<RealDisk>, TempDir) {
     let path = tempfile::tempdir().expect("create a directory");
     let dir = RealDisk::open(&path).and_then(DataDir::open).expect("lock the directory");
-    let options = LogOptions { segment_bytes: 4 << 20, ..LogOptions::new(ClusterId([1; 16]), None) };
+    let options =
+        LogOptions { segment_bytes: 4 << 20, ..LogOptions::new(ClusterId([1; 16]), None) };
     (Log::open(dir, options).expect("create the log").0, path)
 }
 
 fn entries(count: u64) -> Vec<Entry> {
     let payload = Payload::Command(Bytes::from(vec![7; 128]));
-    let entry =
-        |index| Entry { id: EntryId::new(1, index), timestamp_ms: 1, uptime_ms: 1, payload: payload.clone() };
+    let entry = |index| Entry {
+        id: EntryId::new(1, index),
+        timestamp_ms: 1,
+        uptime_ms: 1,
+        payload: payload.clone(),
+    };
     (1..=count).map(entry).collect()
 }
 

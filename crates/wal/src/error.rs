@@ -5,11 +5,12 @@ use std::{fmt, io};
 use quorate_raft::snapshot::LevelTooNew;
 use quorate_raft::types::{ClusterId, NodeId, StartId};
 
-/// Why the log or its directory cannot be used. All variants except [`LogError::Full`] and [`LogError::Compacted`] are
-/// fatal for the node.
+/// Why the log or its directory cannot be used. All variants except [`LogError::Full`] and
+/// [`LogError::Compacted`] are fatal for the node.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// The disk failed. Writes that were not durable yet may be lost. The log refuses every further call.
+    /// The disk failed. Writes that were not durable yet may be lost. The log refuses every further
+    /// call.
     #[error("{action} {file}: {source}")]
     Io {
         /// The failed action, for example "cannot write".
@@ -19,12 +20,15 @@ pub enum LogError {
         /// The underlying error.
         source: io::Error,
     },
-    /// An earlier write or sync failed. The log refuses to continue, because a later sync could report success although data was lost ("fsyncgate").
-    #[error("the log is unusable after an earlier write error; restart the node to recover it from disk")]
+    /// An earlier write or sync failed. The log refuses to continue, because a later sync could
+    /// report success although data was lost ("fsyncgate").
+    #[error(
+        "the log is unusable after an earlier write error; restart the node to recover it from disk"
+    )]
     Poisoned,
-    /// The disk has no space for a new file: the next segment, a snapshot, or a small file that is replaced. The old
-    /// files are unchanged and the temporary file was removed. The caller may retry when there is space. Space for
-    /// hard state is reserved.
+    /// The disk has no space for a new file: the next segment, a snapshot, or a small file that is
+    /// replaced. The old files are unchanged and the temporary file was removed. The caller may
+    /// retry when there is space. Space for hard state is reserved.
     #[error(
         "the disk is full: no space for {file}{}; free up space on the data directory's file system",
         if *.bytes == 0 { String::new() } else { format!(" ({bytes} bytes)") }
@@ -52,7 +56,9 @@ pub enum LogError {
         reason: String,
     },
     /// The file was written by a newer version of Quorate.
-    #[error("{file} has format version {found}, but this binary supports at most {max}; use a newer version")]
+    #[error(
+        "{file} has format version {found}, but this binary supports at most {max}; use a newer version"
+    )]
     NewerFormat {
         /// The file's name within the data directory.
         file: String,
@@ -61,10 +67,12 @@ pub enum LogError {
         /// The newest format version that this binary can read.
         max: u32,
     },
-    /// A snapshot holds a state of a feature level above [`crate::SnapshotOptions::max_level`]. Nothing was changed.
+    /// A snapshot holds a state of a feature level above [`crate::SnapshotOptions::max_level`].
+    /// Nothing was changed.
     #[error("{0}")]
     LevelTooNew(LevelTooNew),
-    /// A snapshot is intact, but the state machine cannot restore it, because another release wrote it or `restore` has a bug.
+    /// A snapshot is intact, but the state machine cannot restore it, because another release wrote
+    /// it or `restore` has a bug.
     #[error("{file}: {reason} (nothing is wrong with the disk)")]
     StateUnreadable {
         /// The file name of the snapshot.
@@ -79,7 +87,9 @@ pub enum LogError {
     #[error("the data directory is a file, not a directory; move the file or choose another path")]
     NotADirectory,
     /// The data directory cannot be created or written.
-    #[error("the data directory is not writable: {source}; check its owner, permissions and mount options")]
+    #[error(
+        "the data directory is not writable: {source}; check its owner, permissions and mount options"
+    )]
     NotWritable {
         /// The underlying error.
         source: io::Error,
@@ -94,7 +104,8 @@ pub enum LogError {
         /// The cluster id that the caller expected to find in the file.
         expected: ClusterId,
     },
-    /// The cluster lost its quorum and was replaced by a new one; see [`Tombstone`](crate::Tombstone).
+    /// The cluster lost its quorum and was replaced by a new one; see
+    /// [`Tombstone`](crate::Tombstone).
     #[error(
         "the cluster of this data directory was replaced by cluster {by} after it lost its quorum. Using this directory could revive the old \
          cluster; start this node with an empty data directory and `quorate server --join`"
@@ -133,7 +144,8 @@ pub enum LogError {
         /// The id of the node that tried to open the data directory.
         expected: NodeId,
     },
-    /// The incarnation of a peer differs from the recorded one: the peer runs on a different data directory.
+    /// The incarnation of a peer differs from the recorded one: the peer runs on a different data
+    /// directory.
     #[error(
         "node {node} has a different data directory (incarnation {presented:032x}) than before ({known:032x})"
     )]
@@ -145,7 +157,8 @@ pub enum LogError {
         /// The incarnation that the peer sent in its handshake.
         presented: u128,
     },
-    /// A peer sent a `StartId` that is older than the one recorded for it. This means that a copy of the peer's data directory is in use.
+    /// A peer sent a `StartId` that is older than the one recorded for it. This means that a copy
+    /// of the peer's data directory is in use.
     #[error(
         "node {node} presented start {}, but start {} was already seen: its data directory was rolled back, or a second \
          process is running on a copy",

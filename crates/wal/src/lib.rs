@@ -2,9 +2,13 @@
 //!
 //! # Guarantees
 //!
-//! - Once [`Log::sync`] returns, everything written before it survives a crash. Unsynced writes may be lost, but the log never has a gap.
-//! - Damage is reported, never hidden. If recovery can identify the damaged entries, it returns their ids so that peers can resend them. Otherwise the log refuses to open, and the error names the file and offset.
-//! - A full disk is not fatal. The failed operation changes nothing and can be retried, and space for votes is reserved.
+//! - Once [`Log::sync`] returns, everything written before it survives a crash. Unsynced writes may
+//!   be lost, but the log never has a gap.
+//! - Damage is reported, never hidden. If recovery can identify the damaged entries, it returns
+//!   their ids so that peers can resend them. Otherwise the log refuses to open, and the error
+//!   names the file and offset.
+//! - A full disk is not fatal. The failed operation changes nothing and can be retried, and space
+//!   for votes is reserved.
 //!
 //! `docs/log-format.md` specifies the format, the assumptions about disks, and every recovery case.
 //!
@@ -16,7 +20,8 @@
 //! 2. [`Identity::open_or_create`] checks which node owns it.
 //! 3. [`Log::open`] recovers the log; see [`Log`] for an example.
 //!
-//! The crate is synchronous, starts no threads, and reaches the file system only through the [`Disk`](disk::Disk) trait, so the simulator can inject a crash at every operation.
+//! The crate is synchronous, starts no threads, and reaches the file system only through the
+//! [`Disk`](disk::Disk) trait, so the simulator can inject a crash at every operation.
 //!
 //! # Reading order
 //!

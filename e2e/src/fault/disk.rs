@@ -38,10 +38,14 @@ impl TestDisk {
         Ok(disk)
     }
 
-    /// Mounts the image with a journal commit interval of 300 s, so that ext4 does not commit by itself during a test.
+    /// Mounts the image with a journal commit interval of 300 s, so that ext4 does not commit by
+    /// itself during a test.
     fn mount_device(&self) -> Result<()> {
         let image = self.image.as_ref().context("not on a loop device")?;
-        run(Command::new("mount").args(["-o", "loop,commit=300"]).arg(image.path()).arg(self.dir.path()))
+        run(Command::new("mount")
+            .args(["-o", "loop,commit=300"])
+            .arg(image.path())
+            .arg(self.dir.path()))
     }
 
     /// The mount point of the file system.
@@ -49,13 +53,14 @@ impl TestDisk {
         self.dir.path()
     }
 
-    /// Simulates a power failure: no more data reaches the device, and unsynced data is lost. First pause the processes that
-    /// use the file system ([`crate::fault::process::pause`]). Otherwise a concurrent fsync could report success for lost data, which
-    /// no process would see in a real power failure.
+    /// Simulates a power failure: no more data reaches the device, and unsynced data is lost. First
+    /// pause the processes that use the file system ([`crate::fault::process::pause`]). Otherwise a
+    /// concurrent fsync could report success for lost data, which no process would see in a real
+    /// power failure.
     pub fn power_off(&self) -> Result<()> {
         ensure!(self.image.is_some(), "a tmpfs cannot lose power");
-        // Shut ext4 down without flushing its journal (ioctl `EXT4_IOC_SHUTDOWN`). Python makes the call, because safe Rust
-        // and standard tools cannot.
+        // Shut ext4 down without flushing its journal (ioctl `EXT4_IOC_SHUTDOWN`). Python makes the
+        // call, because safe Rust and standard tools cannot.
         const SHUTDOWN: &str = "import fcntl, os, struct, sys\n\
             fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587D, struct.pack('I', 2))";
         run(Command::new("python3").args(["-c", SHUTDOWN]).arg(self.dir.path()))
@@ -65,10 +70,12 @@ impl TestDisk {
     pub fn power_on(&self) -> Result<()> {
         run(Command::new("umount").arg(self.dir.path()))?;
         let image = self.image.as_ref().context("not on a loop device")?;
-        // Waits until the loop device is released: the mount namespace of another test may still hold a copy of the old mount.
+        // Waits until the loop device is released: the mount namespace of another test may still
+        // hold a copy of the old mount.
         let start = Instant::now();
         loop {
-            let output = Command::new("losetup").arg("-j").arg(image.path()).output().context("losetup")?;
+            let output =
+                Command::new("losetup").arg("-j").arg(image.path()).output().context("losetup")?;
             if output.stdout.is_empty() {
                 return self.mount_device();
             }
@@ -85,7 +92,8 @@ impl TestDisk {
         loop {
             match filler.write(&zeros) {
                 Ok(_) => {}
-                // Some file systems accept more data than fits, so the sync may report a full disk too.
+                // Some file systems accept more data than fits, so the sync may report a full disk
+                // too.
                 Err(error) if full(&error) => match filler.sync_all() {
                     Err(error) if !full(&error) => return Err(error.into()),
                     Ok(()) | Err(_) => return Ok(()),
@@ -107,7 +115,8 @@ impl TestDisk {
 
 impl Drop for TestDisk {
     fn drop(&mut self) {
-        // A lazy unmount, because a dying process may still use the file system. The loop device disappears with its last user.
+        // A lazy unmount, because a dying process may still use the file system. The loop device
+        // disappears with its last user.
         let mut umount = Command::new("umount");
         let _ = umount.arg("-l").arg(self.dir.path()).stderr(Stdio::null()).status();
     }

@@ -16,7 +16,8 @@ use anyhow::{Context, Result, ensure};
 
 /// The environment variable that is set when a test runs inside its own namespaces.
 const INSIDE: &str = "E2E_INSIDE";
-/// A test inside namespaces is killed with all its processes after this many seconds. `E2E_LONG` and `E2E_STATE_MB` extend the time.
+/// A test inside namespaces is killed with all its processes after this many seconds. `E2E_LONG`
+/// and `E2E_STATE_MB` extend the time.
 const MAX_TEST_SECONDS: u64 = 900;
 
 /// Whether the calling test runs inside or outside its own namespaces.
@@ -27,40 +28,50 @@ pub enum Namespaces {
     Outside(Output),
 }
 
-/// Runs the calling test again in a child process with its own namespaces. `test` is the full name of the test. In that
-/// child process, this function only returns `Namespaces::Inside`.
+/// Runs the calling test again in a child process with its own namespaces. `test` is the full name
+/// of the test. In that child process, this function only returns `Namespaces::Inside`.
 pub fn enter_namespaces(test: &str) -> Result<Namespaces> {
     if std::env::var_os(INSIDE).is_some() {
         return Ok(Namespaces::Inside);
     }
     let mut command = unshare()?;
-    command.arg(std::env::current_exe()?).args(["--exact", test, "--include-ignored", "--nocapture"]);
+    command.arg(std::env::current_exe()?).args([
+        "--exact",
+        test,
+        "--include-ignored",
+        "--nocapture",
+    ]);
     // The binary is built outside the namespaces, where cargo can reach the network.
     command.env(INSIDE, "1").env(crate::binary::BINARY_VARIABLE, crate::quorate()?);
     Ok(Namespaces::Outside(command.stdin(Stdio::null()).output().context("running unshare")?))
 }
 
-/// A command that runs a program in new namespaces, as root and with a timeout. The caller appends the program and its arguments.
+/// A command that runs a program in new namespaces, as root and with a timeout. The caller appends
+/// the program and its arguments.
 fn unshare() -> Result<Command> {
     let mut command = Command::new("timeout");
-    let variable =
-        |name: &str| -> u64 { std::env::var(name).ok().and_then(|number| number.parse().ok()).unwrap_or(0) };
+    let variable = |name: &str| -> u64 {
+        std::env::var(name).ok().and_then(|number| number.parse().ok()).unwrap_or(0)
+    };
     let seconds = MAX_TEST_SECONDS + 60 * variable("E2E_LONG") + 3 * variable("E2E_STATE_MB");
     command.args(["-s", "KILL", &seconds.to_string(), "unshare"]);
     if std::fs::metadata("/proc/self")?.uid() != 0 {
         command.args(["--user", "--map-root-user"]);
     }
-    // When `unshare` exits, the first process in the PID namespace is killed, and with it all other processes there.
+    // When `unshare` exits, the first process in the PID namespace is killed, and with it all other
+    // processes there.
     command.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]);
     Ok(command)
 }
 
-/// Unmounts the disks of other tests. A new mount namespace copies all mounts, and the copies would keep those disks busy.
+/// Unmounts the disks of other tests. A new mount namespace copies all mounts, and the copies would
+/// keep those disks busy.
 fn unmount_foreign_disks() -> Result<()> {
     let temporary = std::env::temp_dir();
     for line in std::fs::read_to_string("/proc/self/mounts")?.lines() {
         let mut words = line.split(' ');
-        let (source, target) = words.next().zip(words.next()).context("malformed /proc/self/mounts")?;
+        let (source, target) =
+            words.next().zip(words.next()).context("malformed /proc/self/mounts")?;
         let is_disk = source.starts_with("/dev/loop") || source == "quorate-e2e";
         if is_disk && std::path::Path::new(target).starts_with(&temporary) {
             // Ignore a failure of `umount`: the disk may already be unmounted.
@@ -91,7 +102,8 @@ impl Host {
         format!("10.0.{}.2", self.number())
     }
 
-    /// The number of the subnet of this node or test process. Its port at the virtual router has the same number.
+    /// The number of the subnet of this node or test process. Its port at the virtual router has
+    /// the same number.
     fn number(self) -> usize {
         match self {
             Host::Test => 0,
@@ -100,7 +112,8 @@ impl Host {
     }
 }
 
-/// The virtual network of a test that runs inside its own namespaces. It disappears with the namespaces.
+/// The virtual network of a test that runs inside its own namespaces. It disappears with the
+/// namespaces.
 pub struct Net {
     size: usize,
     /// The pairs of sender and receiver whose packets the router drops.
@@ -108,19 +121,23 @@ pub struct Net {
 }
 
 impl Net {
-    /// Creates a virtual network in which `size` nodes and the test process can all reach each other. Call it at most once in a test.
+    /// Creates a virtual network in which `size` nodes and the test process can all reach each
+    /// other. Call it at most once in a test.
     pub fn start(size: usize) -> Result<Net> {
         ensure!(std::env::var_os(INSIDE).is_some(), "call enter_namespaces first");
         ensure!(size < 200, "too many nodes");
         unmount_foreign_disks()?;
-        // `ip netns` keeps the names of namespaces in `/run`. A private file system there hides them from other tests.
+        // `ip netns` keeps the names of namespaces in `/run`. A private file system there hides
+        // them from other tests.
         run(Command::new("mount").args(["-t", "tmpfs", "quorate-e2e", "/run"]))?;
         let nodes: Vec<Host> = (0..size).map(Host::Node).collect();
         let mut commands = vec!["netns add router".to_owned()];
         commands.push("link add eth0 type veth peer name p0 netns router".to_owned());
         for node in nodes.iter().map(|node| node.number()) {
             commands.push(format!("netns add n{node}"));
-            commands.push(format!("link add eth0 netns n{node} type veth peer name p{node} netns router"));
+            commands.push(format!(
+                "link add eth0 netns n{node} type veth peer name p{node} netns router"
+            ));
         }
         ip(None, &commands)?;
         let mut ports = vec!["link set lo up".to_owned()];
@@ -150,8 +167,8 @@ impl Net {
         (format!("{address}:7481"), format!("{address}:7480"))
     }
 
-    /// Builds a command that runs `program` in the network namespace of `node`. The command uses `nsenter`, which does not
-    /// fork, so the child's process id is that of `program`.
+    /// Builds a command that runs `program` in the network namespace of `node`. The command uses
+    /// `nsenter`, which does not fork, so the child's process id is that of `program`.
     pub fn command(&self, node: usize, program: &std::path::Path) -> Command {
         let namespace = PathBuf::from("/run/netns").join(format!("n{}", Host::Node(node).number()));
         let mut command = Command::new("nsenter");
@@ -184,22 +201,27 @@ impl Net {
         (0..self.size).try_for_each(|other| self.drop_packets(Host::Node(other), Host::Node(node)))
     }
 
-    /// Limits all traffic to `node` to this many kilobits per second, with a queue of two packets. Packets that do not
-    /// fit are lost. TCP acknowledgements are small, so they are lost less often than data.
+    /// Limits all traffic to `node` to this many kilobits per second, with a queue of two packets.
+    /// Packets that do not fit are lost. TCP acknowledgements are small, so they are lost less
+    /// often than data.
     pub fn limit_with_loss(&self, node: usize, kilobits: u32) -> Result<()> {
         let (port, rate) = (format!("p{}", Host::Node(node).number()), format!("{kilobits}kbit"));
         let queue = ["root", "tbf", "rate", &rate, "burst", "3000", "limit", "3000"];
-        run(Command::new("tc").args(["-n", "router", "qdisc", "replace", "dev", &port]).args(queue)).map(drop)
+        run(Command::new("tc").args(["-n", "router", "qdisc", "replace", "dev", &port]).args(queue))
+            .map(drop)
     }
 
-    /// Limits all traffic to `node` to this many kilobits per second, with a queue of 200 ms, like a typical router.
+    /// Limits all traffic to `node` to this many kilobits per second, with a queue of 200 ms, like
+    /// a typical router.
     pub fn limit(&self, node: usize, kilobits: u32) -> Result<()> {
         let (port, rate) = (format!("p{}", Host::Node(node).number()), format!("{kilobits}kbit"));
         let queue = ["root", "tbf", "rate", &rate, "burst", "16000", "latency", "200ms"];
-        run(Command::new("tc").args(["-n", "router", "qdisc", "replace", "dev", &port]).args(queue)).map(drop)
+        run(Command::new("tc").args(["-n", "router", "qdisc", "replace", "dev", &port]).args(queue))
+            .map(drop)
     }
 
-    /// The number of bytes that the router has sent to `node` through its rate limit, packet headers included.
+    /// The number of bytes that the router has sent to `node` through its rate limit, packet
+    /// headers included.
     pub fn sent_bytes(&self, node: usize) -> Result<u64> {
         self.queue_counter(node, "Sent ", ' ')
     }
@@ -226,8 +248,11 @@ impl Net {
             rule("del", from, to)?;
         }
         for port in (0..=self.size).map(|number| format!("p{number}")) {
-            // Remove the rate limit from this router interface. Ignore errors: `tc` fails if the interface has no limit.
-            let _ = run(Command::new("tc").args(["-n", "router", "qdisc", "del", "dev", &port, "root"]));
+            // Remove the rate limit from this router interface. Ignore errors: `tc` fails if the
+            // interface has no limit.
+            let _ = run(
+                Command::new("tc").args(["-n", "router", "qdisc", "del", "dev", &port, "root"])
+            );
         }
         Ok(())
     }
@@ -236,8 +261,18 @@ impl Net {
 /// Adds or deletes a `blackhole` rule: the router silently drops the packets from `from` to `to`.
 fn rule(action: &str, from: Host, to: Host) -> Result<()> {
     let (from, to) = (from.address(), to.address());
-    run(Command::new("ip").args(["-n", "router", "rule", action, "from", &from, "to", &to, "blackhole"]))
-        .map(drop)
+    run(Command::new("ip").args([
+        "-n",
+        "router",
+        "rule",
+        action,
+        "from",
+        &from,
+        "to",
+        &to,
+        "blackhole",
+    ]))
+    .map(drop)
 }
 
 /// Runs commands of `ip`, in the namespace with this name or in that of the test.
@@ -246,7 +281,11 @@ fn ip(namespace: Option<&str>, lines: &[String]) -> Result<()> {
     if let Some(namespace) = namespace {
         command.args(["-n", namespace]);
     }
-    command.args(["-batch", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    command
+        .args(["-batch", "-"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped());
     let mut child = command.spawn().context("running ip")?;
     let mut stdin = child.stdin.take().context("no stdin")?;
     stdin.write_all(lines.join("\n").as_bytes())?;

@@ -50,7 +50,8 @@ pub enum DiskFault {
     Full,
 }
 
-/// An `strace` process that injects a disk fault into another process. Dropping the `DiskFaultInjector` detaches `strace` and stops the injection.
+/// An `strace` process that injects a disk fault into another process. Dropping the
+/// `DiskFaultInjector` detaches `strace` and stops the injection.
 pub struct DiskFaultInjector {
     strace: Child,
 }
@@ -60,13 +61,26 @@ impl DiskFaultInjector {
     pub fn attach(pid: u32, fault: DiskFault) -> Result<DiskFaultInjector> {
         let (call, what) = match fault {
             DiskFault::SyncError => ("fdatasync", "error=EIO".to_owned()),
-            DiskFault::SyncDelay(delay) => ("fdatasync", format!("delay_enter={}", delay.as_micros())),
+            DiskFault::SyncDelay(delay) => {
+                ("fdatasync", format!("delay_enter={}", delay.as_micros()))
+            }
             DiskFault::Full => ("fallocate", "error=ENOSPC".to_owned()),
         };
         let (trace, inject) = (format!("trace={call}"), format!("inject={call}:{what}"));
         let mut command = Command::new("strace");
-        command.args(["-f", "-o", "/dev/null", "-e", &trace, "-e", &inject, "-p", &pid.to_string()]);
-        let spawned = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
+        command.args([
+            "-f",
+            "-o",
+            "/dev/null",
+            "-e",
+            &trace,
+            "-e",
+            &inject,
+            "-p",
+            &pid.to_string(),
+        ]);
+        let spawned =
+            command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
         let mut strace = spawned.context("running strace")?;
         let stderr = strace.stderr.take().map(BufReader::new);
         let mut lines = stderr.into_iter().flat_map(BufRead::lines).map_while(Result::ok);
@@ -87,7 +101,8 @@ impl DiskFaultInjector {
 
 impl Drop for DiskFaultInjector {
     fn drop(&mut self) {
-        // Use SIGTERM, not SIGKILL, so that `strace` detaches cleanly from the traced process. Ignore errors: `strace` may have exited already.
+        // Use SIGTERM, not SIGKILL, so that `strace` detaches cleanly from the traced process.
+        // Ignore errors: `strace` may have exited already.
         let _ = signal(self.strace.id(), "TERM");
         let _ = self.strace.wait();
     }

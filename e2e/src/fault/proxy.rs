@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 /// The largest number of bytes that the proxy reads from a socket at once.
 const CHUNK_BYTES: usize = 16 * 1024;
-/// How many chunks the proxy buffers for one direction of a connection. At this limit the proxy stops reading from the
-/// sender, whose buffers fill as with a slow link.
+/// How many chunks the proxy buffers for one direction of a connection. At this limit the proxy
+/// stops reading from the sender, whose buffers fill as with a slow link.
 const MAX_CHUNKS_LEN: usize = 32;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -27,7 +27,8 @@ pub enum Rule {
     Slow {
         /// The latency that is added to all bytes.
         delay: Duration,
-        /// The maximum rate at which the proxy forwards data, in bytes per second. Must be at least 1.
+        /// The maximum rate at which the proxy forwards data, in bytes per second. Must be at
+        /// least 1.
         bytes_per_second: u32,
     },
     /// Holds the bytes until the rule changes.
@@ -81,7 +82,8 @@ impl Connection {
 impl Link {
     fn new() -> Arc<Link> {
         let connections = Vec::new();
-        let state = State { rule: Rule::Forward, free_at: Instant::now(), dropped_bytes: 0, connections };
+        let state =
+            State { rule: Rule::Forward, free_at: Instant::now(), dropped_bytes: 0, connections };
         Arc::new(Link { state: Mutex::new(state), changed: Condvar::new() })
     }
 
@@ -89,7 +91,8 @@ impl Link {
         self.state.lock().expect("the lock is not poisoned")
     }
 
-    /// Sets how the proxy treats the traffic from one node to another. The new rule also applies to bytes that still wait in the proxy.
+    /// Sets how the proxy treats the traffic from one node to another. The new rule also applies to
+    /// bytes that still wait in the proxy.
     pub fn set(&self, rule: Rule) {
         let mut state = self.lock();
         state.rule = rule;
@@ -106,9 +109,14 @@ impl Link {
         self.lock().dropped_bytes
     }
 
-    /// Closes all proxied TCP connections between the two nodes of this `Link`. Both directions of each connection are closed.
+    /// Closes all proxied TCP connections between the two nodes of this `Link`. Both directions of
+    /// each connection are closed.
     pub fn reset(&self) {
-        self.lock().connections.iter().filter_map(Weak::upgrade).for_each(|connection| connection.close());
+        self.lock()
+            .connections
+            .iter()
+            .filter_map(Weak::upgrade)
+            .for_each(|connection| connection.close());
     }
 
     fn register(&self, connection: &Arc<Connection>) {
@@ -164,7 +172,8 @@ impl Proxy {
                 if seen.load(Ordering::Relaxed) {
                     return;
                 }
-                // If the target node is unreachable, the proxy closes the incoming connection. The connecting node retries later.
+                // If the target node is unreachable, the proxy closes the incoming connection. The
+                // connecting node retries later.
                 let _ = client.and_then(|client| connect(client, target, &outbound, &inbound));
             }
         });
@@ -198,7 +207,8 @@ fn connect(
     Ok(())
 }
 
-/// Forwards one direction of a connection. One thread reads and another writes, so that reading continues while earlier bytes are delayed.
+/// Forwards one direction of a connection. One thread reads and another writes, so that reading
+/// continues while earlier bytes are delayed.
 fn pump(from: TcpStream, to: TcpStream, link: Arc<Link>, connection: Arc<Connection>) {
     let (chunks, queued) = sync_channel(MAX_CHUNKS_LEN);
     std::thread::spawn(move || read(from, &chunks));
@@ -214,30 +224,40 @@ fn read(mut from: TcpStream, chunks: &SyncSender<(Instant, Vec<u8>)>) {
     }
 }
 
-fn write(mut to: TcpStream, queued: &Receiver<(Instant, Vec<u8>)>, link: &Link, connection: &Connection) {
+fn write(
+    mut to: TcpStream,
+    queued: &Receiver<(Instant, Vec<u8>)>,
+    link: &Link,
+    connection: &Connection,
+) {
     for (sent, bytes) in queued {
         if link.pass(sent, bytes.len(), connection) && to.write_all(&bytes).is_err() {
             connection.close();
             return;
         }
     }
-    // The sender has closed its half of the TCP connection, so signal the end of the stream to the receiver.
+    // The sender has closed its half of the TCP connection, so signal the end of the stream to the
+    // receiver.
     let _ = to.shutdown(Shutdown::Write);
 }
 
 /// The proxied network between all nodes of a test cluster. Nodes are numbered from 0.
 pub struct Mesh {
-    /// The one-way network paths between the nodes. `links[a][b]` carries the bytes from node `a` to node `b`.
+    /// The one-way network paths between the nodes. `links[a][b]` carries the bytes from node `a`
+    /// to node `b`.
     links: Vec<Vec<Arc<Link>>>,
-    /// The proxies, indexed by the connecting node, then by the called node; `None` where both are the same node.
+    /// The proxies, indexed by the connecting node, then by the called node; `None` where both are
+    /// the same node.
     proxies: Vec<Vec<Option<Proxy>>>,
 }
 
 impl Mesh {
-    /// Starts a proxy for each ordered pair of nodes. `addresses` are the peer addresses of the nodes.
+    /// Starts a proxy for each ordered pair of nodes. `addresses` are the peer addresses of the
+    /// nodes.
     pub fn start(addresses: &[String]) -> anyhow::Result<Mesh> {
         let size = addresses.len();
-        let links: Vec<Vec<_>> = (0..size).map(|_| (0..size).map(|_| Link::new()).collect()).collect();
+        let links: Vec<Vec<_>> =
+            (0..size).map(|_| (0..size).map(|_| Link::new()).collect()).collect();
         let mut proxies = Vec::new();
         for (from, sent) in links.iter().enumerate() {
             let mut row = Vec::new();

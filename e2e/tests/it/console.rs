@@ -1,5 +1,5 @@
-//! The console in a real browser, as its users click through it. With
-//! `E2E_PICTURES=DIRECTORY` the tests also write screenshots of each view, and those of the tour in the README.
+//! The console in a real browser, as its users click through it. With `E2E_PICTURES=DIRECTORY` the
+//! tests also write screenshots of each view, and those of the tour in the README.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -90,7 +90,8 @@ fn picture(browser: &mut Browser, view: &str) {
 fn take(browser: &mut Browser, (width, height): (u32, u32), name: &str) {
     let Some(directory) = pictures() else { return };
     browser.size(width, height).unwrap();
-    // Wait for two animation frames, so that the browser has redrawn the page at the new window size.
+    // Wait for two animation frames, so that the browser has redrawn the page at the new window
+    // size.
     let drawn = "new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(() => done(true))))";
     browser.value("scrollTo(0, 0)").unwrap();
     browser.wait(drawn).unwrap();
@@ -122,19 +123,27 @@ fn each_view_shows_the_cluster() {
         ("webhooks", "webhooks", "There is no webhook."),
     ] {
         browser.value(&format!("location.hash = '#/{view}'")).unwrap();
-        browser.wait(&format!("document.querySelector('main').innerText.includes('{shown}')")).expect(name);
+        browser
+            .wait(&format!("document.querySelector('main').innerText.includes('{shown}')"))
+            .expect(name);
         let text = browser.value("document.body.innerText").unwrap().to_string();
         assert!(!text.contains("[object") && !text.contains("undefined"), "{name}: {text}");
-        let too_wide = "document.documentElement.scrollWidth > document.documentElement.clientWidth";
+        let too_wide =
+            "document.documentElement.scrollWidth > document.documentElement.clientWidth";
         browser.size(360, 740).unwrap();
-        assert_eq!(browser.value(too_wide).unwrap(), false, "{name} does not fit into a narrow window");
+        assert_eq!(
+            browser.value(too_wide).unwrap(),
+            false,
+            "{name} does not fit into a narrow window"
+        );
         picture(&mut browser, name);
         browser.size(1_200, 860).unwrap();
     }
 }
 
-/// Sends a proposal from the web console using only the keyboard; this fails if a page update takes the focus away from the
-/// input field. The test drops the first response, and checks that the retried proposal is applied only once.
+/// Sends a proposal from the web console using only the keyboard; this fails if a page update takes
+/// the focus away from the input field. The test drops the first response, and checks that the
+/// retried proposal is applied only once.
 #[test]
 #[ignore = "needs chromium"]
 fn a_proposal_from_the_page_shows_its_way_and_others_are_followed_live() {
@@ -153,7 +162,8 @@ fn a_proposal_from_the_page_shows_its_way_and_others_are_followed_live() {
     browser.wait("document.querySelector('[data-event=pay] input')").unwrap();
     browser.value("document.querySelector('[data-event=pay] input').focus()").unwrap();
     browser.type_text("30").unwrap();
-    // The first answer to the proposal is lost, and the second answer breaks off after its headers. The page must retry both times.
+    // The first answer to the proposal is lost, and the second answer breaks off after its headers.
+    // The page must retry both times.
     let lose = "{ const real = fetch; let posts = 0; window.fetch = async (path, options) => { const answer = await real(path, options);\
                 if (options?.method !== 'POST' || ++posts > 2) return answer; if (posts === 1) throw new TypeError('lost');\
                 return new Response(new ReadableStream({ start: (body) => body.error(new TypeError('cut')) }), answer); }; }";
@@ -163,21 +173,31 @@ fn a_proposal_from_the_page_shows_its_way_and_others_are_followed_live() {
     assert_eq!(browser.wait(outcome).unwrap(), "committed: New → Paid");
     take(&mut browser, TOUR, "tour-2");
     let steps = browser.value("document.querySelector('.steps').innerText").unwrap().to_string();
-    for step in
-        ["received the proposal", "wrote it into its log", "has it on disk", "on a majority of the disks"]
-    {
+    for step in [
+        "received the proposal",
+        "wrote it into its log",
+        "has it on disk",
+        "on a majority of the disks",
+    ] {
         assert!(steps.contains(step), "{step}: {steps}");
     }
     run(&dev, &["propose", "order/1090", "ship"]);
-    browser.wait("document.querySelector('main').innerText.includes('Paid ─ship→ Shipped')").unwrap();
-    browser.wait("document.querySelector('main').innerText.includes('This state is final.')").unwrap();
+    browser
+        .wait("document.querySelector('main').innerText.includes('Paid ─ship→ Shipped')")
+        .unwrap();
+    browser
+        .wait("document.querySelector('main').innerText.includes('This state is final.')")
+        .unwrap();
     browser.value("location.hash = '#/machine/order'").unwrap();
     browser.wait("document.querySelector('[name=customer]')").unwrap();
     browser.value("document.querySelector('[name=customer]').focus()").unwrap();
     browser.type_text("bob").unwrap();
     browser.press_enter().unwrap();
     let made = browser.wait("document.querySelector('pre')?.innerText").unwrap().to_string();
-    assert!(made.contains("bob") && made.contains("false"), "the other field has its default: {made}");
+    assert!(
+        made.contains("bob") && made.contains("false"),
+        "the other field has its default: {made}"
+    );
     // A hidden page must not run a busy loop. If it did, the timer below would never fire.
     browser.value("Object.defineProperty(document, 'hidden', { value: true })").unwrap();
     browser.value("location.hash = '#/'").unwrap();
@@ -192,12 +212,12 @@ fn the_leader_is_killed_from_the_page_and_no_acknowledged_change_is_lost() {
     let dev = Dev::start(&dir.path().join("data"), &[]).unwrap();
     browser.open(&dev.console).unwrap();
     browser.click("[data-writes]").unwrap();
-    let acknowledged =
-        "Number(/([\\d,]+) changes/.exec(document.querySelector('main').innerText)?.[1].replace(',', ''))";
+    let acknowledged = "Number(/([\\d,]+) changes/.exec(document.querySelector('main').innerText)?.[1].replace(',', ''))";
     browser.wait(&format!("{acknowledged} > 0")).unwrap();
     let leader = "[...document.querySelectorAll('tr')].find((row) => row.querySelector('.good.state'))?.cells[0].innerText";
     let mut before = browser.wait(leader).unwrap().as_str().unwrap().to_owned();
-    // First kill the leader, then pause the next leader. A paused node answers nothing, but its connections stay open.
+    // First kill the leader, then pause the next leader. A paused node answers nothing, but its
+    // connections stay open.
     take(&mut browser, TOUR, "tour-3");
     for (order, repair) in [("kill", "start"), ("pause", "resume")] {
         let node = before.trim_start_matches('n').to_owned();
@@ -210,17 +230,21 @@ fn the_leader_is_killed_from_the_page_and_no_acknowledged_change_is_lost() {
         browser.wait(&format!("{acknowledged} > {count}")).unwrap();
         take(&mut browser, TOUR, &format!("tour-4-{order}-2"));
         browser.click(&format!("[data-order={repair}][data-node='{node}']")).unwrap();
-        browser.wait(&format!("document.querySelector('[data-order=kill][data-node=\"{node}\"]')")).unwrap();
+        browser
+            .wait(&format!("document.querySelector('[data-order=kill][data-node=\"{node}\"]')"))
+            .unwrap();
         before = next;
     }
     browser.click("[data-writes]").unwrap();
     browser.wait("document.querySelector('[data-writes]').innerText.startsWith('Change')").unwrap();
     let text = browser.value("document.querySelector('main').innerText").unwrap().to_string();
     assert!(text.contains("None is lost, none was applied twice."), "{text}");
-    // The page lists the periods without a leader, newest first. The newest is that of the paused leader.
+    // The page lists the periods without a leader, newest first. The newest is that of the paused
+    // leader.
     let before = text.split(" s without a leader").next().unwrap();
     let gap = before.rsplit(' ').next().and_then(|seconds| seconds.parse().ok());
-    // A paused leader is replaced only after an election timeout, but the page first waits for its status.
+    // A paused leader is replaced only after an election timeout, but the page first waits for its
+    // status.
     assert!(gap.is_some_and(|seconds: f64| seconds > 0.0), "{text}");
     take(&mut browser, TOUR, "tour-5");
 }
@@ -253,27 +277,37 @@ fn a_reader_sees_no_button_that_would_be_refused() {
         browser.type_text(&token).unwrap();
         browser.press_enter().unwrap();
         browser.wait("document.querySelector('main').innerText.includes('leader')").unwrap();
-        assert_eq!(browser.value("document.querySelector('[data-role=operator]').hidden").unwrap(), true);
+        assert_eq!(
+            browser.value("document.querySelector('[data-role=operator]').hidden").unwrap(),
+            true
+        );
         browser.value("location.hash = '#/instance/lifecycle/a'").unwrap();
         browser.wait("document.querySelector('main').innerText.includes('created Init')").unwrap();
         let found = browser.value("document.querySelector('[data-event=start]') !== null").unwrap();
         assert_eq!(found, buttons, "{role}");
         browser.value("location.hash = '#/machine/lifecycle'").unwrap();
         browser.wait("document.querySelector('main').innerText.includes('lifecycle/a')").unwrap();
-        let found =
-            browser.value("document.querySelector('main').innerText.includes('New instance')").unwrap();
+        let found = browser
+            .value("document.querySelector('main').innerText.includes('New instance')")
+            .unwrap();
         assert_eq!(found, buttons, "{role}");
         browser.value("sessionStorage.clear()").unwrap();
     }
     // In the machine `order`, the event `refund` needs the role `support`.
-    for (name, more, refunds) in [("ann", &["--role", "support:order"][..], true), ("bob", &[], false)] {
-        let made = run(&[&["-o", "json", "token", "create", name, "--role", "proposer"], more].concat());
+    for (name, more, refunds) in
+        [("ann", &["--role", "support:order"][..], true), ("bob", &[], false)]
+    {
+        let made =
+            run(&[&["-o", "json", "token", "create", name, "--role", "proposer"], more].concat());
         let made: Value = serde_json::from_str(&made).unwrap();
-        browser.value(&format!("sessionStorage.setItem('quorate-token', {})", made["token"])).unwrap();
+        browser
+            .value(&format!("sessionStorage.setItem('quorate-token', {})", made["token"]))
+            .unwrap();
         browser.value("location.hash = '#/instance/order/1'").unwrap();
         browser.value("location.reload()").unwrap();
         browser.wait("document.querySelector('[data-event=ship]')").unwrap();
-        let found = browser.value("document.querySelector('[data-event=refund]') !== null").unwrap();
+        let found =
+            browser.value("document.querySelector('[data-event=refund]') !== null").unwrap();
         assert_eq!(found, refunds, "{name}");
     }
 }

@@ -1,6 +1,7 @@
 //! A lock service with leases, built on durable timers: `cargo run -p locks`.
 //!
-//! A lock that its owner does not renew is released when its lease ends, even if the leader fails in the meantime.
+//! A lock that its owner does not renew is released when its lease ends, even if the leader fails
+//! in the meantime.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

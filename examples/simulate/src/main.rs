@@ -19,7 +19,8 @@ struct Queue {
 /// Selects one of the waiting jobs for a worker.
 type Choose = fn(&HashSet<u64>) -> Option<u64>;
 
-/// The bug: every `HashSet` has its own iteration order, so nodes pick different jobs for the same worker.
+/// The bug: every `HashSet` has its own iteration order, so nodes pick different jobs for the same
+/// worker.
 fn any(waiting: &HashSet<u64>) -> Option<u64> {
     waiting.iter().next().copied()
 }
@@ -42,26 +43,37 @@ impl StateMachine for Queue {
 
     fn apply(&mut self, _: &Context, Json(command): Json<Command>) -> String {
         match command {
-            Command::Add { job } if self.working.values().any(|taken| *taken == job) => "in progress".into(),
-            Command::Add { job } => if self.waiting.insert(job) { "queued" } else { "already queued" }.into(),
-            Command::Take { worker } if self.working.contains_key(&worker) => "worker is busy".into(),
+            Command::Add { job } if self.working.values().any(|taken| *taken == job) => {
+                "in progress".into()
+            }
+            Command::Add { job } => {
+                if self.waiting.insert(job) { "queued" } else { "already queued" }.into()
+            }
+            Command::Take { worker } if self.working.contains_key(&worker) => {
+                "worker is busy".into()
+            }
             Command::Take { worker } => {
-                let Some(job) = (self.choose)(&self.waiting) else { return "queue is empty".into() };
+                let Some(job) = (self.choose)(&self.waiting) else {
+                    return "queue is empty".into();
+                };
                 self.waiting.remove(&job);
                 self.working.insert(worker, job);
                 format!("job {job}")
             }
-            Command::Finish { worker } => {
-                self.working.remove(&worker).map_or("worker is idle".into(), |job| format!("finished {job}"))
-            }
+            Command::Finish { worker } => self
+                .working
+                .remove(&worker)
+                .map_or("worker is idle".into(), |job| format!("finished {job}")),
         }
     }
 
-    /// Writes the state as pairs of numbers: `[0, job]` for a waiting job, and `[worker, job]` for a job that a worker has taken. The pairs are
-    /// sorted, so that equal states have equal snapshots.
+    /// Writes the state as pairs of numbers: `[0, job]` for a waiting job, and `[worker, job]` for
+    /// a job that a worker has taken. The pairs are sorted, so that equal states have equal
+    /// snapshots.
     fn snapshot(&self, _level: u16) -> Snapshot {
         let working = self.working.iter().map(|(worker, job)| [*worker, *job]);
-        let mut pairs: Vec<[u64; 2]> = self.waiting.iter().map(|job| [0, *job]).chain(working).collect();
+        let mut pairs: Vec<[u64; 2]> =
+            self.waiting.iter().map(|job| [0, *job]).chain(working).collect();
         pairs.sort_unstable();
         Box::new(move |out| {
             pairs.iter().flatten().try_for_each(|number| out.write_all(&number.to_le_bytes()))
@@ -73,8 +85,8 @@ impl StateMachine for Queue {
         let mut bytes = Vec::new();
         source.read_to_end(&mut bytes)?;
         for pair in bytes.chunks_exact(16) {
-            let [worker, job] =
-                [&pair[..8], &pair[8..]].map(|half| u64::from_le_bytes(half.try_into().expect("8 bytes")));
+            let [worker, job] = [&pair[..8], &pair[8..]]
+                .map(|half| u64::from_le_bytes(half.try_into().expect("8 bytes")));
             if worker == 0 {
                 self.waiting.insert(job);
             } else {
@@ -89,7 +101,8 @@ fn queue(choose: Choose) -> Queue {
     Queue { waiting: HashSet::new(), working: BTreeMap::new(), choose }
 }
 
-/// Defines the simulation: how to create the state machine, how to generate a random command, and an invariant that must always hold.
+/// Defines the simulation: how to create the state machine, how to generate a random command, and
+/// an invariant that must always hold.
 fn simulation(choose: Choose) -> Simulation<Queue> {
     let random_command = |rng: &mut Rng| {
         Json(match rng.below(4) {
@@ -113,7 +126,9 @@ fn main() {
         start.elapsed().as_millis()
     );
     let report = simulation(lowest).seeds(1..=40).check();
-    for fault in ["kill", "power loss", "power loss of all", "partition", "message lost", "disk stall"] {
+    for fault in
+        ["kill", "power loss", "power loss of all", "partition", "message lost", "disk stall"]
+    {
         println!("{:>9} x {fault}", report.counters.get(fault).unwrap_or(&0));
     }
     println!("\ntotal: {} ms", start.elapsed().as_millis());

@@ -4,7 +4,8 @@ use quorate_api::cluster::ClusterStatus;
 use quorate_api::diagnosis::findings;
 use serde_json::{Value, json};
 
-/// Builds the status of three voters. Each item of `nodes` is an object that overrides healthy values, or the error text of an unreachable node.
+/// Builds the status of three voters. Each item of `nodes` is an object that overrides healthy
+/// values, or the error text of an unreachable node.
 fn status(leader: Option<u64>, nodes: [Value; 3]) -> ClusterStatus {
     let (mut members, mut failed) = (Vec::new(), Vec::new());
     for (id, change) in (1_u64..).zip(nodes) {
@@ -22,11 +23,14 @@ fn status(leader: Option<u64>, nodes: [Value; 3]) -> ClusterStatus {
     serde_json::from_value(status).unwrap()
 }
 
-/// Checks that the findings, formatted as `code node`, equal `expected`, and that the first finding contains `words`.
+/// Checks that the findings, formatted as `code node`, equal `expected`, and that the first finding
+/// contains `words`.
 fn check(statuses: &[ClusterStatus], expected: &[&str], words: &str) {
     let found = findings(statuses);
-    let name = |finding: &Value| format!("{} {}", finding["code"].as_str().unwrap(), finding["node"]);
-    let names: Vec<String> = found.iter().map(|one| name(&serde_json::to_value(one).unwrap())).collect();
+    let name =
+        |finding: &Value| format!("{} {}", finding["code"].as_str().unwrap(), finding["node"]);
+    let names: Vec<String> =
+        found.iter().map(|one| name(&serde_json::to_value(one).unwrap())).collect();
     assert_eq!(names, expected, "{found:#?}");
     assert!(found.iter().all(|finding| !finding.action.is_empty()), "{found:#?}");
     let first = found.first().map_or("", |finding| &finding.what);
@@ -40,7 +44,11 @@ fn each_problem_of_a_status_is_named_and_the_heaviest_comes_first() {
     let one = |change: Value| [status(Some(1), [well(), change, well()])];
     check(&[], &[], "");
     check(&one(well()), &[], "");
-    check(&one(down()), &["not_reached 2"], "node 2 at n2:7481 did not respond: connection refused");
+    check(
+        &one(down()),
+        &["not_reached 2"],
+        "node 2 at n2:7481 did not respond: connection refused",
+    );
     check(&one(json!({"disk_full": true})), &["disk_full 2"], "the disk of node 2 is full");
     check(
         &one(json!({"damaged_entries": 4, "state_lost": true})),
@@ -61,7 +69,11 @@ fn each_problem_of_a_status_is_named_and_the_heaviest_comes_first() {
         "all are up and empty; node 3: refused",
     );
     check(&one(json!({"lag": 9_999})), &[], "");
-    check(&one(json!({"lag": 10_000, "divergences": 1})), &["diverged 2", "behind 2"], "state of node 2");
+    check(
+        &one(json!({"lag": 10_000, "divergences": 1})),
+        &["diverged 2", "behind 2"],
+        "state of node 2",
+    );
     check(
         &one(json!({"fsync_p99_us": 262_144})),
         &["slow_disk 2"],
@@ -73,7 +85,8 @@ fn each_problem_of_a_status_is_named_and_the_heaviest_comes_first() {
     let slow_leader = status(Some(1), [json!({"fsync_p99_us": 262_144}), well(), well()]);
     check(&[slow_leader], &["slow_disk 1"], "the disk of node 1, the leader, is slow");
     let skewed = || json!({"clock_skew_ms": 60_000});
-    // Both followers are 60 s ahead of the leader. They agree with each other, so the diagnosis must blame the leader's clock.
+    // Both followers are 60 s ahead of the leader. They agree with each other, so the diagnosis
+    // must blame the leader's clock.
     check(&[status(Some(1), [well(), skewed(), skewed()])], &["clock_off 1"], "60000 ms behind");
 
     let no_quorum = status(None, [well(), down(), down()]);
@@ -87,8 +100,8 @@ fn each_problem_of_a_status_is_named_and_the_heaviest_comes_first() {
     );
 }
 
-/// Node 3 is partitioned from the other nodes, but answers the client. The diagnosis must report the partition.
-/// It must not report a missing leader just because node 3 knows none.
+/// Node 3 is partitioned from the other nodes, but answers the client. The diagnosis must report
+/// the partition. It must not report a missing leader just because node 3 knows none.
 #[test]
 fn a_node_that_answers_only_the_caller_is_named_as_cut_off() {
     let silent = || json!("timed out");
@@ -118,8 +131,13 @@ fn a_cut_between_two_nodes_is_found_although_a_third_reaches_both() {
     check(&views, &["partial_partition 3"], "node 1 cannot reach node 3 at n3:7481 or vice versa");
     check(&views[1..], &["partial_partition 1"], "node 3 cannot reach node 1 at n1:7481, although");
     // One status is enough if a member knows that its link is down.
-    let link = |rejected| json!({"unreachable": [{"id": 3, "reason": "why", "rejected": rejected}]});
-    check(&[view(2, [link(false), well(), well()])], &["partial_partition 3"], "node 1 cannot reach node 3");
+    let link =
+        |rejected| json!({"unreachable": [{"id": 3, "reason": "why", "rejected": rejected}]});
+    check(
+        &[view(2, [link(false), well(), well()])],
+        &["partial_partition 3"],
+        "node 1 cannot reach node 3",
+    );
     check(
         &[view(2, [link(true), well(), well()])],
         &["rejected 3"],
@@ -133,8 +151,10 @@ fn a_cut_between_two_nodes_is_found_although_a_third_reaches_both() {
 #[test]
 fn the_problems_of_a_node_that_is_cut_off_are_found_too() {
     let (well, silent) = (|| json!({}), || json!("timed out"));
-    let mut views =
-        [view(1, [well(), well(), silent()]), view(3, [silent(), silent(), json!({"disk_full": true})])];
+    let mut views = [
+        view(1, [well(), well(), silent()]),
+        view(3, [silent(), silent(), json!({"disk_full": true})]),
+    ];
     check(&views, &["disk_full 3", "not_reached 3"], "the disk of node 3");
     views[0].failed[0].rejected = true;
     check(&views[..1], &["rejected 3"], "the connection to node 3 at n3:7481 is rejected");
@@ -170,10 +190,17 @@ fn nodes_that_contradict_each_other_are_named() {
 fn risks_are_named_before_they_cause_an_outage() {
     let one = |change: Value| [view(1, [json!({}), change, json!({})])];
     let days = |days: i64| days * 86_400;
-    check(&one(json!({"certificate_expires_in_s": days(14), "ca_expires_in_s": days(3_000)})), &[], "");
-    for (left_s, words) in
-        [(days(13), "expires in 13 days"), (days(1), "in 24 hours"), (10, "in 10 s"), (-1, "has expired")]
-    {
+    check(
+        &one(json!({"certificate_expires_in_s": days(14), "ca_expires_in_s": days(3_000)})),
+        &[],
+        "",
+    );
+    for (left_s, words) in [
+        (days(13), "expires in 13 days"),
+        (days(1), "in 24 hours"),
+        (10, "in 10 s"),
+        (-1, "has expired"),
+    ] {
         check(&one(json!({"certificate_expires_in_s": left_s})), &["certificate_expiry 2"], words);
     }
     check(
@@ -183,11 +210,16 @@ fn risks_are_named_before_they_cause_an_outage() {
     );
 
     let [healthy] = one(json!({}));
-    check(&[ClusterStatus { voters: Some(2), ..healthy.clone() }], &["two_voters null"], "needs both");
+    check(
+        &[ClusterStatus { voters: Some(2), ..healthy.clone() }],
+        &["two_voters null"],
+        "needs both",
+    );
     for (state, words) in
         [("active", "deliveries are failing"), ("restored", "restore"), ("compacted", "compacted")]
     {
-        let webhook = serde_json::from_value(json!({"name": "mail", "state": state, "lag": 4})).unwrap();
+        let webhook =
+            serde_json::from_value(json!({"name": "mail", "state": state, "lag": 4})).unwrap();
         check(
             &[ClusterStatus { failing_webhooks: vec![webhook], ..healthy.clone() }],
             &["webhook_failing null"],

@@ -4,7 +4,7 @@ use quorate_api::cluster::{ClusterStatus, Health, SessionOpened};
 use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList};
 use quorate_api::history::HistoryPage;
 use quorate_api::instance::{Count, Instance, ListPage};
-use quorate_api::outcome::{ProposalResponse, Outcome};
+use quorate_api::outcome::{Outcome, ProposalResponse};
 use quorate_api::problem::{Problem, ProblemCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -32,7 +32,9 @@ fn outcomes_of_a_proposal() {
     check::<ProposalResponse>(
         r#"{"outcome":"ignored","event":"stop","state":"Init","revision":8,"version":1,"index":10454,"term":4}"#,
     );
-    check::<ProposalResponse>(r#"{"outcome":"rejected","code":"idempotency_conflict","detail":"other body"}"#);
+    check::<ProposalResponse>(
+        r#"{"outcome":"rejected","code":"idempotency_conflict","detail":"other body"}"#,
+    );
 }
 
 #[test]
@@ -86,7 +88,9 @@ fn instances() {
             "cursor":"YQ"}"#,
     );
     check::<ListPage>(r#"{"machine":"job","instances":[]}"#);
-    check::<Count>(r#"{"machine":"job","version":3,"total":2,"states":{"Init":2,"Running":0,"Stopped":0}}"#);
+    check::<Count>(
+        r#"{"machine":"job","version":3,"total":2,"states":{"Init":2,"Running":0,"Stopped":0}}"#,
+    );
 }
 
 #[test]
@@ -112,7 +116,9 @@ fn cluster_with_one_node_missing() {
            "failed":[{"id":3,"peer":"127.0.0.1:7501","reason":"no answer in 1 s"}]}"#,
     );
     check::<SessionOpened>(r#"{"id":"00112233445566778899aabbccddeeff"}"#);
-    check::<Health>(r#"{"ok":false,"checks":[{"name":"leader","ok":false,"detail":"no leader is known"}]}"#);
+    check::<Health>(
+        r#"{"ok":false,"checks":[{"name":"leader","ok":false,"detail":"no leader is known"}]}"#,
+    );
 }
 
 #[test]
@@ -130,7 +136,8 @@ fn problems() {
     );
 }
 
-/// A client can parse an error response from a newer server, even if the client does not know the error code.
+/// A client can parse an error response from a newer server, even if the client does not know the
+/// error code.
 #[test]
 fn a_problem_code_of_a_newer_server_is_read_as_other() {
     let problem: Problem = serde_json::from_str(

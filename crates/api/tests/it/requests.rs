@@ -31,7 +31,8 @@ fn documented_requests_are_read() {
     check::<OpenSession>(r#"{"id":"00112233445566778899aabbccddeeff"}"#).unwrap();
 }
 
-/// Unknown fields must be errors. Otherwise a typo in `expect` would silently remove the precondition of a proposal.
+/// Unknown fields must be errors. Otherwise a typo in `expect` would silently remove the
+/// precondition of a proposal.
 #[test]
 fn unknown_request_fields_are_errors() {
     for text in [r#"{"event":"a","expcet":{}}"#, r#"{"event":"a","expect":{"rev":1}}"#] {

@@ -1,16 +1,21 @@
-//! Tests the HTTP status and the exit code of each answer, and compares them with the tables in the documentation.
+//! Tests the HTTP status and the exit code of each answer, and compares them with the tables in the
+//! documentation.
 
 use quorate_api::outcome::RejectionCode;
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use quorate_api::status_codes::{Exit, StatusCodes};
 
-/// `docs/http.md` must list every rejection code with its HTTP status and exit code. The test also checks that `RejectionCode::TABLE` is in the order
-/// of the enum's variants.
+/// `docs/http.md` must list every rejection code with its HTTP status and exit code. The test also
+/// checks that `RejectionCode::TABLE` is in the order of the enum's variants.
 #[test]
 fn every_rejection_has_its_documented_status_and_exit_code() {
     let page = include_str!("../../../../docs/http.md");
     for (number, (code, name, StatusCodes { status, exit })) in (0..).zip(RejectionCode::TABLE) {
-        assert_eq!((code.number(), RejectionCode::from_number(number)), (number, Some(code)), "{name}");
+        assert_eq!(
+            (code.number(), RejectionCode::from_number(number)),
+            (number, Some(code)),
+            "{name}"
+        );
         assert_eq!(serde_json::to_value(code).unwrap(), name);
         let row = format!("\n| `{name}` | {status} | {} | ", exit.code());
         assert!(page.contains(&row), "docs/http.md lacks the row{row}");
@@ -49,14 +54,21 @@ fn problems_have_their_documented_status_and_exit_code() {
         (ProblemCode::Stopping, 503, Exit::Unavailable),
         (ProblemCode::TimedOut, 504, Exit::Unknown),
     ] {
-        assert_eq!((code.status_codes().status, code.status_codes().exit), (status, exit), "{code:?}");
+        assert_eq!(
+            (code.status_codes().status, code.status_codes().exit),
+            (status, exit),
+            "{code:?}"
+        );
     }
 }
 
-/// If a failed command was applied or may have been, the exit code must say so. Otherwise a script could retry and apply the command twice.
+/// If a failed command was applied or may have been, the exit code must say so. Otherwise a script
+/// could retry and apply the command twice.
 #[test]
 fn the_exit_code_tells_the_commit_status_before_the_kind_of_the_problem() {
-    for code in [ProblemCode::Internal, ProblemCode::NoLeader, ProblemCode::TimedOut, ProblemCode::Other] {
+    for code in
+        [ProblemCode::Internal, ProblemCode::NoLeader, ProblemCode::TimedOut, ProblemCode::Other]
+    {
         for (applied, exit) in [
             (WasApplied::No, code.status_codes().exit),
             (WasApplied::Unknown, Exit::Unknown),

@@ -1,5 +1,5 @@
-//! Measures declared state machines: the memory per instance, the duration of a transition and of a restart, and how long
-//! proposals wait while many timeouts expire.
+//! Measures declared state machines: the memory per instance, the duration of a transition and of a
+//! restart, and how long proposals wait while many timeouts expire.
 
 use std::hint::black_box;
 use std::path::{Path, PathBuf};
@@ -59,18 +59,22 @@ pub(crate) fn measure(args: &MachineArgs, dir: &Path) -> Result<()> {
     let elapsed = started.elapsed();
     let memory = memory_bytes()?.saturating_sub(before);
     println!("{} instances with three values and a timeout", args.instances);
-    println!("{:>9} bytes of memory per instance (the registry estimates {})", memory / args.instances, {
-        standalone.registry.bytes() / args.instances
-    });
+    println!(
+        "{:>9} bytes of memory per instance (the registry estimates {})",
+        memory / args.instances,
+        { standalone.registry.bytes() / args.instances }
+    );
     println!("{:>9.2} us per creation", micros_each(elapsed, args.instances));
 
-    let what = [("start", "with payload, guard, assignment and timeout"), ("stop", "with a timeout")];
+    let what =
+        [("start", "with payload, guard, assignment and timeout"), ("stop", "with a timeout")];
     // The first round is a warm-up: it allocates the memory for the histories of the instances.
     for round in 0..2 {
         for (event, what) in what {
             let data = (event == "start").then_some(r#"{"size":7}"#);
             let count = args.instances.min(MAX_TRANSITIONS);
-            // Visit the instances in a scattered order: neighbours in the map would already be in the CPU cache.
+            // Visit the instances in a scattered order: neighbours in the map would already be in
+            // the CPU cache.
             let proposals: Vec<Command> = (0..count)
                 .map(|number| propose(number.wrapping_mul(7_919) % args.instances, event, data))
                 .collect();
@@ -101,7 +105,10 @@ fn restart(registry: &Registry) -> Result<()> {
     let mut restored = Registry::new();
     restored.restore(&mut &bytes[..])?;
     let elapsed = started.elapsed();
-    ensure!(restored.instances() == registry.instances(), "the restored registry is missing instances");
+    ensure!(
+        restored.instances() == registry.instances(),
+        "the restored registry is missing instances"
+    );
     println!(
         "{:>9.2} ms pause for a snapshot, {:.2} s to write its {} MB",
         pause.as_secs_f64() * 1e3,
@@ -112,12 +119,14 @@ fn restart(registry: &Registry) -> Result<()> {
     Ok(())
 }
 
-/// Measures the latency of sequential proposals to one node while the timeouts of many instances expire at once.
+/// Measures the latency of sequential proposals to one node while the timeouts of many instances
+/// expire at once.
 async fn timeouts(args: &MachineArgs, dir: &Path) -> Result<()> {
     let node = Node::builder(dir).start(Registry::new()).await?;
     node.ready().await?;
     let now_ms = u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis())?;
-    // Use an absolute deadline, so that the timeouts of all state machine instances expire together.
+    // Use an absolute deadline, so that the timeouts of all state machine instances expire
+    // together.
     let deadline_ms = now_ms + PREPARATION_MS;
     node.propose(define(&JOB.replacen(
         "timeout = \"30d\"",
@@ -144,15 +153,18 @@ async fn timeouts(args: &MachineArgs, dir: &Path) -> Result<()> {
     let mut waiting = args.timeouts;
     for event in ["start", "stop", "reset"].iter().cycle() {
         let started = Instant::now();
-        let proposal =
-            Command::Propose(ProposeCommand { machine: "lifecycle".into(), ..proposal(0, event, None) });
+        let proposal = Command::Propose(ProposeCommand {
+            machine: "lifecycle".into(),
+            ..proposal(0, event, None)
+        });
         ensure!(
             matches!(node.propose(proposal).await?, Reply::Committed(_)),
             "the proposal was not committed"
         );
         let elapsed = started.elapsed();
-        let queued =
-            node.read_stale(|registry| registry.count("job").map(|count| count.states["Queued"])).await?;
+        let queued = node
+            .read_stale(|registry| registry.count("job").map(|count| count.states["Queued"]))
+            .await?;
         let left = queued.value.context("the machine is missing")?;
         if left < args.timeouts {
             latencies[1].push(elapsed);
@@ -165,7 +177,10 @@ async fn timeouts(args: &MachineArgs, dir: &Path) -> Result<()> {
         waiting = left;
     }
     node.stop().await?;
-    ensure!(waiting > 0 && !latencies[0].is_empty(), "the timeouts fired before the measurement began");
+    ensure!(
+        waiting > 0 && !latencies[0].is_empty(),
+        "the timeouts fired before the measurement began"
+    );
     for (latencies, when) in latencies.iter_mut().zip(["before", "while"]) {
         latencies.sort_unstable();
         let at = |share: usize| latencies[(latencies.len() - 1) * share / 100].as_secs_f64() * 1e3;
@@ -201,12 +216,15 @@ impl Standalone {
 
 fn define(text: &str) -> Result<Command> {
     let definition = parse(text, Format::Toml).definition.context("the definition is invalid")?;
-    Ok(Command::Define { canonical_json: definition.canonical_json().to_owned(), hash: definition.hash() })
+    Ok(Command::Define {
+        canonical_json: definition.canonical_json().to_owned(),
+        hash: definition.hash(),
+    })
 }
 
 fn create(machine: &str, number: u64) -> Command {
-    let context =
-        (machine == "job").then(|| format!(r#"{{"owner":"customer-{}","size":7}}"#, number % 1_000));
+    let context = (machine == "job")
+        .then(|| format!(r#"{{"owner":"customer-{}","size":7}}"#, number % 1_000));
     Command::Create { machine: machine.to_owned(), id: number.to_string(), context }
 }
 

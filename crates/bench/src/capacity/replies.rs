@@ -51,7 +51,8 @@ async fn fill(node: &Node<CommandCounter>, load: &Load, session: u64) -> Result<
                 while sequence <= REQUESTS_PER_SESSION {
                     let session = u128::from(session);
                     let request_id = RequestId::Session { session, sequence, acknowledged: 0 };
-                    node.propose_with(Proposal::new(vec![7; bytes]).with_request_id(request_id)).await?;
+                    node.propose_with(Proposal::new(vec![7; bytes]).with_request_id(request_id))
+                        .await?;
                     sequence += window;
                 }
                 Ok::<_, quorate::ProposeError>(())

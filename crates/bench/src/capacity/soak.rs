@@ -1,4 +1,5 @@
-//! The `day` benchmark: a day's worth of proposals in seconds. Memory must level off, and a restarted node must be back quickly.
+//! The `day` benchmark: a day's worth of proposals in seconds. Memory must level off, and a
+//! restarted node must be back quickly.
 
 use std::path::Path;
 use std::time::Instant;
@@ -11,7 +12,8 @@ use crate::report::Measurement;
 
 /// Memory and disk usage are sampled after each of this many intervals.
 const INTERVALS: u32 = 10;
-/// The sample that ends the warm-up. By then the entry cache is full and several snapshots have been taken.
+/// The sample that ends the warm-up. By then the entry cache is full and several snapshots have
+/// been taken.
 const WARM_UP_SAMPLE: usize = 3;
 /// Not zero, because the allocator holds on to some freed memory.
 const MAX_GROWTH_PERCENT: u64 = 20;
@@ -23,18 +25,23 @@ struct Sample {
     disk_kib: Vec<u64>,
 }
 
-/// Puts a cluster under load, then restarts a follower. Fails if memory use keeps growing or the restart is too slow.
+/// Puts a cluster under load, then restarts a follower. Fails if memory use keeps growing or the
+/// restart is too slow.
 pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
     let mut cluster = EmbeddedCluster::start(dir)?;
     println!(
         "node {} is the leader; resident memory and disk usage of each node, in MiB",
         cluster.leader + 1
     );
-    println!("{:>12}  {:>6} {:>6} {:>6}  {:>6} {:>6} {:>6}", "proposals", "n1", "n2", "n3", "n1", "n2", "n3");
+    println!(
+        "{:>12}  {:>6} {:>6} {:>6}  {:>6} {:>6} {:>6}",
+        "proposals", "n1", "n2", "n3", "n1", "n2", "n3"
+    );
     let (mut proposals, mut samples) = (0, Vec::new());
     let (started, interval) = (Instant::now(), load.seconds / f64::from(INTERVALS));
     for _ in 0..INTERVALS {
-        let response = cluster.leader_request(&format!("run {} {} {interval}", load.window, load.bytes))?;
+        let response =
+            cluster.leader_request(&format!("run {} {} {interval}", load.window, load.bytes))?;
         proposals += serde_json::from_str::<Measurement>(&response)?.proposals;
         let sample = take_sample(&cluster, dir)?;
         print!("{proposals:>12} ");
@@ -76,8 +83,11 @@ pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
 }
 
 fn take_sample(cluster: &EmbeddedCluster, dir: &Path) -> Result<Sample> {
-    let resident_kib =
-        cluster.nodes.iter().map(crate::harness::process::Process::resident_kib).collect::<Result<_>>()?;
+    let resident_kib = cluster
+        .nodes
+        .iter()
+        .map(crate::harness::process::Process::resident_kib)
+        .collect::<Result<_>>()?;
     let disk_kib = (1..=3).map(|id| disk_kib(&dir.join(format!("n{id}")))).collect();
     Ok(Sample { resident_kib, disk_kib })
 }

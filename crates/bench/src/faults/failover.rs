@@ -1,9 +1,10 @@
-//! Measures the write gap after `kill -9` of the leader, for Quorate and etcd with default settings.
+//! Measures the write gap after `kill -9` of the leader, for Quorate and etcd with default
+//! settings.
 //!
-//! Both get the same client. It starts a gRPC write every few milliseconds, alternating between the two
-//! followers, without waiting for earlier ones. So no client timeout or backoff is part of the result.
-//! The gap runs from the kill to the first acknowledgement of a write that was sent after the leader's
-//! process had ended.
+//! Both get the same client. It starts a gRPC write every few milliseconds, alternating between the
+//! two followers, without waiting for earlier ones. So no client timeout or backoff is part of the
+//! result. The gap runs from the kill to the first acknowledgement of a write that was sent after
+//! the leader's process had ended.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -88,8 +89,8 @@ async fn write_gap(system: System, after_restart: bool, dir: &Path) -> Result<Du
     Ok(killed.elapsed())
 }
 
-/// Starts a write every `WRITE_EVERY`, at each stub in turn. Returns at the first acknowledgement that
-/// comes at least `duration` after the very first one.
+/// Starts a write every `WRITE_EVERY`, at each stub in turn. Returns at the first acknowledgement
+/// that comes at least `duration` after the very first one.
 async fn write_for(system: System, stubs: &[GrpcClient], duration: Duration) -> Result<()> {
     let (started, mut first_acknowledged) = (Instant::now(), None);
     let (mut writes, mut last_error) = (JoinSet::new(), "none".to_owned());
@@ -122,10 +123,13 @@ impl System {
             return etcd::put(stub).await;
         }
         stub.ready().await.context("the connection to Quorate")?;
-        let create =
-            tonic::Request::new(Create { machine: "lifecycle".to_owned(), context: "{}".to_owned() });
+        let create = tonic::Request::new(Create {
+            machine: "lifecycle".to_owned(),
+            context: "{}".to_owned(),
+        });
         let path = "/quorate.v1.Quorate/Create".parse()?;
-        let response = stub.unary(create, path, ProstCodec::<Create, Created>::default()).await?.into_inner();
+        let response =
+            stub.unary(create, path, ProstCodec::<Create, Created>::default()).await?.into_inner();
         ensure!(response.outcome == "created", "{response:?}");
         Ok(())
     }
@@ -152,8 +156,9 @@ struct Node {
 
 impl Node {
     fn start(mut command: Command) -> Result<Node> {
-        let child =
-            command.spawn().with_context(|| format!("starting {}", command.get_program().display()))?;
+        let child = command
+            .spawn()
+            .with_context(|| format!("starting {}", command.get_program().display()))?;
         Ok(Node { command, child })
     }
 
@@ -197,6 +202,7 @@ struct Created {
 const WRITE_EVERY: Duration = Duration::from_millis(5);
 /// How long a new cluster serves writes before the first fault.
 const WARM_UP: Duration = Duration::from_secs(2);
-/// How long a restarted follower is down: long enough for its peers' reconnect backoff to reach its maximum.
+/// How long a restarted follower is down: long enough for its peers' reconnect backoff to reach its
+/// maximum.
 const DOWNTIME: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(30);

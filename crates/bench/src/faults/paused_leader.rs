@@ -1,7 +1,9 @@
-//! Measures how long the Rust, Python and TypeScript clients wait when the leader is paused (SIGSTOP).
+//! Measures how long the Rust, Python and TypeScript clients wait when the leader is paused
+//! (SIGSTOP).
 //!
-//! Each language has two clients with default settings, which write in a closed loop. One knows all three nodes, so its request is at the leader
-//! when the pause begins. The other knows only the followers, which forward to the paused leader. A client's result is the longest time between two
+//! Each language has two clients with default settings, which write in a closed loop. One knows all
+//! three nodes, so its request is at the leader when the pause begins. The other knows only the
+//! followers, which forward to the paused leader. A client's result is the longest time between two
 //! acknowledgements, so a second stall after the election counts too.
 
 use std::path::{Path, PathBuf};
@@ -38,7 +40,8 @@ pub(crate) struct PausedLeaderArgs {
 const LANGUAGES: [&str; 3] = ["Rust", "Python", "TypeScript"];
 /// The time for the clients to find the leader.
 const WARM_UP: Duration = Duration::from_secs(1);
-/// The clients start writes for this long after the pause. It covers the time at which they try the paused node again.
+/// The clients start writes for this long after the pause. It covers the time at which they try the
+/// paused node again.
 const OBSERVED: Duration = Duration::from_secs(9);
 /// The delay between two writes of a client, which leaves the CPU to the servers.
 const THINK_TIME: Duration = Duration::from_millis(5);
@@ -87,7 +90,10 @@ fn run_round(args: &PausedLeaderArgs, runtime: &Runtime, dir: &Path) -> Result<V
         std::thread::sleep(OBSERVED);
         stop.store(true, Ordering::Relaxed);
         paused?;
-        threads.into_iter().map(|thread| thread.join().map_err(|_| anyhow!("a client panicked"))?).collect()
+        threads
+            .into_iter()
+            .map(|thread| thread.join().map_err(|_| anyhow!("a client panicked"))?)
+            .collect()
     })
 }
 
@@ -102,7 +108,11 @@ impl Writer {
         let (program, script) = match language {
             "Python" => ("python3", "python/driver.py"),
             "TypeScript" => ("node", "typescript/driver.js"),
-            _ => return Ok(Writer::Rust(Client::new(ClientConfig::new(Endpoint::parse_list(endpoints)?))?)),
+            _ => {
+                return Ok(Writer::Rust(Client::new(ClientConfig::new(Endpoint::parse_list(
+                    endpoints,
+                )?))?));
+            }
         };
         let script = clients.join(script);
         ensure!(script.exists(), "{} does not exist: set --clients", script.display());
@@ -112,7 +122,12 @@ impl Writer {
     }
 
     /// Creates instances until `stop` is set. Any error fails the measurement.
-    fn longest_gap(mut self, number: usize, runtime: &Runtime, stop: &AtomicBool) -> Result<Duration> {
+    fn longest_gap(
+        mut self,
+        number: usize,
+        runtime: &Runtime,
+        stop: &AtomicBool,
+    ) -> Result<Duration> {
         let (mut longest, mut last, mut count) = (Duration::ZERO, Instant::now(), 0);
         while !stop.load(Ordering::Relaxed) {
             count += 1;

@@ -1,7 +1,7 @@
 //! Resets random connections between three servers under load, and checks that no election follows.
 //!
-//! Each server's peer port is behind a proxy, which aborts a connection with a TCP RST to both ends and
-//! keeps accepting new ones.
+//! Each server's peer port is behind a proxy, which aborts a connection with a TCP RST to both ends
+//! and keeps accepting new ones.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -30,11 +30,13 @@ pub(crate) fn measure(args: &ResetsArgs, dir: &Path) -> Result<()> {
     runtime.block_on(async {
         let (load, proxies) = (&args.load, Proxies::default());
         let cluster =
-            ServerCluster::start_routed(load, load.window, dir, &|peer| proxies.start(peer)).await?;
+            ServerCluster::start_routed(load, load.window, dir, &|peer| proxies.start(peer))
+                .await?;
         let (term, mut resets) = (cluster.term().await?, 0u64);
         let resetting = async {
             loop {
-                tokio::time::sleep(Duration::from_millis(fastrand::u64(..=2 * args.every_ms))).await;
+                tokio::time::sleep(Duration::from_millis(fastrand::u64(..=2 * args.every_ms)))
+                    .await;
                 resets += u64::from(proxies.reset_one());
             }
         };
@@ -66,7 +68,8 @@ impl Proxies {
         let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?.to_string();
-        let (listener, proxies, target) = (TcpListener::from_std(listener)?, self.clone(), target.to_owned());
+        let (listener, proxies, target) =
+            (TcpListener::from_std(listener)?, self.clone(), target.to_owned());
         tokio::spawn(async move {
             while let Ok((inbound, _)) = listener.accept().await {
                 tokio::spawn(proxies.clone().forward(inbound, target.clone()));
@@ -95,6 +98,7 @@ impl Proxies {
     fn reset_one(&self) -> bool {
         let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         open.retain(|reset| !reset.is_closed());
-        fastrand::choice(0..open.len()).is_some_and(|index| open.swap_remove(index).send(()).is_ok())
+        fastrand::choice(0..open.len())
+            .is_some_and(|index| open.swap_remove(index).send(()).is_ok())
     }
 }

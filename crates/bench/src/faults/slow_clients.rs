@@ -21,7 +21,8 @@ use crate::harness::server::ServerCluster;
 const EXTRA_CLIENTS: usize = 1_000;
 /// The number of clients that never finish their TLS handshake.
 const HALF_OPEN: usize = 200;
-/// The number of pairs of measurements: one without the slow clients or feed readers, and one with them.
+/// The number of pairs of measurements: one without the slow clients or feed readers, and one with
+/// them.
 const PAIRS: usize = 10;
 /// How long a slow client waits between bytes, and before it reconnects.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -35,11 +36,13 @@ pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
     runtime.block_on(async {
         let cluster = ServerCluster::start(load, load.window, dir).await?;
         let tls = ClientTls::open(&dir.join("certs/client"))?;
-        pairs(&cluster, load, "slow clients", |open| slow_clients(&cluster.addresses, &tls, open)).await
+        pairs(&cluster, load, "slow clients", |open| slow_clients(&cluster.addresses, &tls, open))
+            .await
     })
 }
 
-/// Measures the throughput with and without readers of the change feed. Each reader follows one instance.
+/// Measures the throughput with and without readers of the change feed. Each reader follows one
+/// instance.
 pub(crate) fn measure_watchers(load: &Load, dir: &Path) -> Result<()> {
     let runtime = runtime()?;
     runtime.block_on(async {
@@ -48,7 +51,8 @@ pub(crate) fn measure_watchers(load: &Load, dir: &Path) -> Result<()> {
     })
 }
 
-/// Alternates between runs without and with the extra clients that `start` connects. Prints each pair, and the median ratio.
+/// Alternates between runs without and with the extra clients that `start` connects. Prints each
+/// pair, and the median ratio.
 async fn pairs(
     cluster: &ServerCluster,
     load: &Load,
@@ -72,8 +76,8 @@ async fn pairs(
     Ok(())
 }
 
-/// Connects readers of the change feed, which stay connected until the result is dropped. Each reader watches a different state
-/// machine instance. Some of these instances may not exist.
+/// Connects readers of the change feed, which stay connected until the result is dropped. Each
+/// reader watches a different state machine instance. Some of these instances may not exist.
 fn watchers(addresses: &[String], open: &Arc<AtomicUsize>) -> JoinSet<()> {
     let readers = (0..EXTRA_CLIENTS).zip(addresses.iter().cycle());
     readers
@@ -92,7 +96,8 @@ fn watchers(addresses: &[String], open: &Arc<AtomicUsize>) -> JoinSet<()> {
         .collect()
 }
 
-/// Connects the slow clients, and keeps them connected until the result is dropped. `open` counts their connections.
+/// Connects the slow clients, and keeps them connected until the result is dropped. `open` counts
+/// their connections.
 fn slow_clients(addresses: &[String], tls: &ClientTls, open: &Arc<AtomicUsize>) -> JoinSet<()> {
     let connector = TlsConnector::from(Arc::new(tls.config()));
     let clients = (0..EXTRA_CLIENTS + HALF_OPEN).zip(addresses.iter().cycle());
@@ -101,7 +106,8 @@ fn slow_clients(addresses: &[String], tls: &ClientTls, open: &Arc<AtomicUsize>) 
             let (connector, address, open) = (connector.clone(), address.clone(), Arc::clone(open));
             async move {
                 loop {
-                    // Errors are ignored: a server may refuse or close the connection of a slow client at any time.
+                    // Errors are ignored: a server may refuse or close the connection of a slow
+                    // client at any time.
                     let _ = if number < EXTRA_CLIENTS {
                         send_slowly(&connector, &address, &open).await
                     } else {
@@ -119,7 +125,9 @@ async fn send_slowly(connector: &TlsConnector, address: &str, open: &AtomicUsize
     let tcp = TcpStream::connect(address).await?;
     let mut stream = connector.connect(ServerName::try_from("localhost")?, tcp).await?;
     let _guard = ConnectionGuard::new(open);
-    for byte in b"GET /v1/cluster HTTP/1.1\r\nhost: localhost\r\n".iter().chain(std::iter::repeat(&b'x')) {
+    for byte in
+        b"GET /v1/cluster HTTP/1.1\r\nhost: localhost\r\n".iter().chain(std::iter::repeat(&b'x'))
+    {
         stream.write_all(&[*byte]).await?;
         stream.flush().await?;
         tokio::time::sleep(PAUSE).await;

@@ -13,7 +13,8 @@ use crate::report::{Measurement, ratio};
 /// The cases alternate, so that other load on the host affects them equally.
 const ROUNDS: usize = 5;
 
-/// Compares the throughput of a healthy cluster with three cases: one follower runs at half speed, is stopped, or has a slow link.
+/// Compares the throughput of a healthy cluster with three cases: one follower runs at half speed,
+/// is stopped, or has a slow link.
 pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
     let (mut cluster, link) = embedded::EmbeddedCluster::start_with_slow_link(dir)?;
     anyhow::ensure!(cluster.leader != SLOW, "the node behind the slow link became the leader");
@@ -43,8 +44,12 @@ pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
         "{} proposals of {} bytes in flight, median of {ROUNDS} runs of {} s, each relative to the healthy run of its round",
         load.window, load.bytes, load.seconds
     );
-    let names =
-        ["all healthy", "one follower at half speed", "one follower stopped", "one follower behind 1 MiB/s"];
+    let names = [
+        "all healthy",
+        "one follower at half speed",
+        "one follower stopped",
+        "one follower behind 1 MiB/s",
+    ];
     for (name, samples) in names.iter().zip(&rates) {
         // The load on the host varies, so compare each rate with the healthy one of the same round.
         let mut ratios: Vec<f64> =

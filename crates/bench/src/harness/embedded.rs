@@ -12,7 +12,8 @@ use crate::harness::production;
 use crate::harness::slow_link::SlowLink;
 use crate::report::Measurement;
 
-/// Limits how much one node writes in a run, so that a long run cannot fill a small disk between snapshots.
+/// Limits how much one node writes in a run, so that a long run cannot fill a small disk between
+/// snapshots.
 const MAX_WRITTEN_BYTES: f64 = 8e9;
 /// The highest expected throughput, used to turn `MAX_WRITTEN_BYTES` into a time limit.
 const MAX_PROPOSALS_PER_S: f64 = 1e6;
@@ -79,12 +80,16 @@ impl EmbeddedCluster {
         let arguments_of = |id: u64| {
             let own = ["node", "--id", &id.to_string(), "--peers", &peers].map(OsString::from);
             let data = ["--dir".into(), dir.join(format!("n{id}")).into_os_string()];
-            own.into_iter().chain(extra(id).into_iter().map(OsString::from)).chain(data).collect::<Vec<_>>()
+            own.into_iter()
+                .chain(extra(id).into_iter().map(OsString::from))
+                .chain(data)
+                .collect::<Vec<_>>()
         };
         let arguments: Vec<Vec<OsString>> = (1..=3).map(arguments_of).collect();
         let mut nodes = arguments.iter().map(|own| start(own)).collect::<Result<Vec<_>>>()?;
         let roles = nodes.iter_mut().map(Process::line).collect::<Result<Vec<_>>>()?;
-        let leader = roles.iter().position(|role| role == "leader").context("no leader was elected")?;
+        let leader =
+            roles.iter().position(|role| role == "leader").context("no leader was elected")?;
         let mut cluster = EmbeddedCluster { nodes, leader, arguments };
         cluster.leader_request("run 1 256 0.2")?;
         Ok(cluster)
@@ -95,10 +100,12 @@ impl EmbeddedCluster {
         self.nodes[self.leader].request(line)
     }
 
-    /// Sends a request to one node. Returns the response, and the CPU time that all nodes used meanwhile, in microseconds.
+    /// Sends a request to one node. Returns the response, and the CPU time that all nodes used
+    /// meanwhile, in microseconds.
     pub(crate) fn measure(&mut self, index: usize, line: &str) -> Result<(String, u64)> {
-        let cpu_us =
-            |cluster: &EmbeddedCluster| cluster.nodes.iter().map(Process::cpu_us).sum::<Result<u64>>();
+        let cpu_us = |cluster: &EmbeddedCluster| {
+            cluster.nodes.iter().map(Process::cpu_us).sum::<Result<u64>>()
+        };
         let before = cpu_us(self)?;
         let response = self.nodes[index].request(line)?;
         Ok((response, cpu_us(self)? - before))
@@ -131,7 +138,8 @@ impl EmbeddedCluster {
         self.nodes.iter_mut().try_for_each(|node| node.request("stop").map(|_| ()))
     }
 
-    /// Returns the CPU time in microseconds, the fsyncs and the bytes written, summed over all nodes.
+    /// Returns the CPU time in microseconds, the fsyncs and the bytes written, summed over all
+    /// nodes.
     fn totals(&mut self) -> Result<[u64; 3]> {
         let mut totals = [0; 3];
         for node in &mut self.nodes {

@@ -1,6 +1,7 @@
 //! Three etcd members with default settings, and a load for them.
 //!
-//! The equivalent of a transition is a transaction that compares a key's version and writes its new value.
+//! The equivalent of a transition is a transaction that compares a key's version and writes its new
+//! value.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -75,12 +76,18 @@ pub(crate) fn measure(load: &Load, window: usize, dir: &Path) -> Result<Measurem
         let end = started + Duration::from_secs_f64(load.seconds);
         // Like etcd's own client, share a few connections between all callers.
         let stubs = (0..window.min(8)).map(|_| grpc_client(&leader)).collect::<Result<Vec<_>>>()?;
-        let tasks = (0..window)
-            .map(|key| tokio::spawn(closed_loop(stubs[key % stubs.len()].clone(), key, load.bytes, end)));
+        let tasks = (0..window).map(|key| {
+            tokio::spawn(closed_loop(stubs[key % stubs.len()].clone(), key, load.bytes, end))
+        });
         let tasks: Vec<_> = tasks.collect();
         let latencies = collect_latencies(tasks).await?;
-        let mut measurement =
-            Measurement::new(window, load.bytes, latencies.len() as u64, started.elapsed(), latencies);
+        let mut measurement = Measurement::new(
+            window,
+            load.bytes,
+            latencies.len() as u64,
+            started.elapsed(),
+            latencies,
+        );
         measurement.set_totals(cpu()? - before, 0, 0);
         Ok(measurement)
     })
@@ -95,7 +102,11 @@ pub(crate) async fn leader(addresses: &[String]) -> Result<String> {
             let path = "/etcdserverpb.Maintenance/Status".parse()?;
             if stub.ready().await.is_ok()
                 && let Ok(status) = stub
-                    .unary(tonic::Request::new(Empty {}), path, ProstCodec::<Empty, Status>::default())
+                    .unary(
+                        tonic::Request::new(Empty {}),
+                        path,
+                        ProstCodec::<Empty, Status>::default(),
+                    )
                     .await
                 && let Status { header: Some(Header { member }), leader } = status.into_inner()
                 && member == leader
@@ -109,8 +120,14 @@ pub(crate) async fn leader(addresses: &[String]) -> Result<String> {
     }
 }
 
-async fn closed_loop(mut stub: GrpcClient, key: usize, bytes: usize, end: Instant) -> Result<Vec<u32>> {
-    let (key, mut latencies, mut since) = (format!("bench/{key}").into_bytes(), Vec::new(), Instant::now());
+async fn closed_loop(
+    mut stub: GrpcClient,
+    key: usize,
+    bytes: usize,
+    end: Instant,
+) -> Result<Vec<u32>> {
+    let (key, mut latencies, mut since) =
+        (format!("bench/{key}").into_bytes(), Vec::new(), Instant::now());
     let value = vec![b'x'; bytes];
     for version in 0.. {
         let compare = Compare { result: 0, target: 0, key: key.clone(), version: Some(version) };
@@ -118,8 +135,9 @@ async fn closed_loop(mut stub: GrpcClient, key: usize, bytes: usize, end: Instan
         let txn = Txn { compare: vec![compare], success: vec![Operation { put: Some(put) }] };
         stub.ready().await.context("the connection to etcd")?;
         let path = "/etcdserverpb.KV/Txn".parse()?;
-        let response =
-            stub.unary(tonic::Request::new(txn), path, ProstCodec::<Txn, TxnResponse>::default()).await?;
+        let response = stub
+            .unary(tonic::Request::new(txn), path, ProstCodec::<Txn, TxnResponse>::default())
+            .await?;
         ensure!(response.get_ref().succeeded, "etcd rejected a transaction");
         let now = Instant::now();
         latencies.push(micros(now - since));

@@ -30,7 +30,8 @@ pub(crate) fn grpc_client(address: &str) -> Result<GrpcClient> {
     Ok(Grpc::with_origin(client, format!("http://{address}").parse::<Uri>()?))
 }
 
-/// Creates the runtime for a load generator. Its size is fixed, so that results are comparable between hosts.
+/// Creates the runtime for a load generator. Its size is fixed, so that results are comparable
+/// between hosts.
 pub(crate) fn runtime() -> io::Result<Runtime> {
     runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()
 }
@@ -41,7 +42,9 @@ pub(crate) fn micros(latency: Duration) -> u32 {
 }
 
 /// Waits for the callers of a closed loop, and concatenates their latency samples.
-pub(crate) async fn collect_latencies<E>(callers: Vec<JoinHandle<Result<Vec<u32>, E>>>) -> Result<Vec<u32>>
+pub(crate) async fn collect_latencies<E>(
+    callers: Vec<JoinHandle<Result<Vec<u32>, E>>>,
+) -> Result<Vec<u32>>
 where
     anyhow::Error: From<E>,
 {

@@ -1,4 +1,5 @@
-//! The child process of an embedded cluster: one node that generates load and reports results when its parent asks on stdin.
+//! The child process of an embedded cluster: one node that generates load and reports results when
+//! its parent asks on stdin.
 
 use std::io::{BufRead, Read};
 use std::path::PathBuf;
@@ -6,7 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
-use quorate::{Config, Context, Node, NodeId, Proposal, ProposeError, ReadMode, Snapshot, StateMachine};
+use quorate::{
+    Config, Context, Node, NodeId, Proposal, ProposeError, ReadMode, Snapshot, StateMachine,
+};
 use quorate_tls::Tls;
 use tokio::sync::broadcast::error::RecvError;
 
@@ -73,22 +76,28 @@ pub(crate) fn run(args: NodeArgs) -> Result<()> {
     let runtime = runtime()?;
     runtime.block_on(async {
         let members = (1..).map(NodeId::new).zip(args.peers);
-        let builder = Node::builder(args.dir).id(NodeId::new(args.id)).cluster_token("bench").peers(members);
+        let builder =
+            Node::builder(args.dir).id(NodeId::new(args.id)).cluster_token("bench").peers(members);
         let builder = match args.listen {
             Some(address) => builder.listen(address),
             None => builder,
         };
         let builder = match &args.production {
-            Some(directory) => builder.tls(Tls::open(&directory.join(format!("node-{}", args.id)))?),
+            Some(directory) => {
+                builder.tls(Tls::open(&directory.join(format!("node-{}", args.id)))?)
+            }
             None => builder,
         };
         let mut config = Config::default();
         config.priority = args.priority;
-        config.read_mode = if args.reads == "lease" { ReadMode::Lease } else { ReadMode::ReadIndex };
+        config.read_mode =
+            if args.reads == "lease" { ReadMode::Lease } else { ReadMode::ReadIndex };
         let node = builder.config(config).start(CommandCounter::default()).await?;
         if args.production.is_some() {
             let mut traces = node.traces();
-            tokio::spawn(async move { while !matches!(traces.recv().await, Err(RecvError::Closed)) {} });
+            tokio::spawn(
+                async move { while !matches!(traces.recv().await, Err(RecvError::Closed)) {} },
+            );
         }
         node.ready().await?;
         println!("{}", if node.status().is_leader() { "leader" } else { "follower" });
@@ -97,22 +106,33 @@ pub(crate) fn run(args: NodeArgs) -> Result<()> {
             let line = line?;
             match line.split(' ').collect::<Vec<_>>()[..] {
                 ["run", window, bytes, seconds] => {
-                    let measurement =
-                        closed_loop(&node, window.parse()?, bytes.parse()?, seconds.parse()?, traced).await?;
+                    let measurement = closed_loop(
+                        &node,
+                        window.parse()?,
+                        bytes.parse()?,
+                        seconds.parse()?,
+                        traced,
+                    )
+                    .await?;
                     println!("{}", serde_json::to_string(&measurement)?);
                 }
                 [verb @ ("read" | "read-stale"), window, seconds] => {
                     let stale = verb == "read-stale";
-                    let measurement = read_loop(&node, stale, window.parse()?, seconds.parse()?).await?;
+                    let measurement =
+                        read_loop(&node, stale, window.parse()?, seconds.parse()?).await?;
                     println!("{}", serde_json::to_string(&measurement)?);
                 }
                 ["overload", callers, bytes, seconds] => {
-                    let report = overload(&node, callers.parse()?, bytes.parse()?, seconds.parse()?).await?;
+                    let report =
+                        overload(&node, callers.parse()?, bytes.parse()?, seconds.parse()?).await?;
                     println!("{}", serde_json::to_string(&report)?);
                 }
                 ["settle"] => {
                     node.wait(|status| {
-                        status.peers.iter().all(|peer| peer.connected && peer.lag_entries.unwrap_or(0) == 0)
+                        status
+                            .peers
+                            .iter()
+                            .all(|peer| peer.connected && peer.lag_entries.unwrap_or(0) == 0)
                     })
                     .await?;
                     println!("settled");

@@ -77,7 +77,8 @@ impl Drop for Process {
 /// Returns the CPU time of a process in microseconds, from fields 14 and 15 of `stat` in proc(5).
 pub(crate) fn cpu_us(pid: u32) -> Result<u64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    let fields: Vec<&str> = stat.rsplit_once(')').context("a process name")?.1.split_whitespace().collect();
+    let fields: Vec<&str> =
+        stat.rsplit_once(')').context("a process name")?.1.split_whitespace().collect();
     let ticks: u64 = fields[11].parse::<u64>()? + fields[12].parse::<u64>()?;
     Ok(ticks * 1_000_000 / TICKS_PER_SECOND)
 }

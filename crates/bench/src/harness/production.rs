@@ -16,8 +16,15 @@ pub(crate) const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b
 pub(crate) fn certificates(dir: &Path) -> Result<()> {
     let authority = CertificateAuthority::create(dir, "bench")?;
     let nodes = (1..=3).map(|id| (Holder::Node(id), format!("node-{id}")));
-    for (holder, directory) in nodes.chain([(Holder::Client("bench".to_owned()), "client".to_owned())]) {
-        authority.issue(&holder, &[], valid_for(Duration::from_secs(86_400)), &dir.join(directory))?;
+    for (holder, directory) in
+        nodes.chain([(Holder::Client("bench".to_owned()), "client".to_owned())])
+    {
+        authority.issue(
+            &holder,
+            &[],
+            valid_for(Duration::from_secs(86_400)),
+            &dir.join(directory),
+        )?;
     }
     Ok(())
 }
@@ -29,7 +36,8 @@ pub(crate) fn collector() -> Result<String> {
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let Ok(mut stream) = stream else { continue };
-            // Responding after every read gives each request at least one response, without parsing HTTP.
+            // Responding after every read gives each request at least one response, without parsing
+            // HTTP.
             std::thread::spawn(move || {
                 let mut bytes = vec![0; 64 * 1024];
                 while stream.read(&mut bytes).is_ok_and(|count| count > 0) {

@@ -1,4 +1,5 @@
-//! Three `quorate server` processes, and a load for them. Each concurrent caller has an instance of its own.
+//! Three `quorate server` processes, and a load for them. Each concurrent caller has an instance of
+//! its own.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -72,7 +73,8 @@ pub(crate) fn measure_stream(load: &Load, window: usize, dir: &Path) -> Result<M
     })
 }
 
-/// Sends proposals on one gRPC stream, with one in flight for each state machine instance in `ids`. Returns the latencies in microseconds.
+/// Sends proposals on one gRPC stream, with one in flight for each state machine instance in `ids`.
+/// Returns the latencies in microseconds.
 async fn stream(address: &str, ids: &[String], load: &Load) -> Result<Vec<u32>> {
     let end = Instant::now() + Duration::from_secs_f64(load.seconds);
     let data = format!(r#"{{"filler":"{}"}}"#, "x".repeat(load.bytes.saturating_sub(64)));
@@ -92,8 +94,10 @@ async fn stream(address: &str, ids: &[String], load: &Load) -> Result<Vec<u32>> 
     stub.ready().await.context("the connection")?;
     let path = "/quorate.v1.Quorate/ProposeAll".parse()?;
     let codec = ProstCodec::<Line, LineResponse>::default();
-    let responses = stub.streaming(tonic::Request::new(ReceiverStream::new(lines)), path, codec).await?;
-    let (mut responses, mut latencies, mut sender) = (responses.into_inner(), Vec::new(), Some(sender));
+    let responses =
+        stub.streaming(tonic::Request::new(ReceiverStream::new(lines)), path, codec).await?;
+    let (mut responses, mut latencies, mut sender) =
+        (responses.into_inner(), Vec::new(), Some(sender));
     let mut next = ids.len();
     while let Some(response) = responses.message().await? {
         ensure!(
@@ -136,7 +140,8 @@ struct LineResponse {
 }
 
 impl ServerCluster {
-    /// Starts the servers with their data in `dir`. With `load.production`, they use TLS with new certificates in `dir/certs`.
+    /// Starts the servers with their data in `dir`. With `load.production`, they use TLS with new
+    /// certificates in `dir/certs`.
     pub(crate) async fn start(load: &Load, window: usize, dir: &Path) -> Result<ServerCluster> {
         ServerCluster::start_routed(load, window, dir, &|peer| Ok(peer.to_owned())).await
     }
@@ -178,7 +183,8 @@ impl ServerCluster {
 
     /// The position of the leader in `addresses`, and its process id.
     pub(crate) async fn leader(&self) -> Result<(usize, u32)> {
-        let leader = usize::try_from(self.client.cluster().await?.leader.context("no leader")?)? - 1;
+        let leader =
+            usize::try_from(self.client.cluster().await?.leader.context("no leader")?)? - 1;
         Ok((leader, self.servers[leader].child.id()))
     }
 
@@ -224,7 +230,8 @@ impl ServerCluster {
         Ok(term)
     }
 
-    /// Returns the CPU time in microseconds (including this process), the fsyncs and the bytes written, summed over the servers.
+    /// Returns the CPU time in microseconds (including this process), the fsyncs and the bytes
+    /// written, summed over the servers.
     async fn totals(&self) -> Result<[u64; 3]> {
         let mut totals = [cpu_us(std::process::id())?, 0, 0];
         for server in &self.servers {
@@ -325,8 +332,9 @@ async fn closed_loop(client: &Client, ids: &[String], load: &Load) -> Result<Vec
                         data: Some(data.clone()),
                         ..Propose::default()
                     };
-                    let response =
-                        client.propose("lifecycle", &id, &propose, &WriteOptions::default()).await?;
+                    let response = client
+                        .propose("lifecycle", &id, &propose, &WriteOptions::default())
+                        .await?;
                     ensure!(
                         matches!(response.outcome, Outcome::Committed(_)),
                         "{id}: {:?}",
@@ -348,7 +356,12 @@ async fn closed_loop(client: &Client, ids: &[String], load: &Load) -> Result<Vec
 }
 
 /// Sends `batch` proposals per request. Each proposal is recorded with the latency of its request.
-async fn batch_loop(client: &Client, ids: &[String], load: &Load, batch: usize) -> Result<Vec<u32>> {
+async fn batch_loop(
+    client: &Client,
+    ids: &[String],
+    load: &Load,
+    batch: usize,
+) -> Result<Vec<u32>> {
     let end = Instant::now() + Duration::from_secs_f64(load.seconds);
     let filler = "x".repeat(load.bytes.saturating_sub(64));
     let send = |ids: &[String]| {
@@ -365,9 +378,13 @@ async fn batch_loop(client: &Client, ids: &[String], load: &Load, batch: usize) 
                     data: Some(data.clone()),
                     ..Mutation::default()
                 };
-                let responses = client.propose_all(&ids.iter().map(line).collect::<Vec<_>>()).await?;
+                let responses =
+                    client.propose_all(&ids.iter().map(line).collect::<Vec<_>>()).await?;
                 for response in &responses {
-                    ensure!(matches!(response, LineResult::Outcome(Outcome::Committed(_))), "{response:?}");
+                    ensure!(
+                        matches!(response, LineResult::Outcome(Outcome::Committed(_))),
+                        "{response:?}"
+                    );
                 }
                 let now = Instant::now();
                 let latency = micros(now - since);
@@ -385,5 +402,6 @@ async fn batch_loop(client: &Client, ids: &[String], load: &Load, batch: usize) 
 
 fn metric(text: &str, name: &str) -> Result<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    line.and_then(|value| value.trim().parse().ok()).with_context(|| format!("the metric {name} is missing"))
+    line.and_then(|value| value.trim().parse().ok())
+        .with_context(|| format!("the metric {name} is missing"))
 }

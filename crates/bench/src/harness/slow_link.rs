@@ -15,7 +15,8 @@ pub(crate) struct SlowLink {
 }
 
 impl SlowLink {
-    /// Forwards connections from a free port to `target` until the process exits. Unlimited until `limit` is outbound.
+    /// Forwards connections from a free port to `target` until the process exits. Unlimited until
+    /// `limit` is outbound.
     pub(crate) fn start(target: String) -> Result<SlowLink> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let address = listener.local_addr()?.to_string();

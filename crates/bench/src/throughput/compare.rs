@@ -1,4 +1,5 @@
-//! Compares Quorate with etcd. The two take turns, with three nodes each, the same number of requests in flight, and values of the same size.
+//! Compares Quorate with etcd. The two take turns, with three nodes each, the same number of
+//! requests in flight, and values of the same size.
 //!
 //! Requires `etcd` (on Debian, the package `etcd-server`).
 
@@ -33,7 +34,9 @@ const NAMES: [&str; 4] = ["etcd", "Quorate", "Quorate, batches of 64", "Quorate,
 
 /// Measures etcd and Quorate and prints a table. With `--svg` it also writes a bar chart.
 pub(crate) fn measure(args: &CompareArgs, dir: &Path) -> Result<()> {
-    println!("| in flight | | transitions/s | p50 | p99 | CPU per transition |\n|---|---|---|---|---|---|");
+    println!(
+        "| in flight | | transitions/s | p50 | p99 | CPU per transition |\n|---|---|---|---|---|---|"
+    );
     let mut rates = Vec::new();
     for window in WINDOWS {
         let mut rows = [const { Vec::new() }; 4];
@@ -54,7 +57,8 @@ pub(crate) fn measure(args: &CompareArgs, dir: &Path) -> Result<()> {
         for (row, name) in rows.into_iter().zip(NAMES) {
             let Some(measurement) = median(row) else { continue };
             let ms = |us: u32| format!("{:.1} ms", f64::from(us) / 1_000.0);
-            let Measurement { proposals_per_s, p50_us, p99_us, cpu_us_per_proposal, .. } = measurement;
+            let Measurement { proposals_per_s, p50_us, p99_us, cpu_us_per_proposal, .. } =
+                measurement;
             println!(
                 "| {window} | {name} | {proposals_per_s} | {} | {} | {cpu_us_per_proposal:.0} µs |",
                 ms(p50_us),
@@ -79,8 +83,10 @@ fn bar_chart(rates: &[(usize, &str, u64)]) -> String {
     let (mut y, mut bars, mut last) = (10, String::new(), 0);
     for (window, name, rate) in rates {
         if *window != last {
-            bars +=
-                &format!("<text x=\"10\" y=\"{}\" font-weight=\"bold\">{window} in flight</text>\n", y + 18);
+            bars += &format!(
+                "<text x=\"10\" y=\"{}\" font-weight=\"bold\">{window} in flight</text>\n",
+                y + 18
+            );
             (last, y) = (*window, y + 26);
         }
         let color = if name.starts_with("etcd") { "#8a8f98" } else { "#2563eb" };

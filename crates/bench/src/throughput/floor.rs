@@ -1,7 +1,8 @@
 //! The floor: the physical limit of durable majority replication on this host, without consensus.
 //!
-//! A leader and two followers run over loopback. Each checksums, writes and syncs every batch, and a batch is complete once it is durable on two of the
-//! three. The files are preallocated, so `fdatasync` writes no metadata.
+//! A leader and two followers run over loopback. Each checksums, writes and syncs every batch, and
+//! a batch is complete once it is durable on two of the three. The files are preallocated, so
+//! `fdatasync` writes no metadata.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, Write};
@@ -19,10 +20,12 @@ use crate::report::Measurement;
 
 /// The framing overhead of each proposal.
 const OVERHEAD_BYTES: usize = 32;
-/// The size of each node's file. It is filled before the measurement, and then overwritten in a loop.
+/// The size of each node's file. It is filled before the measurement, and then overwritten in a
+/// loop.
 const FILE_BYTES: usize = 64 << 20;
 
-/// An acknowledgement `(node, count)`: the node has fsynced the first `count` proposals. Nodes 0 and 1 are the followers; node 2 is the leader.
+/// An acknowledgement `(node, count)`: the node has fsynced the first `count` proposals. Nodes 0
+/// and 1 are the followers; node 2 is the leader.
 type Ack = (usize, u64);
 
 /// Keeps `window` proposals of `bytes` each in flight for `seconds`.
@@ -110,7 +113,8 @@ fn closed_loop(
     Ok(Measurement::new(window, bytes, committed, started.elapsed(), latencies))
 }
 
-/// Starts the thread that writes and syncs the leader's file while the leader sends to the followers.
+/// Starts the thread that writes and syncs the leader's file while the leader sends to the
+/// followers.
 fn leader_writer(path: &Path, acks: Sender<Ack>) -> Result<Sender<(u64, Arc<Vec<u8>>)>> {
     let mut file = preallocate(path)?;
     let (sender, batches) = mpsc::channel::<(u64, Arc<Vec<u8>>)>();
@@ -184,7 +188,8 @@ fn preallocate(path: &Path) -> Result<File> {
     Ok(file)
 }
 
-/// Writes `body` at the current position of the file. Wraps around to the beginning if `body` does not fit.
+/// Writes `body` at the current position of the file. Wraps around to the beginning if `body` does
+/// not fit.
 fn write_wrapping(file: &mut File, body: &[u8]) -> Result<()> {
     if file.stream_position()? + body.len() as u64 > FILE_BYTES as u64 {
         file.rewind()?;

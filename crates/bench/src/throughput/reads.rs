@@ -1,4 +1,5 @@
-//! Compares each kind of read with proposals. The kinds alternate, so that other load on the host affects them equally.
+//! Compares each kind of read with proposals. The kinds alternate, so that other load on the host
+//! affects them equally.
 
 use std::path::Path;
 
@@ -22,17 +23,24 @@ struct RequestKind {
     command: &'static str,
 }
 
-/// Proposals must come first and stale reads last, because they are the baselines. "index" stands for ReadIndex.
+/// Proposals must come first and stale reads last, because they are the baselines. "index" stands
+/// for ReadIndex.
 const KINDS: [RequestKind; 6] = [
     RequestKind { name: "proposal, leader", by_lease: false, at_follower: false, command: "run" },
     RequestKind { name: "index, leader", by_lease: false, at_follower: false, command: "read" },
     RequestKind { name: "index, follower", by_lease: false, at_follower: true, command: "read" },
     RequestKind { name: "lease, leader", by_lease: true, at_follower: false, command: "read" },
     RequestKind { name: "lease, follower", by_lease: true, at_follower: true, command: "read" },
-    RequestKind { name: "stale, follower", by_lease: false, at_follower: true, command: "read-stale" },
+    RequestKind {
+        name: "stale, follower",
+        by_lease: false,
+        at_follower: true,
+        command: "read-stale",
+    },
 ];
 
-/// Measures each kind of request with each number of callers, and prints a row for each. It uses two clusters, one of them with leases.
+/// Measures each kind of request with each number of callers, and prints a row for each. It uses
+/// two clusters, one of them with leases.
 pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
     println!(
         "reads of an in-memory counter, three processes over loopback, median of {RUNS} runs of {:.2} s per row",

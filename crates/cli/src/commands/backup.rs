@@ -1,4 +1,5 @@
-//! `quorate backup`: creates, verifies and restores backups. A backup is a snapshot file; it is always streamed.
+//! `quorate backup`: creates, verifies and restores backups. A backup is a snapshot file; it is
+//! always streamed.
 
 use std::fs::{File, Metadata};
 use std::io;
@@ -45,7 +46,8 @@ pub(crate) enum BackupCommand {
         /// Data directory for the new cluster's first node; must not exist
         #[arg(long, value_name = "NEW-DIR")]
         data_dir: PathBuf,
-        /// Id of the first node; with TLS, one that you have a certificate for [default: the lowest voter id in the backup]
+        /// Id of the first node; with TLS, one that you have a certificate for [default: the lowest
+        /// voter id in the backup]
         #[arg(long)]
         id: Option<u64>,
     },
@@ -111,8 +113,10 @@ async fn create(
         // A leftover file is harmless: the next backup overwrites it.
         let _ = std::fs::remove_file(&partial);
     })?;
-    let directory =
-        path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let directory = path
+        .parent()
+        .filter(|directory| !directory.as_os_str().is_empty())
+        .unwrap_or(Path::new("."));
     let synced = File::open(directory).and_then(|directory| directory.sync_all());
     synced.map_err(|error| CliError::file(directory, "sync", &error))?;
     summary.file = path.display().to_string();
@@ -123,9 +127,15 @@ fn verify(output: &mut Output, path: &Path) -> Result<Exit, CliError> {
     show(output, &read(path, Level::supported_with(MAX_FEATURE_LEVEL))?)
 }
 
-fn restore(output: &mut Output, path: &Path, data_dir: &Path, id: Option<u64>) -> Result<Exit, CliError> {
+fn restore(
+    output: &mut Output,
+    path: &Path,
+    data_dir: &Path,
+    id: Option<u64>,
+) -> Result<Exit, CliError> {
     let checked = |id| {
-        quorate::NodeId::checked(id).ok_or_else(|| CliError::usage(format!("--id {id}: invalid node id")))
+        quorate::NodeId::checked(id)
+            .ok_or_else(|| CliError::usage(format!("--id {id}: invalid node id")))
     };
     let mut options = quorate::recovery::RestoreOptions::default();
     options.node = id.map(checked).transpose()?;
@@ -143,14 +153,16 @@ fn restore(output: &mut Output, path: &Path, data_dir: &Path, id: Option<u64>) -
     )
 }
 
-/// Opens and locks the `.part` file of a download, so that no other process writes it at the same time.
+/// Opens and locks the `.part` file of a download, so that no other process writes it at the same
+/// time.
 fn lock(path: &Path) -> Result<File, CliError> {
     let identity = |file: Metadata| Some((file.dev(), file.ino()));
     let open = || {
         let mut options = File::options();
         let file = options.create(true).truncate(false).write(true).mode(0o600).open(path)?;
         file.try_lock()?;
-        // Check that `path` still names the locked file: another download may have renamed it between `open` and `try_lock`.
+        // Check that `path` still names the locked file: another download may have renamed it
+        // between `open` and `try_lock`.
         if identity(file.metadata()?) != std::fs::metadata(path).ok().and_then(identity) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
@@ -198,10 +210,13 @@ fn read(path: &Path, max_level: Level) -> Result<BackupSummary, CliError> {
     };
     let file = open().map_err(|error| unusable(&error))?;
     let (meta, cluster, bytes) = (file.meta().clone(), file.cluster(), file.name().bytes);
-    let mut end = TailBuffer { last: Vec::new(), progress: ByteProgress::new("checking", Some(bytes)) };
-    io::copy(&mut file.into_reader(), &mut end).map_err(|error| match error.downcast::<LogError>() {
-        Ok(damage) => unusable(&damage),
-        Err(error) => CliError::file(path, "read", &error),
+    let mut end =
+        TailBuffer { last: Vec::new(), progress: ByteProgress::new("checking", Some(bytes)) };
+    io::copy(&mut file.into_reader(), &mut end).map_err(|error| {
+        match error.downcast::<LogError>() {
+            Ok(damage) => unusable(&damage),
+            Err(error) => CliError::file(path, "read", &error),
+        }
     })?;
     let totals = snapshot_totals(&end.last);
     Ok(BackupSummary {
@@ -234,7 +249,9 @@ fn show(output: &mut Output, summary: &BackupSummary) -> Result<Exit, CliError> 
         output.value(summary)?;
         return Ok(Exit::Ok);
     }
-    let BackupSummary { file, bytes, cluster, members, term, index, time_ms, feature_level, .. } = summary;
+    let BackupSummary {
+        file, bytes, cluster, members, term, index, time_ms, feature_level, ..
+    } = summary;
     let members = members.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
     let total = |total: Option<u64>| total.map_or("unknown".to_owned(), number);
     let rows = [
@@ -248,7 +265,10 @@ fn show(output: &mut Output, summary: &BackupSummary) -> Result<Exit, CliError> 
         ("definitions", total(summary.definitions)),
         ("instances", total(summary.instances)),
     ];
-    output.table(&["FIELD", "VALUE"], rows.map(|(field, value)| vec![field.to_owned(), value]).into())?;
+    output.table(
+        &["FIELD", "VALUE"],
+        rows.map(|(field, value)| vec![field.to_owned(), value]).into(),
+    )?;
     Ok(Exit::Ok)
 }
 
@@ -284,8 +304,9 @@ impl ByteProgress {
     fn new(action: &'static str, total: Option<u64>) -> ByteProgress {
         let bar = std::io::stderr().is_terminal().then(|| {
             let bar = ProgressBar::new(total.unwrap_or_default());
-            let style =
-                ProgressStyle::with_template("{msg:9}  {bar:40} {bytes:>12} of {total_bytes}  {eta} left");
+            let style = ProgressStyle::with_template(
+                "{msg:9}  {bar:40} {bytes:>12} of {total_bytes}  {eta} left",
+            );
             bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
             bar.set_message(action);
             bar
@@ -321,7 +342,8 @@ fn default_name() -> PathBuf {
     PathBuf::from(format!("quorate-{}.backup", now.replace(':', "")))
 }
 
-/// The default idle timeout of a download. It is long, because a node may write a snapshot of many GiB before it sends the first byte.
+/// The default idle timeout of a download. It is long, because a node may write a snapshot of many
+/// GiB before it sends the first byte.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often progress is printed when stderr is not a terminal.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);

@@ -51,8 +51,14 @@ pub(crate) async fn run(context: &mut Context, command: ClusterCommand) -> Resul
         ClusterCommand::Status => status(context).await,
         ClusterCommand::Add { peer, id, learner, replaces } => {
             let (max_feature_level, max_engine_level) = (None, None);
-            let member =
-                AddMember { id, peer, voter: !learner, replaces, max_feature_level, max_engine_level };
+            let member = AddMember {
+                id,
+                peer,
+                voter: !learner,
+                replaces,
+                max_feature_level,
+                max_engine_level,
+            };
             add(context, &member).await
         }
         ClusterCommand::Promote { node } => promote(context, node).await,
@@ -73,7 +79,9 @@ async fn status(context: &mut Context) -> Result<Exit, CliError> {
         OutputFormat::Table => table(context, &status)?,
     }
     for endpoint in context.client.removed_endpoints() {
-        warn(&format!("{endpoint} was removed from the cluster; stop it and remove it from your endpoints"));
+        warn(&format!(
+            "{endpoint} was removed from the cluster; stop it and remove it from your endpoints"
+        ));
     }
     let findings = findings(std::slice::from_ref(&status));
     findings.iter().for_each(|finding| warn(&finding.what));
@@ -85,7 +93,8 @@ async fn status(context: &mut Context) -> Result<Exit, CliError> {
 
 async fn add(context: &mut Context, add: &AddMember) -> Result<Exit, CliError> {
     let added = context.client.add_member(add).await.map_err(CliError::from_write)?;
-    // The new node has not been contacted, so its version is unknown. It has been added, so a failed status request only skips the warning.
+    // The new node has not been contacted, so its version is unknown. It has been added, so a
+    // failed status request only skips the warning.
     let levels = context.client.cluster().await.map(|status| status.members).unwrap_or_default();
     if let Some(level) = levels.iter().filter_map(|member| member.feature_level).max() {
         warn(&format!(
@@ -118,7 +127,11 @@ async fn remove(context: &mut Context, node: u64) -> Result<Exit, CliError> {
     print_change(context, &changed, "was removed; stop it and delete its data")
 }
 
-fn print_change(context: &mut Context, changed: &MemberChanged, what: &str) -> Result<Exit, CliError> {
+fn print_change(
+    context: &mut Context,
+    changed: &MemberChanged,
+    what: &str,
+) -> Result<Exit, CliError> {
     match context.output.format {
         OutputFormat::Json | OutputFormat::Jsonl => context.output.value(changed)?,
         OutputFormat::Table => context.output.line(&format!("n{} {what}", changed.id))?,
@@ -195,9 +208,10 @@ pub(crate) fn role(member: &Member) -> String {
     match (member.damaged_entries, member.state_lost) {
         (0, false) => {}
         (0, true) => role.push_str(" (state lost, repairing)"),
-        (entries, _) => {
-            role.push_str(&format!(" (damaged: {}, repairing)", pluralize(entries, "entry", "entries")))
-        }
+        (entries, _) => role.push_str(&format!(
+            " (damaged: {}, repairing)",
+            pluralize(entries, "entry", "entries")
+        )),
     }
     role
 }

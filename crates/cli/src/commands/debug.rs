@@ -1,4 +1,5 @@
-//! `quorate debug zip`: collects the status, settings and metrics of all nodes for a bug report. The nodes mask secrets themselves.
+//! `quorate debug zip`: collects the status, settings and metrics of all nodes for a bug report.
+//! The nodes mask secrets themselves.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -65,9 +66,11 @@ pub(crate) async fn run(
     let mut archive = Archive::default();
     archive.add("diagnosis.json", Ok(json(&diagnosis)));
 
-    // Merge the member lists from all nodes that responded, because the list of a partitioned node may be incomplete.
+    // Merge the member lists from all nodes that responded, because the list of a partitioned node
+    // may be incomplete.
     let statuses = responses.iter().filter_map(|response| response.as_ref().ok());
-    let members = statuses.flat_map(|status| &status.members).map(|member| (member.id, member.api.clone()));
+    let members =
+        statuses.flat_map(|status| &status.members).map(|member| (member.id, member.api.clone()));
     let members = members.collect::<BTreeMap<_, _>>();
     let mut requests = JoinSet::new();
     for (id, api) in &members {
@@ -83,12 +86,16 @@ pub(crate) async fn run(
         archive.missing.extend(node.missing);
     }
     let failed = responses.iter().flatten().flat_map(|status| &status.failed);
-    let silent: BTreeMap<_, _> =
-        failed.filter(|failed| !members.contains_key(&failed.id)).map(|failed| (failed.id, failed)).collect();
-    archive.missing.extend(silent.into_values().map(|MemberFailed { id, peer, reason, .. }| {
-        let place = peer.as_ref().map(|peer| format!(" at {peer}")).unwrap_or_default();
-        format!("node {id}{place} did not respond: {reason}")
-    }));
+    let silent: BTreeMap<_, _> = failed
+        .filter(|failed| !members.contains_key(&failed.id))
+        .map(|failed| (failed.id, failed))
+        .collect();
+    archive.missing.extend(silent.into_values().map(
+        |MemberFailed { id, peer, reason, .. }| {
+            let place = peer.as_ref().map(|peer| format!(" at {peer}")).unwrap_or_default();
+            format!("node {id}{place} did not respond: {reason}")
+        },
+    ));
     archive.missing.sort();
     archive.missing.iter().for_each(|missing| warn(missing));
     if !archive.missing.is_empty() {
@@ -100,7 +107,10 @@ pub(crate) async fn run(
     archive.write(&file).map_err(|error| CliError::file(&file, "write", &error))?;
     let files = archive.files.keys().collect();
     if output.is_table() {
-        output.line(&format!("wrote {} (status, settings and metrics; no secrets)", file.display()))?;
+        output.line(&format!(
+            "wrote {} (status, settings and metrics; no secrets)",
+            file.display()
+        ))?;
     } else {
         output.value(&ArchiveJson { file: &file, files, missing: &archive.missing })?;
     }
@@ -109,7 +119,8 @@ pub(crate) async fn run(
 
 /// Fetches the cluster status, the settings and the metrics from one node.
 async fn collect(id: u64, client: Client) -> Archive {
-    let (status, config, metrics) = tokio::join!(client.cluster(), client.config(), client.metrics());
+    let (status, config, metrics) =
+        tokio::join!(client.cluster(), client.config(), client.metrics());
     let mut archive = Archive::default();
     archive.add(&format!("n{id}/cluster.json"), status.map(|status| json(&status)));
     archive.add(&format!("n{id}/config.json"), config.map(|config| json(&config)));
@@ -129,7 +140,8 @@ impl Archive {
         }
     }
 
-    /// Writes the archive into a new file. The files in it are not compressed, so that `grep` finds their text.
+    /// Writes the archive into a new file. The files in it are not compressed, so that `grep` finds
+    /// their text.
     fn write(&self, path: &Path) -> io::Result<()> {
         let mut archive = ZipWriter::new(File::create_new(path)?);
         for (name, text) in &self.files {

@@ -1,4 +1,5 @@
-//! `quorate doctor`: lists the problems of a cluster, with advice. It compares the views of all nodes, because no single node sees every problem. The rules are in `quorate_api::diagnosis`.
+//! `quorate doctor`: lists the problems of a cluster, with advice. It compares the views of all
+//! nodes, because no single node sees every problem. The rules are in `quorate_api::diagnosis`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +17,9 @@ use crate::error::CliError;
 use crate::options::GlobalArgs;
 use crate::output::stderr::warn;
 use crate::output::{Output, OutputFormat, number};
-use crate::status::{StatusResult, fetch_statuses, lookup_time, no_response, node_client, statuses};
+use crate::status::{
+    StatusResult, fetch_statuses, lookup_time, no_response, node_client, statuses,
+};
 
 /// Longer than the second that a node waits for its peers.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
@@ -25,18 +28,25 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 ///
 /// Failures of those members are left out: their addresses may be of no use outside the cluster's
 /// network. For the same reason, a response is ignored unless it comes from the expected node.
-pub(crate) async fn fetch_cluster_statuses(config: &ClientConfig, timeout: Duration) -> Vec<StatusResult> {
+pub(crate) async fn fetch_cluster_statuses(
+    config: &ClientConfig,
+    timeout: Duration,
+) -> Vec<StatusResult> {
     let mut responses = fetch_statuses(config, timeout).await;
     let known = statuses(&responses);
     let mut remaining = BTreeMap::new();
     for status in &known {
         // A member that is not reached may belong to another cluster, which is worth finding out.
         let failed = status.failed.iter().map(|failed| (failed.id, &failed.api, None));
-        let reached = status.members.iter().map(|member| (member.id, &member.api, status.cluster.clone()));
+        let reached =
+            status.members.iter().map(|member| (member.id, &member.api, status.cluster.clone()));
         for (id, api, cluster) in failed.chain(reached) {
             if let Some(endpoint) = api.as_deref().and_then(|api| Endpoint::parse(api).ok())
                 && known.iter().all(|status| status.node != Some(id))
-                && config.endpoints.iter().all(|requests| requests.authority() != endpoint.authority())
+                && config
+                    .endpoints
+                    .iter()
+                    .all(|requests| requests.authority() != endpoint.authority())
             {
                 remaining.insert(id, (endpoint, cluster));
             }
@@ -47,7 +57,8 @@ pub(crate) async fn fetch_cluster_statuses(config: &ClientConfig, timeout: Durat
         let Ok(client) = node_client(config, endpoint, timeout) else { continue };
         requests.spawn(async move {
             let status = client.cluster().await.ok()?;
-            (status.node == Some(id) && (cluster.is_none() || cluster == status.cluster)).then_some(status)
+            (status.node == Some(id) && (cluster.is_none() || cluster == status.cluster))
+                .then_some(status)
         });
     }
     responses.extend(requests.join_all().await.into_iter().flatten().map(Ok));
@@ -79,26 +90,36 @@ impl Diagnosis {
             });
         }
         // An endpoint that fails is usually explained by a missing member.
-        let is_missing =
-            |code| matches!(code, FindingCode::NoAnswer | FindingCode::NotReached | FindingCode::Rejected);
+        let is_missing = |code| {
+            matches!(code, FindingCode::NoAnswer | FindingCode::NotReached | FindingCode::Rejected)
+        };
         if !findings.iter().any(|finding| is_missing(finding.code)) {
-            findings.extend(responses.iter().filter_map(|response| response.as_ref().err()).map(|error| {
-                Finding {
-                    code: FindingCode::EndpointFailed,
-                    node: None,
-                    what: format!("an endpoint returned no status: {error}"),
-                    action: "restore client access to this node, or remove it from your endpoints".to_owned(),
-                }
-            }));
+            findings.extend(responses.iter().filter_map(|response| response.as_ref().err()).map(
+                |error| {
+                    Finding {
+                        code: FindingCode::EndpointFailed,
+                        node: None,
+                        what: format!("an endpoint returned no status: {error}"),
+                        action:
+                            "restore client access to this node, or remove it from your endpoints"
+                                .to_owned(),
+                    }
+                },
+            ));
             findings.sort_by_key(|finding| (finding.code, finding.node));
         }
-        Diagnosis { healthy: findings.is_empty(), findings, status: diagnosis::best(&statuses).cloned() }
+        Diagnosis {
+            healthy: findings.is_empty(),
+            findings,
+            status: diagnosis::best(&statuses).cloned(),
+        }
     }
 }
 
 pub(crate) async fn run(output: &mut Output, global: &GlobalArgs) -> Result<Exit, CliError> {
     let config = global.client()?;
-    let responses = fetch_cluster_statuses(&config, global.timeout(TIMEOUT + lookup_time(&config))?).await;
+    let responses =
+        fetch_cluster_statuses(&config, global.timeout(TIMEOUT + lookup_time(&config))?).await;
     let diagnosis = Diagnosis::new(&responses);
     let Diagnosis { healthy, findings, status } = &diagnosis;
     match output.format {
@@ -106,15 +127,22 @@ pub(crate) async fn run(output: &mut Output, global: &GlobalArgs) -> Result<Exit
         OutputFormat::Jsonl => findings.iter().try_for_each(|finding| output.value(finding))?,
         OutputFormat::Table => {
             for (number, finding) in (1..).zip(findings) {
-                // Escape control characters, so that text from a server cannot imitate another output line.
-                output.line(&format!("{number}. {}\n   {}", escape(&finding.what), finding.action))?;
+                // Escape control characters, so that text from a server cannot imitate another
+                // output line.
+                output.line(&format!(
+                    "{number}. {}\n   {}",
+                    escape(&finding.what),
+                    finding.action
+                ))?;
             }
             if let Some(status) = status.as_ref().filter(|_| *healthy) {
                 output.line(&healthy_summary(status))?;
             }
         }
     }
-    if status.is_some() && findings.iter().all(|finding| finding.code != FindingCode::EndpointFailed) {
+    if status.is_some()
+        && findings.iter().all(|finding| finding.code != FindingCode::EndpointFailed)
+    {
         responses
             .iter()
             .filter_map(|response| response.as_ref().err())
@@ -129,7 +157,8 @@ pub(crate) async fn run(output: &mut Output, global: &GlobalArgs) -> Result<Exit
 
 fn healthy_summary(status: &ClusterStatus) -> String {
     let leader = status.members.iter().find(|member| status.leader == Some(member.id));
-    let (commit, p99) = leader.map_or((0, 0), |leader| (leader.commit, leader.fsync_p99_us.unwrap_or(0)));
+    let (commit, p99) =
+        leader.map_or((0, 0), |leader| (leader.commit, leader.fsync_p99_us.unwrap_or(0)));
     format!(
         "no problems found: node {} is the leader, {} nodes are reachable, the commit index is {}, and the leader's p99 fsync latency is {} us",
         status.leader.unwrap_or(0),

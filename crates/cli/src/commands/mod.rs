@@ -1,4 +1,5 @@
-//! The command tree. Each command's module declares its own arguments and a `run` function; the doc comments on arguments are the text of `--help`.
+//! The command tree. Each command's module declares its own arguments and a `run` function; the doc
+//! comments on arguments are the text of `--help`.
 
 pub(crate) mod auth;
 mod backup;
@@ -43,7 +44,8 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// Builds the parser. Commands that do not connect to a cluster hide the connection flags from their help.
+/// Builds the parser. Commands that do not connect to a cluster hide the connection flags from
+/// their help.
 pub(crate) fn command_line() -> clap::Command {
     let all = Cli::command();
     let hidden = |flags: &[&str]| {
@@ -52,7 +54,8 @@ pub(crate) fn command_line() -> clap::Command {
     };
     let (client_flags, all_flags) =
         (hidden(&["endpoint", "timeout"]), hidden(&["endpoint", "timeout", "certs"]));
-    let offline = ["dev", "cert", "check", "log", "recover", "completions"].map(|name| (name, &all_flags));
+    let offline =
+        ["dev", "cert", "check", "log", "recover", "completions"].map(|name| (name, &all_flags));
     let nodes = ["server", "config"].map(|name| (name, &client_flags));
     let hide = |all: clap::Command, (name, flags): (&str, &Vec<clap::Arg>)| {
         all.mut_subcommand(name, |command| command.args(flags))
@@ -138,7 +141,8 @@ pub(crate) enum Command {
     Completions(completions::CompletionsArgs),
 }
 
-/// Runs a command. The client is created on demand, so offline commands work even if `QUORATE_ENDPOINTS` is invalid.
+/// Runs a command. The client is created on demand, so offline commands work even if
+/// `QUORATE_ENDPOINTS` is invalid.
 pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, CliError> {
     let output = &mut Output::new(global.output);
     let context = || Context::new(global);

@@ -38,7 +38,11 @@ struct Sample {
     commit: u64,
 }
 
-pub(crate) async fn run(output: &mut Output, global: &GlobalArgs, args: &TopArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(
+    output: &mut Output,
+    global: &GlobalArgs,
+    args: &TopArgs,
+) -> Result<Exit, CliError> {
     let config = global.client()?;
     let timeout = global.timeout(TIMEOUT + lookup_time(&config))?;
     let client = Client::new(config.clone().with_call_timeout(timeout))?;
@@ -58,8 +62,13 @@ pub(crate) async fn run(output: &mut Output, global: &GlobalArgs, args: &TopArgs
                 let rate = rate(&mut before, status);
                 let mut lines = vec![summary(status, rate), String::new()];
                 lines.extend(output.table_lines(&HEAD, rows(status)));
-                if let Ok(page) = client.machines(&PageQuery::default().with_limit(MAX_MACHINES)).await {
-                    let rows = page.machines.into_iter().map(|one| vec![one.machine, number(one.instances)]);
+                if let Ok(page) =
+                    client.machines(&PageQuery::default().with_limit(MAX_MACHINES)).await
+                {
+                    let rows = page
+                        .machines
+                        .into_iter()
+                        .map(|one| vec![one.machine, number(one.instances)]);
                     lines.push(String::new());
                     lines.extend(output.table_lines(&["MACHINE", "INSTANCES"], rows.collect()));
                 }
@@ -107,7 +116,9 @@ fn summary(status: &ClusterStatus, rate: Option<u64>) -> String {
     }];
     parts.extend(rate.map(|rate| format!("{} entries/s", number(rate))));
     let slowest = status.members.iter().max_by_key(|member| member.commit_p99_us);
-    if let Some((p50, p99)) = slowest.and_then(|member| member.commit_p50_us.zip(member.commit_p99_us)) {
+    if let Some((p50, p99)) =
+        slowest.and_then(|member| member.commit_p50_us.zip(member.commit_p99_us))
+    {
         parts.push(format!("commit latency p50 {}, p99 {}", time(p50), time(p99)));
     }
     parts.join("; ")
@@ -117,7 +128,8 @@ const HEAD: [&str; 7] = ["NODE", "ROLE", "COMMIT", "APPLIED", "LAG", "FSYNC P99"
 
 fn rows(status: &ClusterStatus) -> Vec<Vec<String>> {
     let row = |member: &Member| {
-        let times = [member.fsync_p99_us, member.commit_p99_us].map(|us| us.map(time).unwrap_or_default());
+        let times =
+            [member.fsync_p99_us, member.commit_p99_us].map(|us| us.map(time).unwrap_or_default());
         let [fsync, commit] = times;
         // A node that has just started does not know the commit index until it hears from a leader.
         let known = |value| if member.commit > 0 { number(value) } else { String::new() };
@@ -143,5 +155,9 @@ fn rows(status: &ClusterStatus) -> Vec<Vec<String>> {
 
 /// Formats microseconds as milliseconds, as in `0.5 ms` or `33 ms`.
 fn time(us: u64) -> String {
-    if us < 10_000 { format!("{}.{} ms", us / 1_000, us % 1_000 / 100) } else { format!("{} ms", us / 1_000) }
+    if us < 10_000 {
+        format!("{}.{} ms", us / 1_000, us % 1_000 / 100)
+    } else {
+        format!("{} ms", us / 1_000)
+    }
 }

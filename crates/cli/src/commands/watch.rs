@@ -81,7 +81,8 @@ fn line(event: &Event) -> String {
     format!("{:24}  {instance:30}  {:<9}  {way}", timestamp(record.time_ms), record.revision)
 }
 
-/// Warns if the filter names an unknown machine or state, because it would match nothing. This is not an error: the name may be defined later.
+/// Warns if the filter names an unknown machine or state, because it would match nothing. This is
+/// not an error: the name may be defined later.
 pub(super) async fn warn_unknown_names(context: &Context, filter: &EventFilter) {
     let Some(machine) = &filter.machine else { return };
     match (context.client.count(machine).await, &filter.state) {

@@ -62,16 +62,18 @@ pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Resul
             return Ok(Exit::Ok);
         }
         WebhookCommand::Delete { name } => {
-            let deleted = context.client.delete_webhook(&name).await.map_err(CliError::from_write)?;
+            let deleted =
+                context.client.delete_webhook(&name).await.map_err(CliError::from_write)?;
             return print_result(context, &format!("deleted webhook {name}"), &deleted);
         }
         WebhookCommand::Set { name, url, of, state, from } => {
             // Without `--of` and `--state`, an existing webhook keeps its filter.
-            let filter = match (of.is_none() && state.is_none(), current_settings(context, &name).await) {
-                (true, Ok(before)) => before.filter,
-                (true, Err(failure)) if failure.exit != Exit::NotFound => return Err(failure),
-                _ => filter(of.as_deref(), state)?,
-            };
+            let filter =
+                match (of.is_none() && state.is_none(), current_settings(context, &name).await) {
+                    (true, Ok(before)) => before.filter,
+                    (true, Err(failure)) if failure.exit != Exit::NotFound => return Err(failure),
+                    _ => filter(of.as_deref(), state)?,
+                };
             warn_unknown_names(context, &filter).await;
             (name, SetWebhook { url, filter, paused: false, from })
         }
@@ -87,7 +89,11 @@ pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Resul
     print_result(context, &format!("{name} {what}"), &changed)
 }
 
-fn print_result<T: serde::Serialize>(context: &mut Context, text: &str, value: &T) -> Result<Exit, CliError> {
+fn print_result<T: serde::Serialize>(
+    context: &mut Context,
+    text: &str,
+    value: &T,
+) -> Result<Exit, CliError> {
     match context.output.is_table() {
         true => context.output.line(text).map_err(CliError::after_applied)?,
         false => context.output.value(value).map_err(CliError::after_applied)?,

@@ -1,4 +1,5 @@
-//! The web console of `quorate dev`, which can also kill, pause and restart nodes. It must work while nodes are down, so this process serves it and proxies API requests to a running node.
+//! The web console of `quorate dev`, which can also kill, pause and restart nodes. It must work
+//! while nodes are down, so this process serves it and proxies API requests to a running node.
 
 use std::sync::Arc;
 
@@ -73,7 +74,11 @@ async fn index(RawQuery(query): RawQuery) -> Response {
 }
 
 async fn unknown_route(method: Method, uri: Uri) -> Response {
-    error(Problem::new(ProblemCode::UnknownRoute, format!("no route for {method} {}", uri.path()), USAGE))
+    error(Problem::new(
+        ProblemCode::UnknownRoute,
+        format!("no route for {method} {}", uri.path()),
+        USAGE,
+    ))
 }
 
 async fn list(State(nodes): State<Nodes>) -> Json<Vec<NodeProcess>> {
@@ -93,7 +98,11 @@ async fn control(
     // CSRF protection: a page from another origin cannot send this type without a CORS preflight.
     if headers.get(header::CONTENT_TYPE).is_none_or(|sent| sent != "application/json") {
         let hint = "add the header `Content-Type: application/json`";
-        return error(Problem::new(ProblemCode::UnsupportedMediaType, "unsupported content type", hint));
+        return error(Problem::new(
+            ProblemCode::UnsupportedMediaType,
+            "unsupported content type",
+            hint,
+        ));
     }
     let Some(node) = nodes.iter().find(|node| id.parse() == Ok(node.id)) else {
         return error(Problem::new(ProblemCode::UnknownRoute, format!("unknown node {id}"), USAGE));
@@ -104,7 +113,11 @@ async fn control(
         "resume" => Action::Resume,
         "start" => Action::Start,
         _ => {
-            return error(Problem::new(ProblemCode::UnknownRoute, format!("unknown action {action}"), USAGE));
+            return error(Problem::new(
+                ProblemCode::UnknownRoute,
+                format!("unknown action {action}"),
+                USAGE,
+            ));
         }
     };
     match node.control(action).await {
@@ -113,7 +126,8 @@ async fn control(
     }
 }
 
-/// Forwards a request to the first running node. Each request has its own connection, which is closed if the node is killed or paused, so that the browser retries instead of hanging.
+/// Forwards a request to the first running node. Each request has its own connection, which is
+/// closed if the node is killed or paused, so that the browser retries instead of hanging.
 async fn proxy(State(nodes): State<Nodes>, mut request: Request) -> Response {
     if request.uri().path().starts_with("/dev/") {
         return unknown_route(request.method().clone(), request.uri().clone()).await;
@@ -127,7 +141,9 @@ async fn proxy(State(nodes): State<Nodes>, mut request: Request) -> Response {
             continue;
         }
         let Ok(stream) = TcpStream::connect(&node.api).await else { continue };
-        let Ok((mut sender, connection)) = http1::handshake(TokioIo::new(stream)).await else { continue };
+        let Ok((mut sender, connection)) = http1::handshake(TokioIo::new(stream)).await else {
+            continue;
+        };
         let nodes = Arc::clone(&nodes);
         tokio::spawn(async move {
             tokio::select! {
@@ -151,7 +167,7 @@ async fn proxy(State(nodes): State<Nodes>, mut request: Request) -> Response {
 }
 
 fn error(problem: Problem) -> Response {
-    let status =
-        StatusCode::from_u16(problem.status_codes().status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let status = StatusCode::from_u16(problem.status_codes().status)
+        .unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     (status, [(header::CONTENT_TYPE, MEDIA_TYPE)], Json(problem)).into_response()
 }

@@ -1,4 +1,5 @@
-//! `quorate dev`: a local cluster for development. Each node is a separate `process` with real TCP and fsync, and keeps its data between runs. `console` serves the web console.
+//! `quorate dev`: a local cluster for development. Each node is a separate `process` with real TCP
+//! and fsync, and keeps its data between runs. `console` serves the web console.
 
 mod console;
 mod process;
@@ -37,7 +38,8 @@ pub(crate) struct DevArgs {
     /// Directory for the data of all nodes; kept between runs
     #[arg(long, default_value = "./quorate-data", value_name = "DIR")]
     data_dir: PathBuf,
-    /// Client port of node 1 (0: pick free ports). Its peer port is PORT+1, the console is on PORT+2, and each further node adds 10
+    /// Client port of node 1 (0: pick free ports). Its peer port is PORT+1, the console is on
+    /// PORT+2, and each further node adds 10
     #[arg(long, default_value_t = 7480, value_name = "PORT")]
     api_port: u16,
     /// Issue certificates and use TLS
@@ -61,7 +63,8 @@ const CONSOLE_BACKLOG: u32 = 128;
 const TOKEN: &str = "quorate-dev";
 /// The environment variable that sets the log level of the nodes.
 const LOG_LEVEL: &str = "QUORATE_LOG__LEVEL";
-/// The default log level of the nodes. Warnings are hidden, because users of `dev` kill nodes on purpose, and the other nodes would warn about it.
+/// The default log level of the nodes. Warnings are hidden, because users of `dev` kill nodes on
+/// purpose, and the other nodes would warn about it.
 const DEFAULT_LEVEL: &str = "error";
 /// The validity of the certificates in days. `quorate dev` renews them at each start.
 const CERTIFICATE_DAYS: u32 = 365;
@@ -73,7 +76,8 @@ struct Cluster {
     console: String,
     /// How to connect to the nodes.
     client: ClientConfig,
-    /// The listener of the web console. `None` with `--tls`: then only the nodes themselves serve the console.
+    /// The listener of the web console. `None` with `--tls`: then only the nodes themselves serve
+    /// the console.
     console_listener: Option<TcpListener>,
     /// Sockets that are bound to the ports of the nodes but do not listen.
     _reserved: Vec<TcpSocket>,
@@ -96,8 +100,10 @@ struct NodeJson {
 
 pub(crate) async fn run(output: &mut Output, args: &DevArgs) -> Result<Exit, CliError> {
     check_data(args)?;
-    // Validate the settings from the environment here, so that an error is reported once (not by each node) and before any file is written.
-    ServerConfig::load(None, environment().filter(|(name, _)| is_inherited(name)), &[]).map_err(invalid)?;
+    // Validate the settings from the environment here, so that an error is reported once (not by
+    // each node) and before any file is written.
+    ServerConfig::load(None, environment().filter(|(name, _)| is_inherited(name)), &[])
+        .map_err(invalid)?;
     warn_if_writable(&args.data_dir);
     let mut signals = Signals::new()?;
     let started = Instant::now();
@@ -122,14 +128,19 @@ async fn serve(
     cluster: &mut Cluster,
     started: Instant,
 ) -> Result<(), CliError> {
-    let leader = tokio::time::timeout(ELECTION_TIMEOUT, first_leader(cluster)).await.map_err(|_| {
-        CliError::new(Exit::Error, format!("no leader was elected within {} s", ELECTION_TIMEOUT.as_secs()))
+    let leader =
+        tokio::time::timeout(ELECTION_TIMEOUT, first_leader(cluster)).await.map_err(|_| {
+            CliError::new(
+                Exit::Error,
+                format!("no leader was elected within {} s", ELECTION_TIMEOUT.as_secs()),
+            )
             .hint("set QUORATE_LOG__LEVEL=info for details; the host or its disk may be overloaded")
-    })?;
+        })?;
     print_summary(output, args, cluster, leader?, started.elapsed())?;
     if let Some(listener) = cluster.console_listener.take() {
         let served = console::serve(listener, Arc::clone(&cluster.nodes)).await;
-        return served.map_err(|error| CliError::new(Exit::Error, format!("the console failed: {error}")));
+        return served
+            .map_err(|error| CliError::new(Exit::Error, format!("the console failed: {error}")));
     }
     for node in cluster.nodes.iter() {
         node.ended().await;
@@ -137,7 +148,8 @@ async fn serve(
     Err(CliError::new(Exit::Error, "all nodes have exited"))
 }
 
-/// Checks that `quorate dev` can use the data directory. Fails if it belongs to a `quorate server`, or to a `dev` cluster of a different size.
+/// Checks that `quorate dev` can use the data directory. Fails if it belongs to a `quorate server`,
+/// or to a `dev` cluster of a different size.
 fn check_data(args: &DevArgs) -> Result<(), CliError> {
     let dir = &args.data_dir;
     if dir.join("NODE").exists() {
@@ -149,16 +161,19 @@ fn check_data(args: &DevArgs) -> Result<(), CliError> {
     if found == 0 || found == args.nodes {
         return Ok(());
     }
-    let what = format!("{} contains a {found}-node cluster, but --nodes is {}", dir.display(), args.nodes);
-    Err(CliError::new(Exit::Error, what)
-        .hint(format!("start it with --nodes {found}, or choose another directory with --data-dir")))
+    let what =
+        format!("{} contains a {found}-node cluster, but --nodes is {}", dir.display(), args.nodes);
+    Err(CliError::new(Exit::Error, what).hint(format!(
+        "start it with --nodes {found}, or choose another directory with --data-dir"
+    )))
 }
 
 fn node_dir(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("n{id}"))
 }
 
-/// Reserves the ports, writes a settings file for each node, and starts the nodes. Writes no settings if a port or the data directory is in use.
+/// Reserves the ports, writes a settings file for each node, and starts the nodes. Writes no
+/// settings if a port or the data directory is in use.
 async fn start(args: &DevArgs) -> Result<Cluster, CliError> {
     // Check that the highest port is in range before the data directory is created.
     port(args.api_port, args.nodes, 2)?;
@@ -173,8 +188,9 @@ async fn start(args: &DevArgs) -> Result<Cluster, CliError> {
     for (id, api, peer) in &bound {
         members.push((*id, [address(api)?, address(peer)?]));
     }
-    // On Linux a node can listen on a port that is still bound here, so the system never gives that port to another program while the node starts or
-    // is down. Other systems need the ports released.
+    // On Linux a node can listen on a port that is still bound here, so the system never gives that
+    // port to another program while the node starts or is down. Other systems need the ports
+    // released.
     let reserved = bound.into_iter().flat_map(|(_, api, peer)| [api, peer]);
     let reserved = reserved.filter(|_| cfg!(target_os = "linux")).collect();
     let scheme = if args.tls { "https" } else { "http" };
@@ -187,14 +203,22 @@ async fn start(args: &DevArgs) -> Result<Cluster, CliError> {
         None => "restart `quorate dev` to bring it back".to_owned(),
     };
     let certs = if args.tls { Some(certificates(args)?) } else { None };
-    let endpoints = members.iter().map(|(_, [api, _])| format!("{scheme}://{api}")).collect::<Vec<_>>();
+    let endpoints =
+        members.iter().map(|(_, [api, _])| format!("{scheme}://{api}")).collect::<Vec<_>>();
     let mut client = ClientConfig::new(Endpoint::parse_list(&endpoints.join(","))?);
-    client.tls = certs.as_ref().map(|certs| ClientTls::open(&certs.join("client-dev"))).transpose()?;
+    client.tls =
+        certs.as_ref().map(|certs| ClientTls::open(&certs.join("client-dev"))).transpose()?;
     let mut nodes = Vec::new();
     for (id, addresses) in &members {
         let settings = write_settings(args, *id, &members, certs.as_deref())?;
         let data_dir = node_dir(&args.data_dir, *id);
-        nodes.push(DevNode::start(*id, addresses.clone(), data_dir, settings, restart_hint.clone())?);
+        nodes.push(DevNode::start(
+            *id,
+            addresses.clone(),
+            data_dir,
+            settings,
+            restart_hint.clone(),
+        )?);
     }
     let console_listener = console_listener
         .map(|console_listener| console_listener.listen(CONSOLE_BACKLOG))
@@ -213,8 +237,8 @@ async fn start(args: &DevArgs) -> Result<Cluster, CliError> {
 /// Locks the directory until this process exits.
 fn lock(dir: &Path) -> Result<File, CliError> {
     let path = dir.join("LOCK");
-    let file =
-        std::fs::create_dir_all(dir).and_then(|()| File::options().create(true).append(true).open(&path));
+    let file = std::fs::create_dir_all(dir)
+        .and_then(|()| File::options().create(true).append(true).open(&path));
     let file = file.map_err(|error| CliError::file(&path, "write", &error))?;
     file.try_lock().map_err(|_| {
         CliError::new(Exit::Error, format!("another `quorate dev` is using {}", dir.display()))
@@ -223,7 +247,8 @@ fn lock(dir: &Path) -> Result<File, CliError> {
     Ok(file)
 }
 
-/// Waits until the nodes of an earlier, killed `quorate dev` have unlocked their data directories, at most for `OLD_NODES_TIMEOUT`.
+/// Waits until the nodes of an earlier, killed `quorate dev` have unlocked their data directories,
+/// at most for `OLD_NODES_TIMEOUT`.
 async fn wait_for_old_nodes(args: &DevArgs) {
     let started = Instant::now();
     let directories = (1..=args.nodes).map(|id| node_dir(&args.data_dir, id));
@@ -238,7 +263,8 @@ async fn wait_for_old_nodes(args: &DevArgs) {
     }
 }
 
-/// Writes the settings file for one node's `quorate server` next to its data directory. Returns the path.
+/// Writes the settings file for one node's `quorate server` next to its data directory. Returns the
+/// path.
 fn write_settings(
     args: &DevArgs,
     id: u64,
@@ -251,7 +277,8 @@ fn write_settings(
         Some(path) => Ok(serde_json::Value::from(path).to_string()),
         None => Err(CliError::usage(format!("{}: the path is not valid UTF-8", path.display()))),
     };
-    // Use small log segments to save disk space, because each node preallocates a whole segment at its start.
+    // Use small log segments to save disk space, because each node preallocates a whole segment at
+    // its start.
     let mut text = format!(
         "{SETTINGS_HEADER}\n\n[node]\nid = {id}\ndata_dir = {}\n\n[limits]\nsegment_bytes = \"8MiB\"\n",
         path(&node_dir(&args.data_dir, id))?
@@ -262,13 +289,17 @@ fn write_settings(
     }
     text.push_str(&format!("\n[cluster]\ntoken = \"{TOKEN}\"\n"));
     for (id, [api, peer]) in members {
-        text.push_str(&format!("\n[[cluster.members]]\nid = {id}\npeer = \"{peer}\"\napi = \"{api}\"\n"));
+        text.push_str(&format!(
+            "\n[[cluster.members]]\nid = {id}\npeer = \"{peer}\"\napi = \"{api}\"\n"
+        ));
     }
     if std::fs::read(&file)
         .is_ok_and(|found| !found.is_empty() && !found.starts_with(SETTINGS_HEADER.as_bytes()))
     {
         let what = format!("{} exists and was not written by `quorate dev`", file.display());
-        return Err(CliError::new(Exit::Error, what).hint("choose another directory with --data-dir"));
+        return Err(
+            CliError::new(Exit::Error, what).hint("choose another directory with --data-dir")
+        );
     }
     std::fs::write(&file, text).map_err(|error| CliError::file(&file, "write", &error))?;
     Ok(file)
@@ -277,7 +308,8 @@ fn write_settings(
 /// The first line of a settings file that `quorate dev` may overwrite.
 const SETTINGS_HEADER: &str = "# `quorate dev` writes this file at each start.";
 
-/// Issues new certificates for the nodes and the client of the `quorate dev` cluster. Returns the directory that contains them.
+/// Issues new certificates for the nodes and the client of the `quorate dev` cluster. Returns the
+/// directory that contains them.
 fn certificates(args: &DevArgs) -> Result<PathBuf, CliError> {
     let dir = args.data_dir.join("certs");
     let authority = if dir.exists() {
@@ -292,13 +324,15 @@ fn certificates(args: &DevArgs) -> Result<PathBuf, CliError> {
     Ok(dir)
 }
 
-/// A port of node `id`: `base + 10 * (id - 1)` for clients and the next port for peers. `base` 0 means any free port.
+/// A port of node `id`: `base + 10 * (id - 1)` for clients and the next port for peers. `base` 0
+/// means any free port.
 fn port(base: u16, id: u64, offset: u16) -> Result<u16, CliError> {
     if base == 0 {
         return Ok(0);
     }
     let port = u64::from(base) + (id - 1) * 10 + u64::from(offset);
-    u16::try_from(port).map_err(|_| CliError::usage(format!("--api-port {base} is too high for {id} nodes")))
+    u16::try_from(port)
+        .map_err(|_| CliError::usage(format!("--api-port {base} is too high for {id} nodes")))
 }
 
 fn bind(base: u16, id: u64, offset: u16) -> Result<TcpSocket, CliError> {
@@ -331,7 +365,10 @@ async fn first_leader(cluster: &Cluster) -> Result<u64, CliError> {
         let client = node_client(&cluster.client, endpoint.clone(), REQUEST_TIMEOUT)?;
         while client.ready().await.is_err() || leader.is_none() {
             if node.state() == ProcessState::Ended {
-                return Err(CliError::new(Exit::Error, format!("node {} failed to start", node.id)));
+                return Err(CliError::new(
+                    Exit::Error,
+                    format!("node {} failed to start", node.id),
+                ));
             }
             leader = client.cluster().await.ok().and_then(|status| status.leader);
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -362,15 +399,16 @@ fn print_summary(
     leader: u64,
     elapsed: Duration,
 ) -> Result<(), CliError> {
-    let nodes = cluster.nodes.iter().zip(&cluster.client.endpoints).map(|(node, endpoint)| NodeJson {
-        id: node.id,
-        api: endpoint.to_string(),
-        peer: node.peer.clone(),
-        data_dir: node.data_dir.clone(),
-        state: node.state(),
-        leader: node.id == leader,
-        console: cluster.console.clone(),
-    });
+    let nodes =
+        cluster.nodes.iter().zip(&cluster.client.endpoints).map(|(node, endpoint)| NodeJson {
+            id: node.id,
+            api: endpoint.to_string(),
+            peer: node.peer.clone(),
+            data_dir: node.data_dir.clone(),
+            state: node.state(),
+            leader: node.id == leader,
+            console: cluster.console.clone(),
+        });
     let nodes = nodes.collect::<Vec<_>>();
     if !output.is_table() {
         return output.value(&nodes);
@@ -389,7 +427,14 @@ fn print_summary(
             ProcessState::Ended => "exited".to_owned(),
         };
         let data = node.data_dir.display().to_string();
-        vec![format!("n{}", node.id), role.to_owned(), process, node.api.clone(), node.peer.clone(), data]
+        vec![
+            format!("n{}", node.id),
+            role.to_owned(),
+            process,
+            node.api.clone(),
+            node.peer.clone(),
+            data,
+        ]
     });
     output.table(&["NODE", "ROLE", "PID", "API", "PEER", "DATA"], rows.collect())?;
     output.line(&next_steps(args, &cluster.console, &endpoints, count))

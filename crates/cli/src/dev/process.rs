@@ -60,7 +60,8 @@ impl DevNode {
     ) -> Result<DevNode, CliError> {
         let (sender, state) = watch::channel(ProcessState::Ended);
         let (actions, requests) = mpsc::channel(1);
-        let mut supervisor = Supervisor { id, settings, restart_hint, running: None, state: sender };
+        let mut supervisor =
+            Supervisor { id, settings, restart_hint, running: None, state: sender };
         supervisor.start().map_err(|what| CliError::new(Exit::Error, what))?;
         tokio::spawn(supervisor.supervise(requests));
         Ok(DevNode { id, api, peer, data_dir, state, actions })
@@ -91,7 +92,8 @@ impl DevNode {
     }
 }
 
-/// Owns the child process and sends all signals to it, so that no signal can reach another process that reuses its pid.
+/// Owns the child process and sends all signals to it, so that no signal can reach another process
+/// that reuses its pid.
 struct Supervisor {
     id: u64,
     settings: PathBuf,
@@ -102,20 +104,24 @@ struct Supervisor {
 
 struct Running {
     child: Child,
-    /// The pipe to the node's stdin. A byte starts a graceful shutdown. If the pipe closes, e.g. because this process dies, the node exits at once.
+    /// The pipe to the node's stdin. A byte starts a graceful shutdown. If the pipe closes, e.g.
+    /// because this process dies, the node exits at once.
     stdin: ChildStdin,
     pid: Pid,
 }
 
 /// Sends SIGSTOP to a child, and waits until it has stopped or exited.
 ///
-/// If this process is killed, the system wakes its stopped children, so that they can exit (POSIX, `_exit`, orphaned process groups). It does not wake
-/// a child that stops later, which would then keep its data directory locked.
+/// If this process is killed, the system wakes its stopped children, so that they can exit (POSIX,
+/// `_exit`, orphaned process groups). It does not wake a child that stops later, which would then
+/// keep its data directory locked.
 async fn pause(pid: Pid) -> std::io::Result<()> {
     kill_process(pid, Signal::STOP)?;
     // `NOWAIT` leaves the exit status for `Child::wait`.
-    let options =
-        WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    let options = WaitIdOptions::STOPPED
+        | WaitIdOptions::EXITED
+        | WaitIdOptions::NOHANG
+        | WaitIdOptions::NOWAIT;
     while waitid(WaitId::Pid(pid), options)?.is_none() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -123,7 +129,10 @@ async fn pause(pid: Pid) -> std::io::Result<()> {
 }
 
 impl Supervisor {
-    async fn supervise(mut self, mut actions: mpsc::Receiver<(Action, oneshot::Sender<Result<(), String>>)>) {
+    async fn supervise(
+        mut self,
+        mut actions: mpsc::Receiver<(Action, oneshot::Sender<Result<(), String>>)>,
+    ) {
         loop {
             tokio::select! {
                 ended = wait_for_exit(self.running.as_mut()) => {
@@ -168,7 +177,8 @@ impl Supervisor {
                 ProcessState::Ended
             }
             Action::Stop => {
-                // Resume the process first, because it may be paused. Errors are ignored: it may have just exited.
+                // Resume the process first, because it may be paused. Errors are ignored: it may
+                // have just exited.
                 let _ = kill_process(running.pid, Signal::CONT);
                 let _ = running.stdin.write_all(b"\n").await;
                 running.child.wait().await.map_err(failed)?;
@@ -185,8 +195,12 @@ impl Supervisor {
     fn start(&mut self) -> Result<(), String> {
         let spawn_error = |error: std::io::Error| format!("cannot start node {}: {error}", self.id);
         let mut command = Command::new(std::env::current_exe().map_err(spawn_error)?);
-        command.args(["server", "--attached", "--config"]).arg(&self.settings).stdin(Stdio::piped());
-        // Remove Quorate's variables from the environment of the node, except the settings for logging and tracing.
+        command
+            .args(["server", "--attached", "--config"])
+            .arg(&self.settings)
+            .stdin(Stdio::piped());
+        // Remove Quorate's variables from the environment of the node, except the settings for
+        // logging and tracing.
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
             if text.starts_with("QUORATE_") && !is_inherited(&text) {
@@ -196,14 +210,16 @@ impl Supervisor {
         if std::env::var_os(LOG_LEVEL).is_none() {
             command.env(LOG_LEVEL, DEFAULT_LEVEL);
         }
-        // In its own process group the node does not receive the terminal's Ctrl-C; this process shuts all nodes down gracefully instead.
+        // In its own process group the node does not receive the terminal's Ctrl-C; this process
+        // shuts all nodes down gracefully instead.
         let mut child = command.process_group(0).spawn().map_err(spawn_error)?;
         let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         let (Some(pid), Some(stdin)) = (pid, child.stdin.take()) else {
             return Err(format!("node {} exited immediately after starting", self.id));
         };
         self.running = Some(Running { child, stdin, pid });
-        self.state.send_replace(ProcessState::Running { pid: pid.as_raw_nonzero().get().unsigned_abs() });
+        self.state
+            .send_replace(ProcessState::Running { pid: pid.as_raw_nonzero().get().unsigned_abs() });
         Ok(())
     }
 }

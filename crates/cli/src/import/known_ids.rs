@@ -4,7 +4,8 @@ use std::collections::HashSet;
 
 use quorate_machine::Hash;
 
-/// The maximum number of instance ids that an import remembers to avoid duplicate creation requests. This many ids take about 64 MiB of memory.
+/// The maximum number of instance ids that an import remembers to avoid duplicate creation
+/// requests. This many ids take about 64 MiB of memory.
 const MAX_IDS_LEN: usize = 2_000_000;
 
 /// The instance ids that an import has seen, so that it sends only one creation for each id.
@@ -12,7 +13,8 @@ const MAX_IDS_LEN: usize = 2_000_000;
 /// A forgotten id only causes a second creation request, which has no effect.
 #[derive(Debug)]
 pub(crate) struct KnownIds {
-    /// The first 128 bits of the SHA-256 hash of each instance id. A collision is practically impossible.
+    /// The first 128 bits of the SHA-256 hash of each instance id. A collision is practically
+    /// impossible.
     ids: HashSet<[u8; 16]>,
     max_len: usize,
     forgotten: bool,
@@ -45,7 +47,8 @@ impl KnownIds {
         self.forgotten
     }
 
-    /// The number of distinct instance ids that the import has seen. If there were too many ids to remember, the result is only a lower bound.
+    /// The number of distinct instance ids that the import has seen. If there were too many ids to
+    /// remember, the result is only a lower bound.
     pub(crate) fn len(&self) -> u64 {
         if self.forgotten { self.max_len as u64 } else { self.ids.len() as u64 }
     }

@@ -1,6 +1,8 @@
 //! `quorate import`: proposes the rows of a file. Running it again on the same file resumes it.
 //!
-//! The first pass (`scan`) validates every `row` of the `source` and hashes the file; if a row is invalid, nothing is proposed. The second pass (`runner`) sends batches in a `session`, within a sliding `window`, and writes the `rejected` rows and the `report`.
+//! The first pass (`scan`) validates every `row` of the `source` and hashes the file; if a row is
+//! invalid, nothing is proposed. The second pass (`runner`) sends batches in a `session`, within a
+//! sliding `window`, and writes the `rejected` rows and the `report`.
 
 mod known_ids;
 mod progress;
@@ -37,7 +39,8 @@ use crate::output::{number, pluralize};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct ImportArgs {
-    /// A .csv or .jsonl file. CSV needs an `id` column and an `event` or `to` column; other columns become event data
+    /// A .csv or .jsonl file. CSV needs an `id` column and an `event` or `to` column; other columns
+    /// become event data
     file: PathBuf,
     /// The machine to import into
     #[arg(long)]
@@ -96,13 +99,17 @@ pub(crate) async fn run(
         progress.finish();
         let Scan { rows, ids, ids_exact, events, targets, .. } = found;
         let machine = args.machine;
-        let report = DryRunReport { file, machine, dry_run: true, rows, ids, ids_exact, events, targets };
+        let report =
+            DryRunReport { file, machine, dry_run: true, rows, ids, ids_exact, events, targets };
         report.write(&mut context.output)?;
         return Ok(Exit::Ok);
     }
     if unknown_rows == found.rows && unknown_rows > 0 {
-        let what = format!("{machine} has none of the events or states in this file; nothing was proposed");
-        return Err(CliError::usage(what).hint("check --machine; `quorate machine list` shows all machines"));
+        let what = format!(
+            "{machine} has none of the events or states in this file; nothing was proposed"
+        );
+        return Err(CliError::usage(what)
+            .hint("check --machine; `quorate machine list` shows all machines"));
     }
     let mut report = Report {
         file,
@@ -133,7 +140,8 @@ async fn propose_all(
     let mut rejected = RejectedFile::new(&source.path, args.rejected.clone(), &columns)?;
     progress.start(report.rows);
     let max_inflight = usize::try_from(args.inflight).unwrap_or(usize::MAX);
-    let mut runner = Runner::new(session, start_index, max_inflight, &mut report.counts, &mut rejected);
+    let mut runner =
+        Runner::new(session, start_index, max_inflight, &mut report.counts, &mut rejected);
     let ran = runner.run(source, &mut progress).await;
     let completed = runner.completed();
     drop(runner);
@@ -149,12 +157,15 @@ async fn propose_all(
     }
     if !source.is_unchanged() {
         let what = format!("{} was modified during the import", source.path.display());
-        return Err(CliError::new(Exit::Error, what).hint("import a copy of the file that does not change"));
+        return Err(
+            CliError::new(Exit::Error, what).hint("import a copy of the file that does not change")
+        );
     }
     Ok(())
 }
 
-/// Warns about events and states that the machine lacks, and returns the number of rows that use them.
+/// Warns about events and states that the machine lacks, and returns the number of rows that use
+/// them.
 fn warn_unknown_names(definition: &MachineDefinition, found: &Scan) -> u64 {
     let words = Vocabulary::of(definition);
     let mut unknown_rows = 0;

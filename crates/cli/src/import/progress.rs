@@ -79,8 +79,12 @@ impl Progress {
         self.reported_at = Instant::now();
         let percent = rows * 100 / self.rows.max(1);
         let rate = rate(rows, self.started.elapsed());
-        let text =
-            format!("{} of {} rows ({percent}%), {} rows/s", number(rows), number(self.rows), number(rate));
+        let text = format!(
+            "{} of {} rows ({percent}%), {} rows/s",
+            number(rows),
+            number(self.rows),
+            number(rate)
+        );
         match stalled {
             Some(time) => note(&format!("{text}; {}", waiting(time))),
             None => note(&text),

@@ -1,7 +1,9 @@
-//! Writes the rows that the cluster rejected to a CSV file, in input order. Each record has the row number, the line, the cells and the reason.
+//! Writes the rows that the cluster rejected to a CSV file, in input order. Each record has the row
+//! number, the line, the cells and the reason.
 //!
-//! A repeated import rewrites this file. The cluster may no longer store its replies to the oldest rows, so their rejections are copied from the old
-//! file. The new file replaces the old file at the end.
+//! A repeated import rewrites this file. The cluster may no longer store its replies to the oldest
+//! rows, so their rejections are copied from the old file. The new file replaces the old file at
+//! the end.
 
 use std::fs::File;
 use std::io;
@@ -15,7 +17,8 @@ use crate::import::row::Row;
 use crate::import::source::Source;
 use crate::output::stderr::warn;
 
-/// Refuses to write the rejected rows over the imported file, or over any file that is not the output of an earlier import.
+/// Refuses to write the rejected rows over the imported file, or over any file that is not the
+/// output of an earlier import.
 pub(crate) fn refuse_overwrite(import: &Path, chosen: Option<&Path>) -> Result<(), CliError> {
     let beside = with_suffix(import, ".rejected.csv");
     let rejected = chosen.unwrap_or(&beside);
@@ -35,7 +38,9 @@ fn check_replaceable(path: &Path) -> io::Result<()> {
         return Ok(());
     }
     let header = csv::Reader::from_path(path).and_then(|mut reader| reader.headers().cloned());
-    if header.is_ok_and(|header| header.iter().rev().take(2).eq(["rejected_detail", "rejected_code"])) {
+    if header
+        .is_ok_and(|header| header.iter().rev().take(2).eq(["rejected_detail", "rejected_code"]))
+    {
         return Ok(());
     }
     let what = format!("{} exists and does not contain rejected rows", path.display());
@@ -53,7 +58,8 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
     #[cfg(unix)]
     {
         use std::os::unix::fs::MetadataExt as _;
-        let identity = |path: &Path| std::fs::metadata(path).map(|found| (found.dev(), found.ino())).ok();
+        let identity =
+            |path: &Path| std::fs::metadata(path).map(|found| (found.dev(), found.ino())).ok();
         identity(one).is_some_and(|found| identity(other) == Some(found))
     }
     #[cfg(not(unix))]
@@ -62,8 +68,8 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
     }
 }
 
-/// A row of the imported file that the cluster rejected, or may have rejected. The second case occurs if an earlier import sent the row and the
-/// cluster no longer stores the reply.
+/// A row of the imported file that the cluster rejected, or may have rejected. The second case
+/// occurs if an earlier import sent the row and the cluster no longer stores the reply.
 #[derive(Debug)]
 pub(crate) struct RejectedRow {
     pub(crate) number: u64,
@@ -73,13 +79,15 @@ pub(crate) struct RejectedRow {
     pub(crate) reason: Option<(&'static str, String)>,
 }
 
-/// The CSV file of rejected rows. It is created with the first rejected row, or at once if the user chose the path.
+/// The CSV file of rejected rows. It is created with the first rejected row, or at once if the user
+/// chose the path.
 #[derive(Debug)]
 pub(crate) struct RejectedFile {
     path: PathBuf,
     columns: Vec<String>,
     writer: Option<csv::Writer<File>>,
-    /// Whether `--rejected` was omitted. The file then falls back to the current directory if the default path is not writable.
+    /// Whether `--rejected` was omitted. The file then falls back to the current directory if the
+    /// default path is not writable.
     is_default: bool,
     /// The file of rejected rows from an earlier import, if there is one.
     known: Option<KnownRows>,
@@ -95,7 +103,8 @@ struct KnownRows {
 }
 
 impl KnownRows {
-    /// Opens the rejected rows of an earlier import. `None` if `path` does not exist or is not a regular file (for example `/dev/stdout`).
+    /// Opens the rejected rows of an earlier import. `None` if `path` does not exist or is not a
+    /// regular file (for example `/dev/stdout`).
     fn open(path: &Path) -> Option<KnownRows> {
         std::fs::metadata(path).ok().filter(std::fs::Metadata::is_file)?;
         let mut known = KnownRows { reader: csv::Reader::from_path(path).ok()?, next: None };
@@ -109,17 +118,26 @@ impl KnownRows {
         self.next = found.then_some(row);
     }
 
-    /// Looks up row `number` among the rows that an earlier import rejected. Returns the stored row only if it matches `line` and `cells`, because
-    /// the imported file may have changed since then. `number` must increase from call to call.
+    /// Looks up row `number` among the rows that an earlier import rejected. Returns the stored row
+    /// only if it matches `line` and `cells`, because the imported file may have changed since
+    /// then. `number` must increase from call to call.
     fn take(&mut self, number: u64, line: u64, cells: &[String]) -> Option<StringRecord> {
         let number_of = |row: &StringRecord| row.get(0).and_then(|cell| cell.parse::<u64>().ok());
-        while self.next.as_ref().is_some_and(|row| number_of(row).is_none_or(|known| known < number)) {
+        while self
+            .next
+            .as_ref()
+            .is_some_and(|row| number_of(row).is_none_or(|known| known < number))
+        {
             self.advance();
         }
         let row = self.next.as_ref().filter(|row| number_of(row) == Some(number))?;
         let line = line.to_string();
         let same = row.len() == cells.len() + 4
-            && row.iter().skip(1).zip([&line].into_iter().chain(cells)).all(|(known, cell)| known == cell);
+            && row
+                .iter()
+                .skip(1)
+                .zip([&line].into_iter().chain(cells))
+                .all(|(known, cell)| known == cell);
         same.then(|| row.clone())
     }
 }
@@ -135,7 +153,8 @@ impl RejectedFile {
         let is_default = chosen.is_none();
         let path = chosen.unwrap_or_else(|| with_suffix(import, ".rejected.csv"));
         let known = KnownRows::open(&path);
-        let mut file = RejectedFile { path, columns, writer: None, is_default, known, replaces: None };
+        let mut file =
+            RejectedFile { path, columns, writer: None, is_default, known, replaces: None };
         if !is_default {
             file.open()?;
         }
@@ -144,11 +163,13 @@ impl RejectedFile {
 
     /// Appends `row` to the file of rejected rows.
     ///
-    /// If `row.reason` is `None`, the cluster has forgotten whether it rejected the row. In that case, this method copies the row's rejection from
-    /// the output of the previous import. If that output has no such rejection, nothing is written.
+    /// If `row.reason` is `None`, the cluster has forgotten whether it rejected the row. In that
+    /// case, this method copies the row's rejection from the output of the previous import. If that
+    /// output has no such rejection, nothing is written.
     pub(crate) fn write(&mut self, row: &RejectedRow) -> Result<(), CliError> {
         let Some((code, detail)) = &row.reason else {
-            let known = self.known.as_mut().and_then(|known| known.take(row.number, row.line, &row.cells));
+            let known =
+                self.known.as_mut().and_then(|known| known.take(row.number, row.line, &row.cells));
             let Some(known) = known else { return Ok(()) };
             self.open()?;
             return self.record(known.iter());
@@ -161,7 +182,8 @@ impl RejectedFile {
         self.record(place.into_iter().chain(cells).chain([*code, detail.as_str()]))
     }
 
-    /// Preserves the previous import's rejections when this import stops early: copies those after row number `completed` to the new file.
+    /// Preserves the previous import's rejections when this import stops early: copies those after
+    /// row number `completed` to the new file.
     pub(crate) fn keep_rest(&mut self, source: &Source, completed: u64) -> Result<(), CliError> {
         if self.writer.is_none() || self.known.is_none() {
             return Ok(());
@@ -178,7 +200,8 @@ impl RejectedFile {
         Ok(())
     }
 
-    /// Flushes the file of rejected rows, and lets it replace the previous import's file. Returns its path, or `None` if no file was written.
+    /// Flushes the file of rejected rows, and lets it replace the previous import's file. Returns
+    /// its path, or `None` if no file was written.
     pub(crate) fn finish(mut self) -> Result<Option<PathBuf>, CliError> {
         let Some(writer) = &mut self.writer else { return Ok(None) };
         let written = writer.flush().and_then(|()| match &self.replaces {

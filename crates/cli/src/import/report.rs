@@ -21,7 +21,8 @@ pub(crate) struct Counts {
     pub(crate) rejected: u64,
     /// The number of rejected rows for each rejection code.
     pub(crate) rejected_by_code: BTreeMap<String, u64>,
-    /// Rows whose reply to an earlier import was replayed. They also count as committed, ignored or rejected.
+    /// Rows whose reply to an earlier import was replayed. They also count as committed, ignored or
+    /// rejected.
     pub(crate) replayed: u64,
     /// Rows that an earlier import proposed, and whose replies have expired.
     pub(crate) reply_expired: u64,
@@ -86,7 +87,9 @@ impl Report {
             row("ignored", counts.ignored),
             row("rejected", counts.rejected),
         ];
-        rows.extend(counts.rejected_by_code.iter().map(|(code, count)| row(&format!("- {code}"), *count)));
+        rows.extend(
+            counts.rejected_by_code.iter().map(|(code, count)| row(&format!("- {code}"), *count)),
+        );
         if counts.reply_expired > 0 {
             rows.push(row("imported earlier (reply expired)", counts.reply_expired));
         }
@@ -108,7 +111,11 @@ impl DryRunReport {
         if !output.is_table() {
             return output.value(self);
         }
-        let ids = if self.ids_exact { number(self.ids) } else { format!("more than {}", number(self.ids)) };
+        let ids = if self.ids_exact {
+            number(self.ids)
+        } else {
+            format!("more than {}", number(self.ids))
+        };
         let mut rows = vec![row("rows", self.rows), vec!["ids".to_owned(), ids]];
         rows.extend(self.events.iter().map(|(name, count)| row(&format!("event {name}"), *count)));
         rows.extend(self.targets.iter().map(|(name, count)| row(&format!("to {name}"), *count)));

@@ -6,7 +6,8 @@ use serde_json::{Map, Value};
 /// A valid row of the imported file.
 #[derive(Clone, Debug)]
 pub(crate) struct Row {
-    /// The number of the row, from 1. The sequence numbers in the row's request ids are derived from it.
+    /// The number of the row, from 1. The sequence numbers in the row's request ids are derived
+    /// from it.
     pub(crate) number: u64,
     /// The first line of the row in the file, from 1.
     pub(crate) line: u64,
@@ -14,13 +15,16 @@ pub(crate) struct Row {
     pub(crate) id: String,
     /// Whether the row's instance must be created before the row is proposed. Set by `Runner`.
     pub(crate) creates: bool,
-    /// The proposal built from this row of the imported file: an event or a target state, and optional data.
+    /// The proposal built from this row of the imported file: an event or a target state, and
+    /// optional data.
     pub(crate) propose: Propose,
-    /// The original cells of this imported row. If the row is rejected, they are copied to the file that lists the rejected rows.
+    /// The original cells of this imported row. If the row is rejected, they are copied to the file
+    /// that lists the rejected rows.
     pub(crate) cells: Vec<String>,
 }
 
-/// The instance id, event, target state and data from one row of the imported file, before validation.
+/// The instance id, event, target state and data from one row of the imported file, before
+/// validation.
 #[derive(Default, Debug)]
 pub(crate) struct RowFields {
     pub(crate) id: String,
@@ -30,7 +34,8 @@ pub(crate) struct RowFields {
 }
 
 impl RowFields {
-    /// Validates the cells of one row of the imported file. Returns the instance id and the proposal that the row describes.
+    /// Validates the cells of one row of the imported file. Returns the instance id and the
+    /// proposal that the row describes.
     ///
     /// # Errors
     /// A message that says why the row is invalid.
@@ -48,8 +53,10 @@ impl RowFields {
         };
         quorate_machine::check_name(name).map_err(|reason| format!("`{column}`: {reason}"))?;
         let data = (!self.data.is_empty()).then_some(self.data);
-        // Skip the exact size check if the data fits even in the worst case, in which JSON escaping turns each byte into six.
-        let most = |(key, value): (&String, &Value)| Some(6 * (key.len() + value.as_str()?.len() + 2));
+        // Skip the exact size check if the data fits even in the worst case, in which JSON escaping
+        // turns each byte into six.
+        let most =
+            |(key, value): (&String, &Value)| Some(6 * (key.len() + value.as_str()?.len() + 2));
         let most = data.iter().flatten().map(most).sum::<Option<usize>>();
         if let Some(data) = &data
             && most.is_none_or(|bytes| bytes > quorate_machine::MAX_DATA_BYTES)
@@ -61,12 +68,16 @@ impl RowFields {
             }
         }
         let some = |text: String| (!text.is_empty()).then_some(text);
-        Ok((self.id, Propose { event: some(self.event), to: some(self.to), force: None, data, expect: None }))
+        Ok((
+            self.id,
+            Propose { event: some(self.event), to: some(self.to), force: None, data, expect: None },
+        ))
     }
 }
 
 impl Row {
-    /// The approximate memory of the row in bytes: the cells, a second copy of them in the proposal, and the fixed fields.
+    /// The approximate memory of the row in bytes: the cells, a second copy of them in the
+    /// proposal, and the fixed fields.
     pub(crate) fn weight(&self) -> usize {
         let cells = self.cells.iter().map(|cell| cell.len() + 64).sum::<usize>();
         2 * cells + self.id.len() + 256
@@ -83,7 +94,9 @@ mod tests {
             let data = [("k".to_owned(), text.repeat(quorate_machine::MAX_DATA_BYTES / 6).into())]
                 .into_iter()
                 .collect();
-            RowFields { id: "a".to_owned(), event: "go".to_owned(), to: String::new(), data }.check().is_ok()
+            RowFields { id: "a".to_owned(), event: "go".to_owned(), to: String::new(), data }
+                .check()
+                .is_ok()
         };
         assert!(fits("x") && !fits("\u{1}"));
     }

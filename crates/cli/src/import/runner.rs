@@ -1,5 +1,5 @@
-//! The second pass of an import proposes the rows: rows with the same id one after the other, rows with different ids
-//! concurrently. `Window` limits how far the file is read ahead.
+//! The second pass of an import proposes the rows: rows with the same id one after the other, rows
+//! with different ids concurrently. `Window` limits how far the file is read ahead.
 //!
 //! ```text
 //!  file ──▶ Runner ─┬─ id a: row 1 in flight, rows 4, 9 wait   ─┬─▶ one batch
@@ -26,7 +26,8 @@ use crate::import::session::Session;
 use crate::import::source::Source;
 use crate::import::window::Window;
 
-/// The maximum total [`Row::weight`] of a batch. The client splits it further into requests that proxies handle.
+/// The maximum total [`Row::weight`] of a batch. The client splits it further into requests that
+/// proxies handle.
 const MAX_BATCH_WEIGHT: usize = 2 << 20;
 /// The interval between two updates of the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -34,14 +35,16 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// The state of the second pass of an import, which proposes the rows.
 pub(crate) struct Runner<'a> {
     session: Arc<Session>,
-    /// The commit index at the start of this import. A reply with a log index at or below it is a stored reply from an earlier import.
+    /// The commit index at the start of this import. A reply with a log index at or below it is a
+    /// stored reply from an earlier import.
     start_index: u64,
     max_inflight: usize,
     counts: &'a mut Counts,
     rejected: &'a mut RejectedFile,
     window: Window<RejectedRow>,
     known: KnownIds,
-    /// Rows waiting for the previous row of their instance. An id is in the map while one of its rows is ready or in flight, so the map has at most `max_inflight` entries.
+    /// Rows waiting for the previous row of their instance. An id is in the map while one of its
+    /// rows is ready or in flight, so the map has at most `max_inflight` entries.
     ///
     /// Invariant: the map has at most `max_inflight` ids.
     queues: HashMap<String, VecDeque<Row>>,
@@ -78,8 +81,13 @@ impl<'a> Runner<'a> {
     /// Sends all rows of the imported file to the cluster. Succeeds when every row has a reply.
     ///
     /// # Errors
-    /// Returns the first failure immediately, even if other rows are still in flight. A repeated import sends those rows again.
-    pub(crate) async fn run(&mut self, source: &Source, progress: &mut Progress) -> Result<(), CliError> {
+    /// Returns the first failure immediately, even if other rows are still in flight. A repeated
+    /// import sends those rows again.
+    pub(crate) async fn run(
+        &mut self,
+        source: &Source,
+        progress: &mut Progress,
+    ) -> Result<(), CliError> {
         let mut rows = source.rows()?;
         let mut tick = tokio::time::interval(PROGRESS_INTERVAL);
         let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
@@ -113,7 +121,8 @@ impl<'a> Runner<'a> {
         self.window.frontier()
     }
 
-    /// Queues a row that was read from the file: for the next batch, or behind the earlier rows with the same id.
+    /// Queues a row that was read from the file: for the next batch, or behind the earlier rows
+    /// with the same id.
     fn admit(&mut self, mut row: Row) {
         self.window.admit(row.weight());
         row.creates = self.known.insert(&row.id);
@@ -128,8 +137,9 @@ impl<'a> Runner<'a> {
 
     /// Sends the ready rows in batches.
     fn start(&mut self) {
-        // Limit a batch to half of `max_inflight`, so that the cluster can work on one batch while this process prepares the next.
-        // Also limit the number of batches in flight: waiting rows then form a few large batches, which cost less than many small ones.
+        // Limit a batch to half of `max_inflight`, so that the cluster can work on one batch while
+        // this process prepares the next. Also limit the number of batches in flight: waiting rows
+        // then form a few large batches, which cost less than many small ones.
         let max_len = self.max_inflight.div_ceil(2).min(MAX_BATCH_LEN);
         let acknowledged = self.window.acknowledged();
         while !self.ready.is_empty() && self.running.len() < self.max_inflight.div_ceil(max_len) {
@@ -152,12 +162,14 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Records the outcome of a request for one row of the imported file. Then queues the next request for the same instance, if there is one.
+    /// Records the outcome of a request for one row of the imported file. Then queues the next
+    /// request for the same instance, if there is one.
     fn settle(&mut self, mut row: Row, outcome: Option<Outcome>) -> Result<(), CliError> {
         let queue = self.queues.get_mut(&row.id).expect("each row in flight has a lane");
         let is_refused = matches!(&outcome, Some(Outcome::Rejected(reason)) if reason.code != RejectionCode::AlreadyExists);
         if std::mem::take(&mut row.creates) && !is_refused {
-            // A repeated import gets the stored reply `Created` again. Count the instance as new only if it was created after this import began.
+            // A repeated import gets the stored reply `Created` again. Count the instance as new
+            // only if it was created after this import began.
             match outcome {
                 Some(Outcome::Created(created)) if created.index > self.start_index => {
                     self.counts.created += 1
@@ -173,16 +185,27 @@ impl<'a> Runner<'a> {
         }
         let (Row { number, line, cells, .. }, is_forgotten) = (row, outcome.is_none());
         let reason = self.count(outcome)?;
-        let text = (reason.is_some() || is_forgotten).then_some(RejectedRow { number, line, cells, reason });
+        let text = (reason.is_some() || is_forgotten).then_some(RejectedRow {
+            number,
+            line,
+            cells,
+            reason,
+        });
         self.window.complete(number, text).iter().try_for_each(|row| self.rejected.write(row))
     }
 
-    /// Adds the outcome of one imported row to `counts`. If the cluster rejected the row, returns the reason.
-    fn count(&mut self, outcome: Option<Outcome>) -> Result<Option<(&'static str, String)>, CliError> {
+    /// Adds the outcome of one imported row to `counts`. If the cluster rejected the row, returns
+    /// the reason.
+    fn count(
+        &mut self,
+        outcome: Option<Outcome>,
+    ) -> Result<Option<(&'static str, String)>, CliError> {
         let counts = &mut *self.counts;
         let (count, index, reason) = match outcome {
             None => (&mut counts.reply_expired, None, None),
-            Some(Outcome::Committed(committed)) => (&mut counts.committed, Some(committed.index), None),
+            Some(Outcome::Committed(committed)) => {
+                (&mut counts.committed, Some(committed.index), None)
+            }
             Some(Outcome::Ignored(ignored)) => (&mut counts.ignored, Some(ignored.index), None),
             Some(Outcome::Rejected(rejection)) => {
                 let code = rejection.code.as_str();
@@ -190,7 +213,10 @@ impl<'a> Runner<'a> {
                 (&mut counts.rejected, rejection.index, Some((code, rejection.detail)))
             }
             Some(Outcome::Created(_)) => {
-                return Err(CliError::new(Exit::Error, "unexpected outcome `created` for a proposal"));
+                return Err(CliError::new(
+                    Exit::Error,
+                    "unexpected outcome `created` for a proposal",
+                ));
             }
         };
         *count += 1;

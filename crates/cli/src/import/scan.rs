@@ -1,5 +1,6 @@
-//! The first pass over the file. It checks every row before the first row is proposed. It also computes the session id from the hash of the file, so
-//! that a second import of the same file continues the first one.
+//! The first pass over the file. It checks every row before the first row is proposed. It also
+//! computes the session id from the hash of the file, so that a second import of the same file
+//! continues the first one.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +28,11 @@ pub(crate) struct Scan {
 }
 
 /// Reads the whole file to be imported. Checks and counts its rows, and computes the session id.
-pub(crate) fn scan(source: &Source, machine: &str, progress: &mut Progress) -> Result<Scan, CliError> {
+pub(crate) fn scan(
+    source: &Source,
+    machine: &str,
+    progress: &mut Progress,
+) -> Result<Scan, CliError> {
     let mut rows = source.rows()?;
     let mut known = KnownIds::new();
     let mut found = Scan {
@@ -50,7 +55,8 @@ pub(crate) fn scan(source: &Source, machine: &str, progress: &mut Progress) -> R
         found.ids_exact = false;
     }
     let mut hash = rows.into_hash();
-    // The zero byte separates the file from the machine name in the hash. This is unambiguous, because a name has no zero byte.
+    // The zero byte separates the file from the machine name in the hash. This is unambiguous,
+    // because a name has no zero byte.
     hash.update(&[0]);
     hash.update(machine.as_bytes());
     found.session =
@@ -71,7 +77,8 @@ fn count(names: &mut BTreeMap<String, u64>, name: Option<String>) {
 mod tests {
     use super::{Progress, Source, scan};
 
-    /// A user may continue an import with a newer version of Quorate. With another session id, that version would apply the first rows again.
+    /// A user may continue an import with a newer version of Quorate. With another session id, that
+    /// version would apply the first rows again.
     #[test]
     fn the_session_id_of_a_file_never_changes() {
         let directory = tempfile::tempdir().unwrap();

@@ -1,5 +1,6 @@
-//! Builds and sends the requests of an import: one creation for each instance id, and one proposal for each row.
-//! Request ids are derived from the file's content, the machine and the row number, so a retried request is applied only once.
+//! Builds and sends the requests of an import: one creation for each instance id, and one proposal
+//! for each row. Request ids are derived from the file's content, the machine and the row number,
+//! so a retried request is applied only once.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -18,7 +19,8 @@ use crate::import::row::Row;
 
 /// The delay before a retry.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// The minimum timeout of a request, so that it has time to connect even if the import's own timeout has almost expired.
+/// The minimum timeout of a request, so that it has time to connect even if the import's own
+/// timeout has almost expired.
 const MIN_CALL_TIME: Duration = Duration::from_secs(1);
 
 /// State shared by all requests of an import.
@@ -37,23 +39,27 @@ pub(crate) struct Watchdog {
     /// The time of the last response, in milliseconds after `started`.
     last_response_ms: AtomicU64,
     timeout: Duration,
-    /// Whether any row of this run was applied or may have been. From then on, the import never reports that nothing happened.
+    /// Whether any row of this run was applied or may have been. From then on, the import never
+    /// reports that nothing happened.
     maybe_applied: AtomicBool,
 }
 
 impl Session {
-    /// Builds the request that creates the instance for `row`. `acknowledged`: the sequence number up to which the cluster may drop stored replies.
+    /// Builds the request that creates the instance for `row`. `acknowledged`: the sequence number
+    /// up to which the cluster may drop stored replies.
     pub(crate) fn creation(&self, row: &Row, acknowledged: u64) -> Mutation {
         self.line(row, 2 * row.number - 1, acknowledged)
     }
 
-    /// Builds the request that proposes `row`. It moves the proposal out of `row.propose`, which is empty afterwards.
+    /// Builds the request that proposes `row`. It moves the proposal out of `row.propose`, which is
+    /// empty afterwards.
     pub(crate) fn proposal(&self, row: &mut Row, acknowledged: u64) -> Mutation {
         let Propose { event, to, data, expect, force: _ } = std::mem::take(&mut row.propose);
         Mutation { event, to, data, expect, ..self.line(row, 2 * row.number, acknowledged) }
     }
 
-    /// Sends `lines`, one for each of `rows`, and retries until all have a response. An outcome is `None` if an earlier import sent the line and its reply has expired.
+    /// Sends `lines`, one for each of `rows`, and retries until all have a response. An outcome is
+    /// `None` if an earlier import sent the line and its reply has expired.
     pub(crate) async fn send_batch(
         &self,
         rows: &[Row],
@@ -75,7 +81,10 @@ impl Session {
             };
             let responses = self.send_with_retry(propose).await?;
             let responses = responses.ok_or_else(|| {
-                CliError::new(Exit::Error, "unexpected response to a batch: the session has expired")
+                CliError::new(
+                    Exit::Error,
+                    "unexpected response to a batch: the session has expired",
+                )
             })?;
             if responses.iter().any(|response| matches!(response, LineResult::Outcome(_))) {
                 self.watchdog.reset();
@@ -101,8 +110,9 @@ impl Session {
 
     /// The newest definition of the machine.
     pub(crate) async fn definition(&self) -> Result<MachineDefinition, CliError> {
-        let requests =
-            self.send_with_retry(|client| async move { client.machine(&self.machine).await }).await?;
+        let requests = self
+            .send_with_retry(|client| async move { client.machine(&self.machine).await })
+            .await?;
         self.watchdog.reset();
         requests.ok_or_else(|| {
             CliError::new(
@@ -112,7 +122,8 @@ impl Session {
         })
     }
 
-    /// Returns the highest commit index of all nodes, or 0 if no node responds. The import uses it to recognise replies to an earlier import.
+    /// Returns the highest commit index of all nodes, or 0 if no node responds. The import uses it
+    /// to recognise replies to an earlier import.
     pub(crate) async fn committed(&self) -> u64 {
         let members = self.client.cluster().await.map(|status| status.members).unwrap_or_default();
         members.iter().map(|member| member.commit).max().unwrap_or_default()
@@ -120,7 +131,9 @@ impl Session {
 
     /// Opens the session. If it is open already, nothing changes.
     pub(crate) async fn open(&self) -> Result<(), CliError> {
-        let opened = self.send_with_retry(|client| async move { client.open_session(self.id).await }).await?;
+        let opened = self
+            .send_with_retry(|client| async move { client.open_session(self.id).await })
+            .await?;
         self.watchdog.reset();
         opened.map(|_| ()).ok_or_else(|| {
             let what = "the session of an earlier import of this file has expired, so it is unknown which rows were applied";
@@ -130,14 +143,17 @@ impl Session {
 
     fn line(&self, row: &Row, sequence: u64, acknowledged: u64) -> Mutation {
         let request = SessionRequest { session: self.id, sequence, acknowledged };
-        let (machine, id, request) = (self.machine.clone(), row.id.clone(), Some(request.to_string()));
+        let (machine, id, request) =
+            (self.machine.clone(), row.id.clone(), Some(request.to_string()));
         Mutation { machine, id, request, ..Mutation::default() }
     }
 
-    /// Retries `call` until the cluster replies. Returns `None` if an earlier import sent the same request and the cluster no longer stores the reply.
+    /// Retries `call` until the cluster replies. Returns `None` if an earlier import sent the same
+    /// request and the cluster no longer stores the reply.
     ///
     /// # Errors
-    /// Fails if the cluster refuses the call. Also fails if no request of this import has received a reply for the length of the import's timeout.
+    /// Fails if the cluster refuses the call. Also fails if no request of this import has received
+    /// a reply for the length of the import's timeout.
     async fn send_with_retry<T, F>(&self, call: impl Fn(Client) -> F) -> Result<Option<T>, CliError>
     where
         F: Future<Output = Result<T, ClientError>>,
@@ -156,11 +172,14 @@ impl Session {
         }
     }
 
-    /// Whether a request must be sent again after `error`. Returns false if the cluster no longer stores the reply to the request. `line` is the line
-    /// number in the imported file, used in error messages.
+    /// Whether a request must be sent again after `error`. Returns false if the cluster no longer
+    /// stores the reply to the request. `line` is the line number in the imported file, used in
+    /// error messages.
     fn should_retry(&self, error: ClientError, line: Option<u64>) -> Result<bool, CliError> {
         match &error {
-            ClientError::Refused { problem, .. } if problem.code == ProblemCode::RequestIdExpired => {
+            ClientError::Refused { problem, .. }
+                if problem.code == ProblemCode::RequestIdExpired =>
+            {
                 self.watchdog.reset();
                 Ok(false)
             }
@@ -206,8 +225,8 @@ impl Watchdog {
         if time >= self.timeout {
             let what = format!("no response for {} s: {error}", time.as_secs());
             // Repeating the import is safe in both cases, because it uses the same request ids.
-            let unknown =
-                error.applied() == WasApplied::Unknown || self.maybe_applied.load(Ordering::Relaxed);
+            let unknown = error.applied() == WasApplied::Unknown
+                || self.maybe_applied.load(Ordering::Relaxed);
             let exit = if unknown { Exit::Unknown } else { Exit::Unavailable };
             return Err(CliError::new(exit, what));
         }
@@ -230,7 +249,8 @@ mod tests {
 
     use super::*;
 
-    /// Imports two rows through a server that sends `first` as its first response and `later` from then on.
+    /// Imports two rows through a server that sends `first` as its first response and `later` from
+    /// then on.
     async fn import(
         first: &'static str,
         later: &'static str,
@@ -246,7 +266,8 @@ mod tests {
         tokio::spawn(axum::serve(listener, axum::Router::new().fallback(respond)).into_future());
         let retry = RetryPolicy::never();
         let client = Client::new(ClientConfig::new(vec![endpoint]).with_retry(retry)).unwrap();
-        let session = Session { client, machine: "m".to_owned(), id: 1, watchdog: Watchdog::new(timeout) };
+        let session =
+            Session { client, machine: "m".to_owned(), id: 1, watchdog: Watchdog::new(timeout) };
         let (id, propose) = ("a".to_owned(), Propose::default());
         let row = Row { number: 1, line: 1, id, creates: true, propose, cells: Vec::new() };
         let lines = vec![session.creation(&row, 0); 2];
@@ -255,15 +276,15 @@ mod tests {
 
     #[tokio::test]
     async fn only_failed_lines_are_retried() {
-        let rejected =
-            r#"{"line":1,"outcome":"rejected","code":"final","detail":"no","revision":7,"version":1}"#;
+        let rejected = r#"{"line":1,"outcome":"rejected","code":"final","detail":"no","revision":7,"version":1}"#;
         let first = r#"{"line":1,"code":"request_id_expired"}
             {"line":2,"code":"overloaded","applied":"no"}"#;
         let outcomes = import(first, rejected, Duration::from_secs(180)).await.unwrap();
         assert_eq!(outcomes, [None, Some(serde_json::from_str(rejected).unwrap())]);
     }
 
-    /// Regression test: the exit code depended on the last attempt only, and said that nothing had happened.
+    /// Regression test: the exit code depended on the last attempt only, and said that nothing had
+    /// happened.
     #[tokio::test]
     async fn giving_up_after_a_timeout_is_an_unknown_outcome() {
         let timed_out = r#"{"line":1,"code":"timed_out","applied":"unknown"}

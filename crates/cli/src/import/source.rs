@@ -1,4 +1,5 @@
-//! Reads the rows of a CSV or JSON Lines file, one at a time, so that a large file does not take much memory. Every error is reported with its line.
+//! Reads the rows of a CSV or JSON Lines file, one at a time, so that a large file does not take
+//! much memory. Every error is reported with its line.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -16,7 +17,8 @@ use serde_json::{Map, Value};
 use crate::error::CliError;
 use crate::import::row::{Row, RowFields};
 
-/// The maximum size of a row, in bytes. Without it, an unclosed quote would read the rest of the file into one cell.
+/// The maximum size of a row, in bytes. Without it, an unclosed quote would read the rest of the
+/// file into one cell.
 pub(crate) const MAX_ROW_BYTES: u64 = 1024 * 1024;
 /// The initial capacity of the buffer for a row, in bytes.
 const TYPICAL_ROW_BYTES: usize = 256;
@@ -70,14 +72,20 @@ struct JsonRow {
 }
 
 impl Source {
-    /// Checks that `path` is a regular file, and determines its format from the extension. Does not read the file.
+    /// Checks that `path` is a regular file, and determines its format from the extension. Does not
+    /// read the file.
     pub(crate) fn open(path: &Path) -> Result<Source, CliError> {
-        let metadata = std::fs::metadata(path).map_err(|error| CliError::file(path, "read", &error))?;
+        let metadata =
+            std::fs::metadata(path).map_err(|error| CliError::file(path, "read", &error))?;
         if !metadata.is_file() {
-            let what = format!("{} is not a regular file; an import reads its input twice", path.display());
+            let what = format!(
+                "{} is not a regular file; an import reads its input twice",
+                path.display()
+            );
             return Err(CliError::usage(what).hint("save the rows to a file first"));
         }
-        let extension = path.extension().map(|extension| extension.to_string_lossy().to_ascii_lowercase());
+        let extension =
+            path.extension().map(|extension| extension.to_string_lossy().to_ascii_lowercase());
         let is_jsonl = match extension.as_deref() {
             Some("csv") => false,
             Some("jsonl" | "ndjson") => true,
@@ -92,7 +100,8 @@ impl Source {
 
     /// Opens the file to import, and returns a reader that starts at the first row.
     pub(crate) fn rows(&self) -> Result<Rows, CliError> {
-        let file = File::open(&self.path).map_err(|error| CliError::file(&self.path, "read", &error))?;
+        let file =
+            File::open(&self.path).map_err(|error| CliError::file(&self.path, "read", &error))?;
         let metered = MeteredFile {
             file,
             hash: Context::new(&SHA256),
@@ -102,14 +111,16 @@ impl Source {
         };
         let path = self.path.clone();
         if self.is_jsonl {
-            let reader = Reader::Jsonl { reader: BufReader::with_capacity(BUFFER_BYTES, metered), line: 0 };
+            let reader =
+                Reader::Jsonl { reader: BufReader::with_capacity(BUFFER_BYTES, metered), line: 0 };
             let columns = ["id", "event", "to", "data"].map(str::to_owned).to_vec();
             return Ok(Rows { path, reader, columns, next_number: 1 });
         }
         let mut csv = csv::ReaderBuilder::new()
             .has_headers(false)
             .flexible(true)
-            // Use only LF as the row terminator, so that line numbers are also correct in CRLF files. The function `cells` strips the CR.
+            // Use only LF as the row terminator, so that line numbers are also correct in CRLF
+            // files. The function `cells` strips the CR.
             .terminator(csv::Terminator::Any(b'\n'))
             .buffer_capacity(BUFFER_BYTES)
             .from_reader(metered);
@@ -146,7 +157,8 @@ impl Rows {
         }
     }
 
-    /// The hash of the bytes read so far. After `next_row` has returned `None`, it is the hash of the whole file.
+    /// The hash of the bytes read so far. After `next_row` has returned `None`, it is the hash of
+    /// the whole file.
     pub(crate) fn into_hash(self) -> Context {
         match self.reader {
             Reader::Csv(csv) => csv.into_inner().hash,
@@ -158,7 +170,8 @@ impl Rows {
 impl Read for MeteredFile {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.since_row.get() > MAX_ROW_BYTES {
-            let reason = format!("the row exceeds {MAX_ROW_BYTES} bytes; check for an unclosed quote");
+            let reason =
+                format!("the row exceeds {MAX_ROW_BYTES} bytes; check for an unclosed quote");
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
         let count = self.file.read(buffer)?;
@@ -170,7 +183,8 @@ impl Read for MeteredFile {
     }
 }
 
-/// A row that was read: its line number, its cells by column, and its cells in the order of the file. `None` at the end of the file.
+/// A row that was read: its line number, its cells by column, and its cells in the order of the
+/// file. `None` at the end of the file.
 type Found = Option<(u64, RowFields, Vec<String>)>;
 
 fn header(path: &Path, csv: &mut csv::Reader<MeteredFile>) -> Result<Vec<String>, CliError> {
@@ -198,10 +212,15 @@ fn header(path: &Path, csv: &mut csv::Reader<MeteredFile>) -> Result<Vec<String>
     Ok(columns)
 }
 
-fn next_csv(path: &Path, csv: &mut csv::Reader<MeteredFile>, columns: &[String]) -> Result<Found, CliError> {
+fn next_csv(
+    path: &Path,
+    csv: &mut csv::Reader<MeteredFile>,
+    columns: &[String],
+) -> Result<Found, CliError> {
     let Some((line, cells)) = cells(path, csv, columns)? else { return Ok(None) };
     if cells.len() != columns.len() {
-        let reason = format!("the row has {} columns, but the header has {}", cells.len(), columns.len());
+        let reason =
+            format!("the row has {} columns, but the header has {}", cells.len(), columns.len());
         return Err(invalid(path, line, &reason));
     }
     let mut parts = RowFields::default();
@@ -227,7 +246,8 @@ fn cells(
     let mut record = csv::ByteRecord::with_capacity(TYPICAL_ROW_BYTES, columns.len());
     loop {
         let before = csv.position().line();
-        let more = csv.read_byte_record(&mut record).map_err(|error| read_failure(path, before, error))?;
+        let more =
+            csv.read_byte_record(&mut record).map_err(|error| read_failure(path, before, error))?;
         csv.get_ref().since_row.set(0);
         if !more {
             return Ok(None);
@@ -240,10 +260,12 @@ fn cells(
     let last = record.len().saturating_sub(1);
     let mut texts = Vec::with_capacity(record.len());
     for (position, bytes) in record.iter().enumerate() {
-        let bytes = if position == last { bytes.strip_suffix(b"\r").unwrap_or(bytes) } else { bytes };
+        let bytes =
+            if position == last { bytes.strip_suffix(b"\r").unwrap_or(bytes) } else { bytes };
         let text = std::str::from_utf8(bytes).map_err(|_| {
-            let name =
-                columns.get(position).map_or_else(|| (position + 1).to_string(), |name| format!("`{name}`"));
+            let name = columns
+                .get(position)
+                .map_or_else(|| (position + 1).to_string(), |name| format!("`{name}`"));
             invalid(path, line, &format!("column {name} is not valid UTF-8"))
         })?;
         texts.push(text.to_owned());
@@ -251,8 +273,9 @@ fn cells(
     Ok(Some((line, texts)))
 }
 
-/// Returns the number of the line on which `record` starts, by counting back from the reader's current line.
-/// The record's own position from the `csv` crate is not used, because it is wrong after blank lines.
+/// Returns the number of the line on which `record` starts, by counting back from the reader's
+/// current line. The record's own position from the `csv` crate is not used, because it is wrong
+/// after blank lines.
 fn first_line(csv: &csv::Reader<MeteredFile>, record: &csv::ByteRecord) -> u64 {
     let inner = record.as_slice().iter().filter(|byte| **byte == b'\n').count() as u64;
     let file = csv.get_ref();
@@ -277,30 +300,43 @@ fn read_failure(path: &Path, line: u64, error: csv::Error) -> CliError {
     }
 }
 
-fn next_jsonl(path: &Path, reader: &mut BufReader<MeteredFile>, line: &mut u64) -> Result<Found, CliError> {
+fn next_jsonl(
+    path: &Path,
+    reader: &mut BufReader<MeteredFile>,
+    line: &mut u64,
+) -> Result<Found, CliError> {
     loop {
         let mut bytes = Vec::new();
         let mut bounded = reader.by_ref().take(MAX_ROW_BYTES + 1);
-        bounded.read_until(b'\n', &mut bytes).map_err(|error| CliError::file(path, "read", &error))?;
+        bounded
+            .read_until(b'\n', &mut bytes)
+            .map_err(|error| CliError::file(path, "read", &error))?;
         reader.get_ref().since_row.set(0);
         if bytes.is_empty() {
             return Ok(None);
         }
         *line += 1;
         if bytes.len() as u64 > MAX_ROW_BYTES {
-            return Err(invalid(path, *line, &format!("the line is longer than {MAX_ROW_BYTES} bytes")));
+            return Err(invalid(
+                path,
+                *line,
+                &format!("the line is longer than {MAX_ROW_BYTES} bytes"),
+            ));
         }
-        let text =
-            std::str::from_utf8(&bytes).map_err(|_| invalid(path, *line, "the line is not valid UTF-8"))?;
+        let text = std::str::from_utf8(&bytes)
+            .map_err(|_| invalid(path, *line, "the line is not valid UTF-8"))?;
         let text = text.strip_prefix('\u{feff}').filter(|_| *line == 1).unwrap_or(text).trim();
         if text.is_empty() {
             continue;
         }
-        let row =
-            serde_json::from_str::<JsonRow>(text).map_err(|error| invalid(path, *line, &message(&error)))?;
+        let row = serde_json::from_str::<JsonRow>(text)
+            .map_err(|error| invalid(path, *line, &message(&error)))?;
         check_json(text).map_err(|error| invalid(path, *line, &error.to_string()))?;
-        let data =
-            if row.data.is_empty() { String::new() } else { Value::Object(row.data.clone()).to_string() };
+        let data = if row.data.is_empty() {
+            String::new()
+        } else {
+            Value::Object(row.data.clone()).to_string()
+        };
         let cells = vec![row.id.clone(), row.event.clone(), row.to.clone(), data];
         let parts = RowFields { id: row.id, event: row.event, to: row.to, data: row.data };
         return Ok(Some((*line, parts, cells)));

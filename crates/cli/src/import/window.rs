@@ -1,17 +1,21 @@
 //! The sliding window of an import: all rows from the oldest incomplete row to the last row read.
-//! It limits the read-ahead, puts rejected rows back into file order, and determines which stored replies the cluster may drop.
+//! It limits the read-ahead, puts rejected rows back into file order, and determines which stored
+//! replies the cluster may drop.
 
 use std::collections::VecDeque;
 
 /// The maximum total size of the rows that an import reads ahead, in bytes (see `Row::weight`).
 const MAX_WINDOW_BYTES: usize = 32 * 1024 * 1024;
-/// The maximum number of rows that an import reads ahead, counted from the oldest row that the cluster has not completed.
+/// The maximum number of rows that an import reads ahead, counted from the oldest row that the
+/// cluster has not completed.
 const MAX_WINDOW_ROWS: usize = 24_576;
-/// The number of most recently completed rows whose replies the cluster must keep, so that a repeated import reports the same counts.
-/// A row has up to two replies, so `2 * (KEPT_ROWS + MAX_WINDOW_ROWS)` must stay below a session's limit of 262,144 replies.
+/// The number of most recently completed rows whose replies the cluster must keep, so that a
+/// repeated import reports the same counts. A row has up to two replies, so
+/// `2 * (KEPT_ROWS + MAX_WINDOW_ROWS)` must stay below a session's limit of 262,144 replies.
 const KEPT_ROWS: u64 = 100_000;
 
-/// The sliding window of an import: it spans from the first incomplete row to the last row read. `T` holds the details of a rejected row.
+/// The sliding window of an import: it spans from the first incomplete row to the last row read.
+/// `T` holds the details of a rejected row.
 #[derive(Debug)]
 pub(crate) struct Window<T> {
     /// The row number up to which the cluster has completed all rows.
@@ -23,7 +27,8 @@ pub(crate) struct Window<T> {
 #[derive(Debug)]
 struct Slot<T> {
     bytes: usize,
-    /// `None` while the row is pending; the inner value is its record for the file of rejected rows.
+    /// `None` while the row is pending; the inner value is its record for the file of rejected
+    /// rows.
     completed: Option<Option<T>>,
 }
 
@@ -34,20 +39,24 @@ impl<T> Window<T> {
 
     /// Whether the import has reached its read-ahead limit, in rows or in bytes.
     pub(crate) fn is_full(&self) -> bool {
-        !self.slots.is_empty() && (self.bytes >= MAX_WINDOW_BYTES || self.slots.len() >= MAX_WINDOW_ROWS)
+        !self.slots.is_empty()
+            && (self.bytes >= MAX_WINDOW_BYTES || self.slots.len() >= MAX_WINDOW_ROWS)
     }
 
-    /// Records that the import has read the next row of the file. The row's size, `bytes`, counts towards the read-ahead limit.
+    /// Records that the import has read the next row of the file. The row's size, `bytes`, counts
+    /// towards the read-ahead limit.
     pub(crate) fn admit(&mut self, bytes: usize) {
         self.bytes += bytes;
         self.slots.push_back(Slot { bytes, completed: None });
     }
 
-    /// Records that the cluster has completed row `number` of the imported file. Then removes all rows before the first incomplete row. Returns the
-    /// removed rows that were or may have been rejected, in file order.
+    /// Records that the cluster has completed row `number` of the imported file. Then removes all
+    /// rows before the first incomplete row. Returns the removed rows that were or may have been
+    /// rejected, in file order.
     pub(crate) fn complete(&mut self, number: u64, left: Option<T>) -> Vec<T> {
-        let position =
-            number.checked_sub(self.frontier + 1).and_then(|position| usize::try_from(position).ok());
+        let position = number
+            .checked_sub(self.frontier + 1)
+            .and_then(|position| usize::try_from(position).ok());
         if let Some(slot) = position.and_then(|position| self.slots.get_mut(position)) {
             slot.completed = Some(left);
         }
@@ -66,8 +75,9 @@ impl<T> Window<T> {
         self.frontier
     }
 
-    /// Returns the sequence number up to which the cluster may drop its stored replies. Each row of the imported file uses two sequence numbers: one
-    /// to create the instance, and one for the proposal.
+    /// Returns the sequence number up to which the cluster may drop its stored replies. Each row of
+    /// the imported file uses two sequence numbers: one to create the instance, and one for the
+    /// proposal.
     pub(crate) fn acknowledged(&self) -> u64 {
         self.frontier.saturating_sub(KEPT_ROWS) * 2
     }

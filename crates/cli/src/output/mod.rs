@@ -1,4 +1,5 @@
-//! Command output. Results go to stdout as a `table` or as JSON, long lists in `pages`; messages go to `stderr`. A closed pipe (`| head`) ends the output without an error.
+//! Command output. Results go to stdout as a `table` or as JSON, long lists in `pages`; messages go
+//! to `stderr`. A closed pipe (`| head`) ends the output without an error.
 
 pub(crate) mod pages;
 pub(crate) mod stderr;
@@ -62,7 +63,9 @@ impl Output {
                 self.closed = true;
                 Ok(())
             }
-            Err(error) => Err(CliError::new(Exit::Error, format!("cannot write to stdout: {error}"))),
+            Err(error) => {
+                Err(CliError::new(Exit::Error, format!("cannot write to stdout: {error}")))
+            }
         }
     }
 
@@ -72,8 +75,9 @@ impl Output {
             OutputFormat::Table | OutputFormat::Json => serde_json::to_string_pretty(value),
             OutputFormat::Jsonl => serde_json::to_string(value),
         };
-        let text = text
-            .map_err(|error| CliError::new(Exit::Error, format!("cannot serialize the result: {error}")))?;
+        let text = text.map_err(|error| {
+            CliError::new(Exit::Error, format!("cannot serialize the result: {error}"))
+        })?;
         self.line(&escape_json(text))
     }
 
@@ -82,7 +86,8 @@ impl Output {
         self.page(&mut Columns::default(), head, rows)
     }
 
-    /// Prints one page of a table. The first page has the header and sets the minimum column widths.
+    /// Prints one page of a table. The first page has the header and sets the minimum column
+    /// widths.
     pub(crate) fn page(
         &mut self,
         columns: &mut Columns,
@@ -98,7 +103,8 @@ impl Output {
         table::lines(&mut Columns::default(), head, rows, self.line_width)
     }
 
-    /// Clears the terminal and prints `text`. If the output is not a terminal, this only prints `text`.
+    /// Clears the terminal and prints `text`. If the output is not a terminal, this only prints
+    /// `text`.
     pub(crate) fn screen(&mut self, text: &str) -> Result<(), CliError> {
         if self.line_width.is_some() {
             // Move the cursor to the top left corner, and clear the terminal.

@@ -22,8 +22,9 @@ pub(crate) trait Page: Serialize {
     fn parts(&mut self) -> (&mut Vec<Self::Row>, &mut Option<Self::Next>);
 }
 
-/// Fetches and prints a list page by page, up to `limit` rows. With the format `json`, all pages are merged into one document.
-/// If the output is a table and more rows remain, returns the position of the next page.
+/// Fetches and prints a list page by page, up to `limit` rows. With the format `json`, all pages
+/// are merged into one document. If the output is a table and more rows remain, returns the
+/// position of the next page.
 pub(crate) async fn show<P: Page>(
     context: &mut Context,
     limit: Option<u64>,
@@ -40,7 +41,8 @@ pub(crate) async fn show<P: Page>(
         let page_len = u32::try_from(left.min(u64::from(PAGE_LEN))).unwrap_or(PAGE_LEN);
         let mut page = request(context, page_len, next).await?;
         let (rows, after) = page.parts();
-        // A history page may exceed the limit. Print all of it, because the next page starts after it.
+        // A history page may exceed the limit. Print all of it, because the next page starts after
+        // it.
         left = left.saturating_sub(rows.len() as u64);
         next = after.clone();
         match context.output.format {

@@ -1,4 +1,5 @@
-//! Messages on stderr. A progress bar is hidden while a message is printed, so that it leaves no stale copy.
+//! Messages on stderr. A progress bar is hidden while a message is printed, so that it leaves no
+//! stale copy.
 
 use std::io::Write as _;
 use std::sync::{Mutex, PoisonError};

@@ -1,4 +1,5 @@
-//! Borderless tables. On a terminal, cells wrap at spaces. If that is not enough to fit, each row is printed as a block of `HEADER  value` lines, like the expanded mode of `psql`.
+//! Borderless tables. On a terminal, cells wrap at spaces. If that is not enough to fit, each row
+//! is printed as a block of `HEADER  value` lines, like the expanded mode of `psql`.
 
 use comfy_table::{ColumnConstraint, ContentArrangement, Table, Width, presets};
 use quorate_api::text::escape;
@@ -13,7 +14,8 @@ pub(crate) struct Columns {
     first_page: Option<Vec<u16>>,
 }
 
-/// Renders one page of a table; only the first has the header. `max_width` is the width of the terminal, if there is one.
+/// Renders one page of a table; only the first has the header. `max_width` is the width of the
+/// terminal, if there is one.
 pub(super) fn lines(
     columns: &mut Columns,
     head: &[&str],
@@ -21,16 +23,20 @@ pub(super) fn lines(
     max_width: Option<u16>,
 ) -> Vec<String> {
     let escape = |row: Vec<String>| row.iter().map(|cell| escape(cell).into_owned()).collect();
-    let header = columns.first_page.is_none().then(|| head.iter().map(|&name| name.to_owned()).collect());
+    let header =
+        columns.first_page.is_none().then(|| head.iter().map(|&name| name.to_owned()).collect());
     let header_len = usize::from(header.is_some());
     let rows: Vec<Vec<String>> = header.into_iter().chain(rows).map(escape).collect();
-    let first_page = columns.first_page.get_or_insert_with(|| widest(&rows, head.len(), str::width));
+    let first_page =
+        columns.first_page.get_or_insert_with(|| widest(&rows, head.len(), str::width));
     let fits = |widths: &[u16]| {
         let total: usize = widths.iter().map(|&width| usize::from(width) + usize::from(GAP)).sum();
         max_width.is_none_or(|max| total <= usize::from(max) + usize::from(GAP))
     };
-    let words = widest(&rows, head.len(), |cell| cell.split(' ').map(str::width).max().unwrap_or(0));
-    let aligned: Vec<u16> = first_page.iter().zip(&words).map(|(first, word)| *first.max(word)).collect();
+    let words =
+        widest(&rows, head.len(), |cell| cell.split(' ').map(str::width).max().unwrap_or(0));
+    let aligned: Vec<u16> =
+        first_page.iter().zip(&words).map(|(first, word)| *first.max(word)).collect();
     if fits(&aligned) {
         return render(&rows, &aligned, max_width);
     }
@@ -44,7 +50,8 @@ pub(super) fn lines(
     let name_width = head.iter().map(|name| saturate(name.width())).max().unwrap_or(0);
     let block = |row: &Vec<String>| {
         let fields = head.iter().zip(row).filter(|(_, cell)| !cell.is_empty());
-        let fields: Vec<_> = fields.map(|(&name, cell)| vec![name.to_owned(), cell.clone()]).collect();
+        let fields: Vec<_> =
+            fields.map(|(&name, cell)| vec![name.to_owned(), cell.clone()]).collect();
         render(&fields, &[name_width], max_width).into_iter().chain([String::new()])
     };
     rows[header_len..].iter().flat_map(block).collect()
@@ -55,12 +62,16 @@ fn render(rows: &[Vec<String>], min_widths: &[u16], max_width: Option<u16>) -> V
     table.load_style(presets::NOTHING).add_rows(rows);
     if let Some(max_width) = max_width {
         // The gap after the last column is trimmed below.
-        table.set_content_arrangement(ContentArrangement::Dynamic).set_width(max_width.saturating_add(GAP));
+        table
+            .set_content_arrangement(ContentArrangement::Dynamic)
+            .set_width(max_width.saturating_add(GAP));
     }
     for column in table.column_iter_mut() {
         column.set_padding((0, GAP));
         if let Some(width) = min_widths.get(column.index) {
-            column.set_constraint(ColumnConstraint::LowerBoundary(Width::Fixed(width.saturating_add(GAP))));
+            column.set_constraint(ColumnConstraint::LowerBoundary(Width::Fixed(
+                width.saturating_add(GAP),
+            )));
         }
     }
     table.lines().map(|line| line.trim_end().to_owned()).collect()
@@ -68,8 +79,9 @@ fn render(rows: &[Vec<String>], min_widths: &[u16], max_width: Option<u16>) -> V
 
 /// The maximum of `measure` in each of the first `len` columns.
 fn widest(rows: &[Vec<String>], len: usize, measure: impl Fn(&str) -> usize) -> Vec<u16> {
-    let column =
-        |index| rows.iter().filter_map(|row| row.get(index)).map(|cell: &String| measure(cell)).max();
+    let column = |index| {
+        rows.iter().filter_map(|row| row.get(index)).map(|cell: &String| measure(cell)).max()
+    };
     (0..len).map(|index| saturate(column(index).unwrap_or(0))).collect()
 }
 
@@ -84,7 +96,8 @@ mod tests {
     use super::*;
 
     fn table(head: &[&str], rows: &[&[&str]], width: Option<u16>) -> String {
-        let rows = rows.iter().map(|row| row.iter().map(|&cell| cell.to_owned()).collect()).collect();
+        let rows =
+            rows.iter().map(|row| row.iter().map(|&cell| cell.to_owned()).collect()).collect();
         let lines = lines(&mut Columns::default(), head, rows, width);
         assert!(
             lines.iter().all(|line| width.is_none_or(|width| line.width() <= width.into())),
@@ -97,8 +110,10 @@ mod tests {
     #[test]
     fn tables_fit_the_terminal_without_breaking_words() {
         let head = ["NODE", "ROLE", "TERM", "ADDRESS"];
-        let rows: &[&[&str]] =
-            &[&["n1", "follower (disk full) (catching up)", "1", "127.0.0.1:7480"], &["n2", "", "", ""]];
+        let rows: &[&[&str]] = &[
+            &["n1", "follower (disk full) (catching up)", "1", "127.0.0.1:7480"],
+            &["n2", "", "", ""],
+        ];
         for width in 24..80 {
             let text = table(&head, rows, Some(width));
             assert!(
@@ -106,7 +121,8 @@ mod tests {
                 "{text}"
             );
         }
-        let [wide, wrapped, blocks] = [None, Some(48), Some(24)].map(|width| table(&head, rows, width));
+        let [wide, wrapped, blocks] =
+            [None, Some(48), Some(24)].map(|width| table(&head, rows, width));
         assert_snapshot!("widths", format!("{wide}\n\n{wrapped}\n\n{blocks}"));
     }
 

@@ -10,7 +10,8 @@ use crate::support::dev::Dev;
 use crate::support::run::{Run, binary, quorate};
 use crate::support::server::Server;
 
-/// Runs the binary with a token against one node. The directory `ca` has only the certificate of the CA.
+/// Runs the binary with a token against one node. The directory `ca` has only the certificate of
+/// the CA.
 fn with_token(token: &str, endpoint: &str, ca: &str, arguments: &[&str]) -> Run {
     let arguments = [&["--endpoint", endpoint, "--certs", ca], arguments].concat();
     Run::of(&binary(&arguments).env("QUORATE_TOKEN", token).output().expect("the binary runs"))
@@ -29,17 +30,22 @@ fn revocation_takes_effect_on_all_nodes_immediately() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start_with(3, dir.path(), &["--tls"]);
     let certs = dir.path().join("certs");
-    let (ca, operator) = (ca_alone(&certs), certs.join("client-dev").to_string_lossy().into_owned());
+    let (ca, operator) =
+        (ca_alone(&certs), certs.join("client-dev").to_string_lossy().into_owned());
     let nodes = dev.endpoints.split(',').collect::<Vec<_>>();
     let token = |arguments: &[&str]| {
         let at = ["--endpoint", nodes[0], "--certs", &operator, "token"];
         quorate(&[&at[..], arguments].concat())
     };
-    token(&["create", "ci", "--role", "proposer"]).check(3, &["err:with no operator", "err:--certificate"]);
-    // Regression test. Until the cluster has an operator, every client certificate has operator rights. A caller that made another user the first
-    // operator lost these rights and was locked out.
-    token(&["create", "ann", "--role", "operator", "--certificate"])
-        .check(3, &["err:would lock you out", "err:token create dev --role operator --certificate"]);
+    token(&["create", "ci", "--role", "proposer"])
+        .check(3, &["err:with no operator", "err:--certificate"]);
+    // Regression test. Until the cluster has an operator, every client certificate has operator
+    // rights. A caller that made another user the first operator lost these rights and was locked
+    // out.
+    token(&["create", "ann", "--role", "operator", "--certificate"]).check(
+        3,
+        &["err:would lock you out", "err:token create dev --role operator --certificate"],
+    );
     // A token with the caller's name gives no rights to the caller's certificate.
     token(&["create", "dev", "--role", "operator"]).check(3, &["err:would lock you out"]);
     // An operator may have other roles too.
@@ -47,7 +53,8 @@ fn revocation_takes_effect_on_all_nodes_immediately() {
         .check(0, &["out:operator"]);
     let made = token(&["create", "ci", "--role", "proposer:life"]);
     let secret = made.check(0, &["err:cannot be shown again"]).stdout.trim().to_owned();
-    token(&["create", "ci", "--role", "proposer"]).check(3, &["err:already exists", "err:token revoke ci"]);
+    token(&["create", "ci", "--role", "proposer"])
+        .check(3, &["err:already exists", "err:token revoke ci"]);
     token(&["list"]).check(0, &["out:proposer:life", "out:certificate"]);
     for (node, id) in nodes.iter().zip(["a", "b", "c"]) {
         let target = format!("lifecycle/{id}");
@@ -55,12 +62,14 @@ fn revocation_takes_effect_on_all_nodes_immediately() {
     }
     token(&["revoke", "ci"]).check(0, &["out:on all nodes"]);
     for node in &nodes {
-        with_token(&secret, node, &ca, &["get", "lifecycle/a"]).check(1, &["err:the token is invalid"]);
+        with_token(&secret, node, &ca, &["get", "lifecycle/a"])
+            .check(1, &["err:the token is invalid"]);
     }
     token(&["revoke", "dev"]).check(3, &["err:with no operator"]);
 }
 
-/// Regression test: a node that could not read the roles of a certificate served requests for data as if the client had no roles.
+/// Regression test: a node that could not read the roles of a certificate served requests for data
+/// as if the client had no roles.
 #[test]
 fn a_leaderless_node_serves_status_but_no_data() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -76,20 +85,27 @@ fn a_leaderless_node_serves_status_but_no_data() {
     let settings = format!("[cluster]\ntoken = \"t\"\nmembers = [{}]\n", members.join(", "));
     std::fs::write(at("quorate.toml"), settings).expect("the directory is writable");
     let (config, data, own) = (at("quorate.toml"), at("data"), at("certs/node-1"));
-    let server = Server::start(&["--config", &config, "--id", "1", "--data-dir", &data, "--certs", &own]);
+    let server =
+        Server::start(&["--config", &config, "--id", "1", "--data-dir", &data, "--certs", &own]);
     let get = |client: &str, path| status(server.address(), Path::new(&at(client)), path);
     for path in ["/v1/cluster", "/metrics", "/v1/access"] {
         assert_eq!(get("certs/client-ann", path), "200", "{path}");
     }
     // These values are validated after the role check, so an authorized request gets 400.
     for path in ["/v1/machines?limit=0", "/v1/watch?from=x"] {
-        assert_eq!([get("certs/client-ann", path), get("certs/node-1", path)], ["503", "400"], "{path}");
+        assert_eq!(
+            [get("certs/client-ann", path), get("certs/node-1", path)],
+            ["503", "400"],
+            "{path}"
+        );
     }
 }
 
 /// All files below this directory, with their content.
 fn files(dir: &Path, found: &mut Vec<(String, Vec<u8>)>) {
-    for entry in std::fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path()) {
+    for entry in
+        std::fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path())
+    {
         if entry.is_dir() {
             files(&entry, found);
         } else {
@@ -108,7 +124,8 @@ fn tokens_never_leak_into_files_or_output() {
     }
     let (ca, own, data) = (ca_alone(Path::new(&certs)), at("certs/node-1"), at("data"));
     let operators = "access.operators=ops";
-    quorate(&["server", "--data-dir", &data, "--set", operators]).check(2, &["err:requires tls.certs"]);
+    quorate(&["server", "--data-dir", &data, "--set", operators])
+        .check(2, &["err:requires tls.certs"]);
     let flags = ["--data-dir", &data, "--certs", &own, "--set", operators, "--log-level", "debug"];
     let server = Server::start(&flags);
     let with = |client: &str, arguments: &[&str]| {
@@ -146,7 +163,9 @@ fn tokens_never_leak_into_files_or_output() {
     let last = server.until(|line| {
         assert!(!line.contains(&secret), "{line}");
         lines.set(lines.get() + 1);
-        line.contains("audit") && line.contains("/v1/principals/ci") && line.contains("allowed=false")
+        line.contains("audit")
+            && line.contains("/v1/principals/ci")
+            && line.contains("allowed=false")
     });
     assert!(last.contains("ci") && lines.get() > 10, "{last}");
     let mut found = Vec::new();
@@ -177,15 +196,25 @@ fn a_history_proves_who_signed_a_transition() {
     assert_eq!(mode & 0o777, 0o600);
     run(&["key", "create", "dev", "--file", &file]).check(1, &["err:File exists", "err:--file"]);
     run(&["create", "lifecycle/a"]).check(0, &[]);
-    let start =
-        ["propose", "lifecycle/a", "start", "--sign", &file, "--key", "k", "--until", "99999999999999"];
+    let start = [
+        "propose",
+        "lifecycle/a",
+        "start",
+        "--sign",
+        &file,
+        "--key",
+        "k",
+        "--until",
+        "99999999999999",
+    ];
     let first = run(&start);
     first.check(0, &["out:Running"]);
     assert_eq!(run(&start).stdout, first.stdout, "a repeated proposal gets its first answer");
     run(&start[..7]).check(4, &["err:idempotency_conflict", "err:the same --until"]);
     run(&["propose", "lifecycle/a", "stop"]).check(0, &["out:Stopped"]);
     run(&["key", "revoke", "dev"]).check(0, &["out:on all nodes"]);
-    run(&["propose", "lifecycle/a", "reset", "--sign", &file]).check(1, &["err:no key", "err:key create"]);
+    run(&["propose", "lifecycle/a", "reset", "--sign", &file])
+        .check(1, &["err:no key", "err:key create"]);
     let history = run(&["history", "lifecycle/a", "--verify"]);
     history.check(0, &[&format!("out:signed by dev with key {public_key}"), "out:unsigned"]);
 }

@@ -30,7 +30,10 @@ async fn load(
         }
         let id = format!("{writer}-{number}");
         let create = CreateInstance { id: Some(id.clone()), ..CreateInstance::default() };
-        client.create("lifecycle", &create, &WriteOptions::default()).await.expect("the cluster serves");
+        client
+            .create("lifecycle", &create, &WriteOptions::default())
+            .await
+            .expect("the cluster serves");
         acknowledged.lock().expect("no writer panics").insert(id);
     }
 }
@@ -42,7 +45,8 @@ async fn a_backup_under_load_contains_all_acknowledged_writes() {
     let dev = Dev::start(3, &dir.path().join("data"));
     let endpoints = Endpoint::parse_list(&dev.endpoints).expect("addresses");
     let client = Client::new(ClientConfig::new(endpoints)).expect("a client");
-    let (stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(BTreeSet::new())));
+    let (stop, acknowledged) =
+        (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(BTreeSet::new())));
     let writers = (0..WRITERS).map(|writer| {
         tokio::spawn(load(client.clone(), writer, Arc::clone(&stop), Arc::clone(&acknowledged)))
     });
@@ -56,7 +60,8 @@ async fn a_backup_under_load_contains_all_acknowledged_writes() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let (before, file) = (known(), at(&format!("{node}.backup")));
-        quorate(&["backup", "create", "--file", &file, "--endpoint", endpoint]).check(0, &["out:instances"]);
+        quorate(&["backup", "create", "--file", &file, "--endpoint", endpoint])
+            .check(0, &["out:instances"]);
         backups.push((before, file));
     }
     stop.store(true, Ordering::Relaxed);
@@ -67,7 +72,8 @@ async fn a_backup_under_load_contains_all_acknowledged_writes() {
 
     for (node, (before, file)) in backups.iter().enumerate() {
         let new = at(&format!("new-{node}"));
-        quorate(&["backup", "restore", file, "--data-dir", &new]).check(0, &["out:n1 as its only member"]);
+        quorate(&["backup", "restore", file, "--data-dir", &new])
+            .check(0, &["out:n1 as its only member"]);
         let first = Server::start(&["--config", &format!("{new}/recovered.toml")]);
         let rows = first.run(&["list", "lifecycle", "-o", "jsonl"]);
         let id = |row: &str| {
@@ -75,8 +81,17 @@ async fn a_backup_under_load_contains_all_acknowledged_writes() {
             row["id"].as_str().expect("an id").to_owned()
         };
         let held = rows.check(0, &[]).stdout.lines().map(id).collect::<BTreeSet<_>>();
-        println!("node {}: {} acknowledged before the backup, {} in it", node + 1, before.len(), held.len());
-        assert!(before.len() >= WRITES && before.is_subset(&held), "missing: {:?}", before.difference(&held));
+        println!(
+            "node {}: {} acknowledged before the backup, {} in it",
+            node + 1,
+            before.len(),
+            held.len()
+        );
+        assert!(
+            before.len() >= WRITES && before.is_subset(&held),
+            "missing: {:?}",
+            before.difference(&held)
+        );
         first.run(&["create", "lifecycle/after"]).check(0, &["out:Init"]);
         if node == 0 {
             let second = Server::start(&["--join", &first.api, "--data-dir", &at("second")]);
@@ -98,9 +113,13 @@ fn backups_are_not_overwritten_and_corruption_is_detected() {
     write(dir.path(), "a.backup.part", "x".repeat(100_000));
     let made = dev.run(&[&create[..], &["--overwrite", "-o", "json"]].concat()).json();
     assert!(!dir.path().join("a.backup.part").exists(), "the file has its name");
-    assert_eq!((&made["members"], &made["definitions"]), (&serde_json::json!([1]), &serde_json::json!(1)));
+    assert_eq!(
+        (&made["members"], &made["definitions"]),
+        (&serde_json::json!([1]), &serde_json::json!(1))
+    );
     assert_eq!(quorate(&["backup", "verify", &file, "-o", "json"]).json(), made);
-    quorate(&["backup", "restore", &file, "--data-dir", &at("data")]).check(1, &["err:already exists"]);
+    quorate(&["backup", "restore", &file, "--data-dir", &at("data")])
+        .check(1, &["err:already exists"]);
 
     let whole = std::fs::read(&file).expect("a file");
     let mut flipped = whole.clone();
@@ -119,5 +138,8 @@ fn backups_are_not_overwritten_and_corruption_is_detected() {
     dev.end("-KILL");
     let refused = quorate(&["backup", "create", "--file", &at("c"), "--endpoint", "127.0.0.1:1"]);
     refused.check(6, &["err:connection refused"]);
-    assert!(!dir.path().join("c").exists() && !dir.path().join("c.part").exists(), "nothing is left");
+    assert!(
+        !dir.path().join("c").exists() && !dir.path().join("c.part").exists(),
+        "nothing is left"
+    );
 }

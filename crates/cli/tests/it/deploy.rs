@@ -1,4 +1,5 @@
-//! Checks that the binary accepts the flags, settings and health probes of the deployment files in `deploy/`.
+//! Checks that the binary accepts the flags, settings and health probes of the deployment files in
+//! `deploy/`.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -43,9 +44,14 @@ fn the_unit_starts_the_node_that_the_certificate_names() {
     let dir = tempfile::tempdir().expect("a directory");
     let own = format!("{}/node-2", certificates(dir.path()));
     let here = |text: &str| text.replace("/etc/quorate", &dir.path().to_string_lossy());
-    write(dir.path(), "quorate.toml", here(&file("quorate.toml")).replace("/certs\"", "/certs/node-2\""));
+    write(
+        dir.path(),
+        "quorate.toml",
+        here(&file("quorate.toml")).replace("/certs\"", "/certs/node-2\""),
+    );
     let unit = file("quorate.service");
-    let value = |key: &str| unit.lines().find_map(|line| line.strip_prefix(key)).expect("the unit has it");
+    let value =
+        |key: &str| unit.lines().find_map(|line| line.strip_prefix(key)).expect("the unit has it");
     let command = here(value("ExecStart=/usr/bin/quorate "));
     let setting = settings(&command.split(' ').map(str::to_owned).collect::<Vec<_>>(), "");
     assert_eq!([setting("node.id"), setting("tls.certs")], ["2", &own]);
@@ -81,7 +87,8 @@ fn each_pod_starts_the_node_that_its_secret_names() {
     let objects = objects();
     let set = spec(&objects, "StatefulSet", "quorate");
     let (pod, peers) = (&set["template"]["spec"], text(&set["serviceName"]));
-    // A node is ready only after it has reached its peers. So the pods must start in parallel and have DNS names before they are ready.
+    // A node is ready only after it has reached its peers. So the pods must start in parallel and
+    // have DNS names before they are ready.
     let service = spec(&objects, "Service", peers);
     assert_eq!(service["publishNotReadyAddresses"].as_bool(), Some(true));
     for name in [peers, "quorate"] {
@@ -91,24 +98,36 @@ fn each_pod_starts_the_node_that_its_secret_names() {
 
     let container = named(&pod["containers"], "quorate");
     let mounted = |volume: &str| text(&named(&container["volumeMounts"], volume)["mountPath"]);
-    let port = |name: &str| named(&container["ports"], name)["containerPort"].as_i64().expect("a number");
+    let port =
+        |name: &str| named(&container["ports"], name)["containerPort"].as_i64().expect("a number");
     let (api, peer) = (port("api"), port("peer"));
     for id in 1..=set["replicas"].as_i64().expect("a number") {
         let name = format!("quorate-{}", id - 1);
         assert_eq!(text(&named(&pod["volumes"], &name)["secret"]["secretName"]), name);
-        // Imitate the pod's Kubernetes Secret with a directory that contains the node's certificates and `quorate.toml`.
+        // Imitate the pod's Kubernetes Secret with a directory that contains the node's
+        // certificates and `quorate.toml`.
         let secret = format!("{certs}/node-{id}");
         write(Path::new(&secret), "quorate.toml", file("kubernetes/quorate.toml"));
-        let here = |value: &Yaml| text(value).replace("$(POD_NAME)", &name).replace(mounted(&name), &secret);
-        let arguments = container["args"].as_vec().expect("a list").iter().map(here).collect::<Vec<_>>();
-        let setting = settings(&arguments, &here(&named(&container["env"], "QUORATE_CERTS")["value"]));
+        let here = |value: &Yaml| {
+            text(value).replace("$(POD_NAME)", &name).replace(mounted(&name), &secret)
+        };
+        let arguments =
+            container["args"].as_vec().expect("a list").iter().map(here).collect::<Vec<_>>();
+        let setting =
+            settings(&arguments, &here(&named(&container["env"], "QUORATE_CERTS")["value"]));
 
         assert_eq!([setting("node.id"), setting("tls.certs")], [id.to_string(), secret]);
         let listens = [setting("listen.api"), setting("listen.peer")];
         assert_eq!(listens, [format!("[::]:{api}"), format!("[::]:{peer}")]);
         let own = format!("{id}={name}.{peers}:{peer}/{name}.{peers}:{api}");
-        assert!(setting("cluster.members").split(',').any(|member| member == own), "{own} is no member");
-        assert!(Path::new(&setting("node.data_dir")).starts_with(mounted("data")), "the data has no volume");
+        assert!(
+            setting("cluster.members").split(',').any(|member| member == own),
+            "{own} is no member"
+        );
+        assert!(
+            Path::new(&setting("node.data_dir")).starts_with(mounted("data")),
+            "the data has no volume"
+        );
         spec(&objects, "Service", &setting("listen.hosts"));
     }
 }
@@ -118,7 +137,8 @@ fn each_pod_starts_the_node_that_its_secret_names() {
 fn a_node_with_certificates_answers_the_probes_and_the_health_check_of_the_image() {
     let dir = tempfile::tempdir().expect("a directory");
     let own = format!("{}/node-1", certificates(dir.path()));
-    let server = Server::start(&["--data-dir", &dir.path().join("data").to_string_lossy(), "--certs", &own]);
+    let server =
+        Server::start(&["--data-dir", &dir.path().join("data").to_string_lossy(), "--certs", &own]);
     let outsider = dir.path().join("stranger");
     std::fs::create_dir(&outsider).expect("a directory");
     std::fs::copy(format!("{own}/ca.crt"), outsider.join("ca.crt")).expect("it can be copied");
@@ -131,16 +151,27 @@ fn a_node_with_certificates_answers_the_probes_and_the_health_check_of_the_image
         assert_eq!([text(&request["scheme"]), text(&request["port"])], ["HTTPS", "api"], "{probe}");
         let response = status(text(&request["path"]));
         // The node may have no leader yet.
-        assert!(response == "200" || probe == "readinessProbe" && response == "503", "{probe}: {response}");
+        assert!(
+            response == "200" || probe == "readinessProbe" && response == "503",
+            "{probe}: {response}"
+        );
     }
 
     let image = file("Dockerfile");
+    let check = image
+        .lines()
+        .find_map(|line| line.split_once("CMD [\"quorate\", "))
+        .expect("it has a check")
+        .1;
+    let check: Vec<String> =
+        serde_json::from_str(&format!("[{check}")).expect("a list of arguments");
     let check =
-        image.lines().find_map(|line| line.split_once("CMD [\"quorate\", ")).expect("it has a check").1;
-    let check: Vec<String> = serde_json::from_str(&format!("[{check}")).expect("a list of arguments");
-    let check = [&["--certs", &own][..], &check.iter().map(String::as_str).collect::<Vec<_>>()].concat();
+        [&["--certs", &own][..], &check.iter().map(String::as_str).collect::<Vec<_>>()].concat();
     server.run(&check).check(0, &["out:n1"]);
-    assert!(image.contains("cargo build --locked --profile dist"), "the image must be a release build");
+    assert!(
+        image.contains("cargo build --locked --profile dist"),
+        "the image must be a release build"
+    );
 }
 
 /// The status of the response to `GET path` over TLS.

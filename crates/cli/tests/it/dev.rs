@@ -1,4 +1,5 @@
-//! Tests of `quorate dev` and its web console, which kills and starts nodes and refuses requests from other web sites.
+//! Tests of `quorate dev` and its web console, which kills and starts nodes and refuses requests
+//! from other web sites.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -20,8 +21,9 @@ fn start(dir: &std::path::Path) -> (Dev, String) {
 /// Sends a request and returns the status and the body.
 fn request(address: &str, method: &str, path: &str, headers: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).expect("the page listens");
-    let request =
-        format!("{method} {path} HTTP/1.1\r\nConnection: close\r\nContent-Length: 0\r\n{headers}\r\n");
+    let request = format!(
+        "{method} {path} HTTP/1.1\r\nConnection: close\r\nContent-Length: 0\r\n{headers}\r\n"
+    );
     stream.write_all(request.as_bytes()).expect("it reads");
     let mut response = String::new();
     stream.read_to_string(&mut response).expect("it responds with text");
@@ -36,7 +38,10 @@ fn nodes(address: &str, host: &str) -> Vec<Value> {
 }
 
 fn states(address: &str, host: &str) -> Vec<String> {
-    nodes(address, host).iter().map(|node| node["state"].as_str().expect("a state").to_owned()).collect()
+    nodes(address, host)
+        .iter()
+        .map(|node| node["state"].as_str().expect("a state").to_owned())
+        .collect()
 }
 
 #[test]
@@ -56,19 +61,24 @@ fn the_console_controls_nodes_and_proxies_requests() {
     let (status, body) = request(&page, "GET", "/v1/machines", &host);
     assert!(status == 503 && body.contains("no node is running"), "{status} {body}");
     let (status, body) = request(&page, "GET", "/ui/?dev", &host);
-    assert!(status == 200 && body.contains("console.js"), "the page opens without a node: {status} {body}");
+    assert!(
+        status == 200 && body.contains("console.js"),
+        "the page opens without a node: {status} {body}"
+    );
     for node in 1..=3 {
         assert_eq!(order(&format!("/dev/nodes/{node}/start")).0, 200);
     }
     dev.run(&["--timeout", "1m", "propose", "lifecycle/a", "start"]).check(0, &["out:Running"]);
 }
 
-/// Regression test: the system could give the port of a node that was starting or down to another socket. The node then could not start.
+/// Regression test: the system could give the port of a node that was starting or down to another
+/// socket. The node then could not start.
 #[cfg(target_os = "linux")]
 #[test]
 fn the_ports_of_a_killed_node_stay_reserved() {
     let dir = tempfile::tempdir().expect("a directory");
-    // Nothing connects to the peer port of a single node, so no closed connection can still hold that port.
+    // Nothing connects to the peer port of a single node, so no closed connection can still hold
+    // that port.
     let dev = Dev::start(1, dir.path());
     let status = dev.run(&["cluster", "status", "-o", "json"]).json();
     let peer = status["members"][0]["peer"].as_str().expect("an address");
@@ -81,7 +91,8 @@ fn the_ports_of_a_killed_node_stay_reserved() {
     assert!(TcpStream::connect(peer).is_err(), "nothing listens on it");
 }
 
-/// Regression test: a web page of another origin could kill nodes. The content type `text/plain; application/json` needs no CORS preflight.
+/// Regression test: a web page of another origin could kill nodes. The content type
+/// `text/plain; application/json` needs no CORS preflight.
 #[test]
 fn other_origins_cannot_kill_nodes() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -101,16 +112,20 @@ fn other_origins_cannot_kill_nodes() {
         request(&page, "POST", "http://evil.example/dev/nodes/1/kill", &format!("{host}{JSON}")).0,
         421
     );
-    // A wrong method or path must not kill a node. Any web page can send a GET, for example as the address of an image.
-    for (method, path) in [("GET", "1/kill"), ("POST", "1/stop"), ("POST", "9/kill"), ("POST", "1/kill/now")]
+    // A wrong method or path must not kill a node. Any web page can send a GET, for example as the
+    // address of an image.
+    for (method, path) in
+        [("GET", "1/kill"), ("POST", "1/stop"), ("POST", "9/kill"), ("POST", "1/kill/now")]
     {
-        let (status, body) = request(&page, method, &format!("/dev/nodes/{path}"), &format!("{host}{JSON}"));
+        let (status, body) =
+            request(&page, method, &format!("/dev/nodes/{path}"), &format!("{host}{JSON}"));
         assert!(status == 404 && body.contains("/dev/nodes"), "{method} {path}: {status} {body}");
     }
     assert_eq!(states(&page, &host), ["running"; 3]);
 }
 
-/// Regression test: a second `quorate dev` wrote its ports into the settings of the running cluster. Restarted nodes then did not find their peers.
+/// Regression test: a second `quorate dev` wrote its ports into the settings of the running
+/// cluster. Restarted nodes then did not find their peers.
 #[test]
 fn a_second_cluster_in_the_same_directory_changes_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -123,7 +138,8 @@ fn a_second_cluster_in_the_same_directory_changes_nothing() {
     assert_eq!(settings(), before);
 }
 
-/// If `quorate dev` is killed, its nodes exit too, and a new `quorate dev` can use the same data at once.
+/// If `quorate dev` is killed, its nodes exit too, and a new `quorate dev` can use the same data at
+/// once.
 #[test]
 fn a_killed_cluster_starts_again_at_once() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -135,13 +151,15 @@ fn a_killed_cluster_starts_again_at_once() {
     dev.end("-KILL");
     let (dev, _) = start(dir.path());
     dev.run(&["get", "lifecycle/a"]).check(0, &["out:Init"]);
-    let mut orphan = binary(&["server", "--attached", "--data-dir", &dir.path().join("x").to_string_lossy()]);
+    let mut orphan =
+        binary(&["server", "--attached", "--data-dir", &dir.path().join("x").to_string_lossy()]);
     let orphan = orphan.args(["--listen-api", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0"]);
     let status = orphan.stdin(Stdio::null()).stderr(Stdio::null()).status().expect("it runs");
     assert_eq!(status.code(), Some(1), "a node without its program ends at once");
 }
 
-/// If a node is killed from outside, the web console must show it as ended and be able to restart it.
+/// If a node is killed from outside, the web console must show it as ended and be able to restart
+/// it.
 #[test]
 fn the_console_notices_an_external_kill() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -156,7 +174,8 @@ fn the_console_notices_an_external_kill() {
     assert_eq!(request(&page, "POST", "/dev/nodes/2/start", &format!("{host}{JSON}")).0, 200);
 }
 
-/// Pausing a node must end the watch streams that it serves through the console, and must not block the shutdown of the cluster.
+/// Pausing a node must end the watch streams that it serves through the console, and must not block
+/// the shutdown of the cluster.
 #[test]
 fn a_paused_node_blocks_neither_watches_nor_shutdown() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -20,8 +20,8 @@ fn page(name: &str) -> String {
 
 /// Returns the commands in the `console` blocks of a document.
 ///
-/// Also creates the document's example files in `dir`. An example file appears in the document as a line with the file name, followed by a code block
-/// with the content.
+/// Also creates the document's example files in `dir`. An example file appears in the document as a
+/// line with the file name, followed by a code block with the content.
 fn examples(name: &str, dir: &Path) -> Vec<Example> {
     let mut found: Vec<Example> = Vec::new();
     let mut block: Option<(String, String)> = None;
@@ -62,28 +62,37 @@ fn examples(name: &str, dir: &Path) -> Vec<Example> {
     found
 }
 
-/// The output without values that differ from run to run: times, hashes, entry ids, rates, and the widths of columns.
+/// The output without values that differ from run to run: times, hashes, entry ids, rates, and the
+/// widths of columns.
 fn masked(text: &str) -> String {
     let mut lines = Vec::new();
     // A command prints `waiting:` whenever a response takes more than a second.
     for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with("waiting: ")) {
         let words = line.split_whitespace().map(|word| {
             let bare = word.trim_end_matches([',', ':', '.']);
-            let digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-            let is_entry = bare.split_once(':').is_some_and(|(term, index)| digits(term) && digits(index));
+            let digits =
+                |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+            let is_entry =
+                bare.split_once(':').is_some_and(|(term, index)| digits(term) && digits(index));
             let is_time = bare.len() == 24 && bare.ends_with('Z');
             let is_hash = bare.len() >= 12 && bare.bytes().all(|byte| byte.is_ascii_hexdigit());
-            if is_entry || is_time || is_hash { "#".to_owned() } else { without_numbers_of_json(word) }
+            if is_entry || is_time || is_hash {
+                "#".to_owned()
+            } else {
+                without_numbers_of_json(word)
+            }
         });
         let mut words = words.collect::<Vec<_>>();
-        // Mask the Raft term in the table of `quorate recover`, because the number of elections differs from run to run.
+        // Mask the Raft term in the table of `quorate recover`, because the number of elections
+        // differs from run to run.
         if let [node, term, last, ..] = &mut words[..]
             && node.starts_with('n')
             && last == "#"
         {
             *term = "#".to_owned();
         }
-        let is_rate = matches!(words.first().map(String::as_str), Some("elapsed" | "rate" | "bytes"));
+        let is_rate =
+            matches!(words.first().map(String::as_str), Some("elapsed" | "rate" | "bytes"));
         lines.push(if is_rate { words[0].clone() } else { words.join(" ") });
     }
     lines.join("\n")
@@ -94,7 +103,9 @@ fn without_numbers_of_json(word: &str) -> String {
     let mut word = word.to_owned();
     for name in ["\"created_ms\":", "\"since_ms\":", "\"changed_ms\":", "\"index\":"] {
         if let Some(start) = word.find(name).map(|at| at + name.len()) {
-            let end = word[start..].find(|c: char| !c.is_ascii_digit()).map_or(word.len(), |len| start + len);
+            let end = word[start..]
+                .find(|c: char| !c.is_ascii_digit())
+                .map_or(word.len(), |len| start + len);
             word.replace_range(start..end, "#");
         }
     }
@@ -117,9 +128,10 @@ fn shell(script: &str, dir: &Path, endpoints: &str) -> Run {
     Run::of(&output)
 }
 
-/// Runs the example commands of a documentation page, with `dir` as the working directory. Compares their output with the output shown on the page. A
-/// command must fail if and only if the page shows an error for it. If a command ends with `; echo $?`, its exit code must match the code on the page
-/// instead.
+/// Runs the example commands of a documentation page, with `dir` as the working directory. Compares
+/// their output with the output shown on the page. A command must fail if and only if the page
+/// shows an error for it. If a command ends with `; echo $?`, its exit code must match the code on
+/// the page instead.
 fn run(examples: Vec<Example>, dir: &Path, endpoints: &str) {
     for Example { command, expected } in examples {
         let bare = command.strip_suffix("; echo $?");
@@ -140,7 +152,8 @@ fn cli_docs_match_the_output() {
     assert!(examples.len() > 20, "the page lost its examples");
     run(examples, dir.path(), &dev.endpoints);
     let settings = dir.path().join("quorate.toml").to_string_lossy().into_owned();
-    quorate(&["config", "dump", "--config", &settings]).check(0, &["out:cluster.members", "out:./node-1"]);
+    quorate(&["config", "dump", "--config", &settings])
+        .check(0, &["out:cluster.members", "out:./node-1"]);
 }
 
 /// The examples in docs/recipes.md must give the output that the document shows, without a cluster.
@@ -152,13 +165,15 @@ fn recipes_match_the_output() {
     run(examples, dir.path(), "");
 }
 
-/// Every command in docs/lost-quorum.md must work, because an operator first uses that document in an emergency. Known bug T22.
+/// Every command in docs/lost-quorum.md must work, because an operator first uses that document in
+/// an emergency. Known bug T22.
 #[test]
 fn the_lost_quorum_guide_works() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(5, dir.path());
     dev.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
-    // Wait until all nodes have all log entries, because the output in `docs/lost-quorum.md` assumes that.
+    // Wait until all nodes have all log entries, because the output in `docs/lost-quorum.md`
+    // assumes that.
     dev.settle();
     dev.end("-INT");
     let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
@@ -177,32 +192,43 @@ fn the_lost_quorum_guide_works() {
     server.run(&["get", "lifecycle/a"]).check(0, &["out:Init"]);
     let status = server.run(&["-o", "json", "cluster", "status"]).json();
     let members = status["members"].as_array().expect("the members");
-    assert_eq!((members.len(), members[0]["role"].as_str()), (1, Some("leader")), "one node, which leads");
+    assert_eq!(
+        (members.len(), members[0]["role"].as_str()),
+        (1, Some("leader")),
+        "one node, which leads"
+    );
     let last = survey["survivors"][0]["last"]["index"].as_u64().expect("an entry");
     assert_eq!(members[0]["last"], last + 2, "LAST is what the survey said, and two more");
 }
 
-/// Regression test: the documented heartbeat had no `--expect-revision`. A worker that had lost its lease renewed the lease of its successor, learned
-/// the new revision, and finished the job in its place.
+/// Regression test: the documented heartbeat had no `--expect-revision`. A worker that had lost its
+/// lease renewed the lease of its successor, learned the new revision, and finished the job in its
+/// place.
 #[test]
 fn the_documented_job_worker_is_fenced() {
     let page = page("machines.md");
     let block = |heading: &str, language: &str| {
-        let (_, section) = page.split_once(&format!("\n## {heading}\n")).expect("the page has the section");
-        let (_, rest) = section.split_once(&format!("```{language}\n")).expect("the section has the block");
+        let (_, section) =
+            page.split_once(&format!("\n## {heading}\n")).expect("the page has the section");
+        let (_, rest) =
+            section.split_once(&format!("```{language}\n")).expect("the section has the block");
         rest.split_once("```").expect("the block ends").0
     };
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
     let sh = |script: &str| shell(script, dir.path(), &dev.endpoints);
-    dev.run(&["apply", &write(dir.path(), "download.toml", block("Job queue", "toml"))]).check(0, &[]);
-    let [create, take, heartbeat, finish] = block("Job queue", "sh").lines().collect::<Vec<_>>()[..] else {
+    dev.run(&["apply", &write(dir.path(), "download.toml", block("Job queue", "toml"))])
+        .check(0, &[]);
+    let [create, take, heartbeat, finish] =
+        block("Job queue", "sh").lines().collect::<Vec<_>>()[..]
+    else {
         panic!("the worker has other commands now");
     };
     let transaction = block("Transactions", "sh");
     let delete = "quorate delete download/7 --force --reason test";
 
-    // The worker loses its lease. An operator frees the job as the timeout would, so that the test does not depend on time.
+    // The worker loses its lease. An operator frees the job as the timeout would, so that the test
+    // does not depend on time.
     for (before, after) in [(None, vec![heartbeat]), (Some(heartbeat), vec![finish, transaction])] {
         for command in [create, take].into_iter().chain(before) {
             sh(command).check(0, &[]);

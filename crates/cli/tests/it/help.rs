@@ -12,8 +12,11 @@ fn collect_help(path: &[&str], all: &mut String) {
     let help = &run.check(0, &[]).stdout;
     writeln!(all, "$ {}\n{help}", [&["quorate"], path, &["-h"]].concat().join(" "))
         .expect("a string accepts writes");
-    let section =
-        help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    let section = help
+        .lines()
+        .skip_while(|line| *line != "Commands:")
+        .skip(1)
+        .take_while(|line| !line.is_empty());
     for name in section.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()) {
         if !["", "help"].contains(&name) {
             collect_help(&[path, &[name]].concat(), all);
@@ -75,7 +78,10 @@ fn invalid_values_are_usage_errors() {
             "--data: n[1]: the number",
         ),
         (&["propose", "a/b", "start", "--key", ""], "'--key <KEY>': must have 1 to 64 bytes"),
-        (&["propose", "a/b", "start", "--key", "größe"], "'größe' for '--key <KEY>': may contain only ASCII"),
+        (
+            &["propose", "a/b", "start", "--key", "größe"],
+            "'größe' for '--key <KEY>': may contain only ASCII",
+        ),
         (&["get", "über/b"], "use ASCII letters"),
         (&["server", "--set", "listen.apo=127.0.0.1:0"], "listen.api"),
         (&["config", "dump", "--config", "/does/not/exist.toml"], "/does/not/exist.toml"),

@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use crate::support::dev::Dev;
 use crate::support::run::{quorate, write};
 
-/// The path of a sample file in `e2e/data`. The sample is a part of a real incident log (CSV with CRLF), with the expected counts.
+/// The path of a sample file in `e2e/data`. The sample is a part of a real incident log (CSV with
+/// CRLF), with the expected counts.
 fn sample(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../e2e/data").join(name)
 }
@@ -29,7 +30,8 @@ fn with_incident(nodes: u64, dir: &Path) -> Dev {
     dev
 }
 
-/// Runs `quorate import` for `file` and `machine`, and checks that it succeeds. Returns the JSON report of the import.
+/// Runs `quorate import` for `file` and `machine`, and checks that it succeeds. Returns the JSON
+/// report of the import.
 fn import(dev: &Dev, file: &str, machine: &str) -> Value {
     let run = dev.run(&["import", file, "--machine", machine, "-o", "json"]);
     // Regression test: a successful import wrongly printed a "no response" message (Q18).
@@ -37,7 +39,8 @@ fn import(dev: &Dev, file: &str, machine: &str) -> Value {
     run.check(0, &[]).json()
 }
 
-/// Extracts some counts from an import report. These counts must stay the same when the import is repeated.
+/// Extracts some counts from an import report. These counts must stay the same when the import is
+/// repeated.
 fn counts(report: &Value) -> Value {
     let names = ["rows", "committed", "ignored", "rejected", "rejected_by_code"];
     names
@@ -67,7 +70,12 @@ fn importing_the_sample_twice_is_idempotent() {
     let first = import(&dev, &file, "incident");
     assert_eq!(
         [&first["rows"], &first["created"], &first["committed"], &first["rejected"]],
-        [&expected["events"], &expected["instances"], &expected["committed"], &expected["rejected"]],
+        [
+            &expected["events"],
+            &expected["instances"],
+            &expected["committed"],
+            &expected["rejected"]
+        ],
         "{first:#}"
     );
     assert_eq!(states(&dev, "incident"), expected["final_states"]);
@@ -78,17 +86,27 @@ fn importing_the_sample_twice_is_idempotent() {
         1 + expected["rejected"].as_u64().expect("a number"),
         "{rejected}"
     );
-    assert!(rejected.starts_with("row,line,id,to,time,group,impact,product,rejected_code,rejected_detail"));
-    let rows =
-        rejected.lines().skip(1).map(|line| line.split(',').next().and_then(|row| row.parse::<u64>().ok()));
+    assert!(
+        rejected
+            .starts_with("row,line,id,to,time,group,impact,product,rejected_code,rejected_detail")
+    );
+    let rows = rejected
+        .lines()
+        .skip(1)
+        .map(|line| line.split(',').next().and_then(|row| row.parse::<u64>().ok()));
     assert!(rows.clone().all(|row| row.is_some()) && rows.is_sorted(), "{rejected}");
 
     let second = import(&dev, &file, "incident");
     assert_eq!(counts(&second), counts(&first));
-    // Regression test: a repeated import counted instances as created, although the first import had created them (Q18).
+    // Regression test: a repeated import counted instances as created, although the first import
+    // had created them (Q18).
     assert_eq!([&first["existed"], &second["created"]], [&json!(0), &json!(0)]);
     assert_eq!(second["existed"], first["created"], "{second:#}");
-    assert_eq!([&first["replayed"], &second["replayed"]], [&json!(0), &first["rows"]], "{second:#}");
+    assert_eq!(
+        [&first["replayed"], &second["replayed"]],
+        [&json!(0), &first["rows"]],
+        "{second:#}"
+    );
     assert_eq!(states(&dev, "incident"), expected["final_states"]);
     assert_eq!(std::fs::read_to_string(format!("{file}.rejected.csv")).ok(), Some(rejected));
     dev.run(&["import", &file, "--machine", "incident"])
@@ -106,7 +124,8 @@ fn an_interrupted_import_resumes() {
         .stderr(std::process::Stdio::piped())
         .spawn()
         .expect("the binary runs");
-    // Wait until the import has created some instances. Also stop waiting if the import exits: its timeout is only 1 ms, so a leader change can make it fail.
+    // Wait until the import has created some instances. Also stop waiting if the import exits: its
+    // timeout is only 1 ms, so a leader change can make it fail.
     while import_child.try_wait().expect("it can be asked").is_none() {
         let count = dev.run(&["count", "incident", "-o", "json"]).check(0, &[]).json();
         if count["total"].as_u64().is_some_and(|total| total >= 20) {
@@ -120,10 +139,16 @@ fn an_interrupted_import_resumes() {
     let dev = Dev::start(3, &data);
     let expected = expected();
     let report = import(&dev, &file, "incident");
-    let ids = report["created"].as_u64().zip(report["existed"].as_u64()).map(|(new, old)| new + old);
+    let ids =
+        report["created"].as_u64().zip(report["existed"].as_u64()).map(|(new, old)| new + old);
     assert_eq!(
         [&report["rows"], &json!(ids), &report["committed"], &report["rejected"]],
-        [&expected["events"], &expected["instances"], &expected["committed"], &expected["rejected"]],
+        [
+            &expected["events"],
+            &expected["instances"],
+            &expected["committed"],
+            &expected["rejected"]
+        ],
         "{report:#}"
     );
     assert_eq!(states(&dev, "incident"), expected["final_states"]);
@@ -134,7 +159,10 @@ fn all_input_formats_give_the_same_counts() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
     let forms = [
-        ("lf.csv", "id,event,note\nF/1,start,a\nF/1,stop,\nF/2,stop,\"x, \"\"y\"\"\nand z\"\nF/1,reset,b\n"),
+        (
+            "lf.csv",
+            "id,event,note\nF/1,start,a\nF/1,stop,\nF/2,stop,\"x, \"\"y\"\"\nand z\"\nF/1,reset,b\n",
+        ),
         (
             "crlf.csv",
             "id,event,note\r\nF/1,start,a\r\nF/1,stop,\r\nF/2,stop,\"x, \"\"y\"\"\nand z\"\r\nF/1,reset,b\r\n",
@@ -170,7 +198,10 @@ fn all_input_formats_give_the_same_counts() {
         assert_eq!([&report["created"], &report["existed"]], [&json!(2), &json!(0)], "{name}");
         let history = dev.run(&["history", &format!("lifecycle/{name}/2"), "-o", "json"]);
         let records = history.json()["records"].clone();
-        let data = records.as_array().and_then(|records| records.last()).map(|record| record["data"].clone());
+        let data = records
+            .as_array()
+            .and_then(|records| records.last())
+            .map(|record| record["data"].clone());
         assert_eq!(data, Some(json!({"note": "x, \"y\"\nand z"})), "{name}: {history:#?}");
     }
 }
@@ -201,8 +232,16 @@ fn a_broken_file_is_refused_with_the_line_before_anything_is_proposed() {
             b"id,event,note\na,start,x\nb,start,gr\xfcn\n",
             "line 3: column `note` is not valid UTF-8",
         ),
-        ("neither.csv", b"id,event,to\na,start,\nb,,\n", "line 3: either `event` or `to` is required"),
-        ("both.csv", b"id,event,to\na,start,Running\n", "line 2: `event` and `to` are mutually exclusive"),
+        (
+            "neither.csv",
+            b"id,event,to\na,start,\nb,,\n",
+            "line 3: either `event` or `to` is required",
+        ),
+        (
+            "both.csv",
+            b"id,event,to\na,start,Running\n",
+            "line 2: `event` and `to` are mutually exclusive",
+        ),
         ("no-name.csv", b"id,event\n,start\n", "line 2: `id`: id must not be empty"),
         ("space.csv", b"id,event\na,\"start now\"\n", "line 2: `event`: invalid character"),
         ("endless.csv", long.as_bytes(), "line 2: the row exceeds"),
@@ -212,12 +251,18 @@ fn a_broken_file_is_refused_with_the_line_before_anything_is_proposed() {
             "line 2: unknown field `evnt`",
         ),
         ("cut.jsonl", b"{\"id\":\"a\",\"event\":\"start\"}\n{\"id\":", "line 2: "),
-        ("bytes.jsonl", b"\n{\"id\":\"\xff\",\"event\":\"start\"}\n", "line 2: the line is not valid UTF-8"),
+        (
+            "bytes.jsonl",
+            b"\n{\"id\":\"\xff\",\"event\":\"start\"}\n",
+            "line 2: the line is not valid UTF-8",
+        ),
     ];
     for (name, text, doctor) in table {
         let file = write(dir.path(), name, text);
-        // The endpoint is unreachable on purpose. An error about the file proves that the import checks the file before it connects.
-        let run = quorate(&["import", &file, "--machine", "lifecycle", "--endpoint", "127.0.0.1:1"]);
+        // The endpoint is unreachable on purpose. An error about the file proves that the import
+        // checks the file before it connects.
+        let run =
+            quorate(&["import", &file, "--machine", "lifecycle", "--endpoint", "127.0.0.1:1"]);
         run.check(1, &[&format!("err:{doctor}"), &format!("err:{name}")]);
     }
     quorate(&["import", "/does/not/exist.csv", "--machine", "m"])
@@ -234,24 +279,29 @@ fn a_dry_run_counts_and_proposes_nothing() {
     let dev = Dev::start(1, &dir.path().join("data"));
     let file = write(dir.path(), "rows.csv", "id,event\na,start\na,stop\nb,strat\n");
     let run = dev.run(&["import", &file, "--machine", "lifecycle", "--dry-run", "-o", "json"]);
-    let report = run.check(0, &["err:lifecycle has no event `strat`: 1 row will be rejected"]).json();
+    let report =
+        run.check(0, &["err:lifecycle has no event `strat`: 1 row will be rejected"]).json();
     assert_eq!([&report["rows"], &report["ids"]], [&json!(3), &json!(2)], "{run:#?}");
     assert_eq!(report["events"], json!({"start": 1, "stop": 1, "strat": 1}));
     assert_eq!(dev.run(&["count", "lifecycle", "-o", "json"]).json()["total"], 0);
-    dev.run(&["import", &file, "--machine", "lifecicle", "--dry-run"]).check(5, &["err:did you mean"]);
+    dev.run(&["import", &file, "--machine", "lifecicle", "--dry-run"])
+        .check(5, &["err:did you mean"]);
 }
 
-/// Regression test: a repeated import overwrote the file of rejected rows. Rows whose replies the cluster no longer stored were then missing.
+/// Regression test: a repeated import overwrote the file of rejected rows. Rows whose replies the
+/// cluster no longer stored were then missing.
 #[test]
 fn rejections_with_expired_replies_stay_in_the_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
     let file = write(dir.path(), "rows.csv", "id,event\na,stop\na,start\nb,stop\n");
     let report = import(&dev, &file, "lifecycle");
-    let rejected = || std::fs::read_to_string(format!("{file}.rejected.csv")).expect("it was written");
+    let rejected =
+        || std::fs::read_to_string(format!("{file}.rejected.csv")).expect("it was written");
     let first = rejected();
     assert_eq!(first.lines().count(), 3, "{first}");
-    // Make the cluster forget the replies to the first two rows, as it would after 100,000 further rows.
+    // Make the cluster forget the replies to the first two rows, as it would after 100,000 further
+    // rows.
     let address = dev.endpoints.trim_start_matches("http://");
     let session = report["session"].as_str().expect("its session");
     let mut stream = TcpStream::connect(address).expect("the node listens");
@@ -268,7 +318,8 @@ fn rejections_with_expired_replies_stay_in_the_file() {
     assert_eq!(rejected(), first);
 }
 
-/// Regression test: an import into the wrong machine warned that each row would be rejected, but proposed the rows anyway.
+/// Regression test: an import into the wrong machine warned that each row would be rejected, but
+/// proposed the rows anyway.
 #[test]
 fn importing_into_the_wrong_machine_proposes_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -294,5 +345,8 @@ fn the_rejected_file_must_be_writable() {
     let text = std::fs::read_to_string(&good).expect("it was written");
     let mut lines = text.lines();
     assert_eq!(lines.next(), Some("row,line,id,event,rejected_code,rejected_detail"));
-    assert!(lines.next().is_some_and(|line| line.starts_with("1,2,a,stop,no_transition,")), "{text}");
+    assert!(
+        lines.next().is_some_and(|line| line.starts_with("1,2,a,stop,no_transition,")),
+        "{text}"
+    );
 }

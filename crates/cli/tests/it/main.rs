@@ -1,5 +1,5 @@
-//! Tests that run the real `quorate` binary as a user does, and check its output and exit code. Tests that need a cluster start one with
-//! `quorate dev`, which uses real sockets and real fsync.
+//! Tests that run the real `quorate` binary as a user does, and check its output and exit code.
+//! Tests that need a cluster start one with `quorate dev`, which uses real sockets and real fsync.
 
 mod access;
 mod backup;

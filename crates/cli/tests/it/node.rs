@@ -1,4 +1,5 @@
-//! Tests of the commands `quorate server` and `quorate log inspect`. The servers run as real processes.
+//! Tests of the commands `quorate server` and `quorate log inspect`. The servers run as real
+//! processes.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -16,15 +17,21 @@ fn a_server_takes_its_settings_from_file_and_flags_and_stops_at_a_signal() {
     let file = write(
         dir.path(),
         "quorate.toml",
-        format!("[node]\ndata_dir = \"{data}\"\n\n[listen]\napi = \"127.0.0.1:1\"\npeer = \"127.0.0.1:0\"\n"),
+        format!(
+            "[node]\ndata_dir = \"{data}\"\n\n[listen]\napi = \"127.0.0.1:1\"\npeer = \"127.0.0.1:0\"\n"
+        ),
     );
-    let arguments = ["server", "--config", &file, "--listen-api", "127.0.0.1:0", "--log-level", "warn"];
+    let arguments =
+        ["server", "--config", &file, "--listen-api", "127.0.0.1:0", "--log-level", "warn"];
     let mut child = binary(&arguments).stderr(Stdio::piped()).spawn().expect("the binary runs");
     let mut lines = BufReader::new(child.stderr.take().expect("stderr is piped")).lines();
-    let output =
-        lines.by_ref().map(|line| line.expect("UTF-8")).find(|line| line.contains("clients http://"));
+    let output = lines
+        .by_ref()
+        .map(|line| line.expect("UTF-8"))
+        .find(|line| line.contains("clients http://"));
     let output = output.expect("it says where it listens");
-    let endpoint = output.split_whitespace().find(|word| word.starts_with("http://")).expect("an address");
+    let endpoint =
+        output.split_whitespace().find(|word| word.starts_with("http://")).expect("an address");
     let endpoint = endpoint.trim_end_matches(',');
     let at = ["--endpoint", endpoint];
     quorate(&[&at[..], &["create", "lifecycle/a"]].concat()).check(0, &["out:Init"]);
@@ -44,9 +51,12 @@ fn a_server_takes_its_settings_from_file_and_flags_and_stops_at_a_signal() {
 
     // SIGHUP and SIGUSR1 do not stop the server.
     let id = child.id().to_string();
-    for (signal, words) in [("-HUP", "settings are only read at startup"), ("-USR1", "node 1 is leader")] {
+    for (signal, words) in
+        [("-HUP", "settings are only read at startup"), ("-USR1", "node 1 is leader")]
+    {
         assert!(Command::new("kill").args([signal, &id]).status().expect("kill runs").success());
-        let output = lines.by_ref().map(|line| line.expect("UTF-8")).find(|line| line.contains("SIG"));
+        let output =
+            lines.by_ref().map(|line| line.expect("UTF-8")).find(|line| line.contains("SIG"));
         assert!(output.as_ref().is_some_and(|line| line.contains(words)), "{output:?}");
     }
     quorate(&[&at[..], &["get", "lifecycle/a"]].concat()).check(0, &["out:Running"]);
@@ -60,25 +70,34 @@ fn a_server_takes_its_settings_from_file_and_flags_and_stops_at_a_signal() {
     let log = format!("{data}/wal");
     let entries = quorate(&["log", "inspect", &log, "--entries"]);
     entries.check(0, &["err:segments 1"]);
-    assert!(entries.stdout.lines().count() > inspect.stdout.lines().count(), "{entries:#?}\n{inspect:#?}");
+    assert!(
+        entries.stdout.lines().count() > inspect.stdout.lines().count(),
+        "{entries:#?}\n{inspect:#?}"
+    );
     let json = quorate(&["log", "inspect", &data, "--entries", "-o", "jsonl"]);
     for line in json.check(0, &[]).stdout.lines() {
         let found: serde_json::Value = serde_json::from_str(line).expect("a line is JSON");
         assert_eq!(found["state"], "good", "{line}");
     }
-    inspect.check(0, &["out:CLOSED:0 clean shutdown", "out:NODE:0 node n1", "out:PEERS:0 0 known peers"]);
+    inspect.check(
+        0,
+        &["out:CLOSED:0 clean shutdown", "out:NODE:0 node n1", "out:PEERS:0 0 known peers"],
+    );
     damage_is_named(&data);
 }
 
-/// Damages the files of a stopped node, one after the other. `log inspect` must report each of them.
+/// Damages the files of a stopped node, one after the other. `log inspect` must report each of
+/// them.
 fn damage_is_named(data: &str) {
-    let json =
-        |code: i32| quorate(&["log", "inspect", data, "--entries", "-o", "json"]).check(code, &[]).json();
+    let json = |code: i32| {
+        quorate(&["log", "inspect", data, "--entries", "-o", "json"]).check(code, &[]).json()
+    };
     let whole = json(0);
     assert_eq!(whole["totals"]["lost_entries"], 0, "{whole:#}");
     let findings = whole["findings"].as_array().expect("all findings are in one document");
-    let command =
-        findings.iter().rfind(|one| one["what"].as_str().is_some_and(|w| w.starts_with("command ")));
+    let command = findings
+        .iter()
+        .rfind(|one| one["what"].as_str().is_some_and(|w| w.starts_with("command ")));
     let command = command.expect("a command was proposed");
     let text = |key: &str| command[key].as_str().expect("text").to_owned();
     let offset = usize::try_from(command["offset"].as_u64().expect("a number")).expect("it fits");
@@ -116,7 +135,8 @@ fn damage_is_named(data: &str) {
 fn the_log_level_changes_at_runtime_and_logs_carry_trace_ids() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = dir.path().to_string_lossy().into_owned();
-    let server = Server::start(&["--data-dir", &data, "--log-level", "error", "--log-format", "json"]);
+    let server =
+        Server::start(&["--data-dir", &data, "--log-level", "error", "--log-format", "json"]);
     let set_level = |level: &str| {
         let mut stream = TcpStream::connect(&server.api).expect("the node listens");
         let head = "PUT /v1/log-level HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\nconnection: close";
@@ -130,13 +150,23 @@ fn the_log_level_changes_at_runtime_and_logs_carry_trace_ids() {
     assert!(set_level("debug").contains(r#"{"level":"debug","before":"error"}"#));
     server.run(&["create", "lifecycle/a"]).check(0, &[]);
     let run = server.run(&["propose", "lifecycle/a", "start", "--trace"]);
-    let trace = run.check(0, &["out:committed"]).stderr.trim().strip_prefix("trace ").expect("it is printed");
+    let trace = run
+        .check(0, &["out:committed"])
+        .stderr
+        .trim()
+        .strip_prefix("trace ")
+        .expect("it is printed");
     let line = server.until(|line| line.contains(trace));
     let line: serde_json::Value = serde_json::from_str(&line).expect("a line is JSON");
-    assert_eq!((&line["level"], &line["spans"][0]["trace_id"]), (&"DEBUG".into(), &trace.into()), "{line}");
+    assert_eq!(
+        (&line["level"], &line["spans"][0]["trace_id"]),
+        (&"DEBUG".into(), &trace.into()),
+        "{line}"
+    );
 }
 
-/// Regression test: 128 requests that announced a body and sent no bytes blocked all writes of a node (Q12).
+/// Regression test: 128 requests that announced a body and sent no bytes blocked all writes of a
+/// node (Q12).
 #[test]
 fn requests_without_their_bodies_block_no_write() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -157,7 +187,8 @@ fn requests_without_their_bodies_block_no_write() {
     drop(announced);
 }
 
-/// Regression test: idle connections used up the file descriptors, and the node stopped when its log needed the next segment.
+/// Regression test: idle connections used up the file descriptors, and the node stopped when its
+/// log needed the next segment.
 #[test]
 fn idle_connections_on_both_ports_leave_file_descriptors_for_the_log() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -179,15 +210,15 @@ fn idle_connections_on_both_ports_leave_file_descriptors_for_the_log() {
     // The node starts only because it raises its soft limit.
     let server = Server::spawn(&mut limited("ulimit -Sn 256 && ulimit -Hn 600"));
     server.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
-    let addresses =
-        std::iter::repeat_n(server.address(), 620).chain(std::iter::repeat_n(server.peer_address(), 250));
-    let idle: Vec<_> = addresses.map(|address| TcpStream::connect(address).expect("it listens")).collect();
+    let addresses = std::iter::repeat_n(server.address(), 620)
+        .chain(std::iter::repeat_n(server.peer_address(), 250));
+    let idle: Vec<_> =
+        addresses.map(|address| TcpStream::connect(address).expect("it listens")).collect();
     let data = format!(r#"{{"x":"{}"}}"#, "x".repeat(60_000));
     // Two segments and a half.
     for event in ["start", "stop", "reset"].iter().cycle().take(170) {
         let body = format!(r#"{{"event":"{event}","data":{data}}}"#);
-        let head =
-            "POST /v1/machines/lifecycle/instances/a/proposals HTTP/1.0\r\ncontent-type: application/json";
+        let head = "POST /v1/machines/lifecycle/instances/a/proposals HTTP/1.0\r\ncontent-type: application/json";
         let mut stream = TcpStream::connect(server.address()).expect("it listens");
         stream.set_read_timeout(Some(DEADLINE)).expect("a timeout");
         write!(stream, "{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).expect("it reads");
@@ -202,8 +233,19 @@ fn idle_connections_on_both_ports_leave_file_descriptors_for_the_log() {
 
 #[test]
 fn a_watch_that_cannot_reconnect_says_so_and_how_to_continue() {
-    let run = quorate(&["--endpoint", "127.0.0.1:1", "--timeout", "1s", "watch", "--from", "00000007-4.0"]);
-    run.check(6, &["err:cannot reconnect", "err:resume with --from 00000007-4.0", "err:127.0.0.1:1"]);
+    let run = quorate(&[
+        "--endpoint",
+        "127.0.0.1:1",
+        "--timeout",
+        "1s",
+        "watch",
+        "--from",
+        "00000007-4.0",
+    ]);
+    run.check(
+        6,
+        &["err:cannot reconnect", "err:resume with --from 00000007-4.0", "err:127.0.0.1:1"],
+    );
 }
 
 /// Regression test: without a quorum a command needed a minute to fail, and gave no reason (Q13).
@@ -212,7 +254,16 @@ fn without_a_quorum_commands_explain_the_wait_and_time_out() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = dir.path().to_string_lossy().into_owned();
     let members = "cluster.members=1=127.0.0.1:0,2=127.0.0.1:1,3=127.0.0.1:2";
-    let server = Server::start(&["--id", "1", "--data-dir", &data, "--set", members, "--log-level", "error"]);
+    let server = Server::start(&[
+        "--id",
+        "1",
+        "--data-dir",
+        &data,
+        "--set",
+        members,
+        "--log-level",
+        "error",
+    ]);
     let run = server.run(&["--timeout", "4s", "propose", "lifecycle/a", "start"]);
     let words = [
         "err:waiting: there is no leader: node 1 has an empty data directory",
@@ -223,15 +274,19 @@ fn without_a_quorum_commands_explain_the_wait_and_time_out() {
         "err:quorate cluster status",
     ];
     run.check(6, &words);
-    server.run(&["--timeout", "3s", "get", "lifecycle/a"]).check(6, &["err:timed out waiting for a quorum"]);
-    // Regression test: changes of the cluster that no leader had accepted were reported with the outcome "unknown".
-    // The node responds shortly before the timeout. A long timeout leaves that response time to arrive on a busy host.
+    server
+        .run(&["--timeout", "3s", "get", "lifecycle/a"])
+        .check(6, &["err:timed out waiting for a quorum"]);
+    // Regression test: changes of the cluster that no leader had accepted were reported with the
+    // outcome "unknown". The node responds shortly before the timeout. A long timeout leaves that
+    // response time to arrive on a busy host.
     let endpoint = server.address();
     std::thread::scope(|scope| {
         for change in [&["remove", "3"][..], &["add", "127.0.0.1:9"], &["transfer"]] {
             scope.spawn(move || {
-                let run =
-                    quorate(&[&["--endpoint", endpoint, "--timeout", "10s", "cluster"], change].concat());
+                let run = quorate(
+                    &[&["--endpoint", endpoint, "--timeout", "10s", "cluster"], change].concat(),
+                );
                 run.check(6, &["err:no leader is known: nothing was changed"]);
             });
         }
@@ -250,14 +305,17 @@ fn debug_zip_lists_missing_nodes_and_has_no_secrets() {
     let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
     let token = "cluster.token=a-well-known-secret";
     let members = "cluster.members=1=127.0.0.1:0,2=127.0.0.1:1";
-    let server = Server::start(&["--id", "1", "--data-dir", &at("data"), "--set", members, "--set", token]);
+    let server =
+        Server::start(&["--id", "1", "--data-dir", &at("data"), "--set", members, "--set", token]);
     // Right after its start a node does not report its peers yet.
     let begin = Instant::now();
     while !server.run(&["cluster", "status"]).stdout.contains("n2") {
         assert!(begin.elapsed() < DEADLINE, "the node never reports its peers");
     }
     let zip = ["debug", "zip", "--file", &at("report.zip")];
-    server.run(&zip).check(0, &["out:report.zip", "err:warning: node 2 at 127.0.0.1:1 did not respond: "]);
+    server
+        .run(&zip)
+        .check(0, &["out:report.zip", "err:warning: node 2 at 127.0.0.1:1 did not respond: "]);
     // The files in the archive are not compressed.
     let archive = std::fs::read(at("report.zip")).expect("the archive is there");
     let archive = String::from_utf8_lossy(&archive);
@@ -286,13 +344,22 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     dev.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
     let member = dev.endpoints.split(',').next_back().expect("it has nodes").to_owned();
     let data = dir.path().join("joined").to_string_lossy().into_owned();
-    // The node listens on all addresses of its host, as in a container. So it needs --advertise-peer.
-    let everywhere =
-        ["--insecure", "--listen-api", "127.0.0.1:0", "--listen-peer", "0.0.0.0:0", "--log-level", "warn"];
+    // The node listens on all addresses of its host, as in a container. So it needs
+    // --advertise-peer.
+    let everywhere = [
+        "--insecure",
+        "--listen-api",
+        "127.0.0.1:0",
+        "--listen-peer",
+        "0.0.0.0:0",
+        "--log-level",
+        "warn",
+    ];
     let arguments = [&["server", "--join", &member, "--data-dir", &data], &everywhere[..]].concat();
     quorate(&arguments).check(2, &["err:other nodes cannot connect to", "err:--advertise-peer"]);
     let lost = LossyProxy::start(&member);
-    let through = ["server", "--join", &lost.address, "--data-dir", &data, "--advertise-peer", "localhost:0"];
+    let through =
+        ["server", "--join", &lost.address, "--data-dir", &data, "--advertise-peer", "localhost:0"];
     let arguments = [&through[..], &everywhere[..]].concat();
     let mut child = binary(&arguments).stderr(Stdio::piped()).spawn().expect("the binary runs");
     let mut lines = BufReader::new(child.stderr.take().expect("stderr is piped")).lines();
@@ -300,8 +367,9 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     while output.last().is_none_or(|line| !line.contains("clients http://")) {
         output.push(lines.next().expect("it says where it listens").expect("UTF-8"));
     }
-    let endpoint =
-        output.last().and_then(|line| line.split_whitespace().find(|word| word.starts_with("http://")));
+    let endpoint = output
+        .last()
+        .and_then(|line| line.split_whitespace().find(|word| word.starts_with("http://")));
     let endpoint = endpoint.expect("an address").trim_end_matches(',').to_owned();
     // The response was lost, but the node was added only once.
     let says = |words: &str| output.iter().any(|line| line.contains(words));
@@ -317,12 +385,17 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     assert_eq!(child.wait().expect("it ends").code(), Some(0));
     dev.run(&["cluster", "remove", "4"]).check(0, &["out:n4 was removed"]);
     dev.run(&["cluster", "remove", "4"]).check(3, &["err:not a member"]);
-    dev.run(&["cluster", "add", "127.0.0.1:9", "--id", "4"]).check(3, &["err:never reused", "err:5"]);
-    // Regression test: `cluster add` accepted a node id so large that the log could not be opened again (Q08).
-    for (id, exit) in [("18446744073709551615", 2), ("9007199254740993", 2), ("9007199254740992", 3)] {
+    dev.run(&["cluster", "add", "127.0.0.1:9", "--id", "4"])
+        .check(3, &["err:never reused", "err:5"]);
+    // Regression test: `cluster add` accepted a node id so large that the log could not be opened
+    // again (Q08).
+    for (id, exit) in
+        [("18446744073709551615", 2), ("9007199254740993", 2), ("9007199254740992", 3)]
+    {
         dev.run(&["cluster", "add", "127.0.0.1:9", "--id", id]).check(exit, &["err:id"]);
     }
-    let words = ["out:n5", "err:must support feature level 1", "err:--id 5 --listen-peer 127.0.0.1:9"];
+    let words =
+        ["out:n5", "err:must support feature level 1", "err:--id 5 --listen-peer 127.0.0.1:9"];
     dev.run(&["cluster", "add", "127.0.0.1:9", "--learner"]).check(0, &words);
     // A new node cannot take the address of a member that runs.
     let status = dev.run(&["cluster", "status", "--output", "json"]);
@@ -335,21 +408,27 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     quorate(&[&again[..], &["--id", "1"]].concat()).check(2, &["err:is running"]);
     // A node from `cluster add` finds its id by its address.
     let data = dir.path().join("added").to_string_lossy().into_owned();
-    let added = ["server", "--join", &member, "--data-dir", &data, "--advertise-peer", "127.0.0.1:9"];
+    let added =
+        ["server", "--join", &member, "--data-dir", &data, "--advertise-peer", "127.0.0.1:9"];
     start_until(&[&added[..], &everywhere[..]].concat(), "node 5 of cluster");
 }
 
-/// A node that has joined loses its disk, and is started by the same command. With two voters there is no leader to ask.
+/// A node that has joined loses its disk, and is started by the same command. With two voters there
+/// is no leader to ask.
 #[test]
 fn a_joined_server_that_has_lost_its_disk_is_started_again_by_the_same_command() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("dev"));
     dev.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
     let data = dir.path().join("joined").to_string_lossy().into_owned();
-    let join = ["server", "--join", &dev.endpoints, "--data-dir", &data, "--listen-api", "127.0.0.1:0"];
+    let join =
+        ["server", "--join", &dev.endpoints, "--data-dir", &data, "--listen-api", "127.0.0.1:0"];
     let (first, output) =
         start_until(&[&join[..], &["--listen-peer", "127.0.0.1:0"]].concat(), "clients http://");
-    let peer = output.last().and_then(|line| line.rsplit(' ').next()).expect("it says where peers reach it");
+    let peer = output
+        .last()
+        .and_then(|line| line.rsplit(' ').next())
+        .expect("it says where peers reach it");
     let begin = Instant::now();
     while dev.run(&["cluster", "status", "-o", "json"]).json()["voters"] != 2 {
         assert!(begin.elapsed() < DEADLINE, "the node does not become a voter");
@@ -360,7 +439,8 @@ fn a_joined_server_that_has_lost_its_disk_is_started_again_by_the_same_command()
     }
     drop(first);
     std::fs::remove_dir_all(&data).expect("the directory is free");
-    let (_second, output) = start_until(&[&join[..], &["--listen-peer", peer]].concat(), "clients http://");
+    let (_second, output) =
+        start_until(&[&join[..], &["--listen-peer", peer]].concat(), "clients http://");
     assert!(output.iter().any(|line| line.contains("node 2 of cluster")), "{output:#?}");
     dev.run(&["propose", "lifecycle/a", "reset"]).check(0, &["out:Init"]);
 }
@@ -371,8 +451,11 @@ fn a_server_waits_for_the_member_that_it_is_to_join() {
     let data = dir.path().to_string_lossy().into_owned();
     let listens = ["--listen-api", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0"];
     let join = ["server", "--join", "127.0.0.1:1", "--data-dir", &data];
-    let (mut server, _) = start_until(&[&join[..], &listens].concat(), "waiting for the member in --join");
-    assert!(Command::new("kill").arg(server.0.id().to_string()).status().expect("kill runs").success());
+    let (mut server, _) =
+        start_until(&[&join[..], &listens].concat(), "waiting for the member in --join");
+    assert!(
+        Command::new("kill").arg(server.0.id().to_string()).status().expect("kill runs").success()
+    );
     assert_eq!(server.0.wait().expect("it ends").code(), Some(0));
 }
 
@@ -404,7 +487,8 @@ fn start_until(arguments: &[&str], words: &str) -> (Killed, Vec<String>) {
 
 /// Tests two restarts of a node that joins a cluster:
 ///
-/// - The cluster adds the node, but the node dies before it has any data. Running the same command again must finish the join.
+/// - The cluster adds the node, but the node dies before it has any data. Running the same command
+///   again must finish the join.
 /// - After the join, the node must be able to restart without `--join`.
 ///
 /// Known bugs Q15 and Q19.
@@ -418,12 +502,15 @@ fn a_server_that_dies_while_it_joins_is_started_again_by_the_same_command() {
     let data = dir.path().join("joined").to_string_lossy().into_owned();
     let listens = ["--data-dir", &data, "--listen-api", "127.0.0.1:0", "--listen-peer"];
     // No other test uses this loopback address, so the peer port stays free while the node is down.
-    let any_port = if TcpListener::bind("127.78.0.1:0").is_ok() { "127.78.0.1:0" } else { "127.0.0.1:0" };
+    let any_port =
+        if TcpListener::bind("127.78.0.1:0").is_ok() { "127.78.0.1:0" } else { "127.0.0.1:0" };
     let joins = [&["server", "--join", &lost.address], &listens[..], &[any_port]].concat();
     drop(start_until(&joins, "the join request may have been applied"));
     let last_word = |output: &[String]| {
-        let word = |of: &str| output.last().and_then(|line| line.split(of).nth(1)).map(str::to_owned);
-        let (endpoint, peer) = (word("clients ").expect("an address"), word("peers ").expect("an address"));
+        let word =
+            |of: &str| output.last().and_then(|line| line.split(of).nth(1)).map(str::to_owned);
+        let (endpoint, peer) =
+            (word("clients ").expect("an address"), word("peers ").expect("an address"));
         let endpoint = endpoint.split(',').next().expect("it has a first part");
         quorate(&["--endpoint", endpoint, "get", "lifecycle/a"]).check(0, &["out:Init"]);
         let status = dev.run(&["cluster", "status"]);
@@ -435,12 +522,13 @@ fn a_server_that_dies_while_it_joins_is_started_again_by_the_same_command() {
     let peer = last_word(&output);
     drop(server);
     // The other nodes know the old address, so the node must listen there again.
-    let (_server, output) = start_until(&[&["server"], &listens[..], &[&peer]].concat(), "clients http://");
+    let (_server, output) =
+        start_until(&[&["server"], &listens[..], &[&peer]].concat(), "clients http://");
     last_word(&output);
 }
 
-/// A node that crashed while it was joining a cluster must refuse to start without `--join`. Otherwise it would create a separate cluster and accept
-/// writes there. Known bug Q15.
+/// A node that crashed while it was joining a cluster must refuse to start without `--join`.
+/// Otherwise it would create a separate cluster and accept writes there. Known bug Q15.
 #[test]
 fn an_interrupted_join_does_not_bootstrap_a_new_cluster() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -449,7 +537,8 @@ fn an_interrupted_join_does_not_bootstrap_a_new_cluster() {
     let listens = ["--listen-api", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0"];
     let arguments = [&["server", "--data-dir", &data], &listens[..]].concat();
     quorate(&arguments).check(1, &["err:was joining a cluster", "err:--join"]);
-    // `--join` cannot be combined with `cluster.members`. So if that setting is present, the hint must say to remove it.
+    // `--join` cannot be combined with `cluster.members`. So if that setting is present, the hint
+    // must say to remove it.
     let members = ["--set", "cluster.members=1=127.0.0.1:1,2=127.0.0.1:2"];
     quorate(&[&arguments[..], &members].concat()).check(2, &["err:remove cluster.members"]);
 }

@@ -1,4 +1,5 @@
-//! Tests of the CLI that need no cluster: help, usage errors, local checks, shell completions, and the behaviour when no node responded.
+//! Tests of the CLI that need no cluster: help, usage errors, local checks, shell completions, and
+//! the behaviour when no node responded.
 
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -9,12 +10,14 @@ use tokio::net::TcpSocket;
 
 use crate::support::run::{Run, binary, quorate, write};
 
-/// Regression test: with `QUORATE_ENDPOINTS` set, the usage line showed `--endpoint <URL,...>` as if it were required.
+/// Regression test: with `QUORATE_ENDPOINTS` set, the usage line showed `--endpoint <URL,...>` as
+/// if it were required.
 #[test]
 fn the_usage_line_does_not_name_flags_that_the_environment_sets() {
     let run = |arguments: &[&str], timeout: &str| {
         let mut command = binary(arguments);
-        let command = command.env("QUORATE_ENDPOINTS", "127.0.0.1:1").env("QUORATE_TIMEOUT", timeout);
+        let command =
+            command.env("QUORATE_ENDPOINTS", "127.0.0.1:1").env("QUORATE_TIMEOUT", timeout);
         Run::of(&command.output().expect("the binary runs"))
     };
     let usage = run(&["get"], "5s");
@@ -41,10 +44,22 @@ fn check_reports_every_error_with_its_location() {
     let run = quorate(&["check", &good, &bad]);
     run.check(
         1,
-        &["err:colour", "err:Opne", "err:Open", "err:bad.toml:5", "err:bad.toml:8", "err:^", "out:invalid"],
+        &[
+            "err:colour",
+            "err:Opne",
+            "err:Open",
+            "err:bad.toml:5",
+            "err:bad.toml:8",
+            "err:^",
+            "out:invalid",
+        ],
     );
     let report = quorate(&["check", &bad, "-o", "json"]);
-    assert_eq!(report.check(1, &[]).json()[0]["errors"].as_array().map(Vec::len), Some(2), "{report:#?}");
+    assert_eq!(
+        report.check(1, &[]).json()[0]["errors"].as_array().map(Vec::len),
+        Some(2),
+        "{report:#?}"
+    );
     let lonely = write(
         dir.path(),
         "lonely.toml",
@@ -75,21 +90,26 @@ fn check_reports_every_error_with_its_location() {
 #[test]
 fn completions_exist_for_each_shell() {
     for shell in ["bash", "zsh", "fish"] {
-        quorate(&["completions", shell]).check(0, &["out:quorate", "out:propose", "out:expect-revision"]);
+        quorate(&["completions", shell])
+            .check(0, &["out:quorate", "out:propose", "out:expect-revision"]);
     }
     quorate(&["completions", "cmd"]).check(2, &["err:bash"]);
 }
 
 #[test]
 fn connection_refused_exits_with_6_and_a_hint() {
-    // The socket is bound but does not listen, so connections are refused and no other program gets the port.
+    // The socket is bound but does not listen, so connections are refused and no other program gets
+    // the port.
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
     let address = socket.local_addr().expect("a bound socket has an address").to_string();
     let output = format!("err:cannot connect to {address}: connection refused");
-    for command in
-        [&["machine", "list"][..], &["get", "a/b"], &["propose", "a/b", "start"], &["cluster", "status"]]
-    {
+    for command in [
+        &["machine", "list"][..],
+        &["get", "a/b"],
+        &["propose", "a/b", "start"],
+        &["cluster", "status"],
+    ] {
         let arguments = [&["--endpoint", &address], command].concat();
         let run = quorate(&arguments);
         run.check(6, &[&output, "err:is `quorate dev`", "err:QUORATE_ENDPOINTS"]);
@@ -105,15 +125,20 @@ fn an_import_retries_until_its_timeout() {
     let address = socket.local_addr().expect("a bound socket has an address").to_string();
     let dir = tempfile::tempdir().expect("a directory");
     let file = write(dir.path(), "rows.csv", "id,event\na,start\n");
-    let arguments = ["--endpoint", &address, "import", &file, "--machine", "lifecycle", "--timeout"];
+    let arguments =
+        ["--endpoint", &address, "import", &file, "--machine", "lifecycle", "--timeout"];
     // Regression test: an import waited for a minute without any message.
     let waiting = "err:waiting: no node responded: cannot connect to";
-    for (timeout, words) in [("10ms", "err:no response for"), ("4", waiting), ("4s", "err:see --timeout")] {
-        quorate(&[&arguments[..], &[timeout]].concat()).check(6, &[words, "err:connection refused"]);
+    for (timeout, words) in
+        [("10ms", "err:no response for"), ("4", waiting), ("4s", "err:see --timeout")]
+    {
+        quorate(&[&arguments[..], &[timeout]].concat())
+            .check(6, &[words, "err:connection refused"]);
     }
 }
 
-/// A node that hangs: it accepts connections and never responds. Returns its address and the first lines of all requests so far.
+/// A node that hangs: it accepts connections and never responds. Returns its address and the first
+/// lines of all requests so far.
 fn hanging_node() -> (String, Arc<Mutex<Vec<String>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("a bound socket has an address").to_string();
@@ -135,24 +160,46 @@ fn hanging_node() -> (String, Arc<Mutex<Vec<String>>>) {
     (address, requests)
 }
 
-/// Regression test: `import` with a timeout of 5 s ended after 20 s, because each call to a hanging node had its own timeout of 12 s.
+/// Regression test: `import` with a timeout of 5 s ended after 20 s, because each call to a hanging
+/// node had its own timeout of 12 s.
 #[test]
 fn no_call_outlasts_the_import_timeout() {
     let (address, _) = hanging_node();
     let dir = tempfile::tempdir().expect("a directory");
     let file = write(dir.path(), "rows.csv", "id,event\na,start\n");
-    let run = quorate(&["--endpoint", &address, "import", &file, "--machine", "lifecycle", "--timeout", "1"]);
+    let run = quorate(&[
+        "--endpoint",
+        &address,
+        "import",
+        &file,
+        "--machine",
+        "lifecycle",
+        "--timeout",
+        "1",
+    ]);
     run.check(6, &["err:no response for", "err:did not respond within"]);
-    let within = run.stderr.split("did not respond within ").nth(1).and_then(|rest| rest.split(' ').next());
-    let within = within.and_then(|ms| ms.parse::<u64>().ok()).expect("the message has the time in ms");
+    let within =
+        run.stderr.split("did not respond within ").nth(1).and_then(|rest| rest.split(' ').next());
+    let within =
+        within.and_then(|ms| ms.parse::<u64>().ok()).expect("the message has the time in ms");
     assert!(within <= 1_000, "{run:#?}");
 }
 
-/// Regression test: `list --timeout 2s` took 4 s. After the timeout, the command sent another request, only to build a hint for the error message.
+/// Regression test: `list --timeout 2s` took 4 s. After the timeout, the command sent another
+/// request, only to build a hint for the error message.
 #[test]
 fn a_list_that_times_out_sends_no_further_request() {
     let (address, requests) = hanging_node();
-    let run = quorate(&["--endpoint", &address, "--timeout", "3s", "list", "lifecycle", "--state", "Init"]);
+    let run = quorate(&[
+        "--endpoint",
+        &address,
+        "--timeout",
+        "3s",
+        "list",
+        "lifecycle",
+        "--state",
+        "Init",
+    ]);
     run.check(6, &["err:did not respond within"]);
     let requests = requests.lock().expect("no panic holds it").clone();
     assert!(!requests.is_empty(), "the node got the request");
@@ -173,7 +220,9 @@ fn a_stalled_command_explains_the_wait_and_times_out() {
         .spawn()
         .expect("the binary runs");
     let mut line = String::new();
-    BufReader::new(child.stderr.take().expect("it is a pipe")).read_line(&mut line).expect("a line comes");
+    BufReader::new(child.stderr.take().expect("it is a pipe"))
+        .read_line(&mut line)
+        .expect("a line comes");
     assert!(
         line.starts_with(&format!("waiting: no node responded: {address} did not respond within")),
         "{line}"
@@ -185,8 +234,11 @@ fn a_stalled_command_explains_the_wait_and_times_out() {
 #[test]
 fn a_closed_pipe_is_not_an_error() {
     for arguments in [&["completions", "bash"][..], &["--help"], &["config", "dump"]] {
-        let mut child =
-            binary(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary runs");
+        let mut child = binary(arguments)
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("the binary runs");
         drop(child.stdout.take());
         let output = child.wait_with_output().expect("it ends");
         Run::of(&output).check(0, &[]);
@@ -210,8 +262,12 @@ fn a_world_writable_data_directory_gets_a_warning() {
     let address = taken.local_addr().expect("a bound socket has an address").to_string();
     let start = || quorate(&["server", "--data-dir", &path, "--listen-api", &address]);
     assert!(!start().check(1, &["err:the port is in use"]).stderr.contains("chmod"));
-    std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o777)).expect("it is ours");
-    start().check(1, &["err:is writable by other users", "err:mode 0777", &format!("err:chmod 700 {path}")]);
+    std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o777))
+        .expect("it is ours");
+    start().check(
+        1,
+        &["err:is writable by other users", "err:mode 0777", &format!("err:chmod 700 {path}")],
+    );
 }
 
 #[test]
@@ -219,11 +275,19 @@ fn settings_are_dumped_with_their_origin() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = write(dir.path(), "quorate.toml", "[listen]\napi = \"127.0.0.1:7777\"\n");
     let run = quorate(&["config", "dump", "--config", &file, "--set", "timeouts.shutdown=3s"]);
-    run.check(0, &["out:127.0.0.1:7777", "out:quorate.toml:2", "out:--set timeouts.shutdown", "out:default"]);
+    run.check(
+        0,
+        &["out:127.0.0.1:7777", "out:quorate.toml:2", "out:--set timeouts.shutdown", "out:default"],
+    );
     let json = quorate(&["config", "dump", "-o", "json", "--log-level", "debug"]);
     let settings = json.check(0, &[]).json();
-    let level = settings.as_array().and_then(|all| all.iter().find(|one| one["key"] == "log.level"));
-    assert_eq!(level.map(|one| one["origin"].clone()), Some("flag --log-level".into()), "{json:#?}");
+    let level =
+        settings.as_array().and_then(|all| all.iter().find(|one| one["key"] == "log.level"));
+    assert_eq!(
+        level.map(|one| one["origin"].clone()),
+        Some("flag --log-level".into()),
+        "{json:#?}"
+    );
 }
 
 #[test]
@@ -250,12 +314,22 @@ fn rejected_rows_never_replace_the_imported_file() {
     assert_eq!(std::fs::read_to_string(&import).expect("read"), "id,event\na,start\n");
 }
 
-/// Regression test: if the present filter could not be read, `webhook set` replaced it by an empty filter, and the webhook got all changes.
+/// Regression test: if the present filter could not be read, `webhook set` replaced it by an empty
+/// filter, and the webhook got all changes.
 #[test]
 fn a_webhook_is_not_changed_if_its_filter_cannot_be_read() {
     let (address, requests) = hanging_node();
-    quorate(&["--endpoint", &address, "--timeout", "1s", "webhook", "set", "mail", "http://localhost/mail"])
-        .check(6, &[]);
+    quorate(&[
+        "--endpoint",
+        &address,
+        "--timeout",
+        "1s",
+        "webhook",
+        "set",
+        "mail",
+        "http://localhost/mail",
+    ])
+    .check(6, &[]);
     let requests = requests.lock().expect("no panic holds it").clone();
     assert!(requests.iter().all(|line| line.starts_with("GET ")), "{requests:#?}");
 }

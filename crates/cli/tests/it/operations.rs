@@ -1,4 +1,5 @@
-//! Situations that operators meet: moved hosts, restores with TLS, partial partitions and expiring certificates.
+//! Situations that operators meet: moved hosts, restores with TLS, partial partitions and expiring
+//! certificates.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
@@ -34,10 +35,13 @@ fn settled(server: &Server, flags: &[&str], voters: usize) -> Vec<u64> {
             .collect()
     };
     let status = || server.run(&[flags, &["cluster", "status", "-o", "json"]].concat());
-    ids(&eventually(status, |run| run.code == 0 && run.json()["leader"].is_u64() && ids(run).len() == voters))
+    ids(&eventually(status, |run| {
+        run.code == 0 && run.json()["leader"].is_u64() && ids(run).len() == voters
+    }))
 }
 
-/// Waits until `quorate doctor` reports exactly these codes, and returns the texts. The disks of a busy host may be slow.
+/// Waits until `quorate doctor` reports exactly these codes, and returns the texts. The disks of a
+/// busy host may be slow.
 fn diagnosed(doctor: impl Fn(&[&str]) -> Run, codes: &[&str]) -> String {
     let findings = |run: &Run| -> Vec<Value> {
         let all = run.json()["findings"].as_array().cloned().expect("a list");
@@ -49,7 +53,8 @@ fn diagnosed(doctor: impl Fn(&[&str]) -> Run, codes: &[&str]) -> String {
     findings(&run).iter().map(|finding| finding["what"].to_string()).collect()
 }
 
-/// A free address on a loopback host of its own, so that no other test takes the port while its node is down.
+/// A free address on a loopback host of its own, so that no other test takes the port while its
+/// node is down.
 fn address(host: u8) -> String {
     let [.., high, low] = std::process::id().to_be_bytes();
     let listener = TcpListener::bind((Ipv4Addr::new(127, host, high, low), 0));
@@ -134,10 +139,14 @@ fn after_a_restore_the_existing_certificates_join_in_any_order_on_new_hosts() {
     };
     let others = [join(3), join(2)];
     assert_eq!(settled(&others[1], &client, 3), [1, 2, 3]);
-    others[1].run(&[&client[..], &["propose", "lifecycle/a", "start"]].concat()).check(0, &["out:Running"]);
+    others[1]
+        .run(&[&client[..], &["propose", "lifecycle/a", "start"]].concat())
+        .check(0, &["out:Running"]);
 
-    quorate(&[&restore[..], &[&at("other"), "--id", "0"]].concat()).check(2, &["err:invalid node id"]);
-    quorate(&[&restore[..], &[&at("other"), "--id", "3"]].concat()).check(0, &["out:n3 as its only member"]);
+    quorate(&[&restore[..], &[&at("other"), "--id", "0"]].concat())
+        .check(2, &["err:invalid node id"]);
+    quorate(&[&restore[..], &[&at("other"), "--id", "3"]].concat())
+        .check(0, &["out:n3 as its only member"]);
 }
 
 #[test]
@@ -169,7 +178,8 @@ fn doctor_names_two_voters_another_cluster_a_dead_endpoint_and_a_rejected_node()
     let at = |name: &str| path(dir.path(), name);
     let first = Server::start(&["--data-dir", &at("1")]);
     let peer = address(40);
-    let second = Server::start_on("127.0.0.1:0", &peer, &["--data-dir", &at("2"), "--join", &first.api]);
+    let second =
+        Server::start_on("127.0.0.1:0", &peer, &["--data-dir", &at("2"), "--join", &first.api]);
     diagnosed(|doctor| first.run(doctor), &["two_voters"]);
     let with = |other: &str, doctor: &[&str]| {
         quorate(&[&["--endpoint", &format!("{},{other}", first.api)], doctor].concat())
@@ -207,11 +217,15 @@ fn doctor_and_the_metrics_show_an_expiring_certificate_until_it_is_renewed() {
     run(&["debug", "zip", "--timeout", "60s", "--file", &archive]).check(0, &[]);
     let archive = String::from_utf8_lossy(&std::fs::read(archive).expect("a file")).into_owned();
     let days_left = |certificate: &str| {
-        let series =
-            format!("quorate_certificate_expiry_timestamp_seconds{{certificate=\"{certificate}\"}} ");
-        let expiry: u64 =
-            archive.lines().find_map(|line| line.strip_prefix(&series)?.parse().ok()).expect("a sample");
-        (expiry - std::time::UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs()).div_ceil(86_400)
+        let series = format!(
+            "quorate_certificate_expiry_timestamp_seconds{{certificate=\"{certificate}\"}} "
+        );
+        let expiry: u64 = archive
+            .lines()
+            .find_map(|line| line.strip_prefix(&series)?.parse().ok())
+            .expect("a sample");
+        (expiry - std::time::UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs())
+            .div_ceil(86_400)
     };
     assert_eq!([days_left("node"), days_left("ca")], [3, 3_650]);
 
@@ -224,13 +238,15 @@ fn the_nodes_of_a_healthy_cluster_report_equal_checksums_that_follow_the_state()
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(3, dir.path());
     let checksum_after = |id: &str| {
-        let index = dev.run(&["create", &format!("lifecycle/{id}"), "-o", "json"]).json()["index"].as_u64();
+        let index =
+            dev.run(&["create", &format!("lifecycle/{id}"), "-o", "json"]).json()["index"].as_u64();
         let checksum = |run: &Run, node: usize| run.json()["members"][node]["checksum"].clone();
         let agree = |run: &Run| {
             checksum(run, 0)["index"].as_u64() >= index
                 && (1..3).all(|node| checksum(run, node) == checksum(run, 0))
         };
-        checksum(&eventually(|| dev.run(&["cluster", "status", "-o", "json"]), agree), 0)["value"].clone()
+        checksum(&eventually(|| dev.run(&["cluster", "status", "-o", "json"]), agree), 0)["value"]
+            .clone()
     };
     assert_ne!(checksum_after("a"), checksum_after("b"));
 }

@@ -35,13 +35,15 @@ fn import_keeps_a_file_that_holds_no_rejected_rows() {
     let dir = tempfile::tempdir().expect("a directory");
     let rows = write(dir.path(), "rows.csv", "id,event\na,stop\n");
     let other = dir.path().join("other.csv");
-    let arguments = ["import", &rows, "--machine", "lifecycle", "--rejected", &other.to_string_lossy()];
+    let arguments =
+        ["import", &rows, "--machine", "lifecycle", "--rejected", &other.to_string_lossy()];
     check(dir.path(), "other.csv", &arguments, 2, "err:does not contain rejected rows");
 }
 
 #[test]
 fn dev_keeps_settings_that_it_has_not_written() {
     let dir = tempfile::tempdir().expect("a directory");
-    let arguments = ["dev", "--nodes", "1", "--api-port", "0", "--data-dir", &dir.path().to_string_lossy()];
+    let arguments =
+        ["dev", "--nodes", "1", "--api-port", "0", "--data-dir", &dir.path().to_string_lossy()];
     check(dir.path(), "n1.toml", &arguments, 1, "err:was not written by `quorate dev`");
 }

@@ -1,5 +1,5 @@
-//! A cluster loses two of its three nodes forever, and the last node becomes a new cluster (T22). If the old nodes return, the new cluster refuses them (T21,
-//! T23).
+//! A cluster loses two of its three nodes forever, and the last node becomes a new cluster (T22).
+//! If the old nodes return, the new cluster refuses them (T21, T23).
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -24,17 +24,24 @@ fn a_survivor_becomes_a_new_cluster_that_refuses_old_nodes() {
     }
     let (n1, n2, n3, new) = (at("data/n1"), at("data/n2"), at("data/n3"), at("new"));
     quorate(&["recover", &n1]).check(1, &["err:in use", "out:unusable"]);
-    // Node 1 may still lack an acknowledged write, so wait until all nodes have applied all entries.
+    // Node 1 may still lack an acknowledged write, so wait until all nodes have applied all
+    // entries.
     dev.settle();
     dev.end("-INT");
 
-    quorate(&["recover", &n1, &n2, &n3]).check(1, &["err:no quorum is lost", "out:best", "out:1,2,3"]);
+    quorate(&["recover", &n1, &n2, &n3])
+        .check(1, &["err:no quorum is lost", "out:best", "out:1,2,3"]);
     quorate(&["recover", &n1, &n2]).check(1, &["err:start these nodes"]);
     std::fs::remove_dir_all(&n2).expect("node 2 is gone");
     let survey = quorate(&["recover", &n1]);
     survey.check(
         0,
-        &["out:best", "err:only n2 and n3 acknowledged", "err:Nothing was changed", "err:--give-up"],
+        &[
+            "out:best",
+            "err:only n2 and n3 acknowledged",
+            "err:Nothing was changed",
+            "err:--give-up",
+        ],
     );
     let old = cluster_of(&quorate(&["recover", &n1, "-o", "json"]));
     assert!(survey.stderr.contains(&old), "{survey:#?}");
@@ -44,10 +51,12 @@ fn a_survivor_becomes_a_new_cluster_that_refuses_old_nodes() {
     made.check(0, &["out:n1 as its only member", "err:recovered.toml"]);
     let again = quorate(&["recover", &n1, "--into", &new, "--give-up", &old]);
     assert_eq!(again.check(0, &[]).stdout, made.stdout, "the same call again changes nothing");
-    quorate(&["recover", &n1, "--into", &at("other"), "--give-up", &old]).check(1, &["err:TOMBSTONE"]);
+    quorate(&["recover", &n1, "--into", &at("other"), "--give-up", &old])
+        .check(1, &["err:TOMBSTONE"]);
     quorate(&["recover", &n1]).check(0, &["out:given up", "err:already recovered"]);
     // After the recovery, a node refuses to start with the old data directory.
-    let zombie = ["server", "--join", "127.0.0.1:1", "--data-dir", &n1, "--listen-api", "127.0.0.1:0"];
+    let zombie =
+        ["server", "--join", "127.0.0.1:1", "--data-dir", &n1, "--listen-api", "127.0.0.1:0"];
     quorate(&zombie).check(1, &["err:was replaced by cluster", "err:--join"]);
 
     let settings = format!("{new}/recovered.toml");
@@ -61,7 +70,8 @@ fn a_survivor_becomes_a_new_cluster_that_refuses_old_nodes() {
     let others = [join("second"), join("third")];
     for (server, id) in [(&first, "a"), (&others[0], "b"), (&others[1], "c")] {
         server.run(&["get", &format!("lifecycle/{id}")]).check(0, &["out:Running"]);
-        // The new cluster has the responses of the old one. So a retry gets the first response again and is not applied twice.
+        // The new cluster has the responses of the old one. So a retry gets the first response
+        // again and is not applied twice.
         server.run(&["create", &format!("lifecycle/{id}"), "--key", id]).check(0, &["out:Init"]);
         server.run(&["propose", &format!("lifecycle/{id}"), "stop"]).check(0, &["out:Stopped"]);
         server.run(&["history", &format!("lifecycle/{id}")]).check(0, &["out:3  "]);
@@ -73,34 +83,43 @@ fn a_survivor_becomes_a_new_cluster_that_refuses_old_nodes() {
     first.run(&["create", "lifecycle/d"]).check(0, &["out:Init"]);
 }
 
-/// Checks that `recover` refuses invalid input, such as the wrong cluster id, an existing target directory or damaged data.
+/// Checks that `recover` refuses invalid input, such as the wrong cluster id, an existing target
+/// directory or damaged data.
 fn refused(survivor: &str, new: &str, old: &str) {
     let other = "00000000000000000000000000000000";
     quorate(&["recover", survivor, "--into", new]).check(2, &["err:--give-up"]);
     quorate(&["recover", survivor, "--give-up", old]).check(2, &["err:--into"]);
-    quorate(&["recover", survivor, "--into", new, "--give-up", "yes"]).check(2, &["err:32 hex digits"]);
+    quorate(&["recover", survivor, "--into", new, "--give-up", "yes"])
+        .check(2, &["err:32 hex digits"]);
     quorate(&["recover", survivor, "--into", new, "--give-up", other])
         .check(1, &["err:not the cluster to give up"]);
-    quorate(&["recover", survivor, "--into", survivor, "--give-up", old]).check(1, &["err:already exists"]);
+    quorate(&["recover", survivor, "--into", survivor, "--give-up", old])
+        .check(1, &["err:already exists"]);
     quorate(&["recover", survivor, survivor]).check(1, &["err:in use"]);
     quorate(&["recover", survivor, "/does/not/exist"]).check(1, &["err:no such directory"]);
     let copy = format!("{survivor}-copy");
     let copied = Command::new("cp").args(["-r", survivor, &copy]).status().expect("cp runs");
     assert!(copied.success(), "the directory was not copied");
-    quorate(&["recover", survivor, &copy]).check(1, &["err:two of the directories belong to node 1"]);
-    // Flip one bit in a log entry. `recover` must then report the data directory as damaged, and fail.
+    quorate(&["recover", survivor, &copy])
+        .check(1, &["err:two of the directories belong to node 1"]);
+    // Flip one bit in a log entry. `recover` must then report the data directory as damaged, and
+    // fail.
     let segment = format!("{copy}/wal/0000000000000001.seg");
     let mut bytes = std::fs::read(&segment).expect("the segment is there");
     let word = b"lifecycle";
-    let at =
-        bytes.windows(word.len()).rposition(|window| window == word).expect("a command names its machine");
+    let at = bytes
+        .windows(word.len())
+        .rposition(|window| window == word)
+        .expect("a command names its machine");
     bytes[at] ^= 1;
     std::fs::write(&segment, bytes).expect("it can be written");
-    quorate(&["recover", &copy]).check(1, &["err:damaged entries: 1", "err:leave it out", "out:damaged"]);
+    quorate(&["recover", &copy])
+        .check(1, &["err:damaged entries: 1", "err:leave it out", "out:damaged"]);
     assert!(!Path::new(new).exists(), "nothing was made");
 }
 
-/// Checks that the new cluster refuses a node of the old cluster. The old node is restarted and connects to `first`, a node of the new cluster.
+/// Checks that the new cluster refuses a node of the old cluster. The old node is restarted and
+/// connects to `first`, a node of the new cluster.
 fn returns_and_is_refused(dir: &Path, data: &str, first: &Server) {
     let settings = write(
         dir,

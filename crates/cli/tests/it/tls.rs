@@ -21,8 +21,10 @@ fn tls_requires_a_valid_client_certificate() {
     let dir = tempfile::tempdir().expect("a directory");
     let [certs, other, data] = ["certs", "other", "data"].map(|name| path(dir.path(), name));
     for certs in [&certs, &other] {
-        cert(certs, &["init", "--domain", "orders"]).check(0, &["err:ca.key", "err:quorate cert node"]);
-        cert(certs, &["client", "alice"]).check(0, &["out:client-alice", "err:export QUORATE_CERTS="]);
+        cert(certs, &["init", "--domain", "orders"])
+            .check(0, &["err:ca.key", "err:quorate cert node"]);
+        cert(certs, &["client", "alice"])
+            .check(0, &["out:client-alice", "err:export QUORATE_CERTS="]);
     }
     cert(&certs, &["init"]).check(1, &["err:already contains a CA"]);
     cert(&certs, &["node", "1=node.example,10.1.2.3", "x"]).check(2, &["err:invalid node `x`"]);

@@ -16,10 +16,14 @@ fn the_tour() {
     let run = |arguments: &[&str]| dev.run(arguments);
 
     run(&["create", "lifecycle/job-1"]).check(0, &["out:lifecycle/job-1", "out:Init"]);
-    run(&["create", "lifecycle/job-1"]).check(4, &["out:exists", "err:quorate get lifecycle/job-1"]);
-    run(&["propose", "lifecycle/job-1", "start"]).check(0, &["out:committed", "out:Init", "out:Running"]);
-    run(&["propose", "lifecycle/job-1", "reset"]).check(3, &["out:no_transition", "out:stop", "err:Running"]);
-    run(&["propose", "lifecycle/job-1", "strat"]).check(3, &["out:unknown_event", "err:did you mean"]);
+    run(&["create", "lifecycle/job-1"])
+        .check(4, &["out:exists", "err:quorate get lifecycle/job-1"]);
+    run(&["propose", "lifecycle/job-1", "start"])
+        .check(0, &["out:committed", "out:Init", "out:Running"]);
+    run(&["propose", "lifecycle/job-1", "reset"])
+        .check(3, &["out:no_transition", "out:stop", "err:Running"]);
+    run(&["propose", "lifecycle/job-1", "strat"])
+        .check(3, &["out:unknown_event", "err:did you mean"]);
     run(&["propose", "lifecycle/job-1", "--to", "Stoped"]).check(3, &["err:did you mean"]);
     run(&["propose", "lifecycle/job-1", "stop", "--expect-revision", "9"])
         .check(4, &["out:conflict", "err:quorate get lifecycle/job-1"]);
@@ -47,12 +51,21 @@ fn the_tour() {
     run(&["list", "lifecycle", "--state", "Stoped"]).check(2, &["err:Stopped"]);
     run(&["count", "lifecycle"]).check(0, &["out:Init", "out:Stopped", "out:(all)"]);
     let count = run(&["count", "lifecycle", "-o", "json"]);
-    assert_eq!(count.json()["states"], json!({"Init": 0, "Running": 0, "Stopped": 1}), "{count:#?}");
+    assert_eq!(
+        count.json()["states"],
+        json!({"Init": 0, "Running": 0, "Stopped": 1}),
+        "{count:#?}"
+    );
     let history = run(&["history", "lifecycle/job-1", "-o", "jsonl"]);
     let records = history.stdout.lines().map(serde_json::from_str::<serde_json::Value>);
-    let outcomes =
-        records.map(|record| record.expect("a line is JSON")["outcome"].clone()).collect::<Vec<_>>();
-    assert_eq!(outcomes.iter().filter(|outcome| *outcome == "committed").count(), 2, "{history:#?}");
+    let outcomes = records
+        .map(|record| record.expect("a line is JSON")["outcome"].clone())
+        .collect::<Vec<_>>();
+    assert_eq!(
+        outcomes.iter().filter(|outcome| *outcome == "committed").count(),
+        2,
+        "{history:#?}"
+    );
     run(&["history", "lifecycle/job-1"])
         .check(0, &["out:created", "out:rejected: no_transition", r#"out:{"by":"ann"}"#]);
 
@@ -67,7 +80,8 @@ fn the_tour() {
         }
     };
     transfer(&["2"]).check(0, &["out:n2", "out:leader"]);
-    run(&["cluster", "transfer", "9"]).check(3, &["err:not a voter", "err:`quorate cluster status`"]);
+    run(&["cluster", "transfer", "9"])
+        .check(3, &["err:not a voter", "err:`quorate cluster status`"]);
     let moved = transfer(&["3", "-o", "json"]);
     assert_eq!(moved.check(0, &[]).json(), json!({ "leader": 3 }), "{moved:#?}");
 
@@ -91,7 +105,8 @@ fn the_tour() {
 fn queue_and_webhook_commands() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
-    let steps = r#"{"steps": [{"machine": "lifecycle", "id": "a"}, {"machine": "lifecycle", "id": "b"}]}"#;
+    let steps =
+        r#"{"steps": [{"machine": "lifecycle", "id": "a"}, {"machine": "lifecycle", "id": "b"}]}"#;
     let steps = write(dir.path(), "steps.json", steps);
     let commands = [
         "transact STEPS",
@@ -108,7 +123,10 @@ fn queue_and_webhook_commands() {
     ];
     let transcript = commands.map(|command| {
         let run = dev.run(
-            &command.split(' ').map(|word| if word == "STEPS" { &steps } else { word }).collect::<Vec<_>>(),
+            &command
+                .split(' ')
+                .map(|word| if word == "STEPS" { &steps } else { word })
+                .collect::<Vec<_>>(),
         );
         format!("$ quorate {command}\n{}{}exit {}\n", run.stdout, run.stderr, run.code)
     });
@@ -126,12 +144,14 @@ fn a_repeated_key_replays_the_first_response() {
     let second = dev.run(&propose);
     assert_eq!(first.check(0, &[]).json(), second.check(0, &[]).json());
     dev.run(&["propose", "lifecycle/k", "stop", "--key", "once"]).check(4, &["err:key"]);
-    // Regression test: the hint for a reused key suggested `quorate get` for an instance that did not exist.
+    // Regression test: the hint for a reused key suggested `quorate get` for an instance that did
+    // not exist.
     dev.run(&["create", "lifecycle/other", "--key", "once"]).check(4, &["err:choose a new key"]);
     assert_eq!(dev.run(&["get", "lifecycle/k", "-o", "json"]).json()["revision"], 2);
 }
 
-/// Regression test: the hint for an unknown event listed the events of the newest definition, not those of the instance's version.
+/// Regression test: the hint for an unknown event listed the events of the newest definition, not
+/// those of the instance's version.
 #[test]
 fn the_unknown_event_hint_uses_the_version_of_the_instance() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -158,7 +178,8 @@ fn explain_shows_each_step_on_every_node() {
     loop {
         let (mut forwarded, mut terms) = (0, Vec::new());
         for (endpoint, event) in dev.endpoints.split(',').zip(["start", "stop", "reset"]) {
-            let run = dev.run(&["propose", "lifecycle/e", event, "--explain", "--endpoint", endpoint]);
+            let run =
+                dev.run(&["propose", "lifecycle/e", event, "--explain", "--endpoint", endpoint]);
             run.check(
                 0,
                 &[
@@ -170,7 +191,8 @@ fn explain_shows_each_step_on_every_node() {
                 ],
             );
             forwarded += usize::from(run.stdout.contains("forwarded to the leader"));
-            let entry = run.stdout.split("appended as entry ").nth(1).expect("it was found just now");
+            let entry =
+                run.stdout.split("appended as entry ").nth(1).expect("it was found just now");
             terms.push(entry.split(':').next().expect("term:index").to_owned());
         }
         // On a slow host the leader may change between the proposals. Then the test tries again.
@@ -224,11 +246,15 @@ fn control_characters_are_escaped() {
     for arguments in runs {
         let run = dev.run(arguments);
         let hidden = |c: char| c != '\n' && (c.is_control() || c == '\u{202e}');
-        assert!(!run.stdout.contains(hidden) && !run.stderr.contains(hidden), "{arguments:?} {run:?}");
+        assert!(
+            !run.stdout.contains(hidden) && !run.stderr.contains(hidden),
+            "{arguments:?} {run:?}"
+        );
     }
     let machines = dev.run(&["machine", "list", "-o", "json"]).json();
     assert_eq!(machines["machines"][0]["description"], evil, "JSON stays the same document");
-    dev.run(&["machine", "list", "--limit", "1"]).check(0, &["out:\\u{1b}]0;owned", "err:raise --limit"]);
+    dev.run(&["machine", "list", "--limit", "1"])
+        .check(0, &["out:\\u{1b}]0;owned", "err:raise --limit"]);
 }
 
 #[test]
@@ -255,7 +281,8 @@ fn dev_explains_startup_failures() {
     let path = dir.path().to_string_lossy().into_owned();
     quorate(&["dev", "--nodes", "1", "--api-port", "0", "--data-dir", &path])
         .check(1, &["err:another `quorate dev`", &format!("err:{path}")]);
-    quorate(&["dev", "--nodes", "3", "--api-port", "0", "--data-dir", &path]).check(1, &["err:--nodes 1"]);
+    quorate(&["dev", "--nodes", "3", "--api-port", "0", "--data-dir", &path])
+        .check(1, &["err:--nodes 1"]);
     let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = taken.local_addr().expect("a bound socket has an address").port().to_string();
     let other = tempfile::tempdir().expect("a directory");
@@ -265,12 +292,14 @@ fn dev_explains_startup_failures() {
     let file = dir.path().join("file");
     std::fs::write(&file, "no directory").expect("the test's directory can be written");
     let file = file.to_string_lossy().into_owned();
-    quorate(&["dev", "--nodes", "1", "--api-port", "0", "--data-dir", &file]).check(1, &["err:file"]);
+    quorate(&["dev", "--nodes", "1", "--api-port", "0", "--data-dir", &file])
+        .check(1, &["err:file"]);
     drop(dev);
     let three = tempfile::tempdir().expect("a directory");
     drop(Dev::start(3, three.path()));
     let three = three.path().to_string_lossy().into_owned();
-    quorate(&["dev", "--nodes", "1", "--api-port", "0", "--data-dir", &three]).check(1, &["err:--nodes 3"]);
+    quorate(&["dev", "--nodes", "1", "--api-port", "0", "--data-dir", &three])
+        .check(1, &["err:--nodes 3"]);
 }
 
 #[test]

@@ -68,7 +68,8 @@ impl fmt::Debug for SigningKey {
 }
 
 impl SigningKey {
-    /// Generates a key for the principal `name`. Register it with [`Client::add_key`](crate::Client::add_key).
+    /// Generates a key for the principal `name`. Register it with
+    /// [`Client::add_key`](crate::Client::add_key).
     ///
     /// # Errors
     ///
@@ -116,9 +117,11 @@ impl SigningKey {
         self.file.cluster = cluster;
     }
 
-    /// Signs a proposal. `key` is its idempotency key, and `until_ms` its expiry in milliseconds since the Unix epoch.
+    /// Signs a proposal. `key` is its idempotency key, and `until_ms` its expiry in milliseconds
+    /// since the Unix epoch.
     ///
-    /// Signing is deterministic, so the cluster treats a proposal signed again with the same arguments as a retry.
+    /// Signing is deterministic, so the cluster treats a proposal signed again with the same
+    /// arguments as a retry.
     pub fn sign(
         &self,
         machine: &str,
@@ -155,10 +158,14 @@ mod tests {
         assert_eq!(secret.len(), 64);
         let changed = |to: &str| good.replace(&secret, to);
         let long = format!("{secret}00");
-        for bad in [&secret[..62], &long, &secret.replace(&secret[..1], "g"), &format!("{secret}\\u")] {
+        for bad in
+            [&secret[..62], &long, &secret.replace(&secret[..1], "g"), &format!("{secret}\\u")]
+        {
             assert_eq!(SigningKey::parse(&changed(bad)).err(), Some(KeyError::InvalidFile));
         }
         assert_eq!(SigningKey::parse(&good[..good.len() / 2]).err(), Some(KeyError::InvalidFile));
-        assert!(!format!("{:?}", SigningKey::parse(&good).expect("a valid file")).contains(&secret));
+        assert!(
+            !format!("{:?}", SigningKey::parse(&good).expect("a valid file")).contains(&secret)
+        );
     }
 }

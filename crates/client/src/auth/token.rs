@@ -4,7 +4,8 @@ use hyper::header::HeaderValue;
 
 use crate::error::ConfigError;
 
-/// A bearer token from `quorate token create`. It is only sent over TLS or to a loopback address, and `Debug` hides it.
+/// A bearer token from `quorate token create`. It is only sent over TLS or to a loopback address,
+/// and `Debug` hides it.
 #[derive(Clone, Debug)]
 pub struct Token(HeaderValue);
 
@@ -19,8 +20,8 @@ impl Token {
         if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(ConfigError::InvalidToken);
         }
-        let mut value =
-            HeaderValue::try_from(format!("Bearer {text}")).map_err(|_| ConfigError::InvalidToken)?;
+        let mut value = HeaderValue::try_from(format!("Bearer {text}"))
+            .map_err(|_| ConfigError::InvalidToken)?;
         value.set_sensitive(true);
         Ok(Token(value))
     }
@@ -48,7 +49,12 @@ mod tests {
     #[test]
     fn a_token_is_never_in_a_message() {
         let token = Token::parse("a-secret\n").expect("it is a token");
-        assert!(token.header().as_bytes() == b"Bearer a-secret" && !format!("{token:?}").contains("secret"));
-        assert!(!Token::parse("a secret").expect_err("it has a space").to_string().contains("secret"));
+        assert!(
+            token.header().as_bytes() == b"Bearer a-secret"
+                && !format!("{token:?}").contains("secret")
+        );
+        assert!(
+            !Token::parse("a secret").expect_err("it has a space").to_string().contains("secret")
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! One attempt: sends an `operation` to one endpoint through the `pool`, enforces the time and size limits, and classifies failures.
+//! One attempt: sends an `operation` to one endpoint through the `pool`, enforces the time and size
+//! limits, and classifies failures.
 
 mod operation;
 mod pool;
@@ -90,7 +91,8 @@ impl Transport {
         let timeout = time.left.map_or(self.request_timeout, |left| left.min(self.request_timeout));
         let deadline = Instant::now() + timeout;
         let timed_out = |_| AttemptErrorKind::TimedOut(timeout);
-        let head = timeout_at(deadline, self.request(endpoint, call, time)).await.map_err(timed_out)??;
+        let head =
+            timeout_at(deadline, self.request(endpoint, call, time)).await.map_err(timed_out)??;
         let mut response = RawResponse::new(endpoint, &head);
         let read = self.read_body(head, &mut response.body, last_received);
         match timeout_at(deadline, read).await.map_err(timed_out).flatten() {
@@ -134,9 +136,11 @@ impl Transport {
     ) -> Result<Response<Incoming>, AttemptErrorKind> {
         let mut url = endpoint.url(self.has_tls) + &call.path;
         if let Some(left) = time.left.filter(|_| call.sends_timeout) {
-            // The node times out first, so that its error, which says whether the write was accepted, still arrives.
+            // The node times out first, so that its error, which says whether the write was
+            // accepted, still arrives.
             let timeout = left.saturating_sub((left / 10).max(MIN_RESPONSE_TIME));
-            let _ = write!(url, "{}timeout={}ms", call.query_separator(), timeout.as_millis().max(1));
+            let _ =
+                write!(url, "{}timeout={}ms", call.query_separator(), timeout.as_millis().max(1));
         }
         let mut request = Request::builder().method(call.method.clone()).uri(url);
         if !call.is_read() {
@@ -157,7 +161,8 @@ impl Transport {
         self.pool.request(request).await.map_err(|error| pool::classify(&error))
     }
 
-    /// Appends the body of `response` to `body`. After an error or a cancellation, `body` holds what has arrived.
+    /// Appends the body of `response` to `body`. After an error or a cancellation, `body` holds
+    /// what has arrived.
     async fn read_body(
         &self,
         mut response: Response<Incoming>,
@@ -165,7 +170,8 @@ impl Transport {
         last_received: &LastReceived,
     ) -> Result<(), AttemptErrorKind> {
         while let Some(frame) = response.frame().await {
-            let frame = frame.map_err(|error| AttemptErrorKind::ConnectionLost(root_cause(&error)))?;
+            let frame =
+                frame.map_err(|error| AttemptErrorKind::ConnectionLost(root_cause(&error)))?;
             let data = frame.into_data().unwrap_or_default();
             if body.len() + data.len() > self.max_response_bytes {
                 return Err(AttemptErrorKind::ResponseTooLarge(self.max_response_bytes));
@@ -182,18 +188,24 @@ impl Transport {
 impl RawResponse {
     /// The head of `response`, with an empty body.
     fn new(endpoint: &Endpoint, response: &Response<Incoming>) -> RawResponse {
-        let content_type = response.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+        let content_type =
+            response.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
         RawResponse {
             endpoint: endpoint.authority().to_owned(),
             status: response.status().as_u16(),
-            is_problem: content_type.is_some_and(|value| value.starts_with("application/problem+json")),
-            is_leader: response.headers().get(QUORATE_IS_LEADER).map(|is_leader| is_leader == "true"),
+            is_problem: content_type
+                .is_some_and(|value| value.starts_with("application/problem+json")),
+            is_leader: response
+                .headers()
+                .get(QUORATE_IS_LEADER)
+                .map(|is_leader| is_leader == "true"),
             body: Vec::new(),
             truncated: None,
         }
     }
 
-    /// Turns the response into an error if a retry may help: the node is temporarily unavailable, or a proxy failed.
+    /// Turns the response into an error if a retry may help: the node is temporarily unavailable,
+    /// or a proxy failed.
     fn unless_transient(self) -> Result<RawResponse, AttemptErrorKind> {
         if !matches!(self.status, 429 | 500..=599) {
             return Ok(self);
@@ -210,7 +222,8 @@ impl RawResponse {
     }
 }
 
-/// Whether a retry may help. Never true for a write that was applied: a retry could fail differently and hide that fact.
+/// Whether a retry may help. Never true for a write that was applied: a retry could fail
+/// differently and hide that fact.
 pub(crate) fn is_transient(problem: &Problem) -> bool {
     problem.applied != WasApplied::Yes
         && matches!(

@@ -80,8 +80,11 @@ impl Operation {
     pub(crate) fn query(mut self, name: &str, value: Option<impl Display>) -> Operation {
         if let Some(value) = value {
             let separator = self.query_separator();
-            let _ =
-                write!(self.path, "{separator}{name}={}", utf8_percent_encode(&value.to_string(), RESERVED));
+            let _ = write!(
+                self.path,
+                "{separator}{name}={}",
+                utf8_percent_encode(&value.to_string(), RESERVED)
+            );
         }
         self
     }
@@ -111,8 +114,8 @@ impl Operation {
     }
 
     pub(crate) fn json(self, body: &impl Serialize) -> Result<Operation, ClientError> {
-        let body =
-            serde_json::to_vec(body).map_err(|error| ClientError::InvalidArgument(error.to_string()))?;
+        let body = serde_json::to_vec(body)
+            .map_err(|error| ClientError::InvalidArgument(error.to_string()))?;
         Ok(self.body("application/json", body))
     }
 

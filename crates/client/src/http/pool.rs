@@ -55,7 +55,9 @@ pub(super) fn classify(error: &legacy::Error) -> AttemptErrorKind {
     }
     match causes(error).find_map(|cause| cause.downcast_ref()).map(io::Error::kind) {
         Some(io::ErrorKind::ConnectionRefused) => AttemptErrorKind::ConnectionRefused,
-        Some(io::ErrorKind::TimedOut) => AttemptErrorKind::Unreachable("connect timed out".to_owned()),
+        Some(io::ErrorKind::TimedOut) => {
+            AttemptErrorKind::Unreachable("connect timed out".to_owned())
+        }
         Some(_) | None => AttemptErrorKind::Unreachable(root_cause(error)),
     }
 }

@@ -31,11 +31,13 @@ impl Client {
         self.call(&Operation::delete(&["v1", "principals", name]).options(&options)?).await
     }
 
-    /// Registers the public half of `key`, and stores the cluster id in `key`, because every signature covers it.
+    /// Registers the public half of `key`, and stores the cluster id in `key`, because every
+    /// signature covers it.
     pub async fn add_key(&self, key: &mut SigningKey) -> Result<PrincipalChanged, ClientError> {
         let body = AddKey { public_key: key.public_key() };
-        let changed: PrincipalChanged =
-            self.call(&Operation::put(&["v1", "principals", key.name(), "key"]).json(&body)?).await?;
+        let changed: PrincipalChanged = self
+            .call(&Operation::put(&["v1", "principals", key.name(), "key"]).json(&body)?)
+            .await?;
         key.set_cluster(changed.cluster.clone());
         Ok(changed)
     }

@@ -21,7 +21,8 @@ pub struct Download {
 impl Client {
     /// Starts downloading a backup that contains every write acknowledged before this call.
     ///
-    /// Choose a generous `idle_timeout`: the node may have to write a snapshot before it sends the first byte.
+    /// Choose a generous `idle_timeout`: the node may have to write a snapshot before it sends the
+    /// first byte.
     pub async fn backup(&self, idle_timeout: Duration) -> Result<Download, ClientError> {
         let (best, _) = self.best_status().await?;
         let operation = Operation::get(&["v1", "backup"]).without_timeout();
@@ -30,7 +31,11 @@ impl Client {
         for endpoint in &endpoints {
             let kind = match self.transport().open(endpoint, &operation, idle_timeout).await {
                 Ok(body) => {
-                    return Ok(Download { endpoint: endpoint.authority().to_owned(), body, idle_timeout });
+                    return Ok(Download {
+                        endpoint: endpoint.authority().to_owned(),
+                        body,
+                        idle_timeout,
+                    });
                 }
                 // Every other node would refuse the request too.
                 Err(AttemptErrorKind::Problem(status @ (400..=428 | 430..=499), problem)) => {

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use quorate_api::batch::{LineResult, BatchEnd, LineResponse, Mutation};
+use quorate_api::batch::{BatchEnd, LineResponse, LineResult, Mutation};
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 
@@ -14,16 +14,23 @@ use crate::operations::options::random_key;
 
 /// The maximum number of lines that [`Client::propose_all`] sends in one request.
 pub const MAX_BATCH_LEN: usize = 1_000;
-/// The maximum body size of a request from [`Client::propose_all`], in bytes. A longer line is sent by itself.
+/// The maximum body size of a request from [`Client::propose_all`], in bytes. A longer line is sent
+/// by itself.
 ///
-/// A node reads a batch in full before it responds, because some proxies drop request bytes once the response has begun. This size is well below the 1 MiB that nginx accepts by default, and uploads within the request timeout even on a slow link.
+/// A node reads a batch in full before it responds, because some proxies drop request bytes once
+/// the response has begun. This size is well below the 1 MiB that nginx accepts by default, and
+/// uploads within the request timeout even on a slow link.
 pub const MAX_BATCH_BYTES: usize = 256 << 10;
 
 /// Batches.
 impl Client {
     /// Sends many creations and proposals, and returns one result per line, in the same order.
     ///
-    /// The lines are split into consecutive requests of at most [`MAX_BATCH_LEN`] lines and [`MAX_BATCH_BYTES`]; the call timeout applies to each part. Lines that get a transient error or no response are retried, unless that could apply a line twice (it has no request id) or reorder the lines of an instance. If a line is left with a transient error, the later parts are not sent, so that they cannot overtake it; their lines fail with `not_ready`.
+    /// The lines are split into consecutive requests of at most [`MAX_BATCH_LEN`] lines and
+    /// [`MAX_BATCH_BYTES`]; the call timeout applies to each part. Lines that get a transient error
+    /// or no response are retried, unless that could apply a line twice (it has no request id) or
+    /// reorder the lines of an instance. If a line is left with a transient error, the later parts
+    /// are not sent, so that they cannot overtake it; their lines fail with `not_ready`.
     ///
     /// # Errors
     ///
@@ -68,7 +75,11 @@ impl Client {
         Ok(lines.into_iter().map(Line::into_response).collect())
     }
 
-    async fn send_part(&self, batch: &mut Batch<'_, '_>, attempts: &mut Attempts) -> Result<(), ClientError> {
+    async fn send_part(
+        &self,
+        batch: &mut Batch<'_, '_>,
+        attempts: &mut Attempts,
+    ) -> Result<(), ClientError> {
         while batch.pending().next().is_some() {
             self.send_pending(batch, attempts).await?;
         }
@@ -94,8 +105,8 @@ impl Client {
                 })?;
             Ok((response.endpoint, responses, end))
         });
-        let unknown =
-            attempts.unknown || parsed.as_ref().is_err_and(|error| error.applied() != WasApplied::No);
+        let unknown = attempts.unknown
+            || parsed.as_ref().is_err_and(|error| error.applied() != WasApplied::No);
         batch.pending().for_each(|line| line.unknown |= unknown);
         let (endpoint, responses, end) = parsed?;
         if responses.iter().any(|response| matches!(response, LineResult::Outcome(_))) {
@@ -103,7 +114,8 @@ impl Client {
         }
         batch.has_response |= !responses.is_empty();
         let end = end.map(|kind| AttemptError { endpoint: endpoint.clone(), kind });
-        let line_failure = batch.record(responses, end.as_ref()).map(|kind| AttemptError { endpoint, kind });
+        let line_failure =
+            batch.record(responses, end.as_ref()).map(|kind| AttemptError { endpoint, kind });
         match end.or(line_failure) {
             Some(AttemptError { endpoint, kind: AttemptErrorKind::Problem(status, problem) })
                 if !is_transient(&problem) =>
@@ -164,7 +176,8 @@ impl<'a> Batch<'_, 'a> {
         }
     }
 
-    /// Records the responses to the first pending lines; the rest failed with `end`. Returns the first transient error.
+    /// Records the responses to the first pending lines; the rest failed with `end`. Returns the
+    /// first transient error.
     fn record(
         &mut self,
         responses: Vec<LineResult>,
@@ -178,8 +191,10 @@ impl<'a> Batch<'_, 'a> {
             if first.is_none()
                 && let Some(problem) = line.transient_error()
             {
-                first =
-                    Some(AttemptErrorKind::Problem(problem.status_codes().status, Box::new(problem.clone())));
+                first = Some(AttemptErrorKind::Problem(
+                    problem.status_codes().status,
+                    Box::new(problem.clone()),
+                ));
             }
         }
         if first.is_some() {
@@ -214,13 +229,18 @@ impl<'a> Batch<'_, 'a> {
                 failures.iter().map(problem_of).collect()
             }
             ClientError::InvalidArgument(_) | ClientError::InvalidResponse { .. } => {
-                vec![Problem::new(ProblemCode::Other, error.to_string(), error.hint().unwrap_or_default())]
+                vec![Problem::new(
+                    ProblemCode::Other,
+                    error.to_string(),
+                    error.hint().unwrap_or_default(),
+                )]
             }
         };
         let problem = |problem: &Problem| LineResult::Problem(problem.clone());
         let refusal = problems.iter().find(|problem| !is_transient(problem));
         for line in self.pending() {
-            line.response = refusal.map(problem).or(line.response.take()).or(problems.first().map(problem));
+            line.response =
+                refusal.map(problem).or(line.response.take()).or(problems.first().map(problem));
             line.pending = false;
         }
     }
@@ -229,10 +249,12 @@ impl<'a> Batch<'_, 'a> {
 impl<'a> Line<'a> {
     fn new(line: &'a Mutation, generate_key: bool) -> Result<Line<'a>, ClientError> {
         let has_id = line.key.is_some() || line.request.is_some();
-        let keyed = (generate_key && !has_id).then(|| Mutation { key: Some(random_key()), ..line.clone() });
+        let keyed =
+            (generate_key && !has_id).then(|| Mutation { key: Some(random_key()), ..line.clone() });
         let json = serde_json::to_vec(keyed.as_ref().unwrap_or(line));
-        let mut json =
-            json.map_err(|error| ClientError::InvalidArgument(format!("a line is not valid JSON: {error}")))?;
+        let mut json = json.map_err(|error| {
+            ClientError::InvalidArgument(format!("a line is not valid JSON: {error}"))
+        })?;
         json.push(b'\n');
         let (instance, has_id) = ((&*line.machine, &*line.id), has_id || generate_key);
         Ok(Line { instance, json, has_id, pending: true, unknown: false, response: None })
@@ -245,8 +267,7 @@ impl<'a> Line<'a> {
         {
             response = LineResult::Problem(problem);
         }
-        self.unknown |=
-            matches!(&response, LineResult::Problem(problem) if problem.applied == WasApplied::Unknown);
+        self.unknown |= matches!(&response, LineResult::Problem(problem) if problem.applied == WasApplied::Unknown);
         self.response = Some(response);
         self.pending = self.transient_error().is_some() && (self.has_id || !self.unknown);
     }
@@ -261,21 +282,34 @@ impl<'a> Line<'a> {
     fn into_response(self) -> LineResult {
         let not_sent = || {
             let detail = "this line was not sent, because earlier lines have no outcome";
-            LineResult::Problem(Problem::new(ProblemCode::NotReady, detail, "send it again after them"))
+            LineResult::Problem(Problem::new(
+                ProblemCode::NotReady,
+                detail,
+                "send it again after them",
+            ))
         };
         match self.response.unwrap_or_else(not_sent) {
             LineResult::Problem(problem) if self.unknown && problem.applied == WasApplied::No => {
-                let detail =
-                    format!("an earlier attempt may have been applied (last error: {})", problem.detail);
+                let detail = format!(
+                    "an earlier attempt may have been applied (last error: {})",
+                    problem.detail
+                );
                 let hint = "read the instance, or retry with the same request id".to_owned();
-                LineResult::Problem(Problem { applied: WasApplied::Unknown, detail, hint, ..problem })
+                LineResult::Problem(Problem {
+                    applied: WasApplied::Unknown,
+                    detail,
+                    hint,
+                    ..problem
+                })
             }
             response @ (LineResult::Problem(_) | LineResult::Outcome(_)) => response,
         }
     }
 }
 
-/// Parses the response to `sent` lines. Returns the results of the first lines and, if some are missing, the reason. A wrong line number or end line fails the whole response, because no result can then be matched to its line.
+/// Parses the response to `sent` lines. Returns the results of the first lines and, if some are
+/// missing, the reason. A wrong line number or end line fails the whole response, because no result
+/// can then be matched to its line.
 fn parse(
     response: &mut RawResponse,
     sent: usize,
@@ -285,21 +319,29 @@ fn parse(
     }
     let mut responses = Vec::with_capacity(sent);
     // A final line without a newline is truncated.
-    for text in response.body.split_inclusive(|byte| *byte == b'\n').filter(|text| text.ends_with(b"\n")) {
+    for text in
+        response.body.split_inclusive(|byte| *byte == b'\n').filter(|text| text.ends_with(b"\n"))
+    {
         let count = responses.len() as u64;
         let error = match serde_json::from_slice(text) {
-            Ok(LineResponse { line, result: response }) if line == count + 1 && responses.len() < sent => {
+            Ok(LineResponse { line, result: response })
+                if line == count + 1 && responses.len() < sent =>
+            {
                 responses.push(response);
                 continue;
             }
             Ok(LineResponse { line, .. }) => {
-                return Err(format!("a response to line {line} follows {count} responses to {sent} lines"));
+                return Err(format!(
+                    "a response to line {line} follows {count} responses to {sent} lines"
+                ));
             }
             Err(error) => error,
         };
         let end: BatchEnd = serde_json::from_slice(text).map_err(|_| error.to_string())?;
         return match end.error {
-            _ if end.responses != count => Err(format!("{count} of {} responses arrived", end.responses)),
+            _ if end.responses != count => {
+                Err(format!("{count} of {} responses arrived", end.responses))
+            }
             _ if responses.len() == sent => Ok((responses, None)),
             Some(problem) => Ok((
                 responses,
@@ -308,10 +350,9 @@ fn parse(
             None => Err(format!("{count} responses to {sent} lines")),
         };
     }
-    let truncated = response
-        .truncated
-        .take()
-        .unwrap_or_else(|| AttemptErrorKind::ConnectionLost("the response has no end line".to_owned()));
+    let truncated = response.truncated.take().unwrap_or_else(|| {
+        AttemptErrorKind::ConnectionLost("the response has no end line".to_owned())
+    });
     let truncated = (responses.len() < sent).then_some(truncated);
     Ok((responses, truncated))
 }
@@ -322,5 +363,8 @@ fn problem_of(failure: &AttemptError) -> Problem {
         return (**problem).clone();
     }
     let hint = "read the instance, or retry with the same request id";
-    Problem { applied: failure.applied(), ..Problem::new(ProblemCode::TimedOut, failure.to_string(), hint) }
+    Problem {
+        applied: failure.applied(),
+        ..Problem::new(ProblemCode::TimedOut, failure.to_string(), hint)
+    }
 }

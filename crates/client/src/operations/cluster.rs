@@ -10,12 +10,14 @@ use crate::http::Operation;
 
 /// The cluster.
 impl Client {
-    /// Returns the status of every member. If the first node cannot reach the leader, the client asks the other endpoints too and returns the most complete view.
+    /// Returns the status of every member. If the first node cannot reach the leader, the client
+    /// asks the other endpoints too and returns the most complete view.
     pub async fn cluster(&self) -> Result<ClusterStatus, ClientError> {
         self.best_status().await.map(|(_, status)| status)
     }
 
-    /// Transfers leadership to the voter that can take over soonest. Not retried after an unknown outcome.
+    /// Transfers leadership to the voter that can take over soonest. Not retried after an unknown
+    /// outcome.
     pub async fn transfer_leadership(&self) -> Result<LeaderIs, ClientError> {
         self.call_admin(&transfer(None)?).await
     }
@@ -25,7 +27,8 @@ impl Client {
         self.call_admin(&transfer(Some(node))?.idempotent()).await
     }
 
-    /// Adds a node. It is retried after an unknown outcome only if `member.id` is set. Adding a learner again with the same id and address succeeds; adding a voter again is refused.
+    /// Adds a node. It is retried after an unknown outcome only if `member.id` is set. Adding a
+    /// learner again with the same id and address succeeds; adding a voter again is refused.
     pub async fn add_member(&self, member: &AddMember) -> Result<MemberAdded, ClientError> {
         let operation = Operation::post(&["v1", "cluster", "members"]).json(member)?;
         self.call_admin(&Operation { idempotent: member.id.is_some(), ..operation }).await
@@ -34,7 +37,8 @@ impl Client {
     /// Makes a learner a voter as soon as it has caught up.
     pub async fn promote_member(&self, node: u64) -> Result<MemberChanged, ClientError> {
         self.call_admin(
-            &Operation::post(&["v1", "cluster", "members", &node.to_string(), "promote"]).idempotent(),
+            &Operation::post(&["v1", "cluster", "members", &node.to_string(), "promote"])
+                .idempotent(),
         )
         .await
     }

@@ -6,7 +6,7 @@ use quorate_api::cluster::{OpenSession, SessionOpened};
 use quorate_api::header::{QUORATE_SIGNATURE, format_session};
 use quorate_api::history::HistoryPage;
 use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
-use quorate_api::outcome::{ProposalResponse, Outcome};
+use quorate_api::outcome::{Outcome, ProposalResponse};
 use quorate_api::proposal::Propose;
 use quorate_api::take::{Deletion, Take, TakeOutcome};
 use quorate_api::transaction::{Transaction, TransactionOutcome};
@@ -17,7 +17,8 @@ use crate::error::ClientError;
 use crate::http::Operation;
 use crate::operations::options::{HistoryQuery, ListQuery, WriteOptions};
 
-/// The longest poll of `take`. Short polls stay within the request timeout and notice a dead node quickly.
+/// The longest poll of `take`. Short polls stay within the request timeout and notice a dead node
+/// quickly.
 const MAX_POLL: Duration = Duration::from_millis(800);
 
 /// Instances.
@@ -46,7 +47,8 @@ impl Client {
         self.call(&proposal(machine, id, &self.with_key(options))?.json(propose)?).await
     }
 
-    /// Sends a signed proposal. Ignores `options.request_id` and `options.actor`, because the signed text already has an idempotency key and the signer's name.
+    /// Sends a signed proposal. Ignores `options.request_id` and `options.actor`, because the
+    /// signed text already has an idempotency key and the signer's name.
     pub async fn propose_signed(
         &self,
         signed: &SignedProposal,
@@ -60,9 +62,12 @@ impl Client {
         self.call(&Operation { age: Some(options.age), ..operation }).await
     }
 
-    /// Proposes an event to the oldest instance in a state, waiting up to `wait` for one. A retry with the same request id gets the same instance.
+    /// Proposes an event to the oldest instance in a state, waiting up to `wait` for one. A retry
+    /// with the same request id gets the same instance.
     ///
-    /// A worker must pass the last revision it received as `expect.revision` in every later proposal, including heartbeats. Otherwise it may change a job that has been handed to another worker.
+    /// A worker must pass the last revision it received as `expect.revision` in every later
+    /// proposal, including heartbeats. Otherwise it may change a job that has been handed to
+    /// another worker.
     pub async fn take(
         &self,
         machine: &str,
@@ -79,7 +84,8 @@ impl Client {
         loop {
             let left = deadline.saturating_duration_since(Instant::now()).min(MAX_POLL);
             let wait = (!left.is_zero()).then(|| format!("{}ms", left.as_millis().max(1)));
-            let poll = Operation { wait: left, ..base.clone().query("wait", wait).query("after", after) };
+            let poll =
+                Operation { wait: left, ..base.clone().query("wait", wait).query("after", after) };
             let mut attempts = self.begin_call();
             attempts.unknown = unknown;
             let outcome = decode(&poll, &self.send_with_retry(&poll, &mut attempts).await?)?;
@@ -102,7 +108,8 @@ impl Client {
         self.call(&operation.options(&self.with_key(options))?).await
     }
 
-    /// Deletes an instance and its history. The deletion is rejected unless the instance is in a final state.
+    /// Deletes an instance and its history. The deletion is rejected unless the instance is in a
+    /// final state.
     pub async fn delete(
         &self,
         machine: &str,
@@ -156,7 +163,8 @@ impl Client {
         self.call(&operation.query("from", query.from).query("limit", query.limit)).await
     }
 
-    /// Opens a session for [`RequestId::Session`](crate::RequestId::Session). Opening it again has no effect.
+    /// Opens a session for [`RequestId::Session`](crate::RequestId::Session). Opening it again has
+    /// no effect.
     pub async fn open_session(&self, session: u128) -> Result<SessionOpened, ClientError> {
         let body = OpenSession { id: format_session(session) };
         self.call(&Operation::post(&["v1", "sessions"]).json(&body)?.idempotent()).await

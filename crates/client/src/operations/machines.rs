@@ -50,11 +50,16 @@ impl Client {
         machine: &str,
         version: u64,
     ) -> Result<MachineDefinition, ClientError> {
-        self.call(&Operation::get(&["v1", "machines", machine]).query("version", Some(version))).await
+        self.call(&Operation::get(&["v1", "machines", machine]).query("version", Some(version)))
+            .await
     }
 
     /// Draws the latest version of a machine, with the number of instances in each state.
-    pub async fn diagram(&self, machine: &str, format: DiagramFormat) -> Result<String, ClientError> {
+    pub async fn diagram(
+        &self,
+        machine: &str,
+        format: DiagramFormat,
+    ) -> Result<String, ClientError> {
         self.call_text(&diagram(machine, format)).await
     }
 
@@ -74,7 +79,10 @@ impl Client {
         machine: &str,
         options: &WriteOptions,
     ) -> Result<Deletion<DeletedMachine>, ClientError> {
-        self.call(&Operation::delete(&["v1", "machines", machine]).options(&self.with_key(options))?).await
+        self.call(
+            &Operation::delete(&["v1", "machines", machine]).options(&self.with_key(options))?,
+        )
+        .await
     }
 
     /// Shows where [`migrate`](Self::migrate) would move the instances of older versions.
@@ -82,7 +90,8 @@ impl Client {
         self.call(&Operation::get(&["v1", "machines", machine, "migration"])).await
     }
 
-    /// Migrates a first batch of instances to the latest version. While the response has a `cursor`, pass it to [`continue_migration`](Self::continue_migration).
+    /// Migrates a first batch of instances to the latest version. While the response has a
+    /// `cursor`, pass it to [`continue_migration`](Self::continue_migration).
     pub async fn migrate(&self, machine: &str) -> Result<MigrationBatch, ClientError> {
         self.call(&migrate(machine)).await
     }

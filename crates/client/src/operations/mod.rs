@@ -1,4 +1,5 @@
-//! The API operations, as methods of [`Client`](crate::Client), grouped by resource. `options` has their parameter types.
+//! The API operations, as methods of [`Client`](crate::Client), grouped by resource. `options` has
+//! their parameter types.
 
 mod access;
 pub(crate) mod backup;

@@ -4,17 +4,20 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use quorate_api::header::{
-    BAGGAGE, IDEMPOTENCY_KEY, QUORATE_ACTOR, QUORATE_REQUEST, SessionRequest, TRACEPARENT, check_key,
+    BAGGAGE, IDEMPOTENCY_KEY, QUORATE_ACTOR, QUORATE_REQUEST, SessionRequest, TRACEPARENT,
+    check_key,
 };
 
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::Operation;
 
-/// Identifies a write, so that the cluster applies it once and replays the first response to retries.
+/// Identifies a write, so that the cluster applies it once and replays the first response to
+/// retries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RequestId {
-    /// An idempotency key of 1 to 64 printable ASCII characters (`Idempotency-Key`). The cluster keeps the response until newer ones evict it.
+    /// An idempotency key of 1 to 64 printable ASCII characters (`Idempotency-Key`). The cluster
+    /// keeps the response until newer ones evict it.
     Key(String),
     /// A sequence number in a session opened with [`Client::open_session`] (`Quorate-Request`).
     Session(SessionRequest),
@@ -55,11 +58,13 @@ pub fn random_id() -> u128 {
 #[derive(Clone, Default, Debug)]
 #[non_exhaustive]
 pub struct WriteOptions {
-    /// Lets the cluster deduplicate retries. Defaults to a random key; see [`ClientConfig::generate_keys`](crate::ClientConfig::generate_keys).
+    /// Lets the cluster deduplicate retries. Defaults to a random key; see
+    /// [`ClientConfig::generate_keys`](crate::ClientConfig::generate_keys).
     pub request_id: Option<RequestId>,
     /// The time since the write was first sent; zero unless you are repeating an earlier call.
     ///
-    /// The cluster evicts old idempotency keys, and uses the age to refuse a retry that it can no longer deduplicate. Without it, a key only protects against duplicates for 30 seconds.
+    /// The cluster evicts old idempotency keys, and uses the age to refuse a retry that it can no
+    /// longer deduplicate. Without it, a key only protects against duplicates for 30 seconds.
     pub age: Duration,
     /// The user on whose behalf the write is made, recorded in the history.
     pub actor: Option<String>,
@@ -190,7 +195,8 @@ impl ListQuery {
 pub struct HistoryQuery {
     /// The first revision, e.g. `next` of the previous page. Defaults to the oldest one retained.
     pub from: Option<u64>,
-    /// The number of records after which the page ends. A page never splits a revision, so it may be longer.
+    /// The number of records after which the page ends. A page never splits a revision, so it may
+    /// be longer.
     pub limit: Option<u32>,
 }
 

@@ -13,7 +13,8 @@ use crate::operations::batch::MAX_BATCH_LEN;
 /// The maximum number of batches that one pipeline has in flight.
 const MAX_BATCHES_IN_FLIGHT: usize = 16;
 
-/// Combines writes that are submitted concurrently into batches, which is much cheaper than one request each.
+/// Combines writes that are submitted concurrently into batches, which is much cheaper than one
+/// request each.
 ///
 /// Cloning is cheap. The background task ends when the last clone is dropped.
 #[derive(Clone, Debug)]
@@ -37,7 +38,8 @@ impl Client {
 }
 
 impl Pipeline {
-    /// Submits a creation or a proposal and waits for its outcome. To keep writes to one instance in order, await each before submitting the next.
+    /// Submits a creation or a proposal and waits for its outcome. To keep writes to one instance
+    /// in order, await each before submitting the next.
     pub async fn submit(&self, mutation: Mutation) -> Result<Outcome, ClientError> {
         let (sender, outcome) = oneshot::channel();
         let sent = self.submissions.send((mutation, sender)).await;
@@ -68,7 +70,9 @@ async fn run(client: Client, mut submissions: mpsc::Receiver<Submission>) {
                         });
                     }
                 }
-                Err(error) => senders.into_iter().for_each(|sender| drop(sender.send(Err(error.clone())))),
+                Err(error) => {
+                    senders.into_iter().for_each(|sender| drop(sender.send(Err(error.clone()))))
+                }
             }
         });
     }

@@ -13,7 +13,8 @@ use crate::error::{AttemptError, AttemptErrorKind, ClientError};
 use crate::http::Operation;
 use crate::retry::policy::Jitter;
 
-/// A healthy node sends its position every few seconds, so a stream that is silent this long is dead.
+/// A healthy node sends its position every few seconds, so a stream that is silent this long is
+/// dead.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// A subscription to the change feed. Yields each change once, in order.
@@ -68,7 +69,8 @@ impl Client {
 }
 
 impl Watch {
-    /// How far the feed has been read. [`Client::watch_from`] resumes here without missing a change.
+    /// How far the feed has been read. [`Client::watch_from`] resumes here without missing a
+    /// change.
     pub fn position(&self) -> Option<Position> {
         self.position
     }
@@ -77,9 +79,11 @@ impl Watch {
     ///
     /// # Errors
     ///
-    /// - [`ClientError::Refused`] with the code `compacted`: the changes after the position are no longer retained. Read the current state and start a new watch.
+    /// - [`ClientError::Refused`] with the code `compacted`: the changes after the position are no
+    ///   longer retained. Read the current state and start a new watch.
     /// - [`ClientError::Refused`] with another code: for example, the token was revoked.
-    /// - [`ClientError::NotAccepted`]: no node served the feed within the call timeout (30 seconds if there is none). Call `next` again to keep trying; no change is lost.
+    /// - [`ClientError::NotAccepted`]: no node served the feed within the call timeout (30 seconds
+    ///   if there is none). Call `next` again to keep trying; no change is lost.
     /// - [`ClientError::InvalidResponse`]: the next change cannot be parsed. It is not skipped.
     pub async fn next(&mut self) -> Result<Event, ClientError> {
         loop {
@@ -96,7 +100,9 @@ impl Watch {
                 continue;
             }
             match tokio::time::timeout(IDLE_TIMEOUT, stream.frame()).await {
-                Ok(Some(Ok(frame))) => self.buffer.extend_from_slice(&frame.into_data().unwrap_or_default()),
+                Ok(Some(Ok(frame))) => {
+                    self.buffer.extend_from_slice(&frame.into_data().unwrap_or_default())
+                }
                 Ok(_) | Err(_) => self.stream = None,
             }
         }
@@ -104,8 +110,9 @@ impl Watch {
 
     /// Handles one server-sent event. Returns the change if it is one.
     fn handle(&mut self, message: &str) -> Result<Option<Event>, ClientError> {
-        let field =
-            |name: &str| message.lines().find_map(|line| line.strip_prefix(name)).map(str::trim_start);
+        let field = |name: &str| {
+            message.lines().find_map(|line| line.strip_prefix(name)).map(str::trim_start)
+        };
         let endpoint = || self.endpoint.clone().unwrap_or_default();
         match (field("event:").unwrap_or("message"), field("data:")) {
             ("message", Some(data)) => {

@@ -14,7 +14,11 @@ impl Client {
     }
 
     /// Creates a webhook or replaces its settings.
-    pub async fn set_webhook(&self, name: &str, webhook: &SetWebhook) -> Result<WebhookChanged, ClientError> {
+    pub async fn set_webhook(
+        &self,
+        name: &str,
+        webhook: &SetWebhook,
+    ) -> Result<WebhookChanged, ClientError> {
         self.call(&Operation::put(&["v1", "webhooks", name]).json(webhook)?).await
     }
 

@@ -1,4 +1,5 @@
-//! Chooses the endpoint for the next attempt: the leader if known, otherwise round robin, skipping endpoints that have failed.
+//! Chooses the endpoint for the next attempt: the leader if known, otherwise round robin, skipping
+//! endpoints that have failed.
 
 use std::time::Duration;
 
@@ -6,7 +7,8 @@ use crate::endpoint::Endpoint;
 use crate::error::ConfigError;
 use crate::retry::breaker::{Breaker, BreakerPolicy};
 
-/// How long an unresponsive endpoint is tried last. Every call that tries a paused node first pays the hedging delay.
+/// How long an unresponsive endpoint is tried last. Every call that tries a paused node first pays
+/// the hedging delay.
 const AVOID_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -21,12 +23,18 @@ pub(crate) struct Balancer {
 }
 
 impl Balancer {
-    pub(crate) fn new(endpoints: Vec<Endpoint>, policy: &BreakerPolicy) -> Result<Balancer, ConfigError> {
+    pub(crate) fn new(
+        endpoints: Vec<Endpoint>,
+        policy: &BreakerPolicy,
+    ) -> Result<Balancer, ConfigError> {
         if endpoints.is_empty() {
             return Err(ConfigError::NoEndpoints);
         }
         let avoided_until = vec![Duration::ZERO; endpoints.len()];
-        let all = endpoints.into_iter().map(|endpoint| (endpoint, Breaker::new(policy.clone()))).collect();
+        let all = endpoints
+            .into_iter()
+            .map(|endpoint| (endpoint, Breaker::new(policy.clone())))
+            .collect();
         Ok(Balancer { all, preferred: None, next: 0, avoided_until })
     }
 
@@ -40,8 +48,9 @@ impl Balancer {
         all.filter(|(_, endpoint)| endpoint.authority() != authority).collect()
     }
 
-    /// Chooses the endpoint for a call at `now`: the preferred one, or the next one in turn. Endpoints in `tried` and
-    /// endpoints with an open circuit breaker are skipped, and those that failed recently come last. `None` if no endpoint is left.
+    /// Chooses the endpoint for a call at `now`: the preferred one, or the next one in turn.
+    /// Endpoints in `tried` and endpoints with an open circuit breaker are skipped, and those that
+    /// failed recently come last. `None` if no endpoint is left.
     pub(crate) fn choose(&mut self, now: Duration, tried: &[bool]) -> Option<usize> {
         let open = |position: usize, all: &[(Endpoint, Breaker)]| {
             !tried.get(position).copied().unwrap_or(false) && all[position].1.admits(now)
@@ -71,9 +80,11 @@ impl Balancer {
         }
     }
 
-    /// Sends the next calls to this endpoint (`HOST:PORT`) if it is in the list, until it fails or refuses a call.
+    /// Sends the next calls to this endpoint (`HOST:PORT`) if it is in the list, until it fails or
+    /// refuses a call.
     pub(crate) fn prefer(&mut self, authority: &str) {
-        self.preferred = self.all.iter().position(|(endpoint, _)| endpoint.authority() == authority);
+        self.preferred =
+            self.all.iter().position(|(endpoint, _)| endpoint.authority() == authority);
     }
 
     /// Sends the next calls to the endpoint at this position, until it fails or refuses a call.
@@ -93,16 +104,18 @@ impl Balancer {
 mod tests {
     use super::*;
 
-    /// Runs a test script on the endpoints `a`, `b` and `c`. One failure opens an endpoint's circuit breaker.
-    /// The step `a` asserts that `a` is chosen next, and `-` that none is. `fail:a`, `prefer:a` and `refuse:a` call the matching method for `a`.
+    /// Runs a test script on the endpoints `a`, `b` and `c`. One failure opens an endpoint's
+    /// circuit breaker. The step `a` asserts that `a` is chosen next, and `-` that none is.
+    /// `fail:a`, `prefer:a` and `refuse:a` call the matching method for `a`.
     fn check(script: &str) {
         let policy = BreakerPolicy::new()
             .with_max_failures(1)
             .with_open_time(Duration::from_secs(1), Duration::from_secs(1));
         let list = Endpoint::parse_list("a:1,b:1,c:1").expect("three endpoints");
         let mut endpoints = Balancer::new(list, &policy).expect("not empty");
-        let position =
-            |name: &str| ["a", "b", "c"].iter().position(|known| *known == name).expect("a, b or c");
+        let position = |name: &str| {
+            ["a", "b", "c"].iter().position(|known| *known == name).expect("a, b or c")
+        };
         for step in script.split_whitespace() {
             match step.split_once(':') {
                 None => {

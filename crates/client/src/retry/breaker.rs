@@ -1,4 +1,5 @@
-//! A circuit breaker: after several consecutive failures an endpoint gets no calls for a while, and then a single probe.
+//! A circuit breaker: after several consecutive failures an endpoint gets no calls for a while, and
+//! then a single probe.
 //!
 //! ```text
 //!             max_failures in a row                 open_time over: one probe is let through
@@ -47,7 +48,11 @@ impl BreakerPolicy {
 
     /// Sets [`base_open_time`](Self::base_open_time) and [`max_open_time`](Self::max_open_time).
     #[must_use]
-    pub const fn with_open_time(self, base_open_time: Duration, max_open_time: Duration) -> BreakerPolicy {
+    pub const fn with_open_time(
+        self,
+        base_open_time: Duration,
+        max_open_time: Duration,
+    ) -> BreakerPolicy {
         BreakerPolicy { base_open_time, max_open_time, ..self }
     }
 }
@@ -69,9 +74,11 @@ pub struct Breaker {
     policy: BreakerPolicy,
     state: BreakerState,
     consecutive_failures: u32,
-    /// How often the breaker has opened since the last success. Invariant: 0 if and only if the state is `Closed`.
+    /// How often the breaker has opened since the last success. Invariant: 0 if and only if the
+    /// state is `Closed`.
     openings: u32,
-    /// In the state `Open`: the time from which a probe call is allowed. In `HalfOpen`: the time after which the probe counts as lost.
+    /// In the state `Open`: the time from which a probe call is allowed. In `HalfOpen`: the time
+    /// after which the probe counts as lost.
     until: Duration,
 }
 
@@ -96,12 +103,14 @@ impl Breaker {
     pub fn admits(&self, now: Duration) -> bool {
         match self.state {
             BreakerState::Closed => true,
-            // A cancelled probe call never reports its result, so the state `HalfOpen` has a time limit too.
+            // A cancelled probe call never reports its result, so the state `HalfOpen` has a time
+            // limit too.
             BreakerState::Open | BreakerState::HalfOpen => now >= self.until,
         }
     }
 
-    /// Starts a call at `now` if the breaker allows it. The caller must then report the result with [`on_success`](Self::on_success) or [`on_failure`](Self::on_failure).
+    /// Starts a call at `now` if the breaker allows it. The caller must then report the result with
+    /// [`on_success`](Self::on_success) or [`on_failure`](Self::on_failure).
     pub fn enter(&mut self, now: Duration) -> bool {
         if !self.admits(now) {
             return false;
@@ -120,13 +129,15 @@ impl Breaker {
         self.openings = 0;
     }
 
-    /// Records that a call could not connect, lost its connection or timed out. This may open the breaker.
+    /// Records that a call could not connect, lost its connection or timed out. This may open the
+    /// breaker.
     pub fn on_failure(&mut self, now: Duration) {
         self.consecutive_failures = self.consecutive_failures.saturating_add(1);
         let opens = match self.state {
             BreakerState::Closed => self.consecutive_failures >= self.policy.max_failures,
             BreakerState::HalfOpen => true,
-            // The breaker is already open, so the failed call was sent before it opened. Do not extend the open time.
+            // The breaker is already open, so the failed call was sent before it opened. Do not
+            // extend the open time.
             BreakerState::Open => false,
         };
         if opens {
@@ -136,7 +147,8 @@ impl Breaker {
         }
     }
 
-    /// How long the breaker stays open this time: `base_open_time`, doubled for each reopening, at most `max_open_time`.
+    /// How long the breaker stays open this time: `base_open_time`, doubled for each reopening, at
+    /// most `max_open_time`.
     fn open_time(&self) -> Duration {
         let doublings = self.openings.saturating_sub(1).min(16);
         self.policy.base_open_time.saturating_mul(1 << doublings).min(self.policy.max_open_time)

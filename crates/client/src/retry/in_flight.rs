@@ -32,7 +32,11 @@ impl<'a> InFlight<'a> {
         self.attempts.iter().any(|(asked, _)| *asked == position)
     }
 
-    pub(crate) fn push(&mut self, position: usize, attempt: impl Future<Output = Finished> + Send + 'a) {
+    pub(crate) fn push(
+        &mut self,
+        position: usize,
+        attempt: impl Future<Output = Finished> + Send + 'a,
+    ) {
         self.attempts.push((position, Box::pin(attempt)));
     }
 

@@ -1,4 +1,5 @@
-//! The parts of the retry loop in `client`: the backoff `policy`, the `balancer` that picks endpoints, a circuit `breaker` for each of them, and the hedged attempts that are `in_flight`.
+//! The parts of the retry loop in `client`: the backoff `policy`, the `balancer` that picks
+//! endpoints, a circuit `breaker` for each of them, and the hedged attempts that are `in_flight`.
 
 pub(crate) mod balancer;
 pub(crate) mod breaker;

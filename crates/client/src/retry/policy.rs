@@ -6,7 +6,8 @@ use quorate_api::problem::WasApplied;
 
 /// How often a call is retried, and the backoff in between.
 ///
-/// Each delay is drawn uniformly from zero to a bound that doubles after every failed round ("full jitter"), so that clients do not retry in lockstep.
+/// Each delay is drawn uniformly from zero to a bound that doubles after every failed round ("full
+/// jitter"), so that clients do not retry in lockstep.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct RetryPolicy {
@@ -51,7 +52,8 @@ impl RetryPolicy {
         RetryPolicy { base_delay, max_delay, ..self }
     }
 
-    /// The upper bound of the backoff delay after all endpoints have failed `failed_rounds` times (1 or more).
+    /// The upper bound of the backoff delay after all endpoints have failed `failed_rounds` times
+    /// (1 or more).
     pub fn delay_bound(&self, failed_rounds: u32) -> Duration {
         let doublings = failed_rounds.saturating_sub(1).min(20);
         self.base_delay.saturating_mul(1 << doublings).min(self.max_delay)
@@ -103,7 +105,11 @@ mod tests {
             (WasApplied::Yes, true, false),
         ];
         for (applied, idempotent, expected) in table {
-            assert_eq!(may_retry(applied, idempotent), expected, "{applied:?}, repeatable: {idempotent}");
+            assert_eq!(
+                may_retry(applied, idempotent),
+                expected,
+                "{applied:?}, repeatable: {idempotent}"
+            );
         }
     }
 

@@ -1,4 +1,5 @@
-//! Batches and pipelines, against a scripted server. `e2e/tests/it/clients/retries.rs` has the scenarios that all three clients share.
+//! Batches and pipelines, against a scripted server. `e2e/tests/it/clients/retries.rs` has the
+//! scenarios that all three clients share.
 
 use quorate_api::batch::{LineResult, Mutation};
 use quorate_api::problem::WasApplied;
@@ -7,7 +8,8 @@ use quorate_client::ClientError;
 use crate::fake::{FakeServer, Step};
 use crate::support::{COMMITTED, client, reply};
 
-/// If the client retried a batch, a proposal in it without an idempotency key could be applied twice.
+/// If the client retried a batch, a proposal in it without an idempotency key could be applied
+/// twice.
 #[tokio::test]
 async fn a_batch_is_retried_only_if_each_line_has_a_key() {
     let line = |key: Option<&str>| Mutation {
@@ -19,18 +21,24 @@ async fn a_batch_is_retried_only_if_each_line_has_a_key() {
     };
     let committed = |line: u64| format!("{{\"line\":{line},{}\n", COMMITTED[1..].replace('\n', ""));
     for (key, requests) in [(Some("k2"), 2), (None, 1)] {
-        let fake = FakeServer::start(vec![Step::HangUp, reply(200, &(committed(1) + &committed(2)))]).await;
+        let fake =
+            FakeServer::start(vec![Step::HangUp, reply(200, &(committed(1) + &committed(2)))])
+                .await;
         let actual = client(&[&fake]).propose_all(&[line(Some("k1")), line(key)]).await;
         assert_eq!((fake.seen().len(), actual.is_ok()), (requests, key.is_some()), "{actual:?}");
     }
-    // After a cut, the line without a key is not sent again, and the next line of its instance must not overtake it.
+    // After a cut, the line without a key is not sent again, and the next line of its instance must
+    // not overtake it.
     let fake = FakeServer::start(vec![reply(200, &committed(1)), reply(200, &committed(1))]).await;
     let other = Mutation { id: "b".to_owned(), ..line(Some("k4")) };
-    let actual = client(&[&fake]).propose_all(&[line(Some("k1")), line(None), line(Some("k3")), other]).await;
-    let fates = actual.expect("some lines have a response").into_iter().map(|response| match response {
-        LineResult::Outcome(_) => WasApplied::Yes,
-        LineResult::Problem(problem) => problem.applied,
-    });
+    let actual = client(&[&fake])
+        .propose_all(&[line(Some("k1")), line(None), line(Some("k3")), other])
+        .await;
+    let fates =
+        actual.expect("some lines have a response").into_iter().map(|response| match response {
+            LineResult::Outcome(_) => WasApplied::Yes,
+            LineResult::Problem(problem) => problem.applied,
+        });
     assert_eq!(
         fates.collect::<Vec<_>>(),
         [WasApplied::Yes, WasApplied::Unknown, WasApplied::Unknown, WasApplied::Yes]

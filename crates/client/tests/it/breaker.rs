@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use quorate_client::{Breaker, BreakerPolicy};
 
-/// Runs a script with a breaker that opens after two failures, first for 100 ms and at most for 300 ms. Each step has a time in milliseconds and an action:
-/// `ok`, `fail`, `enter` (allowed) or `refused`. `expected` has the state after each step.
+/// Runs a script with a breaker that opens after two failures, first for 100 ms and at most for
+/// 300 ms. Each step has a time in milliseconds and an action: `ok`, `fail`, `enter` (allowed) or
+/// `refused`. `expected` has the state after each step.
 fn check(script: &str, expected: &str) {
     let policy = BreakerPolicy::new()
         .with_max_failures(2)
@@ -52,7 +53,10 @@ fn failed_probes_double_the_open_time() {
 
 #[test]
 fn a_lost_probe_times_out() {
-    check("0:fail 0:fail 100:enter 199:refused 200:enter", "Closed Open HalfOpen HalfOpen HalfOpen");
+    check(
+        "0:fail 0:fail 100:enter 199:refused 200:enter",
+        "Closed Open HalfOpen HalfOpen HalfOpen",
+    );
 }
 
 #[test]

@@ -6,8 +6,8 @@ use quorate_api::outcome::Outcome;
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use quorate_api::proposal::Propose;
 use quorate_client::{
-    AttemptError, AttemptErrorKind, Client, ClientConfig, ClientError, Endpoint, PageQuery, RequestId,
-    WriteOptions,
+    AttemptError, AttemptErrorKind, Client, ClientConfig, ClientError, Endpoint, PageQuery,
+    RequestId, WriteOptions,
 };
 
 use crate::fake::{FakeServer, Step, closed_port};
@@ -15,7 +15,8 @@ use crate::support::{
     COMMITTED, DEADLINE, REJECTED, SHORT_TIMEOUT, client, client_of, config_of, problem, reply,
 };
 
-/// Sends one proposal to a server that follows `script`, and checks the result and the number of requests.
+/// Sends one proposal to a server that follows `script`, and checks the result and the number of
+/// requests.
 async fn check(script: Vec<Step>, with_key: bool, expected: &str, requests: usize) {
     let actual = format!("{script:?}, key: {with_key}");
     let silence = script.iter().any(|step| matches!(step, Step::Silence));
@@ -91,7 +92,8 @@ async fn lost_responses_are_retried_only_with_a_request_id() {
 async fn unknown_stays_unknown_after_a_refusal() {
     let busy = reply(503, &problem("no_leader", "no"));
     check(vec![Step::HangUp, busy.clone(), busy], true, "unknown", 3).await;
-    check(vec![Step::HangUp, reply(400, &problem("invalid_argument", "no"))], true, "unknown", 2).await;
+    check(vec![Step::HangUp, reply(400, &problem("invalid_argument", "no"))], true, "unknown", 2)
+        .await;
 }
 
 #[tokio::test]
@@ -101,8 +103,8 @@ async fn final_errors_are_not_retried() {
     check(vec![reply(501, &problem("not_supported", "no"))], true, "refused", 1).await;
 }
 
-/// An error response can say that the call was applied. The client must not retry after such an error, because a failed retry could wrongly report
-/// "not accepted".
+/// An error response can say that the call was applied. The client must not retry after such an
+/// error, because a failed retry could wrongly report "not accepted".
 #[tokio::test]
 async fn applied_errors_are_reported_and_not_retried() {
     let applied = reply(500, &problem("internal", "yes"));
@@ -110,13 +112,19 @@ async fn applied_errors_are_reported_and_not_retried() {
     let fake = FakeServer::start(vec![Step::HangUp, applied]).await;
     let options = WriteOptions::default().with_request_id(RequestId::Key("k1".to_owned()));
     let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
-    let error = client(&[&fake]).propose("m", "a", &start, &options).await.expect_err("no answer comes");
-    assert_eq!(error.applied(), WasApplied::Yes, "also after an attempt of unknown applied: {error:?}");
+    let error =
+        client(&[&fake]).propose("m", "a", &start, &options).await.expect_err("no answer comes");
+    assert_eq!(
+        error.applied(),
+        WasApplied::Yes,
+        "also after an attempt of unknown applied: {error:?}"
+    );
 }
 
 #[test]
 fn every_error_has_a_commit_status() {
-    let problem = |applied| Box::new(Problem { applied, ..Problem::new(ProblemCode::Internal, "d", "h") });
+    let problem =
+        |applied| Box::new(Problem { applied, ..Problem::new(ProblemCode::Internal, "d", "h") });
     let all = [WasApplied::No, WasApplied::Unknown, WasApplied::Yes];
     let mut kinds = vec![
         (AttemptErrorKind::ConnectionRefused, WasApplied::No),
@@ -131,7 +139,10 @@ fn every_error_has_a_commit_status() {
         let failure = AttemptError { endpoint: "n:1".to_owned(), kind };
         assert_eq!(failure.applied(), expected, "{failure:?}");
         let of_call = [
-            (ClientError::NotAccepted { attempts: 1, failures: vec![failure.clone()] }, WasApplied::No),
+            (
+                ClientError::NotAccepted { attempts: 1, failures: vec![failure.clone()] },
+                WasApplied::No,
+            ),
             (ClientError::Unknown { attempts: 1, failures: vec![failure] }, WasApplied::Unknown),
         ];
         for (error, expected) in of_call {
@@ -141,8 +152,11 @@ fn every_error_has_a_commit_status() {
     assert_eq!(ClientError::InvalidArgument(String::new()).applied(), WasApplied::No);
     for applied in all {
         let endpoint = "n:1".to_owned();
-        let refused =
-            ClientError::Refused { endpoint: endpoint.clone(), status: 500, problem: problem(applied) };
+        let refused = ClientError::Refused {
+            endpoint: endpoint.clone(),
+            status: 500,
+            problem: problem(applied),
+        };
         let malformed = ClientError::InvalidResponse { endpoint, detail: String::new(), applied };
         assert_eq!((refused.applied(), malformed.applied()), (applied, applied));
     }
@@ -178,7 +192,8 @@ async fn retries_are_bounded() {
 #[tokio::test]
 async fn the_call_timeout_covers_all_attempts() {
     let busy = reply(503, &problem("no_leader", "no"));
-    for (script, applied) in [(vec![Step::Silence; 9], WasApplied::Unknown), (vec![busy; 9], WasApplied::No)]
+    for (script, applied) in
+        [(vec![Step::Silence; 9], WasApplied::Unknown), (vec![busy; 9], WasApplied::No)]
     {
         let fake = FakeServer::start(script).await;
         let mut config = config_of(&[fake.address]);
@@ -190,7 +205,8 @@ async fn the_call_timeout_covers_all_attempts() {
         let client = Client::new(config).expect("endpoints are given");
         let options = WriteOptions::default().with_request_id(RequestId::random());
         let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
-        let actual = tokio::time::timeout(DEADLINE, client.propose("m", "a", &start, &options)).await;
+        let actual =
+            tokio::time::timeout(DEADLINE, client.propose("m", "a", &start, &options)).await;
         let error = actual.expect("the call has an end").expect_err("nobody serves it");
         assert_eq!(error.applied(), applied, "{error:?}");
         assert!(client.waiting_time().is_none(), "no call is under way");
@@ -206,7 +222,9 @@ async fn the_call_timeout_covers_all_attempts() {
 async fn timeout_messages_never_say_zero() {
     let fake = FakeServer::start(vec![Step::Silence; 3]).await;
     let client = client(&[&fake]);
-    for call_timeout in [Duration::from_micros(1), Duration::from_micros(900), Duration::from_millis(20)] {
+    for call_timeout in
+        [Duration::from_micros(1), Duration::from_micros(900), Duration::from_millis(20)]
+    {
         let error = client
             .with_timeout(call_timeout)
             .machines(&PageQuery::default())
@@ -214,17 +232,20 @@ async fn timeout_messages_never_say_zero() {
             .expect_err("it is silent")
             .to_string();
         assert!(
-            error.contains("did not respond within") || error.contains("before the request was sent"),
+            error.contains("did not respond within")
+                || error.contains("before the request was sent"),
             "{error}"
         );
         assert!(!error.contains(" 0 ms"), "{error}");
     }
 }
 
-/// Regression test: a node gave the reason why it could not serve a read, but the error showed only the timeout of the last retry.
+/// Regression test: a node gave the reason why it could not serve a read, but the error showed only
+/// the timeout of the last retry.
 #[tokio::test]
 async fn a_late_timeout_does_not_hide_the_error_response() {
-    let fake = FakeServer::start(vec![reply(503, &problem("timed_out", "no")), Step::Silence]).await;
+    let fake =
+        FakeServer::start(vec![reply(503, &problem("timed_out", "no")), Step::Silence]).await;
     let error = client(&[&fake]).with_timeout(SHORT_TIMEOUT).machines(&PageQuery::default()).await;
     let error = error.expect_err("it has no quorum").to_string();
     assert!(!error.contains("did not respond"), "{error}");
@@ -241,7 +262,10 @@ async fn connection_errors_name_every_endpoint() {
     for _ in 0..2 {
         let error = client.machines(&PageQuery::default()).await.expect_err("there is no listener");
         assert_eq!(error.applied(), WasApplied::No);
-        assert_eq!(error.to_string(), format!("cannot connect to {a}, {b}, {c}: connection refused"));
+        assert_eq!(
+            error.to_string(),
+            format!("cannot connect to {a}, {b}, {c}: connection refused")
+        );
     }
 }
 
@@ -277,10 +301,13 @@ async fn a_silent_endpoint_is_hedged() {
     assert_eq!(lives.seen().len(), 6);
     let (asked, answered) = (hung.seen(), lives.seen());
     assert!((1..=3).contains(&asked.len()), "three silences in a row open its breaker: {asked:?}");
-    assert!(asked[0].contains("idempotency-key: k0") && answered[0].contains("idempotency-key: k0"));
+    assert!(
+        asked[0].contains("idempotency-key: k0") && answered[0].contains("idempotency-key: k0")
+    );
 }
 
-/// The first endpoint may still apply the write, so the second one's refusal does not mean "not applied".
+/// The first endpoint may still apply the write, so the second one's refusal does not mean "not
+/// applied".
 #[tokio::test]
 async fn a_refusal_is_unknown_while_another_attempt_is_in_flight() {
     let hung = FakeServer::start(vec![Step::Silence]).await;
@@ -289,7 +316,8 @@ async fn a_refusal_is_unknown_while_another_attempt_is_in_flight() {
     config.hedge_after = Duration::from_millis(20);
     let client = Client::new(config).expect("endpoints are given");
     let options = WriteOptions::default().with_request_id(RequestId::Key("k1".to_owned()));
-    let error = client.propose("m", "a", &Propose::default(), &options).await.expect_err("it is refused");
+    let error =
+        client.propose("m", "a", &Propose::default(), &options).await.expect_err("it is refused");
     assert!(matches!(error, ClientError::Unknown { .. }), "{error:?}");
     assert_eq!(error.applied(), WasApplied::Unknown);
     // The age counts from the first attempt.
@@ -300,7 +328,8 @@ async fn a_refusal_is_unknown_while_another_attempt_is_in_flight() {
     assert!(age_ms(&hung.seen()[0]) < age_ms(&refuses.seen()[0]));
 }
 
-/// A write without a request id could be applied twice. So if its endpoint hangs, the client must report "unknown" and not try another endpoint.
+/// A write without a request id could be applied twice. So if its endpoint hangs, the client must
+/// report "unknown" and not try another endpoint.
 #[tokio::test]
 async fn non_idempotent_writes_are_not_hedged() {
     let hung = FakeServer::start(vec![Step::Silence]).await;
@@ -310,28 +339,36 @@ async fn non_idempotent_writes_are_not_hedged() {
     config.request_timeout = SHORT_TIMEOUT;
     let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
     let client = Client::new(config).expect("endpoints are given");
-    let error = client.propose("m", "a", &start, &WriteOptions::default()).await.expect_err("it is silent");
+    let error =
+        client.propose("m", "a", &start, &WriteOptions::default()).await.expect_err("it is silent");
     assert!(matches!(error, ClientError::Unknown { attempts: 1, .. }), "{error:?}");
     assert!(lives.seen().is_empty());
 }
 
-/// Regression test: the first endpoint was a node that was cut off or suspended. `cluster status` said that there was no
-/// leader, and the outcome of `cluster remove` was unknown, although the other nodes worked.
+/// Regression test: the first endpoint was a node that was cut off or suspended. `cluster status`
+/// said that there was no leader, and the outcome of `cluster remove` was unknown, although the
+/// other nodes worked.
 #[tokio::test]
 async fn admin_calls_go_to_a_node_that_reaches_the_leader() {
-    let alone = r#"{"members":[],"failed":[{"id":1,"reason":"refused"},{"id":2,"reason":"refused"}]}"#;
+    let alone =
+        r#"{"members":[],"failed":[{"id":1,"reason":"refused"},{"id":2,"reason":"refused"}]}"#;
     let whole = r#"{"leader":2,"members":[],"failed":[]}"#;
     for bad in [reply(200, alone), Step::Silence] {
         let cut_off = FakeServer::start(vec![bad.clone(), bad]).await;
-        let works =
-            FakeServer::start(vec![reply(200, whole), reply(200, whole), reply(200, r#"{"id":3}"#)]).await;
+        let works = FakeServer::start(vec![
+            reply(200, whole),
+            reply(200, whole),
+            reply(200, r#"{"id":3}"#),
+        ])
+        .await;
         let mut config = config_of(&[cut_off.address, works.address]);
         config.hedge_after = Duration::from_millis(20);
         let client = Client::new(config).expect("endpoints are given");
         assert_eq!(client.cluster().await.expect("one of two responds").leader, Some(2));
         assert_eq!(client.remove_member(3).await.expect("one of two responds").id, 3);
-        let changes =
-            |fake: &FakeServer| fake.seen().iter().filter(|seen| seen.starts_with("DELETE ")).count();
+        let changes = |fake: &FakeServer| {
+            fake.seen().iter().filter(|seen| seen.starts_with("DELETE ")).count()
+        };
         assert_eq!((changes(&cut_off), changes(&works)), (0, 1));
     }
 }
@@ -341,7 +378,8 @@ async fn reads_are_retried_and_never_unknown() {
     let fake = FakeServer::start(vec![Step::HangUp, reply(200, r#"{"machines":[]}"#)]).await;
     client(&[&fake]).machines(&PageQuery::default()).await.expect("the second attempt is answered");
     let fake = FakeServer::start(vec![Step::HangUp; 3]).await;
-    let error = client(&[&fake]).machines(&PageQuery::default()).await.expect_err("every attempt fails");
+    let error =
+        client(&[&fake]).machines(&PageQuery::default()).await.expect_err("every attempt fails");
     assert!(matches!(error, ClientError::NotAccepted { .. }), "{error:?}");
 }
 
@@ -349,7 +387,8 @@ async fn reads_are_retried_and_never_unknown() {
 async fn a_removed_node_is_skipped() {
     let gone = problem("removed", "no");
     let removed = FakeServer::start(vec![reply(503, &gone), reply(503, &gone)]).await;
-    let member = FakeServer::start(vec![reply(200, COMMITTED), reply(200, r#"{"machines":[]}"#)]).await;
+    let member =
+        FakeServer::start(vec![reply(200, COMMITTED), reply(200, r#"{"machines":[]}"#)]).await;
     let client = client(&[&removed, &member]);
     let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
     client.propose("m", "a", &start, &WriteOptions::default()).await.expect("the member responds");
@@ -369,8 +408,13 @@ async fn an_unready_node_is_skipped() {
 
 #[tokio::test]
 async fn an_invalid_key_is_refused_before_sending() {
-    for key in [String::new(), "k".repeat(65), "line\nbreak".to_owned(), "ключ".to_owned(), " k".to_owned()]
-    {
+    for key in [
+        String::new(),
+        "k".repeat(65),
+        "line\nbreak".to_owned(),
+        "ключ".to_owned(),
+        " k".to_owned(),
+    ] {
         let fake = FakeServer::start(vec![reply(200, COMMITTED)]).await;
         let options = WriteOptions::default().with_request_id(RequestId::Key(key));
         let result = client(&[&fake]).propose("m", "a", &Propose::default(), &options).await;
@@ -382,19 +426,29 @@ async fn an_invalid_key_is_refused_before_sending() {
 
 #[tokio::test]
 async fn writes_get_a_key_by_default() {
-    let fake = FakeServer::start(vec![Step::HangUp, reply(200, COMMITTED), reply(200, COMMITTED)]).await;
+    let fake =
+        FakeServer::start(vec![Step::HangUp, reply(200, COMMITTED), reply(200, COMMITTED)]).await;
     let endpoints = Endpoint::parse_list(&fake.address.to_string()).expect("an address");
     let client = Client::new(ClientConfig::new(endpoints)).expect("endpoints are given");
     for _ in 0..2 {
-        client.propose("m", "a", &Propose::default(), &WriteOptions::default()).await.expect("a response");
+        client
+            .propose("m", "a", &Propose::default(), &WriteOptions::default())
+            .await
+            .expect("a response");
     }
     let seen = fake.seen();
-    let key = |at: usize| seen[at].lines().find(|line| line.starts_with("idempotency-key:")).expect("a key");
+    let key = |at: usize| {
+        seen[at].lines().find(|line| line.starts_with("idempotency-key:")).expect("a key")
+    };
     assert!(key(0) == key(1) && key(1) != key(2), "{seen:?}");
 }
 
-/// Sends two proposals without an idempotency key. Returns the `WasApplied` of the second proposal if it fails, and all requests that the server saw.
-async fn two_calls(script: Vec<Step>, change: fn(&mut ClientConfig)) -> (Option<WasApplied>, Vec<String>) {
+/// Sends two proposals without an idempotency key. Returns the `WasApplied` of the second proposal
+/// if it fails, and all requests that the server saw.
+async fn two_calls(
+    script: Vec<Step>,
+    change: fn(&mut ClientConfig),
+) -> (Option<WasApplied>, Vec<String>) {
     let fake = FakeServer::start(script).await;
     let mut config = config_of(&[fake.address]);
     change(&mut config);
@@ -420,6 +474,10 @@ async fn connections_are_reused_and_no_request_is_written_twice() {
         [|config| config.idle_timeout = Duration::ZERO, |config| config.max_idle_connections = 0];
     for limit in limits {
         let (applied, seen) = two_calls(vec![keep(), Step::HangUp, close()], limit).await;
-        assert_eq!((applied, &*seen[1]), (None, ""), "the first connection ends without another request");
+        assert_eq!(
+            (applied, &*seen[1]),
+            (None, ""),
+            "the first connection ends without another request"
+        );
     }
 }

@@ -9,7 +9,8 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 /// How the fake server reacts to one request.
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
-    /// Responds with this status and body, and closes the connection. A body with `applied` is sent as a problem.
+    /// Responds with this status and body, and closes the connection. A body with `applied` is sent
+    /// as a problem.
     Reply(u16, String),
     /// Responds with status 200 and keeps the connection open.
     Keep(&'static str),
@@ -26,7 +27,8 @@ pub(crate) struct FakeServer {
 }
 
 impl FakeServer {
-    /// Starts a fake server. `script` scripts its reaction to each request, in order. After the script it closes all new connections.
+    /// Starts a fake server. `script` scripts its reaction to each request, in order. After the
+    /// script it closes all new connections.
     pub(crate) async fn start(script: Vec<Step>) -> FakeServer {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("a bound socket has an address");
@@ -44,8 +46,10 @@ impl FakeServer {
                 match step {
                     Step::Reply(status, body) => response(&mut stream, status, &body).await,
                     Step::Keep(body) => {
-                        let response =
-                            format!("HTTP/1.1 200 X\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+                        let response = format!(
+                            "HTTP/1.1 200 X\r\ncontent-length: {}\r\n\r\n{body}",
+                            body.len()
+                        );
                         stream.write_all(response.as_bytes()).await.expect("the client waits");
                         kept = Some(stream);
                     }
@@ -96,7 +100,8 @@ async fn read_request(stream: &mut TcpStream) -> String {
 }
 
 async fn response(stream: &mut TcpStream, status: u16, body: &str) {
-    let kind = if body.contains("\"applied\"") { "application/problem+json" } else { "application/json" };
+    let kind =
+        if body.contains("\"applied\"") { "application/problem+json" } else { "application/json" };
     let head = format!(
         "HTTP/1.1 {status} X\r\ncontent-type: {kind}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n",
         body.len()

@@ -34,7 +34,8 @@ pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) fn config_of(addresses: &[SocketAddr]) -> ClientConfig {
     let endpoints =
         addresses.iter().map(|address| Endpoint::parse(&address.to_string()).expect("an address"));
-    let retry = RetryPolicy::new().with_max_attempts(3).with_backoff(Duration::ZERO, Duration::ZERO);
+    let retry =
+        RetryPolicy::new().with_max_attempts(3).with_backoff(Duration::ZERO, Duration::ZERO);
     let mut config = ClientConfig::new(endpoints.collect()).with_retry(retry);
     config.request_timeout = DEADLINE;
     config.max_response_bytes = 1024;

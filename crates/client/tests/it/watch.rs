@@ -51,8 +51,10 @@ async fn a_watch_fails_over_and_eventually_gives_up() {
     let mut watch = client_of(&[deaf])
         .with_timeout(Duration::from_millis(100))
         .watch_from(EventFilter::default(), watch.position().expect("a position"));
-    let error =
-        tokio::time::timeout(DEADLINE, watch.next()).await.expect("it gives up").expect_err("no node runs");
+    let error = tokio::time::timeout(DEADLINE, watch.next())
+        .await
+        .expect("it gives up")
+        .expect_err("no node runs");
     assert!(matches!(error, ClientError::NotAccepted { .. }), "{error}");
     assert_eq!(watch.position(), "00000007-6.0".parse().ok());
 }
@@ -75,7 +77,8 @@ async fn a_character_split_across_chunks_stays_whole() {
     assert_eq!(watch.next().await.expect("an event").id.as_deref(), Some("é"));
 }
 
-/// Regression test: the client skipped an event that it could not parse, and continued after it without an error.
+/// Regression test: the client skipped an event that it could not parse, and continued after it
+/// without an error.
 #[tokio::test]
 async fn a_watch_does_not_skip_an_invalid_event() {
     let feed = format!("{}data: {{\"newer\":1}}\n\n{}", tick(12), tick(14));
@@ -89,7 +92,9 @@ async fn a_watch_does_not_skip_an_invalid_event() {
 
 /// A position heartbeat as the server sends it.
 fn tick(index: u64) -> String {
-    format!("event: position\nid: 00000007-{index}.0\ndata: {{\"position\":\"00000007-{index}.0\"}}\n\n")
+    format!(
+        "event: position\nid: 00000007-{index}.0\ndata: {{\"position\":\"00000007-{index}.0\"}}\n\n"
+    )
 }
 
 /// Regression test: `compacted` overtook the changes that had arrived in the same chunk.

@@ -38,16 +38,18 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
     let description = description(members, "", report);
     let tags = tags(members, "", report);
     let meta = meta(members, "", report);
-    let context =
-        find(members, "context").map_or_else(Vec::new, |found| fields::read(found, "context", report));
+    let context = find(members, "context")
+        .map_or_else(Vec::new, |found| fields::read(found, "context", report));
     let payloads = payloads(members, report);
     let parts = states(root, members, (&context, &payloads), report);
     let initial = initial(root, members, parts.as_ref().map(|parts| &parts.states[..]), report);
     let StateGraph { on, states, migration } = parts?;
-    if let (Some(migration), Some(version), Some(found)) = (&migration, version, find(members, "migrate"))
+    if let (Some(migration), Some(version), Some(found)) =
+        (&migration, version, find(members, "migrate"))
         && migration.from >= version
     {
-        let message = format!("cannot migrate from version {} to version {version}", migration.from);
+        let message =
+            format!("cannot migrate from version {} to version {version}", migration.from);
         let hint = Some("`from` must be lower than `version`".to_owned());
         report.error(found.key_span, "migrate.from", message, hint);
     }
@@ -66,7 +68,8 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
     })
 }
 
-/// Reads the `events` section of a definition. Returns the declared payload fields of each event, by event name.
+/// Reads the `events` section of a definition. Returns the declared payload fields of each event,
+/// by event name.
 fn payloads(members: &[Member], report: &mut Report) -> BTreeMap<String, Vec<Field>> {
     let Some(events) = find(members, "events") else { return BTreeMap::new() };
     let declared = object(&events.item, "events", report).unwrap_or_default();
@@ -77,7 +80,8 @@ fn payloads(members: &[Member], report: &mut Report) -> BTreeMap<String, Vec<Fie
         let Some(members) = object(&event.item, &path, report) else { continue };
         check_keys(members, &path, &EVENT_KEYS, report);
         if let Some(payload) = find(members, "payload") {
-            payloads.insert(event.key.clone(), fields::read(payload, &join(&path, "payload"), report));
+            payloads
+                .insert(event.key.clone(), fields::read(payload, &join(&path, "payload"), report));
         }
     }
     payloads
@@ -104,7 +108,8 @@ fn format_number(root: &Item, members: &[Member], report: &mut Report) {
 
 fn machine_name(root: &Item, members: &[Member], report: &mut Report) -> Option<String> {
     let Some(found) = find(members, "machine") else {
-        let hint = format!("name the machine, for example {}", assignment(report, "machine", "\"job\""));
+        let hint =
+            format!("name the machine, for example {}", assignment(report, "machine", "\"job\""));
         report.error(root_span(root), "machine", "missing key `machine`", Some(hint));
         return None;
     };
@@ -114,7 +119,8 @@ fn machine_name(root: &Item, members: &[Member], report: &mut Report) -> Option<
 
 fn version(root: &Item, members: &[Member], report: &mut Report) -> Option<u64> {
     let Some(found) = find(members, "version") else {
-        let hint = format!("add {} and increase it with every change", assignment(report, "version", "1"));
+        let hint =
+            format!("add {} and increase it with every change", assignment(report, "version", "1"));
         report.error(root_span(root), "version", "missing key `version`", Some(hint));
         return None;
     };
@@ -148,7 +154,8 @@ fn initial(
         return None;
     };
     let name = string(&found.item, "initial", report)?;
-    // If the definition has no `states`, that error was already reported. Do not also report `initial` as an unknown state.
+    // If the definition has no `states`, that error was already reported. Do not also report
+    // `initial` as an unknown state.
     if states.is_some() && !names.clone().any(|state| state == name) {
         let message = format!("unknown initial state {}", quoted(name));
         let hint = report.suggestion(name, names);
@@ -158,7 +165,8 @@ fn initial(
     Some(name.to_owned())
 }
 
-/// The parts of a definition that refer to states: global transitions, the states themselves, and the migration.
+/// The parts of a definition that refer to states: global transitions, the states themselves, and
+/// the migration.
 struct StateGraph {
     /// The global transitions, for states that do not handle the event themselves.
     on: Handlers,
@@ -196,7 +204,8 @@ fn states(
     let drafts: Vec<_> = declared.iter().map(|member| reader.state(member)).collect();
     let migration = find(members, "migrate").and_then(|found| reader.migration(found));
 
-    let limited = |name: &String| drafts.iter().any(|state| state.name == *name && state.limit.is_some());
+    let limited =
+        |name: &String| drafts.iter().any(|state| state.name == *name && state.limit.is_some());
     for state in &drafts {
         if state.on_timeout.last().is_some_and(|last| limited(&last.target)) {
             let path = join(&join("states", &state.name), "onTimeout");
@@ -256,8 +265,14 @@ impl StateReader<'_, '_> {
             let on_path = join(&path, "on");
             draft.on = self.handlers(on, &on_path);
             if draft.is_final && !draft.on.is_empty() {
-                let hint = Some("remove `on`, or remove `type` if the state is not final".to_owned());
-                self.report.error(on.key_span, &on_path, "a final state cannot handle events", hint);
+                let hint =
+                    Some("remove `on`, or remove `type` if the state is not final".to_owned());
+                self.report.error(
+                    on.key_span,
+                    &on_path,
+                    "a final state cannot handle events",
+                    hint,
+                );
             }
         }
         self.timeout(members, &path, &mut draft);
@@ -280,8 +295,9 @@ impl StateReader<'_, '_> {
             _ => {
                 let message = format!("unknown state type {}", quoted(kind));
                 let hint = self.report.suggestion(kind, ["final", "atomic"]);
-                let hint =
-                    hint.unwrap_or_else(|| "use \"final\" for a final state, or omit `type`".to_owned());
+                let hint = hint.unwrap_or_else(|| {
+                    "use \"final\" for a final state, or omit `type`".to_owned()
+                });
                 self.report.error(found.item.span, &path, message, Some(hint));
             }
         }
@@ -294,8 +310,10 @@ pub(crate) fn description(members: &[Member], path: &str, report: &mut Report) -
     let path = join(path, "description");
     let text = string(&found.item, &path, report)?;
     if text.len() > MAX_DESCRIPTION_BYTES {
-        let message =
-            format!("description is too long: {} bytes (limit {MAX_DESCRIPTION_BYTES})", text.len());
+        let message = format!(
+            "description is too long: {} bytes (limit {MAX_DESCRIPTION_BYTES})",
+            text.len()
+        );
         report.error(found.item.span, &path, message, None);
     }
     (!text.is_empty()).then(|| text.to_owned())
@@ -317,7 +335,8 @@ fn tags(members: &[Member], path: &str, report: &mut Report) -> Vec<String> {
         let path = format!("{path}[{index}]");
         let Some(tag) = string(item, &path, report) else { continue };
         if tag.is_empty() || tag.len() > MAX_NAME_BYTES {
-            let message = format!("a tag must be 1 to {MAX_NAME_BYTES} bytes long, found {}", tag.len());
+            let message =
+                format!("a tag must be 1 to {MAX_NAME_BYTES} bytes long, found {}", tag.len());
             report.error(item.span, &path, message, None);
         } else if !seen.insert(tag) {
             report.error(item.span, &path, format!("duplicate tag {}", quoted(tag)), None);
@@ -325,7 +344,9 @@ fn tags(members: &[Member], path: &str, report: &mut Report) -> Vec<String> {
     }
     items
         .iter()
-        .filter_map(|item| if let Value::String(tag) = &item.value { Some(tag.clone()) } else { None })
+        .filter_map(
+            |item| if let Value::String(tag) = &item.value { Some(tag.clone()) } else { None },
+        )
         .collect()
 }
 
@@ -343,7 +364,12 @@ fn check_reserved_keys(item: &Item, path: &str, report: &mut Report) {
     } else if let Value::Object(members) = &item.value {
         for member in members {
             if member.key.starts_with(quorate_api::strict::RESERVED_KEY_PREFIX) {
-                report.error(member.key_span, path, format!("reserved key {}", quoted(&member.key)), None);
+                report.error(
+                    member.key_span,
+                    path,
+                    format!("reserved key {}", quoted(&member.key)),
+                    None,
+                );
             }
             check_reserved_keys(&member.item, path, report);
         }

@@ -1,4 +1,5 @@
-//! A validated definition that still refers to states by name, and its conversion to canonical form.
+//! A validated definition that still refers to states by name, and its conversion to canonical
+//! form.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,8 +44,8 @@ pub(crate) struct DraftState {
     pub(crate) limit: Option<Limit>,
     /// The timeout of the state. In a final state, the instance is deleted after this time.
     pub(crate) timeout: Option<Timeout>,
-    /// The transitions that are tried in order when the timeout expires; empty if the state has no timeout.
-    /// Invariant: the last transition has no guard.
+    /// The transitions that are tried in order when the timeout expires; empty if the state has no
+    /// timeout. Invariant: the last transition has no guard.
     pub(crate) on_timeout: Vec<DraftTransition>,
 }
 
@@ -52,7 +53,8 @@ pub(crate) struct DraftState {
 #[derive(Clone, Debug)]
 pub(crate) enum DraftHandler {
     Ignore,
-    /// The event causes a transition: the first in this list whose conditions hold. Invariant: the list is never empty.
+    /// The event causes a transition: the first in this list whose conditions hold. Invariant: the
+    /// list is never empty.
     Transitions(Vec<DraftTransition>),
 }
 
@@ -61,7 +63,8 @@ pub(crate) enum DraftHandler {
 pub(crate) struct DraftTransition {
     pub(crate) target: String,
     pub(crate) guard: Option<Arc<Expression>>,
-    /// The context updates of the transition. Each pair is (position of the context field, expression for its new value).
+    /// The context updates of the transition. Each pair is (position of the context field,
+    /// expression for its new value).
     pub(crate) assign: Vec<(usize, Arc<Expression>)>,
     pub(crate) roles: Vec<String>,
     pub(crate) reenter: bool,
@@ -138,11 +141,13 @@ impl DraftTransition {
 }
 
 impl Draft {
-    /// Converts the draft to the tree from which its canonical JSON and hash are computed. A transition always has the long form `{"target": ...}`.
-    /// Empty parts and the default `type` are left out, so that optional keys added by later releases do not change existing hashes.
+    /// Converts the draft to the tree from which its canonical JSON and hash are computed. A
+    /// transition always has the long form `{"target": ...}`. Empty parts and the default `type`
+    /// are left out, so that optional keys added by later releases do not change existing hashes.
     pub(crate) fn to_value(&self) -> Value {
         let name = |field: usize| self.context[field].name.as_str();
-        let version = i64::try_from(self.version).expect("versions come from 64-bit signed integers");
+        let version =
+            i64::try_from(self.version).expect("versions come from 64-bit signed integers");
         let mut members = vec![
             member("format", Value::Int(1)),
             member("machine", Value::string(&self.machine)),
@@ -161,12 +166,15 @@ impl Draft {
             let event = |(event, payload): (&String, &Vec<Field>)| {
                 member(event, Value::Object(vec![member("payload", fields::to_value(payload))]))
             };
-            members.push(member("events", Value::Object(self.payloads.iter().map(event).collect())));
+            members
+                .push(member("events", Value::Object(self.payloads.iter().map(event).collect())));
         }
         if !self.on.is_empty() {
             members.push(member("on", handlers(&self.on, &name)));
         }
-        members.extend(self.migration.as_ref().map(|migration| member("migrate", migration.to_value(&name))));
+        members.extend(
+            self.migration.as_ref().map(|migration| member("migrate", migration.to_value(&name))),
+        );
         Value::Object(members)
     }
 }
@@ -175,19 +183,25 @@ pub(crate) fn assignments<'a>(
     assign: &[(usize, Arc<Expression>)],
     name: &impl Fn(usize) -> &'a str,
 ) -> Option<Member> {
-    let value = |(field, value): &(usize, Arc<Expression>)| member(name(*field), Value::string(&value.text));
-    (!assign.is_empty()).then(|| member("assign", Value::Object(assign.iter().map(value).collect())))
+    let value = |(field, value): &(usize, Arc<Expression>)| {
+        member(name(*field), Value::string(&value.text))
+    };
+    (!assign.is_empty())
+        .then(|| member("assign", Value::Object(assign.iter().map(value).collect())))
 }
 
 fn handlers<'a>(on: &Handlers, name: &impl Fn(usize) -> &'a str) -> Value {
     Value::Object(on.iter().map(|(event, what)| member(event, what.to_value(name))).collect())
 }
 
-/// Converts transitions to a `Value`: a single transition becomes an object, several become an array.
+/// Converts transitions to a `Value`: a single transition becomes an object, several become an
+/// array.
 fn transitions<'a>(all: &[DraftTransition], name: &impl Fn(usize) -> &'a str) -> Value {
     match all {
         [only] => only.to_value(name),
-        all => Value::Array(all.iter().map(|transition| transition.to_value(name).into()).collect()),
+        all => {
+            Value::Array(all.iter().map(|transition| transition.to_value(name).into()).collect())
+        }
     }
 }
 
@@ -202,8 +216,10 @@ impl DraftState {
             members.push(member("on", handlers(&self.on, name)));
         }
         if let Some(limit) = &self.limit {
-            let max = i64::try_from(limit.max).expect("the limit comes from a 64-bit signed integer");
-            let per = limit.per.map(|field| member("per", Value::String(format!("ctx.{}", name(field)))));
+            let max =
+                i64::try_from(limit.max).expect("the limit comes from a 64-bit signed integer");
+            let per =
+                limit.per.map(|field| member("per", Value::String(format!("ctx.{}", name(field)))));
             let limit = [member("max", Value::Int(max))].into_iter().chain(per).collect();
             members.push(member("limit", Value::Object(limit)));
         }

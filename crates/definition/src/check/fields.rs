@@ -23,7 +23,8 @@ impl Field {
             Some(default) => members.push(member("default", source_of(default))),
             None => {}
         }
-        for (key, number) in [("min", self.min), ("max", self.max), ("maxLength", self.max_length)] {
+        for (key, number) in [("min", self.min), ("max", self.max), ("maxLength", self.max_length)]
+        {
             members.extend(number.map(|number| member(key, Value::Int(number))));
         }
         Value::Object(members)
@@ -43,8 +44,10 @@ pub(crate) fn read(found: &Member, path: &str, report: &mut Report) -> Vec<Field
         report.error(found.key_span, path, message, None);
         return Vec::new();
     }
-    let mut fields: Vec<Field> =
-        members.iter().filter_map(|member| field(member, &join(path, &member.key), report)).collect();
+    let mut fields: Vec<Field> = members
+        .iter()
+        .filter_map(|member| field(member, &join(path, &member.key), report))
+        .collect();
     fields.sort_by(|a, b| a.name.cmp(&b.name));
     fields
 }
@@ -57,8 +60,9 @@ fn field(found: &Member, path: &str, report: &mut Report) -> Option<Field> {
         || name.len() > MAX_NAME_BYTES
         || name.starts_with(|c: char| c.is_ascii_digit())
     {
-        let hint =
-            Some("use up to 64 ASCII letters, digits and `_`, and do not start with a digit".to_owned());
+        let hint = Some(
+            "use up to 64 ASCII letters, digits and `_`, and do not start with a digit".to_owned(),
+        );
         report.error(found.key_span, path, "invalid field name", hint);
         return None;
     }
@@ -122,7 +126,9 @@ fn default(members: &[Member], path: &str, field: &mut Field, report: &mut Repor
             _ if optional => {
                 report.error(found.key_span, &path, "an optional field cannot have a default", None)
             }
-            Some(error) => report.error(found.item.span, &path, format!("default value {error}"), None),
+            Some(error) => {
+                report.error(found.item.span, &path, format!("default value {error}"), None)
+            }
             None => {}
         }
         field.default = default;
@@ -139,7 +145,12 @@ fn kind(members: &[Member], written: &Member, path: &str, report: &mut Report) -
         if kind.is_none() {
             let hint = report.suggestion(name, known.iter().map(|(name, _)| *name));
             let hint = hint.unwrap_or_else(|| TYPES_HINT.to_owned());
-            report.error(found.item.span, &path, format!("unknown type {}", quoted(name)), Some(hint));
+            report.error(
+                found.item.span,
+                &path,
+                format!("unknown type {}", quoted(name)),
+                Some(hint),
+            );
         }
         kind
     };
@@ -152,7 +163,12 @@ fn kind(members: &[Member], written: &Member, path: &str, report: &mut Report) -
             None
         }
         (_, Some(items)) => {
-            report.error(items.key_span, &join(path, "items"), "`items` applies only to lists", None);
+            report.error(
+                items.key_span,
+                &join(path, "items"),
+                "`items` applies only to lists",
+                None,
+            );
             None
         }
         (kind, None) => Some(kind),
@@ -164,7 +180,8 @@ const TYPES: [(&str, Type); 4] =
     [("string", Type::String), ("int", Type::Int), ("bool", Type::Bool), ("list", Type::EmptyList)];
 const TYPES_HINT: &str = "expected \"string\", \"int\", \"bool\" or \"list\"";
 
-/// Converts a value from the source of a definition into `Data`. `None` if no field can hold the value.
+/// Converts a value from the source of a definition into `Data`. `None` if no field can hold the
+/// value.
 fn data_of(value: &Value) -> Option<Data> {
     match value {
         Value::Bool(value) => Some(Data::Bool(*value)),
@@ -183,6 +200,8 @@ fn source_of(data: &Data) -> Value {
         Data::Bool(value) => Value::Bool(*value),
         Data::Int(number) => Value::Int(*number),
         Data::String(text) => Value::string(text),
-        Data::List(items) => Value::Array(items.iter().map(|item| source_of(item).into()).collect()),
+        Data::List(items) => {
+            Value::Array(items.iter().map(|item| source_of(item).into()).collect())
+        }
     }
 }

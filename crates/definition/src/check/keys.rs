@@ -62,7 +62,17 @@ pub(crate) const MACHINE_KEYS: Keys = Keys {
 /// The keys of a state.
 pub(crate) const STATE_KEYS: Keys = Keys {
     what: "a state",
-    known: &["description", "tags", "meta", "type", "on", "timeout", "onTimeout", "retain", "limit"],
+    known: &[
+        "description",
+        "tags",
+        "meta",
+        "type",
+        "on",
+        "timeout",
+        "onTimeout",
+        "retain",
+        "limit",
+    ],
     unsupported: &[
         "after",
         "always",
@@ -87,14 +97,16 @@ pub(crate) const STATE_KEYS: Keys = Keys {
 };
 
 /// The keys of an event declaration.
-pub(crate) const EVENT_KEYS: Keys = Keys { what: "an event", known: &["payload"], unsupported: &[] };
+pub(crate) const EVENT_KEYS: Keys =
+    Keys { what: "an event", known: &["payload"], unsupported: &[] };
 
 /// The keys of the `migrate` section.
 pub(crate) const MIGRATION_KEYS: Keys =
     Keys { what: "a migration", known: &["from", "states", "context", "assign"], unsupported: &[] };
 
 /// The keys of a state's `limit`.
-pub(crate) const LIMIT_KEYS: Keys = Keys { what: "a limit", known: &["max", "per"], unsupported: &[] };
+pub(crate) const LIMIT_KEYS: Keys =
+    Keys { what: "a limit", known: &["max", "per"], unsupported: &[] };
 
 /// The keys of a field declaration in a context or a payload.
 pub(crate) const FIELD_KEYS: Keys = Keys {
@@ -108,14 +120,19 @@ pub(crate) const TRANSITION_KEYS: Keys = Keys {
     what: "a transition",
     known: &["target", "description", "meta", "guard", "assign", "roles", "reenter"],
     unsupported: &[
-        "actions", "context", "delay", "emit", "in", "internal", "limit", "payload", "propose", "spawn",
-        "timeout",
+        "actions", "context", "delay", "emit", "in", "internal", "limit", "payload", "propose",
+        "spawn", "timeout",
     ],
 };
 
 /// Keys that other state machine tools use, each with the equivalent Quorate key.
-const OTHER_NAMES: [(&str, &str); 5] =
-    [("id", "machine"), ("name", "machine"), ("to", "target"), ("desc", "description"), ("cond", "guard")];
+const OTHER_NAMES: [(&str, &str); 5] = [
+    ("id", "machine"),
+    ("name", "machine"),
+    ("to", "target"),
+    ("desc", "description"),
+    ("cond", "guard"),
+];
 
 /// Reports every unknown key.
 pub(crate) fn check_keys(members: &[Member], path: &str, keys: &Keys, report: &mut Report) {
@@ -127,7 +144,8 @@ pub(crate) fn check_keys(members: &[Member], path: &str, keys: &Keys, report: &m
         let path = join(path, key);
         if keys.unsupported.contains(&key) {
             let message = format!("unsupported key `{key}`");
-            let hint = Some("remove it, or move it under `meta`, which accepts any content".to_owned());
+            let hint =
+                Some("remove it, or move it under `meta`, which accepts any content".to_owned());
             report.error(member.key_span, &path, message, hint);
             continue;
         }

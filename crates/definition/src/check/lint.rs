@@ -18,16 +18,20 @@ pub(crate) fn lint(draft: &Draft, root: &Item, report: &mut Report) {
             report.warning(span, &path, message, None);
         }
         if !state.is_final && targets(draft, state).next().is_none() {
-            let message = format!("state {:?} has no outgoing transitions but is not final", state.name);
-            let hint =
-                Some(format!("add {} if this state is final", assignment(report, "type", "\"final\"")));
+            let message =
+                format!("state {:?} has no outgoing transitions but is not final", state.name);
+            let hint = Some(format!(
+                "add {} if this state is final",
+                assignment(report, "type", "\"final\"")
+            ));
             report.warning(span, &path, message, hint);
         }
         let never = |transition: &&DraftTransition| {
             transition.guard.as_ref().is_some_and(|guard| guard.is_always_false())
         };
         for transition in transitions(&state.on).chain(&state.on_timeout).filter(never) {
-            let message = format!("the guard of the transition to {:?} is never true", transition.target);
+            let message =
+                format!("the guard of the transition to {:?} is never true", transition.target);
             report.warning(span, &path, message, None);
         }
     }
@@ -49,7 +53,8 @@ fn reachable(draft: &Draft) -> BTreeSet<&str> {
     reached
 }
 
-/// The states that can follow `state`: through its own events, through global events, or through its timeout.
+/// The states that can follow `state`: through its own events, through global events, or through
+/// its timeout.
 fn targets<'a>(draft: &'a Draft, state: &'a DraftState) -> impl Iterator<Item = &'a str> {
     let own = |event: &String| state.on.iter().any(|(known, _)| known == event);
     let global = draft.on.iter().filter(move |(event, _)| !state.is_final && !own(event));

@@ -24,7 +24,8 @@ pub(crate) fn string<'a>(item: &'a Item, path: &str, report: &mut Report) -> Opt
     None
 }
 
-/// Reads the boolean `member` of the table at `path`. Any other value is reported and counts as `false`.
+/// Reads the boolean `member` of the table at `path`. Any other value is reported and counts as
+/// `false`.
 pub(crate) fn boolean(member: &Member, path: &str, report: &mut Report) -> bool {
     if !matches!(member.item.value, Value::Bool(_)) {
         type_mismatch(&member.item, &join(path, &member.key), "true or false", report);

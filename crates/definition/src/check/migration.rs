@@ -13,14 +13,16 @@ use crate::field::Field;
 use crate::syntax::tree::{Member, Value};
 
 impl StateReader<'_, '_> {
-    /// Reads the `migrate` section: the rules for moving instances of an older version to this version.
+    /// Reads the `migrate` section: the rules for moving instances of an older version to this
+    /// version.
     pub(crate) fn migration(&mut self, found: &Member) -> Option<Migration> {
         let members = object(&found.item, "migrate", self.report)?;
         check_keys(members, "migrate", &MIGRATION_KEYS, self.report);
         let from = match find(members, "from").map(|from| &from.item.value) {
             Some(Value::Int(from @ 1..)) => from.unsigned_abs(),
             _ => {
-                let hint = Some("set `from` to an older version, for example `from = 1`".to_owned());
+                let hint =
+                    Some("set `from` to an older version, for example `from = 1`".to_owned());
                 self.report.error(
                     found.key_span,
                     "migrate",
@@ -31,8 +33,8 @@ impl StateReader<'_, '_> {
             }
         };
         let mut states = BTreeMap::new();
-        let renamed =
-            find(members, "states").and_then(|states| object(&states.item, "migrate.states", self.report));
+        let renamed = find(members, "states")
+            .and_then(|states| object(&states.item, "migrate.states", self.report));
         for member in renamed.unwrap_or_default() {
             let path = join("migrate.states", &member.key);
             let Some(target) = string(&member.item, &path, self.report) else { continue };
@@ -47,8 +49,8 @@ impl StateReader<'_, '_> {
             context.iter().chain(self.context.iter().filter(is_own)).cloned().collect();
         readable.sort_by(|a, b| a.name.cmp(&b.name));
         let names = Declarations { context: &readable, event: None };
-        let assign =
-            find(members, "assign").map_or_else(Vec::new, |found| self.assignments(found, "migrate", names));
+        let assign = find(members, "assign")
+            .map_or_else(Vec::new, |found| self.assignments(found, "migrate", names));
         Some(Migration { from, states, context, readable, assign })
     }
 }

@@ -1,9 +1,11 @@
-//! Validates a syntax tree and turns it into a [`draft`], reporting every error instead of stopping at the first.
+//! Validates a syntax tree and turns it into a [`draft`], reporting every error instead of stopping
+//! at the first.
 //!
-//! [`document`] is the entry point; [`fields`], [`transitions`] and [`migration`] read one section each, and [`lint`] adds warnings. [`keys`],
-//! [`members`] and [`wording`] are their helpers.
+//! [`document`] is the entry point; [`fields`], [`transitions`] and [`migration`] read one section
+//! each, and [`lint`] adds warnings. [`keys`], [`members`] and [`wording`] are their helpers.
 //!
-//! Every node repeats these checks when it applies a definition. A stricter rule must therefore depend on a new feature level, or be a warning.
+//! Every node repeats these checks when it applies a definition. A stricter rule must therefore
+//! depend on a new feature level, or be a warning.
 
 pub(crate) mod document;
 pub(crate) mod draft;

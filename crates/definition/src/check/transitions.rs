@@ -50,14 +50,24 @@ impl StateReader<'_, '_> {
     }
 
     /// Reads one transition, or an array of alternative transitions.
-    fn transitions(&mut self, member: &Member, path: &str, names: Declarations<'_>) -> Vec<DraftTransition> {
+    fn transitions(
+        &mut self,
+        member: &Member,
+        path: &str,
+        names: Declarations<'_>,
+    ) -> Vec<DraftTransition> {
         let Value::Array(items) = &member.item.value else {
-            return self.transition(&member.item, member.key_span, path, names).into_iter().collect();
+            return self
+                .transition(&member.item, member.key_span, path, names)
+                .into_iter()
+                .collect();
         };
         if items.is_empty() || items.len() > MAX_ALTERNATIVES {
             let message = match items.len() {
                 0 => "expected at least one transition".to_owned(),
-                count => format!("too many transitions for one event: {count} (limit {MAX_ALTERNATIVES})"),
+                count => format!(
+                    "too many transitions for one event: {count} (limit {MAX_ALTERNATIVES})"
+                ),
             };
             self.report.error(
                 member.item.span,
@@ -71,8 +81,10 @@ impl StateReader<'_, '_> {
         for (index, item) in items.iter().enumerate() {
             let path = if items.len() > 1 { format!("{path}[{index}]") } else { path.to_owned() };
             if transitions.last().is_some_and(DraftTransition::is_unconditional) {
-                let hint =
-                    Some("the previous transition always matches; give it a `guard` or `roles`".to_owned());
+                let hint = Some(
+                    "the previous transition always matches; give it a `guard` or `roles`"
+                        .to_owned(),
+                );
                 self.report.error(item.span, &path, "unreachable transition", hint);
                 break;
             }
@@ -90,7 +102,9 @@ impl StateReader<'_, '_> {
     ) -> Option<DraftTransition> {
         let members = match &item.value {
             Value::String(target) => {
-                return self.is_target(target, item.span, path).then(|| DraftTransition::to(target));
+                return self
+                    .is_target(target, item.span, path)
+                    .then(|| DraftTransition::to(target));
             }
             Value::Object(members) => members,
             Value::Null | Value::Bool(_) | Value::Int(_) | Value::Array(_) | Value::Invalid => {
@@ -99,14 +113,17 @@ impl StateReader<'_, '_> {
             }
         };
         check_keys(members, path, &TRANSITION_KEYS, self.report);
-        let (description, meta) = (description(members, path, self.report), meta(members, path, self.report));
+        let (description, meta) =
+            (description(members, path, self.report), meta(members, path, self.report));
         let guard = find(members, "guard");
-        let guard =
-            guard.and_then(|found| self.expression(&found.item, &join(path, "guard"), &[Type::Bool], names));
-        let assign =
-            find(members, "assign").map_or_else(Vec::new, |found| self.assignments(found, path, names));
+        let guard = guard.and_then(|found| {
+            self.expression(&found.item, &join(path, "guard"), &[Type::Bool], names)
+        });
+        let assign = find(members, "assign")
+            .map_or_else(Vec::new, |found| self.assignments(found, path, names));
         let roles = find(members, "roles").map_or_else(Vec::new, |found| self.roles(found, path));
-        let reenter = find(members, "reenter").is_some_and(|found| boolean(found, path, self.report));
+        let reenter =
+            find(members, "reenter").is_some_and(|found| boolean(found, path, self.report));
         let Some(found) = find(members, "target") else {
             let hint = Some("set `target` to the state that the transition enters".to_owned());
             self.report.error(key_span, path, "missing key `target`", hint);
@@ -133,9 +150,12 @@ impl StateReader<'_, '_> {
             let Some(role) = string(item, &path, self.report) else { continue };
             match role.parse::<quorate_api::access::Grant>() {
                 Ok(grant) if grant.machines.is_empty() => roles.push(role.to_owned()),
-                Ok(_) => {
-                    self.report.error(item.span, &path, "a role cannot have a machine prefix here", None)
-                }
+                Ok(_) => self.report.error(
+                    item.span,
+                    &path,
+                    "a role cannot have a machine prefix here",
+                    None,
+                ),
                 Err(why) => self.report.error(item.span, &path, why, None),
             }
         }
@@ -161,7 +181,12 @@ impl StateReader<'_, '_> {
                 continue;
             };
             // Assigning `null` clears an optional field.
-            let value = self.expression(&member.item, &path, &[self.context[index].kind, Type::Null], names);
+            let value = self.expression(
+                &member.item,
+                &path,
+                &[self.context[index].kind, Type::Null],
+                names,
+            );
             assignments.extend(value.map(|value| (index, value)));
         }
         assignments.sort_by_key(|(index, _)| *index);
@@ -182,7 +207,8 @@ impl StateReader<'_, '_> {
                 Some(Arc::new(found))
             }
             Ok(found) => {
-                let message = format!("expected {}, found {}", expected[0].name(), found.kind.name());
+                let message =
+                    format!("expected {}, found {}", expected[0].name(), found.kind.name());
                 self.report.error(item.span, path, message, None);
                 None
             }
@@ -201,8 +227,14 @@ impl StateReader<'_, '_> {
         check_keys(parts, &path, &LIMIT_KEYS, self.report);
         let max = find(parts, "max").map(|max| &max.item.value);
         let Some(Value::Int(max @ 1..)) = max else {
-            let hint = Some("for example, `limit = { max = 1, per = \"ctx.customer\" }`".to_owned());
-            self.report.error(found.key_span, &path, "`limit` requires a `max` of at least 1", hint);
+            let hint =
+                Some("for example, `limit = { max = 1, per = \"ctx.customer\" }`".to_owned());
+            self.report.error(
+                found.key_span,
+                &path,
+                "`limit` requires a `max` of at least 1",
+                hint,
+            );
             return;
         };
         let mut limit = Limit { max: max.unsigned_abs(), per: None };
@@ -231,8 +263,10 @@ impl StateReader<'_, '_> {
         let Some(text) = string(&found.item, &path, self.report) else { return };
         match duration_ms(text).filter(|limit_ms| (1..=MAX_TIMEOUT_MS).contains(limit_ms)) {
             Some(limit_ms) => {
-                draft.timeout =
-                    Some(Timeout { text: text.to_owned(), limit: TimeoutDuration::Fixed(limit_ms) });
+                draft.timeout = Some(Timeout {
+                    text: text.to_owned(),
+                    limit: TimeoutDuration::Fixed(limit_ms),
+                });
             }
             None => {
                 let hint = Some("for example, \"90d\"".to_owned());
@@ -265,7 +299,12 @@ impl StateReader<'_, '_> {
         let (timeout_path, then_path) = (join(path, "timeout"), join(path, "onTimeout"));
         if draft.is_final {
             let hint = Some("remove it, or remove `type` if the state is not final".to_owned());
-            self.report.error(timeout.key_span, &timeout_path, "a final state cannot have a timeout", hint);
+            self.report.error(
+                timeout.key_span,
+                &timeout_path,
+                "a final state cannot have a timeout",
+                hint,
+            );
             return;
         }
         let names = Declarations { context: self.context, event: None };
@@ -273,7 +312,8 @@ impl StateReader<'_, '_> {
         match draft.on_timeout.last() {
             Some(last) if last.guard.is_some() => {
                 let hint = Some(
-                    "add a fallback without a guard; a timeout must always cause a transition".to_owned(),
+                    "add a fallback without a guard; a timeout must always cause a transition"
+                        .to_owned(),
                 );
                 self.report.error(
                     then.key_span,
@@ -304,7 +344,8 @@ impl StateReader<'_, '_> {
                 self.report.error(timeout.item.span, &timeout_path, message, None);
                 None
             }
-            // Texts like `15` or `15 min` are mistyped durations. Do not parse them as expressions: `15` would silently mean 15 ms.
+            // Texts like `15` or `15 min` are mistyped durations. Do not parse them as expressions:
+            // `15` would silently mean 15 ms.
             None if text.starts_with(|c: char| c.is_ascii_digit())
                 && text.chars().all(|c| c.is_ascii_alphanumeric() || c == ' ' || c == '.') =>
             {
@@ -324,11 +365,15 @@ impl StateReader<'_, '_> {
             return true;
         }
         let (message, hint) = if target == "ignore" {
-            let hint = "to ignore the event, set it to \"ignore\" instead of a transition".to_owned();
+            let hint =
+                "to ignore the event, set it to \"ignore\" instead of a transition".to_owned();
             ("`ignore` is not a state".to_owned(), Some(hint))
         } else if target.starts_with(['#', '.']) {
             let message = format!("unsupported target {}", quoted(target));
-            (message, Some("relative and `#id` targets are not supported; use the state name".to_owned()))
+            (
+                message,
+                Some("relative and `#id` targets are not supported; use the state name".to_owned()),
+            )
         } else {
             (
                 format!("unknown target state {}", quoted(target)),
@@ -340,8 +385,15 @@ impl StateReader<'_, '_> {
     }
 }
 
-/// Reports an error in an expression at its position in the source. If the string has escape sequences, the whole string is marked.
-fn report_compile_error(report: &mut Report, item: &Item, text: &str, path: &str, error: CompileError) {
+/// Reports an error in an expression at its position in the source. If the string has escape
+/// sequences, the whole string is marked.
+fn report_compile_error(
+    report: &mut Report,
+    item: &Item,
+    text: &str,
+    path: &str,
+    error: CompileError,
+) {
     let CompileError { start, end, .. } = error;
     let is_verbatim = item.span.end.saturating_sub(item.span.start) == text.len() + 2;
     let span = if is_verbatim {
@@ -349,8 +401,10 @@ fn report_compile_error(report: &mut Report, item: &Item, text: &str, path: &str
     } else {
         item.span
     };
-    let suggestion =
-        report.suggestion(text.get(start..end).unwrap_or(""), error.candidates.iter().map(String::as_str));
+    let suggestion = report.suggestion(
+        text.get(start..end).unwrap_or(""),
+        error.candidates.iter().map(String::as_str),
+    );
     report.error(span, path, error.what, suggestion.or(error.hint));
 }
 

@@ -19,7 +19,8 @@ pub enum Data {
     List(Arc<[Data]>),
 }
 
-/// The static type of a field or an expression. Replies store the discriminant, so add new variants at the end.
+/// The static type of a field or an expression. Replies store the discriminant, so add new variants
+/// at the end.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Type {
     /// The type of `null`.
@@ -61,7 +62,9 @@ impl Type {
             Type::Bool => Some(Type::BoolList),
             Type::Int => Some(Type::IntList),
             Type::String => Some(Type::StringList),
-            Type::Null | Type::BoolList | Type::IntList | Type::StringList | Type::EmptyList => None,
+            Type::Null | Type::BoolList | Type::IntList | Type::StringList | Type::EmptyList => {
+                None
+            }
         }
     }
 
@@ -76,11 +79,14 @@ impl Type {
         }
     }
 
-    /// The type that is compatible with both `self` and `other`, if there is one. The empty list is compatible with every list type.
+    /// The type that is compatible with both `self` and `other`, if there is one. The empty list is
+    /// compatible with every list type.
     pub(crate) fn unify(self, other: Type) -> Option<Type> {
         match (self, other) {
             (one, other) if one == other => Some(one),
-            (Type::EmptyList, list) | (list, Type::EmptyList) if list.item().is_some() => Some(list),
+            (Type::EmptyList, list) | (list, Type::EmptyList) if list.item().is_some() => {
+                Some(list)
+            }
             _ => None,
         }
     }
@@ -94,19 +100,23 @@ impl Data {
             Data::Bool(_) => Type::Bool,
             Data::Int(_) => Type::Int,
             Data::String(_) => Type::String,
-            Data::List(items) => items.first().and_then(|item| item.kind().list()).unwrap_or(Type::EmptyList),
+            Data::List(items) => {
+                items.first().and_then(|item| item.kind().list()).unwrap_or(Type::EmptyList)
+            }
         }
     }
 
     /// Builds a list. `None` if the items have different types, or are null or lists.
     pub fn list(items: Vec<Data>) -> Option<Data> {
         let kind = items.first().map(Data::kind);
-        let fits =
-            kind.is_none_or(|kind| kind.list().is_some() && items.iter().all(|item| item.kind() == kind));
+        let fits = kind.is_none_or(|kind| {
+            kind.list().is_some() && items.iter().all(|item| item.kind() == kind)
+        });
         fits.then(|| Data::List(items.into()))
     }
 
-    /// Returns the size that counts towards memory limits, in bytes: 8 per scalar, plus the length of each string.
+    /// Returns the size that counts towards memory limits, in bytes: 8 per scalar, plus the length
+    /// of each string.
     pub fn bytes(&self) -> usize {
         match self {
             Data::Null | Data::Bool(_) | Data::Int(_) => NUMBER_BYTES,
@@ -126,9 +136,14 @@ impl Data {
         }
     }
 
-    /// The cost of validating the value against a field, which may count the characters of a string.
+    /// The cost of validating the value against a field, which may count the characters of a
+    /// string.
     pub fn check_cost(&self) -> usize {
-        if let Data::String(text) = self { text.len() / COPY_BYTES_PER_UNIT } else { self.size_cost() }
+        if let Data::String(text) = self {
+            text.len() / COPY_BYTES_PER_UNIT
+        } else {
+            self.size_cost()
+        }
     }
 
     /// Converts the value to JSON.

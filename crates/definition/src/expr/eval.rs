@@ -7,7 +7,8 @@ use crate::expr::parser::{CompileError, Declarations};
 use crate::field::Field;
 use crate::meter::Meter;
 
-/// The maximum length of an expression and of each string that it computes, in bytes. Also the maximum number of items in a computed list.
+/// The maximum length of an expression and of each string that it computes, in bytes. Also the
+/// maximum number of items in a computed list.
 pub const MAX_EXPRESSION_BYTES: usize = 4 * 1024;
 /// The maximum number of nested operations.
 pub(crate) const MAX_EXPRESSION_DEPTH: u32 = 32;
@@ -128,7 +129,8 @@ impl Expression {
     /// Parses and type-checks an expression.
     ///
     /// # Errors
-    /// Returns the first syntax or type error, or an error if `text` exceeds 4 KiB or 32 levels of nesting.
+    /// Returns the first syntax or type error, or an error if `text` exceeds 4 KiB or 32 levels of
+    /// nesting.
     pub fn parse(text: &str, declarations: Declarations<'_>) -> Result<Expression, CompileError> {
         let (root, kind) = super::parser::parse(text, declarations)?;
         Ok(Expression { text: text.into(), root, kind })
@@ -173,8 +175,15 @@ impl Expression {
             }
         }
         let meter = Meter::default();
-        let scope =
-            Scope { context: &[], event: &[], state: "", id: "", actor: None, now_ms: 0, meter: &meter };
+        let scope = Scope {
+            context: &[],
+            event: &[],
+            state: "",
+            id: "",
+            actor: None,
+            now_ms: 0,
+            meter: &meter,
+        };
         is_constant(&self.root) && self.eval(&scope) != Ok(Data::Bool(true))
     }
 
@@ -189,7 +198,8 @@ impl Expression {
         Evaluator { scope }.value(&self.root)
     }
 
-    /// Like [`eval`](Self::eval), but yields [`Data::Null`] if the result is an optional field that is not set.
+    /// Like [`eval`](Self::eval), but yields [`Data::Null`] if the result is an optional field that
+    /// is not set.
     ///
     /// # Errors
     /// See [`EvalErrorKind`].
@@ -211,7 +221,8 @@ impl Evaluator<'_> {
         Ok(value)
     }
 
-    /// Evaluates the expression `node`. Returns null if `node` is an optional field that is not set.
+    /// Evaluates the expression `node`. Returns null if `node` is an optional field that is not
+    /// set.
     fn any_value(&self, node: &Node) -> Result<Data, EvalError> {
         let fail = |kind| EvalError { at: node.at, kind };
         self.charge(1, node)?;
@@ -222,12 +233,14 @@ impl Evaluator<'_> {
             Operation::State => Data::String(self.scope.state.into()),
             Operation::Now => Data::Int(i64::try_from(self.scope.now_ms).unwrap_or(i64::MAX)),
             Operation::Id => Data::String(self.scope.id.into()),
-            Operation::Actor => self.scope.actor.map_or(Data::Null, |actor| Data::String(actor.into())),
+            Operation::Actor => {
+                self.scope.actor.map_or(Data::Null, |actor| Data::String(actor.into()))
+            }
             Operation::Has(field) => Data::Bool(self.any_value(field)? != Data::Null),
             Operation::Not(operand) => Data::Bool(!self.boolean(operand)?),
-            Operation::Negate(operand) => {
-                Data::Int(self.number(operand)?.checked_neg().ok_or_else(|| fail(EvalErrorKind::Overflow))?)
-            }
+            Operation::Negate(operand) => Data::Int(
+                self.number(operand)?.checked_neg().ok_or_else(|| fail(EvalErrorKind::Overflow))?,
+            ),
             Operation::Size(operand) => match self.value(operand)? {
                 Data::String(text) => {
                     self.charge(text.len() / COST_BYTES, node)?;
@@ -242,7 +255,8 @@ impl Evaluator<'_> {
                 self.any_value(chosen)?
             }
             Operation::List(items) => {
-                let items = items.iter().map(|item| self.value(item)).collect::<Result<Vec<_>, _>>()?;
+                let items =
+                    items.iter().map(|item| self.value(item)).collect::<Result<Vec<_>, _>>()?;
                 Data::List(items.into())
             }
             Operation::BinaryOp(operator, operands) => self.binary(node, *operator, operands)?,
@@ -253,7 +267,12 @@ impl Evaluator<'_> {
         clippy::wildcard_enum_match_arm,
         reason = "each operator has the operands that its type check permits"
     )]
-    fn binary(&self, node: &Node, operator: BinaryOp, operands: &[Node; 2]) -> Result<Data, EvalError> {
+    fn binary(
+        &self,
+        node: &Node,
+        operator: BinaryOp,
+        operands: &[Node; 2],
+    ) -> Result<Data, EvalError> {
         let fail = |kind| EvalError { at: node.at, kind };
         let [left, right] = operands;
         match operator {
@@ -285,7 +304,9 @@ impl Evaluator<'_> {
             (BinaryOp::EndsWith, Data::String(text), Data::String(part)) => {
                 Data::Bool(text.ends_with(&*part))
             }
-            (BinaryOp::Contains, Data::String(text), Data::String(part)) => Data::Bool(text.contains(&*part)),
+            (BinaryOp::Contains, Data::String(text), Data::String(part)) => {
+                Data::Bool(text.contains(&*part))
+            }
             (BinaryOp::Add, Data::String(one), Data::String(other)) => {
                 if one.len() + other.len() > MAX_EXPRESSION_BYTES {
                     return Err(fail(EvalErrorKind::TooLong));

@@ -1,7 +1,9 @@
-//! Expressions for guards, assignments, timeouts and `where` filters: a statically typed subset of [CEL](https://cel.dev).
+//! Expressions for guards, assignments, timeouts and `where` filters: a statically typed subset of
+//! [CEL](https://cel.dev).
 //!
-//! [`Expression::parse`] compiles a text against the fields in scope, and [`Expression::eval`] computes its [`Data`]. Evaluation is deterministic
-//! and charged to a [`Meter`](crate::meter::Meter), so every node gets the same result or the same error.
+//! [`Expression::parse`] compiles a text against the fields in scope, and [`Expression::eval`]
+//! computes its [`Data`]. Evaluation is deterministic and charged to a
+//! [`Meter`](crate::meter::Meter), so every node gets the same result or the same error.
 
 pub(crate) mod data;
 pub(crate) mod eval;

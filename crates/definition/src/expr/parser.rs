@@ -30,7 +30,8 @@ pub struct CompileError {
     pub(crate) end: usize,
     pub(crate) what: String,
     pub(crate) hint: Option<String>,
-    /// The valid names, if the error is an unknown name. The parser also runs in `apply`, so it leaves the search for a similar one to its caller.
+    /// The valid names, if the error is an unknown name. The parser also runs in `apply`, so it
+    /// leaves the search for a similar one to its caller.
     pub(crate) candidates: Vec<String>,
 }
 
@@ -39,7 +40,8 @@ impl CompileError {
         CompileError { start: span.start, end: span.end, what, hint: None, candidates: Vec::new() }
     }
 
-    /// Formats the error with a hint, such as a similar name. `text` is the expression that failed to parse.
+    /// Formats the error with a hint, such as a similar name. `text` is the expression that failed
+    /// to parse.
     pub fn describe(&self, text: &str) -> String {
         let word = text.get(self.start..self.end).unwrap_or("");
         match (did_you_mean(word, self.candidates.iter().map(String::as_str)), &self.hint) {
@@ -53,7 +55,8 @@ impl CompileError {
 /// Parses an expression. Returns its operations and its type.
 pub(crate) fn parse(text: &str, names: Declarations<'_>) -> Result<(Node, Type), CompileError> {
     if text.len() > MAX_EXPRESSION_BYTES {
-        let what = format!("expression is too long: {} bytes (limit {MAX_EXPRESSION_BYTES})", text.len());
+        let what =
+            format!("expression is too long: {} bytes (limit {MAX_EXPRESSION_BYTES})", text.len());
         return Err(CompileError::new(0..text.len(), what));
     }
     let mut parser = Parser { text, names, start: 0, end: 0, token: Token::End, nesting: 0 };
@@ -76,8 +79,8 @@ enum Token<'a> {
 
 /// The operators and punctuation tokens. Longer tokens come first, so that `<=` is not read as `<`.
 const PUNCTUATION: [&str; 23] = [
-    "||", "&&", "==", "!=", "<=", ">=", "<", ">", "+", "-", "*", "/", "%", "!", "?", ":", "(", ")", "[", "]",
-    ",", ".", "=",
+    "||", "&&", "==", "!=", "<=", ">=", "<", ">", "+", "-", "*", "/", "%", "!", "?", ":", "(", ")",
+    "[", "]", ",", ".", "=",
 ];
 
 /// The binary operators by precedence, lowest first.
@@ -142,7 +145,12 @@ impl<'a> Parser<'a, '_> {
         };
         self.nesting -= 1;
         let depth = condition.depth.max(yes.depth).max(no.depth);
-        self.operation(at, kind, depth, Operation::If(Box::new([condition.node, yes.node, no.node])))
+        self.operation(
+            at,
+            kind,
+            depth,
+            Operation::If(Box::new([condition.node, yes.node, no.node])),
+        )
     }
 
     fn binary(&mut self, level: usize) -> Result<Typed, CompileError> {
@@ -152,7 +160,9 @@ impl<'a> Parser<'a, '_> {
             let punct = match &self.token {
                 Token::Punct(punct) => *punct,
                 Token::Ident("in") => "in",
-                Token::Ident(_) | Token::Number(_) | Token::String(_) | Token::End => return Ok(left),
+                Token::Ident(_) | Token::Number(_) | Token::String(_) | Token::End => {
+                    return Ok(left);
+                }
             };
             let Some((_, operator)) = operators.iter().find(|(known, _)| *known == punct) else {
                 return Ok(left);
@@ -178,7 +188,10 @@ impl<'a> Parser<'a, '_> {
                 let with_null = left.kind == Type::Null || right.kind == Type::Null;
                 (with_null || both.is_some()).then_some(Type::Bool)
             }
-            BinaryOp::Less | BinaryOp::LessOrEqual | BinaryOp::Greater | BinaryOp::GreaterOrEqual => {
+            BinaryOp::Less
+            | BinaryOp::LessOrEqual
+            | BinaryOp::Greater
+            | BinaryOp::GreaterOrEqual => {
                 both.filter(|kind| matches!(kind, Type::Int | Type::String)).map(|_| Type::Bool)
             }
             BinaryOp::In => {
@@ -189,18 +202,28 @@ impl<'a> Parser<'a, '_> {
             BinaryOp::Subtract | BinaryOp::Multiply | BinaryOp::Divide | BinaryOp::Remainder => {
                 both.filter(|kind| *kind == Type::Int)
             }
-            BinaryOp::At => left.kind.item().filter(|item| *item != Type::Null && right.kind == Type::Int),
+            BinaryOp::At => {
+                left.kind.item().filter(|item| *item != Type::Null && right.kind == Type::Int)
+            }
             BinaryOp::StartsWith | BinaryOp::EndsWith | BinaryOp::Contains => {
                 both.filter(|kind| *kind == Type::String).map(|_| Type::Bool)
             }
         };
         let Some(kind) = kind else {
-            let what =
-                format!("cannot apply this operator to {} and {}", left.kind.name(), right.kind.name());
+            let what = format!(
+                "cannot apply this operator to {} and {}",
+                left.kind.name(),
+                right.kind.name()
+            );
             return Err(self.error_at(at, what));
         };
         let depth = left.depth.max(right.depth);
-        self.operation(at, kind, depth, Operation::BinaryOp(operator, Box::new([left.node, right.node])))
+        self.operation(
+            at,
+            kind,
+            depth,
+            Operation::BinaryOp(operator, Box::new([left.node, right.node])),
+        )
     }
 
     fn unary(&mut self) -> Result<Typed, CompileError> {
@@ -293,13 +316,21 @@ impl<'a> Parser<'a, '_> {
                     operand.node.what,
                     Operation::Context(_) | Operation::Event(_) | Operation::Actor
                 ) {
-                    return Err(self.error_at(at, "has() expects a field, such as has(ctx.owner)".to_owned()));
+                    return Err(self
+                        .error_at(at, "has() expects a field, such as has(ctx.owner)".to_owned()));
                 }
-                self.operation(at, Type::Bool, operand.depth, Operation::Has(Box::new(operand.node)))
+                self.operation(
+                    at,
+                    Type::Bool,
+                    operand.depth,
+                    Operation::Has(Box::new(operand.node)),
+                )
             }
             Token::Ident(other) => {
-                let known =
-                    ["ctx", "event", "state", "now", "id", "actor", "size", "has", "true", "false", "null"];
+                let known = [
+                    "ctx", "event", "state", "now", "id", "actor", "size", "has", "true", "false",
+                    "null",
+                ];
                 Err(Self::unknown(at, "name", other, &known))
             }
             Token::Punct("(") => {
@@ -308,8 +339,12 @@ impl<'a> Parser<'a, '_> {
                 Ok(inner)
             }
             Token::Punct("[") => self.list(at),
-            Token::Punct(punct) => Err(self.error_at(at, format!("expected a value, found `{punct}`"))),
-            Token::End => Err(self.error_at(at, "expected a value, found end of expression".to_owned())),
+            Token::Punct(punct) => {
+                Err(self.error_at(at, format!("expected a value, found `{punct}`")))
+            }
+            Token::End => {
+                Err(self.error_at(at, "expected a value, found end of expression".to_owned()))
+            }
         }
     }
 
@@ -342,8 +377,14 @@ impl<'a> Parser<'a, '_> {
         self.operation(at, Type::Int, operand.depth, Operation::Size(Box::new(operand.node)))
     }
 
-    /// Parses `.NAME`. `scope` names the fields in messages, and `section` is where a definition declares them.
-    fn field(&mut self, fields: &[Field], scope: &str, section: &str) -> Result<(usize, Type), CompileError> {
+    /// Parses `.NAME`. `scope` names the fields in messages, and `section` is where a definition
+    /// declares them.
+    fn field(
+        &mut self,
+        fields: &[Field],
+        scope: &str,
+        section: &str,
+    ) -> Result<(usize, Type), CompileError> {
         self.expect(".")?;
         let (at, name) = (self.start, self.ident("a field name")?);
         match fields.iter().position(|field| field.name == name) {
@@ -356,7 +397,13 @@ impl<'a> Parser<'a, '_> {
         }
     }
 
-    fn operation(&self, at: usize, kind: Type, below: u32, what: Operation) -> Result<Typed, CompileError> {
+    fn operation(
+        &self,
+        at: usize,
+        kind: Type,
+        below: u32,
+        what: Operation,
+    ) -> Result<Typed, CompileError> {
         if below >= MAX_EXPRESSION_DEPTH {
             return Err(self.error_at(
                 at,
@@ -366,7 +413,8 @@ impl<'a> Parser<'a, '_> {
         Ok(Typed { node: Node { at, what }, kind, depth: below + 1 })
     }
 
-    /// Increments the nesting depth and fails above the limit, so that the recursive parser cannot overflow the stack.
+    /// Increments the nesting depth and fails above the limit, so that the recursive parser cannot
+    /// overflow the stack.
     fn descend(&mut self) -> Result<(), CompileError> {
         self.nesting += 1;
         if self.nesting > 2 * MAX_EXPRESSION_DEPTH {
@@ -425,11 +473,16 @@ impl<'a> Parser<'a, '_> {
             Some(other) => match PUNCTUATION.iter().find(|punct| trimmed.starts_with(**punct)) {
                 Some(punct) if *punct != "=" => (Token::Punct(punct), punct.len()),
                 Some(_) => {
-                    let mut error = self.error_at(self.start, "`=` is not a comparison operator".to_owned());
+                    let mut error =
+                        self.error_at(self.start, "`=` is not a comparison operator".to_owned());
                     error.hint = Some("use `==`".to_owned());
                     return Err(error);
                 }
-                None => return Err(self.error_at(self.start, format!("unexpected character {other:?}"))),
+                None => {
+                    return Err(
+                        self.error_at(self.start, format!("unexpected character {other:?}"))
+                    );
+                }
             },
         };
         self.end = self.start + length;

@@ -1,8 +1,9 @@
 //! Canonical JSON (RFC 8785): equal values have the same text, and so the same hash.
 //!
-//! Keys are sorted by UTF-16 code units (section 3.2.3), strings are escaped as in ECMAScript (3.2.2.2), and there is no white space. All numbers are
-//! integers in decimal digits. Up to 2^53 this is the form of RFC 8785. The RFC would round larger numbers; this form keeps them exact, and the check of a
-//! definition warns of them.
+//! Keys are sorted by UTF-16 code units (section 3.2.3), strings are escaped as in ECMAScript
+//! (3.2.2.2), and there is no white space. All numbers are integers in decimal digits. Up to 2^53
+//! this is the form of RFC 8785. The RFC would round larger numbers; this form keeps them exact,
+//! and the check of a definition warns of them.
 
 use std::fmt::Write as _;
 
@@ -17,7 +18,8 @@ pub(crate) fn canonical(value: &Value) -> String {
 
 fn write_value(out: &mut String, value: &Value) {
     match value {
-        // `Invalid` cannot occur here, because only valid definitions are converted to canonical JSON.
+        // `Invalid` cannot occur here, because only valid definitions are converted to canonical
+        // JSON.
         Value::Null | Value::Invalid => out.push_str("null"),
         Value::Bool(true) => out.push_str("true"),
         Value::Bool(false) => out.push_str("false"),

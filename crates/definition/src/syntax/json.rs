@@ -33,16 +33,24 @@ impl Reader<'_> {
         let start = scanner.at;
         let value = match scanner.peek() {
             Some(b'{' | b'[') if depth > MAX_DEPTH => {
-                return Err(scanner.error(format!("nesting is too deep (limit {MAX_DEPTH} levels)")));
+                return Err(
+                    scanner.error(format!("nesting is too deep (limit {MAX_DEPTH} levels)"))
+                );
             }
             Some(b'{') => self.object(scanner, depth)?,
             Some(b'[') => self.array(scanner, depth)?,
             Some(b'"') => Value::String(scanner.string()?.into_owned()),
-            Some(b'-' | b'0'..=b'9') => scanner.number()?.parse().map(Value::Int).unwrap_or_else(|_| {
-                let span = Span { start, end: scanner.at };
-                self.error(span, "numbers must be 64-bit integers", Some("use a string for other numbers"));
-                Value::Invalid
-            }),
+            Some(b'-' | b'0'..=b'9') => {
+                scanner.number()?.parse().map(Value::Int).unwrap_or_else(|_| {
+                    let span = Span { start, end: scanner.at };
+                    self.error(
+                        span,
+                        "numbers must be 64-bit integers",
+                        Some("use a string for other numbers"),
+                    );
+                    Value::Invalid
+                })
+            }
             _ => scanner.literal()?.map_or(Value::Null, Value::Bool),
         };
         Ok(Item { value, span: Span { start, end: scanner.at } })

@@ -1,7 +1,8 @@
 //! Text to syntax tree and back.
 //!
-//! [`toml`] and [`json`] both produce a [`tree`] with source spans, so one checker serves both formats. [`canonical`] writes a tree as the JSON that
-//! is hashed and replicated. [`scanner`] is the JSON grammar, shared with [`crate::object`].
+//! [`toml`] and [`json`] both produce a [`tree`] with source spans, so one checker serves both
+//! formats. [`canonical`] writes a tree as the JSON that is hashed and replicated. [`scanner`] is
+//! the JSON grammar, shared with [`crate::object`].
 
 pub(crate) mod canonical;
 pub(crate) mod format;

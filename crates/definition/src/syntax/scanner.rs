@@ -1,4 +1,5 @@
-//! The grammar of strict JSON (RFC 8259): no comments and no trailing commas. Callers build what they need from it, and limit the nesting depth.
+//! The grammar of strict JSON (RFC 8259): no comments and no trailing commas. Callers build what
+//! they need from it, and limit the nesting depth.
 
 use std::borrow::Cow;
 
@@ -31,7 +32,8 @@ impl<'a> Scanner<'a> {
         if self.peek().is_none() { Ok(()) } else { Err(self.unexpected("end of input")) }
     }
 
-    /// Scans the object at the current `{`. `member` gets each key with its span, and must scan the value.
+    /// Scans the object at the current `{`. `member` gets each key with its span, and must scan the
+    /// value.
     pub(crate) fn object(
         &mut self,
         mut member: impl FnMut(&mut Self, Cow<'a, str>, Span) -> Result<(), SyntaxError>,
@@ -83,7 +85,10 @@ impl<'a> Scanner<'a> {
             self.skip_whitespace();
             if self.peek() == Some(close) {
                 let hint = Some("remove the last comma");
-                return Err(SyntaxError { hint, ..self.error("JSON does not allow trailing commas") });
+                return Err(SyntaxError {
+                    hint,
+                    ..self.error("JSON does not allow trailing commas")
+                });
             }
         }
     }
@@ -94,7 +99,8 @@ impl<'a> Scanner<'a> {
         let mut text = Cow::Borrowed("");
         loop {
             let rest = &self.source[self.at..];
-            let special = rest.bytes().position(|byte| byte == b'"' || byte == b'\\' || byte < b' ');
+            let special =
+                rest.bytes().position(|byte| byte == b'"' || byte == b'\\' || byte < b' ');
             let plain = &rest[..special.unwrap_or(rest.len())];
             text += plain;
             self.at += plain.len();
@@ -141,7 +147,9 @@ impl<'a> Scanner<'a> {
             second = Some(self.four_hex_digits(start)?);
         }
         let decoded = char::decode_utf16([first].into_iter().chain(second)).next();
-        decoded.and_then(Result::ok).ok_or_else(|| self.error_from(start, "unpaired surrogate in string"))
+        decoded
+            .and_then(Result::ok)
+            .ok_or_else(|| self.error_from(start, "unpaired surrogate in string"))
     }
 
     fn four_hex_digits(&mut self, start: usize) -> Result<u16, SyntaxError> {
@@ -161,7 +169,9 @@ impl<'a> Scanner<'a> {
         let leading_zero = self.peek() == Some(b'0');
         match self.digits() {
             0 => return Err(self.error_from(start, "expected a digit after `-`")),
-            2.. if leading_zero => return Err(self.error_from(start, "numbers cannot have leading zeros")),
+            2.. if leading_zero => {
+                return Err(self.error_from(start, "numbers cannot have leading zeros"));
+            }
             _ => {}
         }
         if self.eat(b'.') && self.digits() == 0 {
@@ -214,7 +224,8 @@ impl<'a> Scanner<'a> {
     pub(crate) fn unexpected(&self, expected: &str) -> SyntaxError {
         let rest = &self.source[self.at..];
         let is_comment = ["//", "/*", "#"].iter().any(|start| rest.starts_with(start));
-        let hint = is_comment.then_some("JSON does not allow comments; use TOML, `description` or `meta`");
+        let hint =
+            is_comment.then_some("JSON does not allow comments; use TOML, `description` or `meta`");
         let found = rest.chars().next().map_or("end of input".to_owned(), |c| format!("{c:?}"));
         SyntaxError { hint, ..self.error(format!("expected {expected}, found {found}")) }
     }

@@ -1,4 +1,5 @@
-//! Parses TOML into a tree with source positions. The `toml` crate reports every syntax error and every duplicate key.
+//! Parses TOML into a tree with source positions. The `toml` crate reports every syntax error and
+//! every duplicate key.
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -6,13 +7,16 @@ use toml::de::{DeTable, DeValue};
 use crate::diagnostic::{Report, Span};
 use crate::syntax::tree::{Item, KeyPath, MAX_DEPTH, Member, Value};
 
-/// Parses a TOML document. Returns `None` after a syntax error, because validating a partial tree would report misleading errors.
-/// A duplicate key is reported as an error, but the tree is still returned.
+/// Parses a TOML document. Returns `None` after a syntax error, because validating a partial tree
+/// would report misleading errors. A duplicate key is reported as an error, but the tree is still
+/// returned.
 pub(crate) fn read(source: &str, report: &mut Report) -> Option<Item> {
     let (document, errors) = DeTable::parse_recoverable(source);
     let mut whole = true;
     for error in errors {
-        let span = error.span().map_or(Span::default(), |range| Span { start: range.start, end: range.end });
+        let span = error
+            .span()
+            .map_or(Span::default(), |range| Span { start: range.start, end: range.end });
         let key = source.get(span.start..span.end).unwrap_or("");
         if error.message() == "duplicate key" {
             report.error(span, "", format!("duplicate key `{}`", key.escape_debug()), None);
@@ -53,17 +57,20 @@ impl Reader<'_> {
 
     fn item(&mut self, spanned: Spanned<DeValue<'_>>, depth: usize, key_span: Span) -> Item {
         let span = match span_of(&spanned) {
-            // If the TOML parser gives no source position for a value, use the position of its key instead.
+            // If the TOML parser gives no source position for a value, use the position of its key
+            // instead.
             Span { start: 0, end: 0 } => key_span,
             span => span,
         };
         let value = match spanned.into_inner() {
             DeValue::String(text) => Value::String(text.into_owned()),
             DeValue::Boolean(value) => Value::Bool(value),
-            DeValue::Integer(number) => match i64::from_str_radix(number.as_str(), number.radix()) {
-                Ok(number) => Value::Int(number),
-                Err(_) => self.no_integer(span),
-            },
+            DeValue::Integer(number) => {
+                match i64::from_str_radix(number.as_str(), number.radix()) {
+                    Ok(number) => Value::Int(number),
+                    Err(_) => self.no_integer(span),
+                }
+            }
             DeValue::Float(_) => self.no_integer(span),
             DeValue::Datetime(_) => {
                 self.report.error(
@@ -95,7 +102,12 @@ impl Reader<'_> {
 
     fn no_integer(&mut self, span: Span) -> Value {
         let hint = Some("use a string for other numbers".to_owned());
-        self.report.error(span, &self.key_path.to_string(), "numbers must be 64-bit integers", hint);
+        self.report.error(
+            span,
+            &self.key_path.to_string(),
+            "numbers must be 64-bit integers",
+            hint,
+        );
         Value::Invalid
     }
 
@@ -114,12 +126,15 @@ fn span_of<T>(spanned: &Spanned<T>) -> Span {
     Span { start: range.start, end: range.end }
 }
 
-/// Frees a very deep tree level by level. The normal drop is recursive and would overflow the stack.
+/// Frees a very deep tree level by level. The normal drop is recursive and would overflow the
+/// stack.
 fn dismantle(value: DeValue<'_>) {
     let mut waiting = vec![value];
     while let Some(value) = waiting.pop() {
         match value {
-            DeValue::Table(table) => waiting.extend(table.into_iter().map(|(_, value)| value.into_inner())),
+            DeValue::Table(table) => {
+                waiting.extend(table.into_iter().map(|(_, value)| value.into_inner()))
+            }
             DeValue::Array(items) => waiting.extend(items.into_iter().map(Spanned::into_inner)),
             DeValue::String(_)
             | DeValue::Integer(_)

@@ -1,4 +1,5 @@
-//! The syntax tree for both TOML and JSON. Every key and value has its source position, so one validator can report errors for both formats.
+//! The syntax tree for both TOML and JSON. Every key and value has its source position, so one
+//! validator can report errors for both formats.
 
 use crate::check::wording::join;
 use crate::diagnostic::Span;
@@ -74,7 +75,8 @@ pub(crate) fn member(key: &str, value: Value) -> Member {
     Member { key: key.to_owned(), key_span: Span::default(), item: value.into() }
 }
 
-/// The path of keys that leads to a value. It is formatted only when an error is reported, because a source may have very many values.
+/// The path of keys that leads to a value. It is formatted only when an error is reported, because
+/// a source may have very many values.
 #[derive(Default)]
 pub(crate) struct KeyPath {
     parts: Vec<String>,

@@ -23,7 +23,8 @@ on.noise = "ignore"
 type = "final"
 "#,
     );
-    // The keys of `meta` must be sorted by UTF-16 code units, as in the example of RFC 8785, section 3.2.3.
+    // The keys of `meta` must be sorted by UTF-16 code units, as in the example of RFC 8785,
+    // section 3.2.3.
     let expected = concat!(
         r#"{"format":1,"initial":"b","machine":"job","meta":{"\r":6,"1":7,"z":1,""#,
         "\u{80}\":\"\u{7f}\\u0001\\\"\\\\/\\n\",",
@@ -35,11 +36,13 @@ type = "final"
 }
 
 /// The SHA-256 of the expected canonical text, computed by an independent program.
-const SHA_256_OF_EXPECTED: &str = "e9fd10a327685503b85ec7b5457ade1b0711f0dd366c9edc5b60b2728e493e57";
+const SHA_256_OF_EXPECTED: &str =
+    "e9fd10a327685503b85ec7b5457ade1b0711f0dd366c9edc5b60b2728e493e57";
 
 #[test]
 fn the_built_in_machine_never_changes() {
-    // Logs and snapshots refer to the built-in machine only by name and version, so its definition must never change.
+    // Logs and snapshots refer to the built-in machine only by name and version, so its definition
+    // must never change.
     let lifecycle = Definition::lifecycle();
     assert_eq!(
         lifecycle.hash().to_string(),
@@ -75,8 +78,11 @@ fn only_the_canonical_text_of_a_definition_is_read_back() {
 fn sources() -> impl Strategy<Value = (String, String)> {
     let name = "[A-Za-z0-9_-]{1,8}";
     let meta = prop::collection::btree_map(".{0,6}", (any::<i64>(), ".{0,12}"), 0..4);
-    let states =
-        prop::collection::btree_map(name.prop_filter("no state", |name| name != "ignore"), name, 1..6);
+    let states = prop::collection::btree_map(
+        name.prop_filter("no state", |name| name != "ignore"),
+        name,
+        1..6,
+    );
     (name, 1..i64::MAX, meta, states, ".{0,20}").prop_map(|(machine, version, meta, states, text)| {
         let quoted = |text: &str| serde_json::to_string(text).unwrap();
         // TOML has the escapes of JSON, but it does not allow an unescaped DEL.

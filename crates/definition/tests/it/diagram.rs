@@ -13,19 +13,26 @@ fn picture(text: &str) -> String {
 fn many_arrows_are_shown_as_a_table() {
     let few = "format = 1\nmachine = \"order\"\nversion = 1\ninitial = \"New\"\n[states.New]\non.pay = \"Paid\"\n[states.Paid]\non.undo = \"New\"\n";
     let drawn = picture(few);
-    assert!(drawn.contains("Paid (12)") && drawn.contains(">pay<") && !drawn.contains("<circle"), "{drawn}");
+    assert!(
+        drawn.contains("Paid (12)") && drawn.contains(">pay<") && !drawn.contains("<circle"),
+        "{drawn}"
+    );
     let mut many = "format = 1\nmachine = \"all\"\nversion = 1\ninitial = \"S0\"\n".to_owned();
     for from in 0..9 {
         many.push_str(&format!("[states.S{from}]\n"));
         for to in from..9 {
-            many.push_str(&format!("on.from{from}to{to} = {{ target = \"S{to}\", reenter = true }}\n"));
+            many.push_str(&format!(
+                "on.from{from}to{to} = {{ target = \"S{to}\", reenter = true }}\n"
+            ));
         }
     }
     let drawn = picture(&many);
     assert_eq!(drawn.matches("<circle").count(), 45, "{drawn}");
     let place = |way: &str| {
-        let point =
-            drawn.split("<circle ").find(|point| point.contains(&format!("<title>{way}</title>"))).unwrap();
+        let point = drawn
+            .split("<circle ")
+            .find(|point| point.contains(&format!("<title>{way}</title>")))
+            .unwrap();
         let number = |name: &str| point.split(name).nth(1)?.split('"').next()?.parse::<u32>().ok();
         (number("cx=\"").unwrap(), number("cy=\"").unwrap())
     };

@@ -11,7 +11,8 @@ pub(crate) fn render(format: Format, source: &str) -> String {
     };
     let checked = parse(source, format);
     assert_eq!(checked.definition.is_none(), !checked.errors.is_empty());
-    let rendered = checked.errors.iter().chain(&checked.warnings).map(|one| one.render(file, source));
+    let rendered =
+        checked.errors.iter().chain(&checked.warnings).map(|one| one.render(file, source));
     rendered.collect::<Vec<_>>().join("\n")
 }
 
@@ -115,7 +116,8 @@ fn unsupported_keys_are_named() {
                 "format = 1\nmachine = \"m\"\nversion = 1\ninitial = \"A\"\n{before}{key} = 1\n{after}"
             );
             let checked = parse(&source, Format::Toml);
-            let messages: Vec<_> = checked.errors.iter().map(|error| error.message.as_str()).collect();
+            let messages: Vec<_> =
+                checked.errors.iter().map(|error| error.message.as_str()).collect();
             assert_eq!(messages, [format!("unsupported key `{key}`")], "{source}");
         }
     }
@@ -124,8 +126,11 @@ fn unsupported_keys_are_named() {
 #[test]
 fn invalid_utf_8_is_located() {
     let checked = parse_bytes(b"format = 1\nmachine = \"\xff\"", Format::Toml);
-    let summary: Vec<_> =
-        checked.errors.iter().map(|error| (error.message.as_str(), error.line, error.column)).collect();
+    let summary: Vec<_> = checked
+        .errors
+        .iter()
+        .map(|error| (error.message.as_str(), error.line, error.column))
+        .collect();
     assert_eq!(summary, [("invalid UTF-8", 2, 12)]);
     assert!(parse_bytes(b"", Format::Json).definition.is_none());
 }
@@ -167,7 +172,8 @@ fn expression_errors_name_the_offending_token() {
 }
 
 proptest! {
-    /// Parsing a randomly edited machine definition never panics. The position of every reported error or warning is inside the edited text.
+    /// Parsing a randomly edited machine definition never panics. The position of every reported
+    /// error or warning is inside the edited text.
     #[test]
     fn mutated_sources_never_panic(
         json in any::<bool>(),

@@ -1,4 +1,5 @@
-//! Tests of the parser with machine definitions that are very large, are deeply nested, or have very many errors.
+//! Tests of the parser with machine definitions that are very large, are deeply nested, or have
+//! very many errors.
 
 use quorate_definition::{Format, MAX_SOURCE_BYTES, parse};
 
@@ -11,7 +12,8 @@ fn a_definition_at_each_limit_is_accepted_and_one_beyond_it_is_refused() {
         let on: String = (0..events).map(|event| format!("on.e{event} = \"s0\"\n")).collect();
         (0..count).map(|state| format!("[states.s{state}]\n{on}")).collect::<String>()
     };
-    let text = |bytes: usize| format!("{head}description = \"{}\"\n[states.s0]\n", "x".repeat(bytes));
+    let text =
+        |bytes: usize| format!("{head}description = \"{}\"\n[states.s0]\n", "x".repeat(bytes));
     let name = |bytes: usize| format!("{head}[states.s0]\non.{} = \"s0\"\n", "e".repeat(bytes));
     let tags = |count: usize| {
         let tags: Vec<String> = (0..count).map(|tag| format!("\"t{tag}\"")).collect();
@@ -22,8 +24,9 @@ fn a_definition_at_each_limit_is_accepted_and_one_beyond_it_is_refused() {
         let space = " ".repeat(bytes - source.len());
         source + &space
     };
-    let deep =
-        |levels: usize| format!("{head}meta.x = {}{}\n[states.s0]\n", "[".repeat(levels), "]".repeat(levels));
+    let deep = |levels: usize| {
+        format!("{head}meta.x = {}{}\n[states.s0]\n", "[".repeat(levels), "]".repeat(levels))
+    };
     for (fits, beyond) in [
         (head.to_owned() + &states(1024, 1), head.to_owned() + &states(1025, 1)),
         (head.to_owned() + &states(1, 1024), head.to_owned() + &states(1, 1025)),
@@ -77,11 +80,12 @@ fn long_lines_are_cut_and_sanitized() {
 
 #[test]
 fn suggestions_stop_after_100_errors() {
-    // The definition has 16,000 transitions whose target state does not exist. A "did you mean" search through all 1,000 states for each transition
-    // would take minutes.
+    // The definition has 16,000 transitions whose target state does not exist. A "did you mean"
+    // search through all 1,000 states for each transition would take minutes.
     let states: String = (0..1_000)
         .map(|state| {
-            let on: String = (0..16).map(|event| format!("\"event{event}\": \"x{state}\",")).collect();
+            let on: String =
+                (0..16).map(|event| format!("\"event{event}\": \"x{state}\",")).collect();
             format!("\"a-long-name-of-a-state-{state}\": {{\"on\": {{{}}}}},", &on[..on.len() - 1])
         })
         .collect();

@@ -1,4 +1,5 @@
-//! The `where` expression that filters instances in a list query or a `Take` command. It is parsed once for each version of the machine.
+//! The `where` expression that filters instances in a list query or a `Take` command. It is parsed
+//! once for each version of the machine.
 
 use std::collections::BTreeMap;
 
@@ -10,16 +11,19 @@ use crate::apply::cost::LOOKUP_COST;
 use crate::store::instance::Instance;
 use crate::store::machine::Machine;
 
-/// A filter expression for instances: its text, and a cache of its parsed form for each version of the machine.
+/// A filter expression for instances: its text, and a cache of its parsed form for each version of
+/// the machine.
 pub(crate) struct Condition<'a> {
     text: Option<&'a str>,
-    /// The parsed expression, by version of the machine. `None`: the expression is invalid for the context fields of that version.
+    /// The parsed expression, by version of the machine. `None`: the expression is invalid for the
+    /// context fields of that version.
     versions: BTreeMap<u64, Option<Expression>>,
     now_ms: u64,
 }
 
 impl<'a> Condition<'a> {
-    /// Parses a condition. It must be valid for the newest version of the machine, or for an older version that still has instances.
+    /// Parses a condition. It must be valid for the newest version of the machine, or for an older
+    /// version that still has instances.
     pub(crate) fn new(
         text: Option<&'a str>,
         machine: &Machine,
@@ -32,7 +36,8 @@ impl<'a> Condition<'a> {
             let read_latest = read(text, latest, meter);
             let fits = |(version, counts): (&u64, &Vec<u64>)| {
                 meter.charge(1 + counts.len() / ITEMS_PER_UNIT);
-                counts.iter().any(|count| *count > 0) && read(text, &machine.versions[version], meter).is_ok()
+                counts.iter().any(|count| *count > 0)
+                    && read(text, &machine.versions[version], meter).is_ok()
             };
             if let Err(error) = &read_latest
                 && !machine.counts.iter().rev().take_while(|_| !meter.is_exhausted()).any(fits)
@@ -44,7 +49,8 @@ impl<'a> Condition<'a> {
         Ok(Condition { text, versions, now_ms })
     }
 
-    /// Whether the instance satisfies the condition. False if the expression cannot be evaluated for the instance.
+    /// Whether the instance satisfies the condition. False if the expression cannot be evaluated
+    /// for the instance.
     pub(crate) fn holds(
         &mut self,
         definition: &Definition,
@@ -53,8 +59,10 @@ impl<'a> Condition<'a> {
         meter: &Meter,
     ) -> bool {
         let Some(text) = self.text else { return true };
-        let found =
-            self.versions.entry(definition.version()).or_insert_with(|| read(text, definition, meter).ok());
+        let found = self
+            .versions
+            .entry(definition.version())
+            .or_insert_with(|| read(text, definition, meter).ok());
         let scope = Scope {
             context: &instance.context,
             event: &[],

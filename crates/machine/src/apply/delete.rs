@@ -31,7 +31,8 @@ impl Registry {
             return instance_not_found(context, &machine, id);
         };
         let definition = Arc::clone(found.definition_of(instance));
-        let (state, revision) = (definition.state_name(instance.state).to_owned(), instance.revision);
+        let (state, revision) =
+            (definition.state_name(instance.state).to_owned(), instance.revision);
         if !definition.is_final(instance.state) && !force {
             return reject(
                 context,
@@ -40,21 +41,34 @@ impl Registry {
                 Some(state_of(&definition, instance)),
             );
         }
-        self.delete_with_event(&definition.shared_name(), &id, RecordMeta::new(context, None), meter);
+        self.delete_with_event(
+            &definition.shared_name(),
+            &id,
+            RecordMeta::new(context, None),
+            meter,
+        );
         let (index, term) = (context.entry.index.0, context.entry.term.0);
         Reply::Deleted(Deleted { machine, id, state, revision, index, term })
     }
 
-    /// Deletes a machine and all its versions. Rejects the command if the machine still has instances.
+    /// Deletes a machine and all its versions. Rejects the command if the machine still has
+    /// instances.
     pub(crate) fn drop_machine(&mut self, context: &Context, name: &str) -> Reply {
-        let Some(machine) = self.machines.get(name) else { return machine_not_found(context, name) };
+        let Some(machine) = self.machines.get(name) else {
+            return machine_not_found(context, name);
+        };
         let instances = machine.total();
         if instances > 0 {
             return reject(context, name, Reason::InUse { instances }, None);
         }
         let definitions = machine.versions.values();
-        self.definitions_bytes -= definitions.map(|one| one.canonical_json().len() as u64).sum::<u64>();
-        self.feed.emit_machine_event(machine.latest(), EventKind::Deleted, RecordMeta::new(context, None));
+        self.definitions_bytes -=
+            definitions.map(|one| one.canonical_json().len() as u64).sum::<u64>();
+        self.feed.emit_machine_event(
+            machine.latest(),
+            EventKind::Deleted,
+            RecordMeta::new(context, None),
+        );
         self.machines.remove(name);
         self.indexes.remove_machine(name);
         Reply::Dropped { index: context.entry.index.0, term: context.entry.term.0 }

@@ -5,7 +5,9 @@ use quorate_api::proposal::Expect;
 use quorate_definition::expr::{Data, Scope};
 use quorate_definition::field::check_size;
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, ITEMS_PER_UNIT, JSON_BYTES_PER_UNIT, Meter};
-use quorate_definition::{Definition, Handler, MAX_TIMEOUT_MS, StateId, TimeoutDuration, Transition, field};
+use quorate_definition::{
+    Definition, Handler, MAX_TIMEOUT_MS, StateId, TimeoutDuration, Transition, field,
+};
 use quorate_replica::state_machine::Context;
 
 use crate::apply::cost::{LOOKUP_COST, TRANSITION_COST};
@@ -28,7 +30,8 @@ pub struct EvalContext<'a> {
     pub(crate) roles: Option<&'a [String]>,
     pub(crate) now_ms: u64,
     pub(crate) meter: &'a Meter,
-    /// The other instances of the machine, needed to check a state's limit on its number of instances.
+    /// The other instances of the machine, needed to check a state's limit on its number of
+    /// instances.
     pub(crate) occupancy: Option<Occupancy<'a>>,
 }
 
@@ -55,10 +58,21 @@ impl<'a> EvalContext<'a> {
         EvalContext { id, state, revision, context: values, actor, roles, now_ms, meter, occupancy }
     }
 
-    /// Returns the context of an instance with no id and no fields, at time 0, for a caller that has every role.
+    /// Returns the context of an instance with no id and no fields, at time 0, for a caller that
+    /// has every role.
     pub fn at(state: StateId, revision: u64, meter: &'a Meter) -> EvalContext<'a> {
         let (id, context, actor, roles) = ("", &[][..], None, None);
-        EvalContext { id, state, revision, context, actor, roles, now_ms: 0, meter, occupancy: None }
+        EvalContext {
+            id,
+            state,
+            revision,
+            context,
+            actor,
+            roles,
+            now_ms: 0,
+            meter,
+            occupancy: None,
+        }
     }
 }
 
@@ -67,7 +81,8 @@ impl<'a> EvalContext<'a> {
 pub enum Decision {
     /// The instance makes a transition.
     Transition {
-        /// The number of the event in the definition. `None`: an operator forces the instance into the state.
+        /// The number of the event in the definition. `None`: an operator forces the instance into
+        /// the state.
         event: Option<u16>,
         /// The new state, context and deadline of the instance.
         change: StateChange,
@@ -86,8 +101,9 @@ pub enum Decision {
 
 /// Decides the effect of a proposal.
 ///
-/// The first check that fails gives the reason for the rejection. `expect` is checked first, so that a caller with an outdated view of the instance
-/// always gets `conflict`. Next, the event must exist. Last come the payload, the roles, the guard and the new context.
+/// The first check that fails gives the reason for the rejection. `expect` is checked first, so
+/// that a caller with an outdated view of the instance always gets `conflict`. Next, the event must
+/// exist. Last come the payload, the roles, the guard and the new context.
 pub fn fire(
     definition: &Definition,
     eval: &EvalContext<'_>,
@@ -108,10 +124,16 @@ pub fn fire(
 }
 
 fn conflict(state: &str, revision: u64, expect: &Expect) -> Option<Reason> {
-    let expected_state = expect.state.as_deref().filter(|expected| *expected != state).map(str::to_owned);
+    let expected_state =
+        expect.state.as_deref().filter(|expected| *expected != state).map(str::to_owned);
     let expected_revision = expect.revision.filter(|expected| *expected != revision);
     let fits = expected_state.is_none() && expected_revision.is_none();
-    (!fits).then(|| Reason::Conflict { expected_state, expected_revision, state: state.to_owned(), revision })
+    (!fits).then(|| Reason::Conflict {
+        expected_state,
+        expected_revision,
+        state: state.to_owned(),
+        revision,
+    })
 }
 
 fn fire_event(
@@ -135,7 +157,8 @@ fn fire_event(
     }
 }
 
-/// Tries the events that lead to the state `name`, in name order. If all fail, returns the first failure.
+/// Tries the events that lead to the state `name`, in name order. If all fail, returns the first
+/// failure.
 fn fire_to(
     definition: &Definition,
     eval: &EvalContext<'_>,
@@ -155,11 +178,15 @@ fn fire_to(
             return Err(Reason::OverBudget);
         }
         let rejection = match choose(definition, eval, event, all.iter(), data) {
-            Ok(change) if change.to == to => return Ok(Decision::Transition { event: Some(event), change }),
-            // The event has several transitions, and the selected one does not lead to the requested state `to`. Evaluate only the transitions that
-            // lead to `to`, to get a reason for the rejection.
+            Ok(change) if change.to == to => {
+                return Ok(Decision::Transition { event: Some(event), change });
+            }
+            // The event has several transitions, and the selected one does not lead to the
+            // requested state `to`. Evaluate only the transitions that lead to `to`, to get a
+            // reason for the rejection.
             Ok(_) => choose(definition, eval, event, to_target, data).err(),
-            // It is unknown whether this event is possible, so trying the next one could choose the wrong event.
+            // It is unknown whether this event is possible, so trying the next one could choose the
+            // wrong event.
             Err(reason) if reason.code() == RejectionCode::CostExceeded => return Err(reason),
             Err(reason) => Some(reason),
         };
@@ -175,7 +202,8 @@ fn fire_to(
     }))
 }
 
-/// Sets the state even if no transition leads there. The context is unchanged, and the state's limit is not checked.
+/// Sets the state even if no transition leads there. The context is unchanged, and the state's
+/// limit is not checked.
 fn force(definition: &Definition, eval: &EvalContext<'_>, name: &str) -> Result<Decision, Reason> {
     let to = definition.state(name).ok_or_else(|| Reason::UnknownState { to: name.to_owned() })?;
     let deadline_ms = deadline_or_now(definition, &EvalContext { state: to, ..*eval });
@@ -183,7 +211,8 @@ fn force(definition: &Definition, eval: &EvalContext<'_>, name: &str) -> Result<
     Ok(Decision::Transition { event: None, change })
 }
 
-/// Picks the first transition whose roles, guard and target state limit permit it. If there is none, returns why the first one failed.
+/// Picks the first transition whose roles, guard and target state limit permit it. If there is
+/// none, returns why the first one failed.
 fn choose<'a>(
     definition: &Definition,
     eval: &EvalContext<'_>,
@@ -205,7 +234,8 @@ fn choose<'a>(
                     Err(reason) => failure.get_or_insert(reason),
                 }
             }
-            // The evaluation budget ran out, so the guard's result is unknown. Reject: trying the next transition could choose the wrong one.
+            // The evaluation budget ran out, so the guard's result is unknown. Reject: trying the
+            // next transition could choose the wrong one.
             Err(reason) if reason.code() == RejectionCode::CostExceeded => return Err(reason),
             Err(reason) => failure.get_or_insert(reason),
         };
@@ -213,7 +243,8 @@ fn choose<'a>(
     Err(failure.expect("an event has at least one transition"))
 }
 
-/// Returns the reason if the payload is invalid or the caller lacks the roles of every transition. Neither depends on the instance.
+/// Returns the reason if the payload is invalid or the caller lacks the roles of every transition.
+/// Neither depends on the instance.
 pub(crate) fn check_static(
     definition: &Definition,
     event: u16,
@@ -278,10 +309,15 @@ fn check_capacity(
 ) -> Result<(), Reason> {
     let context = change.context.as_deref().unwrap_or(eval.context);
     eval.meter.charge(group_cost(definition, change.to, context));
-    // Skip the limit check if the instance stays in the same state and the same `limit.per` group: the number of instances does not grow.
+    // Skip the limit check if the instance stays in the same state and the same `limit.per` group:
+    // the number of instances does not grow.
     let stays = change.to == eval.state
         && definition.limit(change.to, context) == definition.limit(eval.state, eval.context);
-    if stays { Ok(()) } else { admit(definition, &EvalContext { state: change.to, context, ..*eval }) }
+    if stays {
+        Ok(())
+    } else {
+        admit(definition, &EvalContext { state: change.to, context, ..*eval })
+    }
 }
 
 /// The cost of comparing or looking up the `limit.per` value of an instance in `state`.
@@ -290,7 +326,8 @@ pub(crate) fn group_cost(definition: &Definition, state: StateId, context: &[Dat
     group.map_or(0, |group| LOOKUP_COST + group.bytes() / JSON_BYTES_PER_UNIT)
 }
 
-/// Checks that the state `eval.state` can accept one more instance without exceeding its instance limit.
+/// Checks that the state `eval.state` can accept one more instance without exceeding its instance
+/// limit.
 pub(crate) fn admit(definition: &Definition, eval: &EvalContext<'_>) -> Result<(), Reason> {
     let Some((max, group)) = definition.limit(eval.state, eval.context) else { return Ok(()) };
     let Some(Occupancy { machine, indexes }) = eval.occupancy else { return Ok(()) };
@@ -306,7 +343,8 @@ pub(crate) fn admit(definition: &Definition, eval: &EvalContext<'_>) -> Result<(
     Err(Reason::StateLimit { state: state.to_owned(), max, group })
 }
 
-/// Computes the context after a transition; `None` if the transition has no assignments. The assignments read the old context.
+/// Computes the context after a transition; `None` if the transition has no assignments. The
+/// assignments read the old context.
 fn assign(
     definition: &Definition,
     eval: &EvalContext<'_>,
@@ -320,7 +358,8 @@ fn assign(
     let mut context = eval.context.to_vec();
     eval.meter.charge(context.len() / ITEMS_PER_UNIT + field::size_cost(&context));
     for (index, value) in &transition.assign {
-        let value = value.eval_optional(scope).map_err(|error| Reason::eval_failed(value, error))?;
+        let value =
+            value.eval_optional(scope).map_err(|error| Reason::eval_failed(value, error))?;
         let field = &definition.context()[*index];
         eval.meter.charge(value.check_cost());
         field.check(&value).map_err(|error| invalid(field.error(error)))?;
@@ -330,7 +369,8 @@ fn assign(
     Ok(Some(context))
 }
 
-/// Computes the deadline after a transition. A timeout expression is evaluated with the new context.
+/// Computes the deadline after a transition. A timeout expression is evaluated with the new
+/// context.
 fn enter(
     definition: &Definition,
     eval: &EvalContext<'_>,
@@ -347,15 +387,21 @@ fn enter(
     Ok(StateChange { to, context, deadline })
 }
 
-/// The time at which the timeout expires for an instance that enters its state now. `None` if the state has no timeout.
-pub(crate) fn deadline(definition: &Definition, eval: &EvalContext<'_>) -> Result<Option<u64>, Reason> {
+/// The time at which the timeout expires for an instance that enters its state now. `None` if the
+/// state has no timeout.
+pub(crate) fn deadline(
+    definition: &Definition,
+    eval: &EvalContext<'_>,
+) -> Result<Option<u64>, Reason> {
     let limit_ms = match definition.timeout(eval.state) {
         None => return Ok(None),
         Some((TimeoutDuration::Fixed(limit_ms), _)) => *limit_ms,
         Some((TimeoutDuration::Computed(limit), _)) => {
             let scope = scope(definition, eval, &[]);
             match limit.eval(&scope).map_err(|error| Reason::eval_failed(limit, error))? {
-                Data::Int(limit_ms) => u64::try_from(limit_ms).unwrap_or(0).clamp(1, MAX_TIMEOUT_MS),
+                Data::Int(limit_ms) => {
+                    u64::try_from(limit_ms).unwrap_or(0).clamp(1, MAX_TIMEOUT_MS)
+                }
                 Data::Null | Data::Bool(_) | Data::String(_) | Data::List(_) => {
                     unreachable!("the type was checked")
                 }
@@ -365,13 +411,14 @@ pub(crate) fn deadline(definition: &Definition, eval: &EvalContext<'_>) -> Resul
     Ok(Some(eval.now_ms.saturating_add(limit_ms)))
 }
 
-/// Computes when the timeout of the state expires.
-/// If the timeout expression fails, the timeout expires after 1 ms, so that the instance does not stay in the state forever.
+/// Computes when the timeout of the state expires. If the timeout expression fails, the timeout
+/// expires after 1 ms, so that the instance does not stay in the state forever.
 pub(crate) fn deadline_or_now(definition: &Definition, eval: &EvalContext<'_>) -> Option<u64> {
     deadline(definition, eval).unwrap_or(Some(eval.now_ms.saturating_add(1)))
 }
 
-/// Picks the transition for an expired timeout, or returns `None` if the state is final. Failed assignments leave the context unchanged.
+/// Picks the transition for an expired timeout, or returns `None` if the state is final. Failed
+/// assignments leave the context unchanged.
 pub(crate) fn time_out(definition: &Definition, eval: &EvalContext<'_>) -> Option<StateChange> {
     let (_, all) = definition.timeout(eval.state).filter(|_| !definition.is_final(eval.state))?;
     let scope = scope(definition, eval, &[]);
@@ -380,9 +427,12 @@ pub(crate) fn time_out(definition: &Definition, eval: &EvalContext<'_>) -> Optio
         None => true,
     };
     for transition in all.iter().filter(is_possible) {
-        let (to, context) = (transition.target, assign(definition, eval, &scope, transition).unwrap_or(None));
-        // After a timeout the instance always gets a new deadline, even if the target is its current state.
-        let after = EvalContext { state: to, context: context.as_deref().unwrap_or(eval.context), ..*eval };
+        let (to, context) =
+            (transition.target, assign(definition, eval, &scope, transition).unwrap_or(None));
+        // After a timeout the instance always gets a new deadline, even if the target is its
+        // current state.
+        let after =
+            EvalContext { state: to, context: context.as_deref().unwrap_or(eval.context), ..*eval };
         let deadline = Deadline::New(deadline_or_now(definition, &after));
         let change = StateChange { to, context, deadline };
         if check_capacity(definition, eval, &change).is_ok() {

@@ -1,5 +1,6 @@
-//! Migrations move instances from older versions of a machine to the newest version. An instance may pass through several versions, following the
-//! `migrate` rules of each, but its history records a single migration.
+//! Migrations move instances from older versions of a machine to the newest version. An instance
+//! may pass through several versions, following the `migrate` rules of each, but its history
+//! records a single migration.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +23,8 @@ use crate::store::instance::{Instance, MigratingInstance, RecordMeta, RequestDet
 use crate::store::machine::Machine;
 use crate::store::query::{QueryError, format_age_cursor, parse_age_cursor};
 
-/// The maximum number of instances that one command migrates. It bounds the time that other commands wait.
+/// The maximum number of instances that one command migrates. It bounds the time that other
+/// commands wait.
 const MAX_MIGRATION_BATCH: usize = 1_000;
 
 /// The targets of `migrate.from`: for a version, the newest version that names it.
@@ -39,8 +41,9 @@ impl Machine {
         shortcuts
     }
 
-    /// Returns the chain of definitions through which an instance migrates from `version` to the newest version. From a version `v`, the chain jumps
-    /// to the newest definition with `migrate.from = v`. If there is none, it continues with the next higher version.
+    /// Returns the chain of definitions through which an instance migrates from `version` to the
+    /// newest version. From a version `v`, the chain jumps to the newest definition with
+    /// `migrate.from = v`. If there is none, it continues with the next higher version.
     fn migration_path<'a>(
         &'a self,
         shortcuts: &'a Shortcuts,
@@ -48,8 +51,8 @@ impl Machine {
     ) -> impl Iterator<Item = &'a Arc<Definition>> {
         let latest = self.latest().version();
         std::iter::from_fn(move || {
-            let lowest =
-                (version < latest).then(|| shortcuts.get(&version).copied().unwrap_or(version + 1))?;
+            let lowest = (version < latest)
+                .then(|| shortcuts.get(&version).copied().unwrap_or(version + 1))?;
             let (_, next) = self.versions.range(lowest..).next()?;
             version = next.version();
             Some(next)
@@ -64,8 +67,9 @@ impl Machine {
 }
 
 impl Registry {
-    /// A dry run of a migration: the target state for each older version and state. It also computes the new context of the oldest instances, and
-    /// reports the first instance that cannot migrate.
+    /// A dry run of a migration: the target state for each older version and state. It also
+    /// computes the new context of the oldest instances, and reports the first instance that cannot
+    /// migrate.
     ///
     /// # Errors
     /// If the machine does not exist.
@@ -81,7 +85,8 @@ impl Registry {
                 before = next;
             }
             let to = error.is_none().then(|| name.to_owned());
-            let error = error.or_else(|| self.dry_run(found, &shortcuts, (version, state), now_ms, &meter));
+            let error =
+                error.or_else(|| self.dry_run(found, &shortcuts, (version, state), now_ms, &meter));
             MigrationRow {
                 version,
                 state: old.state_name(state).to_owned(),
@@ -94,7 +99,8 @@ impl Registry {
         Ok(MigrationPlan { machine: machine.to_owned(), version: found.latest().version(), rows })
     }
 
-    /// Dry run: tries to migrate the instances with the given version and state, until the budget is spent. Returns the first failure.
+    /// Dry run: tries to migrate the instances with the given version and state, until the budget
+    /// is spent. Returns the first failure.
     fn dry_run(
         &self,
         machine: &Machine,
@@ -115,8 +121,9 @@ impl Registry {
         None
     }
 
-    /// Migrates one batch of instances to the newest version: version by version, and within a version in the order in which the instances entered
-    /// their states. `after` is the cursor that the previous batch returned.
+    /// Migrates one batch of instances to the newest version: version by version, and within a
+    /// version in the order in which the instances entered their states. `after` is the cursor that
+    /// the previous batch returned.
     pub(crate) fn migrate(
         &mut self,
         context: &Context,
@@ -124,16 +131,29 @@ impl Registry {
         after: Option<&str>,
         meter: &Meter,
     ) -> Reply {
-        let Some(machine) = self.machines.get(name) else { return machine_not_found(context, name) };
+        let Some(machine) = self.machines.get(name) else {
+            return machine_not_found(context, name);
+        };
         let (name, latest, shortcuts) =
             (machine.latest().shared_name(), machine.latest().version(), machine.shortcuts());
         meter.charge(VERSION_COST * machine.versions.len());
         let (index, term) = (context.entry.index.0, context.entry.term.0);
-        let mut reply =
-            Migrated { version: latest, moved: 0, failed: 0, failure: None, next: None, index, term };
+        let mut reply = Migrated {
+            version: latest,
+            moved: 0,
+            failed: 0,
+            failure: None,
+            next: None,
+            index,
+            term,
+        };
         let (first, resume) = after.and_then(read_cursor).unwrap_or_default();
-        let versions: Vec<u64> =
-            machine.versions.keys().copied().filter(|version| (first..latest).contains(version)).collect();
+        let versions: Vec<u64> = machine
+            .versions
+            .keys()
+            .copied()
+            .filter(|version| (first..latest).contains(version))
+            .collect();
         let mut scanned = 0;
         'batch: for version in versions {
             let mut last = resume.clone().filter(|_| version == first);
@@ -169,7 +189,8 @@ impl Registry {
     ) {
         self.time_out(context, name, id, meter);
         let machine = &self.machines[name];
-        // The instance may be gone: `time_out` above deletes an instance whose retention time in a final state has expired.
+        // The instance may be gone: `time_out` above deletes an instance whose retention time in a
+        // final state has expired.
         let Some(instance) = machine.instances.get(id) else { return };
         match migrate_to_latest(machine, shortcuts, id, instance, context.timestamp_ms, meter) {
             Ok(migrating) => {
@@ -205,7 +226,8 @@ fn read_cursor(cursor: &str) -> Option<(u64, Option<AgeKey>)> {
     Some((version.parse().ok()?, parse_age_cursor(last)))
 }
 
-/// Computes the state, context and deadline that the instance would have after a migration to the newest version.
+/// Computes the state, context and deadline that the instance would have after a migration to the
+/// newest version.
 fn migrate_to_latest(
     machine: &Machine,
     shortcuts: &Shortcuts,
@@ -215,17 +237,20 @@ fn migrate_to_latest(
     meter: &Meter,
 ) -> Result<MigratingInstance, Reason> {
     let Instance { state, timer_ms, deadline_ms, .. } = *instance;
-    let start = MigratingInstance { state, context: instance.context.clone(), timer_ms, deadline_ms };
+    let start =
+        MigratingInstance { state, context: instance.context.clone(), timer_ms, deadline_ms };
     let mut before = machine.definition_of(instance);
-    // The chain of versions has a budget of its own, so that an instance does not fail because of its position in the batch.
+    // The chain of versions has a budget of its own, so that an instance does not fail because of
+    // its position in the batch.
     let own = Meter::default();
-    let migrated = machine.migration_path(shortcuts, instance.version).try_fold(start, |migrating, next| {
-        if own.is_exhausted() {
-            return Err(Reason::OverBudget);
-        }
-        let old = std::mem::replace(&mut before, next);
-        migrate_one_version(old, next, migrating, id, now_ms, &own)
-    });
+    let migrated =
+        machine.migration_path(shortcuts, instance.version).try_fold(start, |migrating, next| {
+            if own.is_exhausted() {
+                return Err(Reason::OverBudget);
+            }
+            let old = std::mem::replace(&mut before, next);
+            migrate_one_version(old, next, migrating, id, now_ms, &own)
+        });
     meter.charge(own.spent());
     migrated
 }
@@ -235,14 +260,15 @@ fn migration_of<'a>(old: &Definition, new: &'a Definition) -> Option<&'a Migrati
     new.migration().filter(|migration| migration.from == old.version())
 }
 
-/// Translates a state name of `old` to its name in `new`, following the renames in `migrate.states`.
+/// Translates a state name of `old` to its name in `new`, following the renames in
+/// `migrate.states`.
 fn renamed_state<'a>(old: &Definition, new: &'a Definition, name: &'a str) -> &'a str {
     let renamed = migration_of(old, new).and_then(|migration| migration.states.get(name));
     renamed.map_or(name, String::as_str)
 }
 
-/// Checks for a problem that blocks every migration from `old` into `state`: the state does not exist, or a new required field gets no value.
-/// Returns the error message.
+/// Checks for a problem that blocks every migration from `old` into `state`: the state does not
+/// exist, or a new required field gets no value. Returns the error message.
 fn blocker(old: &Definition, new: &Definition, state: &str) -> Option<String> {
     if new.state(state).is_none() {
         return Some(format!("version {} has no state {state:?}", new.version()));
@@ -286,8 +312,10 @@ fn migrate_one_version(
     };
     let (readable, assign) = migration_of(old, new)
         .map_or((&[][..], &[][..]), |migration| (&migration.readable, &migration.assign));
-    let readable: Vec<Data> = readable.iter().map(|field| value_of(field).unwrap_or(Data::Null)).collect();
-    let scope = Scope { context: &readable, event: &[], state: name, id, actor: None, now_ms, meter };
+    let readable: Vec<Data> =
+        readable.iter().map(|field| value_of(field).unwrap_or(Data::Null)).collect();
+    let scope =
+        Scope { context: &readable, event: &[], state: name, id, actor: None, now_ms, meter };
     let invalid = |error| Reason::InvalidField { source: FieldSource::Migration, error };
     let value = |(index, field): (usize, &Field)| {
         let invalid_field = |kind| invalid(field.error(kind));
@@ -296,32 +324,40 @@ fn migrate_one_version(
             let index = index.filter(|index| old.context()[*index].kind == field.kind);
             if let Some(index) = index.filter(|index| values[*index] != Data::Null) {
                 meter.charge(FIELD_COST + values[index].check_cost());
-                // If the old value is invalid in the new version, fail instead of silently using the default.
-                return field.check(&values[index]).map(|()| values[index].clone()).map_err(invalid_field);
+                // If the old value is invalid in the new version, fail instead of silently using
+                // the default.
+                return field
+                    .check(&values[index])
+                    .map(|()| values[index].clone())
+                    .map_err(invalid_field);
             }
-            return value_of(field).ok_or_else(|| invalid_field(FieldErrorKind::Missing(field.kind)));
+            return value_of(field)
+                .ok_or_else(|| invalid_field(FieldErrorKind::Missing(field.kind)));
         };
-        let value = value.eval_optional(&scope).map_err(|error| Reason::eval_failed(value, error))?;
+        let value =
+            value.eval_optional(&scope).map_err(|error| Reason::eval_failed(value, error))?;
         meter.charge(value.check_cost());
         field.check(&value).map_err(invalid_field)?;
         Ok(value)
     };
-    let context = new.context().iter().enumerate().map(value).collect::<Result<Box<[Data]>, Reason>>()?;
+    let context =
+        new.context().iter().enumerate().map(value).collect::<Result<Box<[Data]>, Reason>>()?;
     meter.charge(field::size_cost(&context));
     check_size(new.context(), &context).map_err(invalid)?;
     // A migration does not restart a running timer, but the new version decides how long it lasts.
     let was_running = old.is_final(state) || old.timeout(state).is_some();
     let continues = was_running && old.is_final(state) == new.is_final(to);
     let timer_ms = if continues { timer_ms } else { now_ms };
-    let eval = EvalContext { id, context: &context, now_ms: timer_ms, ..EvalContext::at(to, 0, meter) };
+    let eval =
+        EvalContext { id, context: &context, now_ms: timer_ms, ..EvalContext::at(to, 0, meter) };
     let deadline_ms = match (old.timeout(state), new.timeout(to)) {
         _ if !continues => deadline_or_now(new, &eval),
-        // The context may have changed since the timer started, so evaluating the same expression again could move the deadline.
-        (Some((TimeoutDuration::Computed(before), _)), Some((TimeoutDuration::Computed(after), _)))
-            if before.text() == after.text() && assign.is_empty() =>
-        {
-            deadline_ms
-        }
+        // The context may have changed since the timer started, so evaluating the same expression
+        // again could move the deadline.
+        (
+            Some((TimeoutDuration::Computed(before), _)),
+            Some((TimeoutDuration::Computed(after), _)),
+        ) if before.text() == after.text() && assign.is_empty() => deadline_ms,
         _ => deadline(new, &eval).map_or(deadline_ms, |at_ms| at_ms.map(|at_ms| at_ms.max(now_ms))),
     };
     Ok(MigratingInstance { state: to, context, timer_ms, deadline_ms })

@@ -1,9 +1,12 @@
 //! The effect of each command on the registry.
 //!
-//! [`fire`](mod@fire) decides a proposal without changing anything, with the help of [`payload`]. [`define`], [`propose`], [`signed`], [`take`] (with
-//! [`condition`]), [`transaction`], [`migration`], [`delete`] and [`timeout`] carry commands out. All work is charged to a meter; see [`cost`].
+//! [`fire`](mod@fire) decides a proposal without changing anything, with the help of [`payload`].
+//! [`define`], [`propose`], [`signed`], [`take`] (with [`condition`]), [`transaction`],
+//! [`migration`], [`delete`] and [`timeout`] carry commands out. All work is charged to a meter;
+//! see [`cost`].
 //!
-//! Every node runs this code and must store the same reply. Replies therefore hold data, never message text or suggestions.
+//! Every node runs this code and must store the same reply. Replies therefore hold data, never
+//! message text or suggestions.
 
 pub(crate) mod condition;
 pub(crate) mod cost;
@@ -31,13 +34,15 @@ use crate::registry::Registry;
 use crate::store::instance::{Instance, RecordMeta};
 use crate::store::principals::AccessChange;
 
-/// The most bytes of event names in a rejection. Replies are cached for retries, and large ones would evict those of other clients.
+/// The most bytes of event names in a rejection. Replies are cached for retries, and large ones
+/// would evict those of other clients.
 const MAX_ALLOWED_BYTES: usize = 4 << 10;
 
 impl Registry {
     /// Validates and applies a command.
     pub(crate) fn dispatch(&mut self, context: &Context, command: Command) -> Reply {
-        // Callers validate commands before proposing them, but the log may contain anything. A signed proposal is validated when it is parsed.
+        // Callers validate commands before proposing them, but the log may contain anything. A
+        // signed proposal is validated when it is parsed.
         if !matches!(command, Command::Signed(_))
             && let Err(error) = command.check()
         {
@@ -55,16 +60,21 @@ impl Registry {
             Command::Signed(signed) => self.propose_signed(context, signed, meter),
             Command::Take(take) => self.take(context, take, meter),
             Command::Transact(steps) => self.transact(context, steps, meter),
-            Command::Delete { machine, id, force } => self.delete(context, machine, id, force, meter),
+            Command::Delete { machine, id, force } => {
+                self.delete(context, machine, id, force, meter)
+            }
             Command::Drop { machine } => self.drop_machine(context, &machine),
-            Command::Migrate { machine, after } => self.migrate(context, &machine, after.as_deref(), meter),
+            Command::Migrate { machine, after } => {
+                self.migrate(context, &machine, after.as_deref(), meter)
+            }
             Command::Access(change) => table_reply(context, self.change_access(change)),
             Command::AccessBy { change, requester } => {
                 let denied = self.principals.authorize(&change, &requester);
                 table_reply(context, denied.unwrap_or_else(|| self.change_access(change)))
             }
             Command::Webhook { name, change } => {
-                let end = self.feed.end().expect("the feed starts before the first command is applied");
+                let end =
+                    self.feed.end().expect("the feed starts before the first command is applied");
                 table_reply(context, self.webhooks.apply(context.entry.index.0, name, change, end))
             }
         }
@@ -126,7 +136,8 @@ pub(crate) fn instance_not_found(context: &Context, machine: &str, id: String) -
     reject(context, machine, Reason::InstanceNotFound { machine: machine.to_owned(), id }, None)
 }
 
-/// Describes an instance for a rejection. This is not metered: it looks at each event once, and at most once per log entry.
+/// Describes an instance for a rejection. This is not metered: it looks at each event once, and at
+/// most once per log entry.
 pub(crate) fn state_of(definition: &Definition, instance: &Instance) -> InstanceState {
     let allowed: Vec<&str> = definition.allowed(instance.state).collect();
     let is_small = allowed.iter().map(|event| event.len()).sum::<usize>() <= MAX_ALLOWED_BYTES;

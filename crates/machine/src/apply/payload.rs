@@ -24,7 +24,8 @@ pub struct Payload<'a> {
 type Values = Result<Rc<[Data]>, Reason>;
 
 impl<'a> Payload<'a> {
-    /// Wraps the text of a JSON object; `None` stands for `{}`. The text is parsed only if an event declares a payload.
+    /// Wraps the text of a JSON object; `None` stands for `{}`. The text is parsed only if an event
+    /// declares a payload.
     pub fn new(text: Option<&'a str>) -> Payload<'a> {
         Payload { text, object: OnceCell::new(), values: RefCell::default() }
     }
@@ -41,17 +42,25 @@ impl<'a> Payload<'a> {
             let object = self.object.get_or_init(|| read_object(self.text, meter));
             let values = read_values(fields, object.as_ref().map_err(Reason::clone)?, meter);
             values.map(Rc::from).map_err(|error| {
-                let source = FieldSource::Payload { event: definition.event_name(event).to_owned() };
+                let source =
+                    FieldSource::Payload { event: definition.event_name(event).to_owned() };
                 Reason::InvalidField { source, error }
             })
         };
-        let values =
-            self.values.borrow_mut().entry((definition.version(), event)).or_insert_with(validate).clone();
+        let values = self
+            .values
+            .borrow_mut()
+            .entry((definition.version(), event))
+            .or_insert_with(validate)
+            .clone();
         values.map(Some)
     }
 }
 
 /// Parses the `data` or `context` of a command. `None` stands for `{}`.
 pub(crate) fn read_object(text: Option<&str>, meter: &Meter) -> Result<Object, Reason> {
-    text.map_or_else(|| Ok(Object::new()), |text| parse_object(text, meter).map_err(|_| Reason::Malformed))
+    text.map_or_else(
+        || Ok(Object::new()),
+        |text| parse_object(text, meter).map_err(|_| Reason::Malformed),
+    )
 }

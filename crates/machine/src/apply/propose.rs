@@ -43,7 +43,12 @@ impl Registry {
             return reject(context, &name, Reason::AlreadyExists { id }, Some(instance));
         }
         if instances >= self.limits.with_reserve(max_instances, machine.total()) {
-            return reject(context, &name, Reason::InstanceLimit { instances, max_instances }, None);
+            return reject(
+                context,
+                &name,
+                Reason::InstanceLimit { instances, max_instances },
+                None,
+            );
         }
         if bytes >= self.limits.with_reserve(max_bytes, machine.total()) {
             return reject(context, &name, Reason::MemoryLimit { bytes, max_bytes }, None);
@@ -94,7 +99,14 @@ impl Registry {
         match fire(&definition, &eval, &trigger, &Payload::new(data.as_deref()), &expect) {
             Decision::Transition { event, change: step } => {
                 let name = definition.shared_name();
-                Reply::Committed(self.transition(context, &name, &id, (event, step), meta(data), meter))
+                Reply::Committed(self.transition(
+                    context,
+                    &name,
+                    &id,
+                    (event, step),
+                    meta(data),
+                    meter,
+                ))
             }
             Decision::Ignore { event } => Reply::Ignored(Ignored {
                 event: definition.event_name(event).to_owned(),
@@ -143,7 +155,8 @@ impl Registry {
     }
 }
 
-/// Computes the initial context and deadline of a new instance, and checks the instance limit of the initial state.
+/// Computes the initial context and deadline of a new instance, and checks the instance limit of
+/// the initial state.
 fn initialize(
     definition: &Definition,
     context: &Context,

@@ -12,7 +12,8 @@ use crate::registry::Registry;
 use crate::store::instance::{RecordMeta, RequestDetails};
 
 impl Registry {
-    /// Applies a signed proposal. A proposal with an invalid signature is not recorded in the history: otherwise anyone could fill the history.
+    /// Applies a signed proposal. A proposal with an invalid signature is not recorded in the
+    /// history: otherwise anyone could fill the history.
     pub(crate) fn propose_signed(
         &mut self,
         context: &Context,
@@ -26,7 +27,12 @@ impl Registry {
         let public_key = match self.authenticate(context, &signed, &statement) {
             Ok(public_key) => public_key,
             Err(error) => {
-                return reject(context, &statement.proposal.machine, Reason::Signature(error), None);
+                return reject(
+                    context,
+                    &statement.proposal.machine,
+                    Reason::Signature(error),
+                    None,
+                );
             }
         };
         let signed = Some(SignedRecord { proposal: signed, public_key });
@@ -52,10 +58,13 @@ impl Registry {
         if context.request_id.as_ref() != Some(&statement.request_id()) {
             return Err(SignatureError::OtherRequest);
         }
-        // The cluster keeps only a limited number of replies for retries, so also search the history to detect a replayed proposal.
+        // The cluster keeps only a limited number of replies for retries, so also search the
+        // history to detect a replayed proposal.
         let ProposeCommand { machine, id, .. } = &statement.proposal;
-        let instance =
-            self.machines.get(machine.as_str()).and_then(|machine| machine.instances.get(id.as_str()));
+        let instance = self
+            .machines
+            .get(machine.as_str())
+            .and_then(|machine| machine.instances.get(id.as_str()));
         if instance.is_some_and(|instance| instance.has_signed(&signed.text)) {
             return Err(SignatureError::Repeated);
         }

@@ -19,7 +19,8 @@ use crate::registry::Registry;
 use crate::store::instance::{RecordMeta, StateChange};
 use crate::store::machine::Machine;
 
-/// The maximum number of instances that one `Take` command examines. It bounds the time that other commands wait.
+/// The maximum number of instances that one `Take` command examines. It bounds the time that other
+/// commands wait.
 const MAX_TAKE_SCAN: usize = 1_000;
 
 /// The largest context in the reply to a `Take` command, in bytes.
@@ -47,8 +48,9 @@ impl Registry {
             Err(reason) => return reject(context, &take.machine, reason, None),
         };
         let name = machine.latest().shared_name();
-        // Handle expired timeouts first, because they move instances into and out of the requested state. They have a budget of their own, so that
-        // the timeouts of other machines cannot make this command fail.
+        // Handle expired timeouts first, because they move instances into and out of the requested
+        // state. They have a budget of their own, so that the timeouts of other machines cannot
+        // make this command fail.
         self.fire_due_timeouts(context);
         let (id, event, step) = match self.candidate(search, actor, now_ms, meter) {
             Ok(Some(found)) => found,
@@ -57,18 +59,31 @@ impl Registry {
             }
             Err(reason) => return reject(context, &take.machine, reason, None),
         };
-        let committed =
-            self.transition(context, &name, &id, (event, step), RecordMeta::new(context, take.data), meter);
+        let committed = self.transition(
+            context,
+            &name,
+            &id,
+            (event, step),
+            RecordMeta::new(context, take.data),
+            meter,
+        );
         let machine = &self.machines[&name];
         let instance = machine.instances.get(&*id).expect("the instance exists");
         let values = field::to_json(machine.definition_of(instance).context(), &instance.context);
         let context = serde_json::Value::Object(values).to_string();
-        // Leave a large context out of the reply. Replies are cached for retries, and a large reply would evict other replies early.
+        // Leave a large context out of the reply. Replies are cached for retries, and a large reply
+        // would evict other replies early.
         let context = Some(context).filter(|context| context.len() <= MAX_CONTEXT_BYTES);
-        Reply::Taken(TakenReply { machine: name.to_string(), id: id.to_string(), committed, context })
+        Reply::Taken(TakenReply {
+            machine: name.to_string(),
+            id: id.to_string(),
+            committed,
+            context,
+        })
     }
 
-    /// Returns `false` if `take` would find no instance at `now_ms` (Unix time), and `true` if it would succeed or be rejected.
+    /// Returns `false` if `take` would find no instance at `now_ms` (Unix time), and `true` if it
+    /// would succeed or be rejected.
     ///
     /// A long-polling caller uses this to avoid proposing commands that find nothing.
     pub fn would_take(&self, take: &TakeCommand, actor: Option<&str>, now_ms: u64) -> bool {
@@ -93,7 +108,9 @@ impl Registry {
         let mut after = None;
         let occupancy = Occupancy { machine, indexes: &self.indexes };
         for _ in 0..MAX_TAKE_SCAN {
-            let Some((since_ms, id)) = self.indexes.oldest(&name, &states, after.as_ref()) else { break };
+            let Some((since_ms, id)) = self.indexes.oldest(&name, &states, after.as_ref()) else {
+                break;
+            };
             if meter.is_exhausted() {
                 return Err(Reason::OverBudget);
             }
@@ -135,16 +152,24 @@ impl<'a> Search<'a> {
         meter: &Meter,
     ) -> Result<Search<'a>, Reason> {
         meter.charge(VERSION_COST * machine.versions.len());
-        let condition = Condition::new(take.condition.as_deref(), machine, now_ms, meter).map_err(|_| {
-            Reason::InvalidCondition { condition: take.condition.clone().unwrap_or_default() }
-        })?;
+        let condition =
+            Condition::new(take.condition.as_deref(), machine, now_ms, meter).map_err(|_| {
+                Reason::InvalidCondition { condition: take.condition.clone().unwrap_or_default() }
+            })?;
         let payload = Payload::new(take.data.as_deref());
-        check_take(machine, take, &payload, meter).map_or(Ok(Search { take, condition, payload }), Err)
+        check_take(machine, take, &payload, meter)
+            .map_or(Ok(Search { take, condition, payload }), Err)
     }
 }
 
-/// Returns the reason if `take` would fail for every instance, for example because the event is unknown.
-fn check_take(machine: &Machine, take: &TakeCommand, payload: &Payload<'_>, meter: &Meter) -> Option<Reason> {
+/// Returns the reason if `take` would fail for every instance, for example because the event is
+/// unknown.
+fn check_take(
+    machine: &Machine,
+    take: &TakeCommand,
+    payload: &Payload<'_>,
+    meter: &Meter,
+) -> Option<Reason> {
     let (latest, TakeCommand { state, event, .. }) = (machine.latest(), take);
     let occupied = machine.occupied(state);
     let Some(place) = latest.state(state) else {
@@ -153,7 +178,8 @@ fn check_take(machine: &Machine, take: &TakeCommand, payload: &Payload<'_>, mete
     let Some(number) = latest.event(event) else {
         return Some(Reason::UnknownEvent { event: event.clone() });
     };
-    // The check below uses only the newest definition. Skip it if the state has instances of older versions, which may accept the event.
+    // The check below uses only the newest definition. Skip it if the state has instances of older
+    // versions, which may accept the event.
     if occupied.iter().any(|(version, _)| *version != latest.version()) {
         return None;
     }

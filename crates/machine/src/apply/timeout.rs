@@ -11,7 +11,8 @@ use crate::store::instance::{Cause, RecordMeta, RequestDetails};
 const MAX_TIMEOUTS_PER_ENTRY: usize = 1_000;
 
 impl Registry {
-    /// Fires the timeout of an instance if it has expired, or deletes the instance if its state is final. Call this before applying a command to it.
+    /// Fires the timeout of an instance if it has expired, or deletes the instance if its state is
+    /// final. Call this before applying a command to it.
     pub(crate) fn time_out(&mut self, context: &Context, machine: &str, id: &str, meter: &Meter) {
         if self.indexes.next_deadline().is_none_or(|(at_ms, ..)| *at_ms > context.timestamp_ms) {
             // Fast path: usually no timeout has expired, so the instance need not be looked up.
@@ -26,16 +27,20 @@ impl Registry {
         let name = definition.shared_name();
         let occupancy = Occupancy { machine: found, indexes: &self.indexes };
         meter.start_instance();
-        match time_out(definition, &EvalContext::of(id, instance, context, None, occupancy, meter)) {
+        match time_out(definition, &EvalContext::of(id, instance, context, None, occupancy, meter))
+        {
             Some(step) => {
                 let meta = RecordMeta::with(context, RequestDetails::default());
                 self.change(&name, id, meter, |instance, limits| {
                     instance.transition(Cause::Timeout, step, meta, limits)
                 });
             }
-            None => {
-                self.delete_with_event(&name, id, RecordMeta::with(context, RequestDetails::default()), meter)
-            }
+            None => self.delete_with_event(
+                &name,
+                id,
+                RecordMeta::with(context, RequestDetails::default()),
+                meter,
+            ),
         }
     }
 
@@ -43,7 +48,8 @@ impl Registry {
     pub(crate) fn fire_due_timeouts(&mut self, context: &Context) {
         let meter = Meter::default();
         for _ in 0..MAX_TIMEOUTS_PER_ENTRY {
-            let due = self.indexes.next_deadline().filter(|(at_ms, ..)| *at_ms <= context.timestamp_ms);
+            let due =
+                self.indexes.next_deadline().filter(|(at_ms, ..)| *at_ms <= context.timestamp_ms);
             let Some((_, id, machine)) = due.cloned() else { return };
             self.time_out(context, &machine, &id, &meter);
             if meter.is_exhausted() {

@@ -15,7 +15,12 @@ use crate::store::instance::{Instance, RecordMeta};
 
 impl Registry {
     /// Applies the steps in order. If a step is rejected, all earlier steps are rolled back.
-    pub(crate) fn transact(&mut self, context: &Context, steps: Vec<Command>, meter: &Meter) -> Reply {
+    pub(crate) fn transact(
+        &mut self,
+        context: &Context,
+        steps: Vec<Command>,
+        meter: &Meter,
+    ) -> Reply {
         let (index, term) = (context.entry.index.0, context.entry.term.0);
         let (mut before, mut replies) = (Vec::new(), Vec::new());
         let feed_end = self.feed_end();
@@ -31,7 +36,8 @@ impl Registry {
                     before.push(self.undo_record(machine, id, meter));
                     self.propose(context, proposal, |data| RecordMeta::new(context, data), meter)
                 }
-                // `Command::check` ensures that a transaction contains only creations and proposals.
+                // `Command::check` ensures that a transaction contains only creations and
+                // proposals.
                 Command::Define { .. }
                 | Command::Signed(_)
                 | Command::Take(_)
@@ -56,10 +62,12 @@ impl Registry {
 
     /// Saves the current value of an instance for a rollback.
     fn undo_record(&self, machine: &str, id: &str, meter: &Meter) -> UndoRecord {
-        let instance = self.machines.get(machine).and_then(|machine| machine.instances.get(id)).cloned();
+        let instance =
+            self.machines.get(machine).and_then(|machine| machine.instances.get(id)).cloned();
         // The image shares the instance, so the step copies it with its history.
-        let records =
-            instance.as_ref().map_or(0, |instance| instance.transitions.len() + instance.rejections.len());
+        let records = instance
+            .as_ref()
+            .map_or(0, |instance| instance.transitions.len() + instance.rejections.len());
         meter.charge(records / RECORDS_PER_UNIT);
         UndoRecord { machine: machine.to_owned(), id: id.to_owned(), instance }
     }
@@ -77,7 +85,8 @@ impl Registry {
     }
 }
 
-/// The value of an instance before a step, for a rollback. `instance` is `None` if the instance did not exist.
+/// The value of an instance before a step, for a rollback. `instance` is `None` if the instance did
+/// not exist.
 struct UndoRecord {
     machine: String,
     id: String,

@@ -21,7 +21,11 @@ pub enum CheckError {
     },
 }
 
-pub(crate) fn at_most(what: &'static str, bytes: usize, max_bytes: usize) -> Result<(), CheckError> {
+pub(crate) fn at_most(
+    what: &'static str,
+    bytes: usize,
+    max_bytes: usize,
+) -> Result<(), CheckError> {
     if bytes > max_bytes { Err(CheckError::TooLarge { what, bytes, max_bytes }) } else { Ok(()) }
 }
 

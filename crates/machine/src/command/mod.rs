@@ -1,7 +1,8 @@
 //! Commands and their replies.
 //!
-//! [`Command::check`] validates a command without the state and fails with an [`error`]. Applying it yields a [`reply`], which may carry the [`reason`]
-//! for a rejection or a [`table_outcome`]. [`signed`] has the proposals that a principal signs.
+//! [`Command::check`] validates a command without the state and fails with an [`error`]. Applying
+//! it yields a [`reply`], which may carry the [`reason`] for a rejection or a [`table_outcome`].
+//! [`signed`] has the proposals that a principal signs.
 
 pub(crate) mod error;
 pub(crate) mod reason;
@@ -27,7 +28,8 @@ pub const MAX_DEFINITION_BYTES: usize = 1024 * 1024;
 /// The maximum number of steps in a transaction.
 pub const MAX_TRANSACTION_STEPS: usize = 128;
 
-/// The maximum size of a migration cursor, in bytes. The cursor consists of a version, a timestamp and an instance id.
+/// The maximum size of a migration cursor, in bytes. The cursor consists of a version, a timestamp
+/// and an instance id.
 const MAX_CURSOR_BYTES: usize = MAX_ID_BYTES + 48;
 
 /// A command for the [`Registry`](crate::Registry).
@@ -46,7 +48,8 @@ pub enum Command {
         machine: String,
         /// The instance's id.
         id: String,
-        /// The context values that differ from the defaults: a JSON object of at most [`MAX_DATA_BYTES`] bytes.
+        /// The context values that differ from the defaults: a JSON object of at most
+        /// [`MAX_DATA_BYTES`] bytes.
         context: Option<String>,
     },
     /// Proposes a transition.
@@ -55,7 +58,8 @@ pub enum Command {
     Signed(SignedProposal),
     /// Proposes an event to the oldest instance in a state.
     Take(TakeCommand),
-    /// Applies several creations and proposals atomically: at most [`MAX_TRANSACTION_STEPS`] steps and 1 MiB.
+    /// Applies several creations and proposals atomically: at most [`MAX_TRANSACTION_STEPS`] steps
+    /// and 1 MiB.
     Transact(Vec<Command>),
     /// Deletes an instance with its history.
     Delete {
@@ -75,12 +79,15 @@ pub enum Command {
     Migrate {
         /// The machine's name.
         machine: String,
-        /// The cursor at which the previous `Migrate` command stopped; see [`Migrated::next`](crate::Migrated::next).
+        /// The cursor at which the previous `Migrate` command stopped; see
+        /// [`Migrated::next`](crate::Migrated::next).
         after: Option<String>,
     },
-    /// Changes the principals without an authorization check, for applications that embed the registry.
+    /// Changes the principals without an authorization check, for applications that embed the
+    /// registry.
     Access(AccessChange),
-    /// Changes the principals on behalf of a caller. Refused if the caller is no longer an operator when the command is applied, or if the change would lock out the caller or all operators.
+    /// Changes the principals on behalf of a caller. Refused if the caller is no longer an operator
+    /// when the command is applied, or if the change would lock out the caller or all operators.
     AccessBy {
         /// The change to apply.
         change: AccessChange,
@@ -126,7 +133,8 @@ pub struct ProposeCommand {
     pub data: Option<String>,
     /// A precondition. If it does not hold, the proposal is rejected with `conflict`.
     pub expect: Expect,
-    /// The roles that the caller has for this machine. `None` if callers are not authenticated: then every caller has every role.
+    /// The roles that the caller has for this machine. `None` if callers are not authenticated:
+    /// then every caller has every role.
     pub roles: Option<Vec<String>>,
 }
 
@@ -135,14 +143,16 @@ pub struct ProposeCommand {
 pub enum Trigger {
     /// The name of the proposed event.
     Event(String),
-    /// A target state. The events that lead there are tried in name order, and the first that succeeds is used.
+    /// A target state. The events that lead there are tried in name order, and the first that
+    /// succeeds is used.
     State(String),
     /// A target state that is set even if no transition leads there.
     Force(String),
 }
 
 impl Command {
-    /// Validates names, ids, sizes and JSON, without looking at any state. Call this before proposing, to keep invalid commands out of the log; `apply` repeats it.
+    /// Validates names, ids, sizes and JSON, without looking at any state. Call this before
+    /// proposing, to keep invalid commands out of the log; `apply` repeats it.
     ///
     /// # Errors
     /// Returns the first violation.
@@ -176,7 +186,9 @@ impl Command {
 
 impl TakeCommand {
     fn check(&self) -> Result<(), CheckError> {
-        for (what, name) in [("machine", &self.machine), ("state", &self.state), ("event", &self.event)] {
+        for (what, name) in
+            [("machine", &self.machine), ("state", &self.state), ("event", &self.event)]
+        {
             check_name(name).map_err(malformed(what))?;
         }
         at_most("where", self.condition.as_ref().map_or(0, String::len), MAX_EXPRESSION_BYTES)?;
@@ -185,20 +197,29 @@ impl TakeCommand {
 }
 
 impl ProposeCommand {
-    /// Builds a proposal from the body of a request. `None` if the body names both an event and a target state, or neither, or if it combines `force`
-    /// with an event or with data.
+    /// Builds a proposal from the body of a request. `None` if the body names both an event and a
+    /// target state, or neither, or if it combines `force` with an event or with data.
     pub fn from_request(machine: String, id: String, propose: Propose) -> Option<ProposeCommand> {
         let Propose { event, to, force, data, expect } = propose;
         let (trigger, data) = match (event, to, force) {
             (Some(event), None, None) => (Trigger::Event(event), data),
             (None, Some(state), None) => (Trigger::State(state), data),
-            (None, Some(state), Some(reason)) if data.is_none() => {
-                (Trigger::Force(state), Some([("reason".to_owned(), reason.into())].into_iter().collect()))
-            }
+            (None, Some(state), Some(reason)) if data.is_none() => (
+                Trigger::Force(state),
+                Some([("reason".to_owned(), reason.into())].into_iter().collect()),
+            ),
             _ => return None,
         };
-        let data = data.map(|data| serde_json::to_string(&data).expect("a JSON map always serializes"));
-        Some(ProposeCommand { machine, id, trigger, data, expect: expect.unwrap_or_default(), roles: None })
+        let data =
+            data.map(|data| serde_json::to_string(&data).expect("a JSON map always serializes"));
+        Some(ProposeCommand {
+            machine,
+            id,
+            trigger,
+            data,
+            expect: expect.unwrap_or_default(),
+            roles: None,
+        })
     }
 
     pub(crate) fn check(&self) -> Result<(), CheckError> {
@@ -217,8 +238,10 @@ impl ProposeCommand {
 
 fn check_steps(steps: &[Command]) -> Result<(), CheckError> {
     if steps.is_empty() || steps.len() > MAX_TRANSACTION_STEPS {
-        let detail =
-            format!("a transaction must have 1 to {MAX_TRANSACTION_STEPS} steps, found {}", steps.len());
+        let detail = format!(
+            "a transaction must have 1 to {MAX_TRANSACTION_STEPS} steps, found {}",
+            steps.len()
+        );
         return Err(CheckError::Malformed { detail });
     }
     let mut bytes = Vec::new();

@@ -1,6 +1,7 @@
 //! Why a command was rejected.
 //!
-//! A reason is part of the replicated state and holds only data. Wording may change between releases, so a node formats the message when it responds.
+//! A reason is part of the replicated state and holds only data. Wording may change between
+//! releases, so a node formats the message when it responds.
 
 use quorate_api::outcome::RejectionCode;
 use quorate_definition::expr::{EvalError, EvalErrorKind, Expression};
@@ -70,16 +71,19 @@ pub enum Reason {
     Conflict {
         /// The state that the caller expected. Set only if the instance is in a different state.
         expected_state: Option<String>,
-        /// The revision that the caller expected. Set only if the instance has a different revision.
+        /// The revision that the caller expected. Set only if the instance has a different
+        /// revision.
         expected_revision: Option<u64>,
         /// The current state of the instance.
         state: String,
         /// The current revision of the instance.
         revision: u64,
     },
-    /// The command is invalid. The caller should have checked it with [`Command::check`](crate::Command::check).
+    /// The command is invalid. The caller should have checked it with
+    /// [`Command::check`](crate::Command::check).
     Malformed,
-    /// The command is too large. The caller should have checked it with [`Command::check`](crate::Command::check).
+    /// The command is too large. The caller should have checked it with
+    /// [`Command::check`](crate::Command::check).
     TooLarge,
     /// A signed proposal failed verification.
     Signature(SignatureError),
@@ -122,7 +126,8 @@ pub enum Reason {
         state: String,
         /// The maximum number of instances in the state.
         max: u64,
-        /// The value of the `limit.per` field, as JSON. `None` if the limit has no `per` or the field is not set.
+        /// The value of the `limit.per` field, as JSON. `None` if the limit has no `per` or the
+        /// field is not set.
         group: Option<String>,
     },
     /// The instance cannot be deleted, because its state is not final.
@@ -182,7 +187,8 @@ impl Reason {
             | Reason::UnknownEvent { event: name }
             | Reason::UnknownState { to: name }
             | Reason::InvalidField {
-                error: FieldError { field: name, kind: FieldErrorKind::Unknown }, ..
+                error: FieldError { field: name, kind: FieldErrorKind::Unknown },
+                ..
             } => Some(name),
             _ => None,
         }
@@ -194,9 +200,9 @@ impl Reason {
             Reason::MachineNotFound { .. } => RejectionCode::MachineNotFound,
             Reason::InstanceNotFound { .. } => RejectionCode::InstanceNotFound,
             Reason::AlreadyExists { .. } => RejectionCode::AlreadyExists,
-            Reason::InstanceLimit { .. } | Reason::MemoryLimit { .. } | Reason::StateLimit { .. } => {
-                RejectionCode::LimitReached
-            }
+            Reason::InstanceLimit { .. }
+            | Reason::MemoryLimit { .. }
+            | Reason::StateLimit { .. } => RejectionCode::LimitReached,
             Reason::UnknownEvent { .. } => RejectionCode::UnknownEvent,
             Reason::NotHandled { .. } | Reason::NoPath { .. } | Reason::UnknownState { .. } => {
                 RejectionCode::NoTransition
@@ -207,9 +213,10 @@ impl Reason {
             }
             Reason::TooLarge => RejectionCode::TooLarge,
             Reason::Signature(_) | Reason::MissingRole { .. } => RejectionCode::Forbidden,
-            Reason::InvalidField { source: FieldSource::Assignment | FieldSource::Migration, .. } => {
-                RejectionCode::InvariantViolated
-            }
+            Reason::InvalidField {
+                source: FieldSource::Assignment | FieldSource::Migration,
+                ..
+            } => RejectionCode::InvariantViolated,
             Reason::Malformed | Reason::InvalidField { .. } | Reason::InvalidCondition { .. } => {
                 RejectionCode::PayloadInvalid
             }

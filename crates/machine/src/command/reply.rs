@@ -1,4 +1,5 @@
-//! Replies to commands. They are cached for retries as part of the replicated state, so they stay small.
+//! Replies to commands. They are cached for retries as part of the replicated state, so they stay
+//! small.
 
 use quorate_api::outcome::{Committed, Created, Ignored, Rejection};
 use quorate_api::take::Deleted;
@@ -57,7 +58,8 @@ pub struct Migrated {
     pub failed: u64,
     /// The id of the first instance that could not be migrated, and the reason.
     pub failure: Option<(String, Rejected)>,
-    /// The cursor to pass as `after` in the next `Migrate` command. `None`: no instances are left to try.
+    /// The cursor to pass as `after` in the next `Migrate` command. `None`: no instances are left
+    /// to try.
     pub next: Option<String>,
     /// The log index of the command.
     pub index: u64,
@@ -68,9 +70,11 @@ pub struct Migrated {
 /// The reply to a transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Transacted {
-    /// The reply to each step of the transaction. If a step was rejected, the list holds only that rejection.
+    /// The reply to each step of the transaction. If a step was rejected, the list holds only that
+    /// rejection.
     pub replies: Vec<Reply>,
-    /// The position of the rejected step, from 0. If it is set, the whole transaction was rolled back.
+    /// The position of the rejected step, from 0. If it is set, the whole transaction was rolled
+    /// back.
     pub failed: Option<u64>,
     /// The log index of the command.
     pub index: u64,
@@ -87,7 +91,8 @@ pub struct TakenReply {
     pub id: String,
     /// The transition that the instance has made.
     pub committed: Committed,
-    /// The context after the transition, as a JSON object. `None`: the context is too large for a reply, and the caller must read it separately.
+    /// The context after the transition, as a JSON object. `None`: the context is too large for a
+    /// reply, and the caller must read it separately.
     pub context: Option<String>,
 }
 
@@ -126,12 +131,14 @@ pub enum DefineOutcome {
     New,
     /// The registry already has exactly this definition, so nothing changed.
     Unchanged,
-    /// The definition was not added, because the registry already has a different definition with the same machine name and version.
+    /// The definition was not added, because the registry already has a different definition with
+    /// the same machine name and version.
     VersionTaken {
         /// The hash of the existing definition.
         hash: Hash,
     },
-    /// The definition was not added, because the registry already has a newer version of this machine.
+    /// The definition was not added, because the registry already has a newer version of this
+    /// machine.
     NotNewer {
         /// The newest version of the machine.
         latest: u64,
@@ -141,7 +148,9 @@ pub enum DefineOutcome {
         /// The hash that the registry computed from the definition's text.
         actual: Hash,
     },
-    /// The text is not a definition in canonical form. [`Definition::from_canonical_json`](crate::Definition::from_canonical_json) returns the error.
+    /// The text is not a definition in canonical form.
+    /// [`Definition::from_canonical_json`](crate::Definition::from_canonical_json) returns the
+    /// error.
     Invalid,
     /// `migrate.states` renames a state that the older version does not have.
     UnknownOldState {
@@ -162,10 +171,12 @@ pub enum DefineOutcome {
     },
 }
 
-/// The reply to a rejected command. Convert it with `Rejection::from` or [`Registry::describe`](crate::Registry::describe) to get a message.
+/// The reply to a rejected command. Convert it with `Rejection::from` or
+/// [`Registry::describe`](crate::Registry::describe) to get a message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Rejected {
-    /// The machine that the command addressed. Empty if the command was rejected before it was read.
+    /// The machine that the command addressed. Empty if the command was rejected before it was
+    /// read.
     pub machine: String,
     /// The reason for the rejection.
     pub reason: Reason,
@@ -186,13 +197,16 @@ pub struct InstanceState {
     pub revision: u64,
     /// The version of the definition.
     pub version: u64,
-    /// The events that have a transition from `state`, sorted by name. `None` if their names exceed 4 KiB, and for a failed migration.
+    /// The events that have a transition from `state`, sorted by name. `None` if their names exceed
+    /// 4 KiB, and for a failed migration.
     pub allowed: Option<Vec<String>>,
 }
 
 impl Rejected {
-    /// Returns whether [`Registry::describe`](crate::Registry::describe) can add to this rejection: a "did you mean" hint, the error in a `where`
-    /// expression, or a list of allowed events that was too long for the reply. Otherwise, `Rejection::from` gives the same result without a read.
+    /// Returns whether [`Registry::describe`](crate::Registry::describe) can add to this rejection:
+    /// a "did you mean" hint, the error in a `where` expression, or a list of allowed events that
+    /// was too long for the reply. Otherwise, `Rejection::from` gives the same result without a
+    /// read.
     pub fn needs_lookup(&self) -> bool {
         self.instance.as_ref().is_some_and(|instance| instance.allowed.is_none())
             || self.reason.unknown_name().is_some()

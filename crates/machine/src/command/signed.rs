@@ -1,8 +1,10 @@
-//! Signed proposals. The command consists only of a JSON text and its signature, and the registry reads the proposal from that text.
-//! So no node can change the proposal unnoticed. The history keeps the text and the signature as proof.
+//! Signed proposals. The command consists only of a JSON text and its signature, and the registry
+//! reads the proposal from that text. So no node can change the proposal unnoticed. The history
+//! keeps the text and the signature as proof.
 //!
-//! Each signature is checked twice: by the node that receives the proposal, and in `apply` on every node. Only `apply` checks for expiry and replays.
-//! A retry gets the stored reply without reaching `apply`, even after the signature has expired.
+//! Each signature is checked twice: by the node that receives the proposal, and in `apply` on every
+//! node. Only `apply` checks for expiry and replays. A retry gets the stored reply without reaching
+//! `apply`, even after the signature has expired.
 
 use quorate_api::access::Role;
 use quorate_api::header::check_key;
@@ -18,7 +20,8 @@ use crate::command::error::{CheckError, at_most, malformed};
 use crate::command::{MAX_DATA_BYTES, ProposeCommand, Trigger};
 use crate::store::principals::Principals;
 
-/// The maximum size of a signed proposal's JSON text, in bytes. It allows for the largest proposal data, plus 8 KiB for the rest of the text.
+/// The maximum size of a signed proposal's JSON text, in bytes. It allows for the largest proposal
+/// data, plus 8 KiB for the rest of the text.
 pub const MAX_SIGNED_BYTES: usize = MAX_DATA_BYTES + 8 * 1024;
 
 /// A signed proposal, as it is in the log.
@@ -52,7 +55,8 @@ pub(crate) struct SignedRecord {
     pub(crate) public_key: [u8; 32],
 }
 
-/// Why a signed proposal was rejected. Replies store the discriminant, so add new variants at the end.
+/// Why a signed proposal was rejected. Replies store the discriminant, so add new variants at the
+/// end.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SignatureError {
     /// The principal is unknown or has no key.
@@ -70,8 +74,11 @@ pub enum SignatureError {
     /// The signature has expired.
     #[error("the signature has expired; sign the proposal again")]
     Expired,
-    /// The request id of the command differs from the id that is derived from the signer and the signed idempotency key.
-    #[error("the request id does not match the signed text; submit the proposal through the HTTP API")]
+    /// The request id of the command differs from the id that is derived from the signer and the
+    /// signed idempotency key.
+    #[error(
+        "the request id does not match the signed text; submit the proposal through the HTTP API"
+    )]
     OtherRequest,
     /// A replay: the history of the instance already contains the same signed text.
     #[error("this signed proposal was already applied; sign a new one for another transition")]
@@ -83,7 +90,8 @@ pub fn verify_signature(public_key: &[u8; 32], text: &str, signature: &[u8; 64])
     UnparsedPublicKey::new(&ED25519, public_key).verify(text.as_bytes(), signature).is_ok()
 }
 
-/// `SignedText` with its `data` left as text. Going through `serde_json::Value` would make `apply` depend on serde_json's features.
+/// `SignedText` with its `data` left as text. Going through `serde_json::Value` would make `apply`
+/// depend on serde_json's features.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object")]
 struct RawSignedText<'a> {
@@ -113,7 +121,8 @@ impl SignedProposal {
     /// Parses and validates the signed text. Does not verify the signature.
     ///
     /// # Errors
-    /// Fails if the text is too long, is not a [`SignedText`](quorate_api::signed::SignedText), or contains an invalid proposal.
+    /// Fails if the text is too long, is not a [`SignedText`](quorate_api::signed::SignedText), or
+    /// contains an invalid proposal.
     pub fn parse(&self) -> Result<Statement, CheckError> {
         const WHAT: &str = "signed text";
         at_most(WHAT, self.text.len(), MAX_SIGNED_BYTES)?;
@@ -136,12 +145,18 @@ impl SignedProposal {
         Ok(Statement { by, cluster, key, until_ms, proposal })
     }
 
-    /// Checks the signature, the cluster id, and that the signer may propose to the machine. Returns the signer's public key.
+    /// Checks the signature, the cluster id, and that the signer may propose to the machine.
+    /// Returns the signer's public key.
     ///
     /// # Errors
     /// The first check that fails.
-    pub fn verify(&self, statement: &Statement, table: &Principals) -> Result<[u8; 32], SignatureError> {
-        let signer = table.get(&statement.by).and_then(|signer| Some((signer, signer.key.as_ref()?)));
+    pub fn verify(
+        &self,
+        statement: &Statement,
+        table: &Principals,
+    ) -> Result<[u8; 32], SignatureError> {
+        let signer =
+            table.get(&statement.by).and_then(|signer| Some((signer, signer.key.as_ref()?)));
         let (signer, key) = signer.ok_or(SignatureError::UnknownKey)?;
         if !verify_signature(&key.bytes, &self.text, &self.signature) {
             return Err(SignatureError::Invalid);
@@ -158,9 +173,11 @@ impl SignedProposal {
 }
 
 impl Statement {
-    /// The request id, derived from the signer and the signed idempotency key. A retry has the same id, so it gets the original reply.
+    /// The request id, derived from the signer and the signed idempotency key. A retry has the same
+    /// id, so it gets the original reply.
     pub fn request_id(&self) -> RequestId {
-        let hash = Hash::of(&[PURPOSE.as_bytes(), &[0], self.by.as_bytes(), &[0], self.key.as_bytes()]);
+        let hash =
+            Hash::of(&[PURPOSE.as_bytes(), &[0], self.by.as_bytes(), &[0], self.key.as_bytes()]);
         RequestId::Key(hash.to_string().into())
     }
 }

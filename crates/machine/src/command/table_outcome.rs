@@ -5,9 +5,11 @@
 pub enum TableOutcome {
     /// The change was made, or was already in effect.
     Done,
-    /// The name or the token of the new principal is already in use, or the principal already has a different public key.
+    /// The name or the token of the new principal is already in use, or the principal already has a
+    /// different public key.
     AlreadyExists,
-    /// No principal or webhook has this name, or a delivery report predates the position that an operator set.
+    /// No principal or webhook has this name, or a delivery report predates the position that an
+    /// operator set.
     Unknown,
     /// The maximum number of principals or webhooks is reached.
     LimitReached {
@@ -20,6 +22,7 @@ pub enum TableOutcome {
     Forbidden,
     /// The change would leave the cluster without an operator.
     NoOperator,
-    /// The first principal is not the requester's certificate, so the requester would lose its rights.
+    /// The first principal is not the requester's certificate, so the requester would lose its
+    /// rights.
     Lockout,
 }

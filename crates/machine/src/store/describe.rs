@@ -13,24 +13,30 @@ use crate::store::query::QueryError;
 pub(crate) const MAX_SUGGESTION_CANDIDATES: usize = 100;
 
 impl Registry {
-    /// Converts a rejection for a client, adding a "did you mean" hint, the error in a `where` expression, and any missing list of allowed events.
+    /// Converts a rejection for a client, adding a "did you mean" hint, the error in a `where`
+    /// expression, and any missing list of allowed events.
     ///
-    /// Needed only if [`Rejected::needs_lookup`]. A stale registry will do: what it does not know is left out.
+    /// Needed only if [`Rejected::needs_lookup`]. A stale registry will do: what it does not know
+    /// is left out.
     pub fn describe(&self, rejected: Rejected) -> Rejection {
         let version = rejected.instance.as_ref().map(|instance| instance.version);
-        let definition = self.machines.get(rejected.machine.as_str()).and_then(|machine| match version {
-            Some(version) => machine.versions.get(&version),
-            None => Some(machine.latest()),
-        });
+        let definition =
+            self.machines.get(rejected.machine.as_str()).and_then(|machine| match version {
+                Some(version) => machine.versions.get(&version),
+                None => Some(machine.latest()),
+            });
         let definition = definition.map(AsRef::as_ref);
         let detail = self.detail(&rejected.reason, definition);
         let mut rejection = Rejection::from(rejected);
         if let Some(detail) = detail {
             rejection.detail = detail;
         }
-        if let (None, Some(definition), Some(state)) = (&rejection.allowed, definition, &rejection.state) {
-            rejection.allowed =
-                definition.state(state).map(|state| definition.allowed(state).map(str::to_owned).collect());
+        if let (None, Some(definition), Some(state)) =
+            (&rejection.allowed, definition, &rejection.state)
+        {
+            rejection.allowed = definition
+                .state(state)
+                .map(|state| definition.allowed(state).map(str::to_owned).collect());
         }
         rejection
     }
@@ -41,8 +47,10 @@ impl Registry {
             return Some(QueryError::Condition { what: error.describe(condition) }.to_string());
         }
         let name = reason.unknown_name()?;
-        let similar =
-            did_you_mean(name, self.known_names(reason, definition)?.take(MAX_SUGGESTION_CANDIDATES))?;
+        let similar = did_you_mean(
+            name,
+            self.known_names(reason, definition)?.take(MAX_SUGGESTION_CANDIDATES),
+        )?;
         // The name may have been defined since the rejection.
         (similar != name).then(|| format!("{reason}; did you mean {similar:?}?"))
     }
@@ -60,7 +68,9 @@ impl Registry {
         let fields = match reason {
             Reason::UnknownEvent { .. } => return Some(Box::new(definition.events())),
             Reason::UnknownState { .. } => {
-                return Some(Box::new(definition.states().map(|state| definition.state_name(state))));
+                return Some(Box::new(
+                    definition.states().map(|state| definition.state_name(state)),
+                ));
             }
             Reason::InvalidField { source: FieldSource::Payload { event }, .. } => {
                 definition.payload(definition.event(event)?)?

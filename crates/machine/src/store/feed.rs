@@ -1,5 +1,6 @@
-//! The feed: the newest changes of all machines as events, in log order. It is part of the replicated state and of snapshots, so a reader can
-//! continue on any node and after a restart. The oldest events are evicted when the feed is full; a reader that needs them gets an error.
+//! The feed: the newest changes of all machines as events, in log order. It is part of the
+//! replicated state and of snapshots, so a reader can continue on any node and after a restart. The
+//! oldest events are evicted when the feed is full; a reader that needs them gets an error.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -49,18 +50,22 @@ pub struct FeedPage {
     pub through: LogPosition,
 }
 
-/// A bounded queue of the newest changes of all machines, in log order. It is part of the replicated state.
+/// A bounded queue of the newest changes of all machines, in log order. It is part of the
+/// replicated state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Feed {
-    /// The events, oldest first. Snapshots share the chunks, so adding an event copies at most the last chunk. Invariant: no chunk is empty.
+    /// The events, oldest first. Snapshots share the chunks, so adding an event copies at most the
+    /// last chunk. Invariant: no chunk is empty.
     pub(crate) chunks: VecDeque<Arc<Vec<FeedEvent>>>,
     /// The number of events at the start of `chunks[0]` that are already evicted from the feed.
     pub(crate) skipped: usize,
     /// The estimated memory usage of the events in the feed, in bytes.
     bytes: usize,
-    /// The position of the newest evicted event. If no event was evicted yet, the start of the feed. `None` until the first entry is applied.
+    /// The position of the newest evicted event. If no event was evicted yet, the start of the
+    /// feed. `None` until the first entry is applied.
     pub(crate) start: Option<LogPosition>,
-    /// The time at which the feed began. If a cluster is deleted and created again with the same name, this time tells the two feeds apart.
+    /// The time at which the feed began. If a cluster is deleted and created again with the same
+    /// name, this time tells the two feeds apart.
     pub(crate) created_ms: u64,
 }
 
@@ -93,7 +98,12 @@ impl Feed {
     }
 
     /// Adds an event for the last transition of an instance.
-    pub(crate) fn emit_transition(&mut self, definition: &Definition, id: &Arc<str>, instance: &Instance) {
+    pub(crate) fn emit_transition(
+        &mut self,
+        definition: &Definition,
+        id: &Arc<str>,
+        instance: &Instance,
+    ) {
         let TransitionRecord { from, to, cause, version, meta } = instance.last_transition();
         if self.start.is_none() {
             return;
@@ -138,7 +148,12 @@ impl Feed {
     }
 
     /// Adds an event for a new definition, or for the deletion of a machine.
-    pub(crate) fn emit_machine_event(&mut self, definition: &Definition, kind: EventKind, meta: RecordMeta) {
+    pub(crate) fn emit_machine_event(
+        &mut self,
+        definition: &Definition,
+        kind: EventKind,
+        meta: RecordMeta,
+    ) {
         self.emit(definition, kind, ("".into(), [None, None, None], 0), meta);
     }
 
@@ -187,8 +202,9 @@ impl Feed {
 
     /// Iterates over the events that follow the position `place` in the feed.
     pub(crate) fn after(&self, place: LogPosition) -> impl Iterator<Item = &FeedEvent> {
-        let first =
-            self.chunks.partition_point(|chunk| chunk.last().is_some_and(|last| last.place() <= place));
+        let first = self
+            .chunks
+            .partition_point(|chunk| chunk.last().is_some_and(|last| last.place() <= place));
         let events = self.chunks.range(first..).flat_map(|chunk| chunk.iter());
         events.skip_while(move |event| event.place() <= place)
     }

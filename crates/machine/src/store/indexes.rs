@@ -1,5 +1,6 @@
-//! Secondary indexes of the instances: by deadline, by the time at which they entered their state, and by the context value that a state's `limit`
-//! groups by. The indexes are computed from the instances, so snapshots do not contain them.
+//! Secondary indexes of the instances: by deadline, by the time at which they entered their state,
+//! and by the context value that a state's `limit` groups by. The indexes are computed from the
+//! instances, so snapshots do not contain them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -10,14 +11,17 @@ use quorate_definition::{Definition, StateId};
 
 use crate::store::instance::Instance;
 
-/// Secondary indexes of all instances, to find the next timeout, the oldest instance of a state, and the counts for state limits.
+/// Secondary indexes of all instances, to find the next timeout, the oldest instance of a state,
+/// and the counts for state limits.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Indexes {
     /// The instances with a deadline.
     by_deadline: BTreeSet<DeadlineKey>,
-    /// For each (machine, version, state): its instances, sorted by the time at which they entered the state.
+    /// For each (machine, version, state): its instances, sorted by the time at which they entered
+    /// the state.
     by_age: BTreeMap<(Arc<str>, u64, StateId), BTreeSet<AgeKey>>,
-    /// For states with `limit.per`: the number of instances, by machine, state and value of the `per` field.
+    /// For states with `limit.per`: the number of instances, by machine, state and value of the
+    /// `per` field.
     group_counts: BTreeMap<(Arc<str>, String, Data), u64>,
     /// The memory of all instances, in bytes: an estimate.
     pub(crate) bytes: u64,
@@ -29,7 +33,8 @@ pub(crate) type AgeKey = (u64, Arc<str>);
 pub(crate) type DeadlineKey = (u64, Arc<str>, Arc<str>);
 
 impl Indexes {
-    /// Builds the indexes of all instances after a restart. This is faster than adding the instances one by one.
+    /// Builds the indexes of all instances after a restart. This is faster than adding the
+    /// instances one by one.
     pub(crate) fn of<'a>(
         instances: impl Iterator<Item = (&'a Definition, &'a Arc<str>, &'a Instance)>,
     ) -> Indexes {
@@ -43,7 +48,8 @@ impl Indexes {
             by_deadline.extend(instance.deadline_ms.map(|at_ms| (at_ms, Arc::clone(id), machine)));
         }
         indexes.by_deadline = by_deadline.into_iter().collect();
-        indexes.by_age = by_age.into_iter().map(|(key, ids)| (key, ids.into_iter().collect())).collect();
+        indexes.by_age =
+            by_age.into_iter().map(|(key, ids)| (key, ids.into_iter().collect())).collect();
         indexes
     }
 
@@ -68,7 +74,8 @@ impl Indexes {
         let machine = definition.shared_name();
         self.bytes -= instance.size();
         if let Some((_, Some(group))) = definition.limit(instance.state, &instance.context) {
-            let key = (Arc::clone(&machine), definition.state_name(instance.state).to_owned(), group);
+            let key =
+                (Arc::clone(&machine), definition.state_name(instance.state).to_owned(), group);
             let group_count = self.group_counts.get_mut(&key).expect("the instance was counted");
             *group_count -= 1;
             if *group_count == 0 {
@@ -104,7 +111,8 @@ impl Indexes {
         }
     }
 
-    /// The instance that has been in one of `states` for the longest time. With `after`, the search continues after that instance.
+    /// The instance that has been in one of `states` for the longest time. With `after`, the search
+    /// continues after that instance.
     pub(crate) fn oldest(
         &self,
         machine: &Arc<str>,

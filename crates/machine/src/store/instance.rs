@@ -14,7 +14,8 @@ use crate::command::signed::SignedRecord;
 use crate::limits::Limits;
 use crate::store::request_id::format_request_id;
 
-/// One instance of a machine. To save memory, it refers to states and events by their positions in the definition, not by name.
+/// One instance of a machine. To save memory, it refers to states and events by their positions in
+/// the definition, not by name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Instance {
     /// The version of the definition.
@@ -25,18 +26,21 @@ pub(crate) struct Instance {
     pub(crate) created_ms: u64,
     /// The time at which the instance entered its state, in milliseconds since the Unix epoch.
     pub(crate) since_ms: u64,
-    /// The time from which the timeout or retention period counts. It differs from `since_ms` only if a migration started the timer.
+    /// The time from which the timeout or retention period counts. It differs from `since_ms` only
+    /// if a migration started the timer.
     pub(crate) timer_ms: u64,
     /// The values of the fields that the definition declares.
     pub(crate) context: Box<[Data]>,
     /// The time at which the instance must leave its state, in milliseconds since the Unix epoch.
     pub(crate) deadline_ms: Option<u64>,
-    /// The recent transitions, oldest first. Invariant: never empty. Their revisions are consecutive and end at `revision`.
+    /// The recent transitions, oldest first. Invariant: never empty. Their revisions are
+    /// consecutive and end at `revision`.
     pub(crate) transitions: VecDeque<TransitionRecord>,
     /// The newest rejections, oldest first.
     pub(crate) rejections: VecDeque<RejectionRecord>,
     pub(crate) evicted_rejections: u64,
-    /// The total size of the variable-length data in the history, in bytes. Invariant: the sum over `transitions` and `rejections`.
+    /// The total size of the variable-length data in the history, in bytes. Invariant: the sum over
+    /// `transitions` and `rejections`.
     pub(crate) bytes: usize,
 }
 
@@ -61,9 +65,11 @@ pub(crate) struct MigratingInstance {
 /// The time at which an instance must leave its state.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Deadline {
-    /// The deadline is unchanged, because the instance stays in its state without entering it again.
+    /// The deadline is unchanged, because the instance stays in its state without entering it
+    /// again.
     Unchanged,
-    /// The new deadline, in milliseconds since the Unix epoch. `None`: the new state has no timeout.
+    /// The new deadline, in milliseconds since the Unix epoch. `None`: the new state has no
+    /// timeout.
     New(Option<u64>),
 }
 
@@ -72,13 +78,15 @@ pub(crate) enum Deadline {
 pub(crate) enum Cause {
     /// The creation of the instance, which counts as a transition.
     Creation,
-    /// A proposed event caused the transition. The value is the position of the event in the definition.
+    /// A proposed event caused the transition. The value is the position of the event in the
+    /// definition.
     Event(u16),
     /// The timeout of the state expired.
     Timeout,
     /// An operator has forced the instance into the state.
     Force,
-    /// The instance was migrated from an older version of its machine. The history record has the new state in both `from` and `to`.
+    /// The instance was migrated from an older version of its machine. The history record has the
+    /// new state in both `from` and `to`.
     Migration,
 }
 
@@ -103,13 +111,15 @@ pub(crate) struct RejectionRecord {
     pub(crate) meta: RecordMeta,
 }
 
-/// The origin of a history record: timestamp, index and term of its log entry, and optional details of the proposal.
+/// The origin of a history record: timestamp, index and term of its log entry, and optional details
+/// of the proposal.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct RecordMeta {
     pub(crate) time_ms: u64,
     pub(crate) index: u64,
     pub(crate) term: u64,
-    /// Actor, request id, data and signature. Most records have none of them, so a pointer saves memory.
+    /// Actor, request id, data and signature. Most records have none of them, so a pointer saves
+    /// memory.
     pub(crate) details: Option<Arc<RequestDetails>>,
 }
 
@@ -119,14 +129,16 @@ pub(crate) struct RequestDetails {
     pub(crate) actor: Option<String>,
     pub(crate) request_id: Option<String>,
     pub(crate) data: Option<String>,
-    /// The proposal's text and signature, if the proposal was signed. In that case `actor`, `request_id` and `data` are `None`, because the text
-    /// contains their values. The `Box` saves memory for unsigned proposals.
+    /// The proposal's text and signature, if the proposal was signed. In that case `actor`,
+    /// `request_id` and `data` are `None`, because the text contains their values. The `Box` saves
+    /// memory for unsigned proposals.
     pub(crate) signed: Option<Box<SignedRecord>>,
 }
 
 impl RecordMeta {
     pub(crate) fn new(context: &Context, data: Option<String>) -> RecordMeta {
-        let (actor, request_id) = (context.actor.clone(), context.request_id.as_ref().map(format_request_id));
+        let (actor, request_id) =
+            (context.actor.clone(), context.request_id.as_ref().map(format_request_id));
         RecordMeta::with(context, RequestDetails { actor, request_id, data, signed: None })
     }
 
@@ -156,7 +168,8 @@ pub(crate) fn history_record(
     meta: &RecordMeta,
 ) -> HistoryRecord<String> {
     let RecordMeta { time_ms, index, term, details } = meta.clone();
-    let RequestDetails { actor, request_id, data, signed } = details.as_deref().cloned().unwrap_or_default();
+    let RequestDetails { actor, request_id, data, signed } =
+        details.as_deref().cloned().unwrap_or_default();
     let signed = signed.map(|signed| SignedRecord::into_proof(*signed));
     HistoryRecord { what, revision, version, index, term, time_ms, actor, request_id, data, signed }
 }
@@ -177,7 +190,8 @@ impl Instance {
         meta: RecordMeta,
     ) -> Instance {
         let (created_ms, bytes) = (meta.time_ms, meta.bytes());
-        let creation = TransitionRecord { from: initial, to: initial, cause: Cause::Creation, version, meta };
+        let creation =
+            TransitionRecord { from: initial, to: initial, cause: Cause::Creation, version, meta };
         Instance {
             version,
             state: initial,
@@ -194,34 +208,47 @@ impl Instance {
         }
     }
 
-    /// Validates an instance that was read from a snapshot, and recomputes its size. `None` if its fields are inconsistent.
+    /// Validates an instance that was read from a snapshot, and recomputes its size. `None` if its
+    /// fields are inconsistent.
     pub(crate) fn restore(mut self) -> Option<Instance> {
         let last = self.transitions.back()?;
         let kept = u64::try_from(self.transitions.len()).ok()?;
         // The bound on the counters keeps them from overflowing later.
         let in_range = self.revision.max(self.evicted_rejections) <= u64::MAX / 2;
-        if (last.version, last.to) != (self.version, self.state) || self.revision < kept || !in_range {
+        if (last.version, last.to) != (self.version, self.state)
+            || self.revision < kept
+            || !in_range
+        {
             return None;
         }
         let transitions = self.transitions.iter().map(|record| record.meta.bytes()).sum::<usize>();
-        self.bytes = transitions + self.rejections.iter().map(RejectionRecord::bytes).sum::<usize>();
+        self.bytes =
+            transitions + self.rejections.iter().map(RejectionRecord::bytes).sum::<usize>();
         Some(self)
     }
 
     /// Applies a transition to the instance and records it in the history.
-    pub(crate) fn transition(&mut self, cause: Cause, step: StateChange, meta: RecordMeta, limits: &Limits) {
+    pub(crate) fn transition(
+        &mut self,
+        cause: Cause,
+        step: StateChange,
+        meta: RecordMeta,
+        limits: &Limits,
+    ) {
         let StateChange { to, context, deadline } = step;
         if let Some(context) = context {
             self.context = context.into();
         }
         if let Deadline::New(deadline_ms) = deadline {
-            (self.deadline_ms, self.since_ms, self.timer_ms) = (deadline_ms, meta.time_ms, meta.time_ms);
+            (self.deadline_ms, self.since_ms, self.timer_ms) =
+                (deadline_ms, meta.time_ms, meta.time_ms);
         }
         let from = std::mem::replace(&mut self.state, to);
         self.record(cause, from, meta, limits);
     }
 
-    /// Moves the instance to a newer version of its machine and records the migration in the history.
+    /// Moves the instance to a newer version of its machine and records the migration in the
+    /// history.
     pub(crate) fn migrate(
         &mut self,
         version: u64,
@@ -234,12 +261,19 @@ impl Instance {
         self.record(Cause::Migration, state, meta, limits);
     }
 
-    /// Adds the transition that the instance has just made to its history, and increments the revision.
+    /// Adds the transition that the instance has just made to its history, and increments the
+    /// revision.
     fn record(&mut self, cause: Cause, from: StateId, meta: RecordMeta, limits: &Limits) {
         let to = self.state;
         self.bytes += meta.bytes();
         self.revision += 1;
-        self.transitions.push_back(TransitionRecord { from, to, cause, version: self.version, meta });
+        self.transitions.push_back(TransitionRecord {
+            from,
+            to,
+            cause,
+            version: self.version,
+            meta,
+        });
         if self.transitions.len() > limits.max_transitions_per_instance.max(1) {
             self.evict_transition();
         }
@@ -282,7 +316,8 @@ impl Instance {
 
     /// The estimated memory of the instance, in bytes.
     pub(crate) fn size(&self) -> u64 {
-        let records = TRANSITION_BYTES * self.transitions.len() + REJECTION_BYTES * self.rejections.len();
+        let records =
+            TRANSITION_BYTES * self.transitions.len() + REJECTION_BYTES * self.rejections.len();
         (INSTANCE_BYTES + field::bytes(&self.context) + records + self.bytes) as u64
     }
 
@@ -296,7 +331,8 @@ impl Instance {
         self.revision + 1 - self.transitions.len() as u64
     }
 
-    /// Removes the oldest records until the history is within its limit. The last transition always stays.
+    /// Removes the oldest records until the history is within its limit. The last transition always
+    /// stays.
     fn evict_to_fit(&mut self, limits: &Limits) {
         while self.bytes > limits.max_history_bytes_per_instance {
             let oldest_transition = self
@@ -307,7 +343,9 @@ impl Instance {
             let oldest_rejection = self.rejections.front().map(|record| record.meta.index);
             match (oldest_transition, oldest_rejection) {
                 (None, None) => return,
-                (Some(transition), Some(rejection)) if rejection < transition => self.evict_rejection(),
+                (Some(transition), Some(rejection)) if rejection < transition => {
+                    self.evict_rejection()
+                }
                 (None, Some(_)) => self.evict_rejection(),
                 (Some(_), _) => self.evict_transition(),
             }
@@ -328,7 +366,8 @@ impl Instance {
     }
 }
 
-/// The estimated memory of an instance in bytes, including its id and its index entries, but not its context and its history.
+/// The estimated memory of an instance in bytes, including its id and its index entries, but not
+/// its context and its history.
 const INSTANCE_BYTES: usize = 450;
 /// The estimated memory use of one transition record in a history, in bytes, without its strings.
 const TRANSITION_BYTES: usize = 48;

@@ -13,11 +13,14 @@ use crate::store::instance::Instance;
 pub(crate) struct Machine {
     /// The definitions of the machine, by version. Invariant: never empty.
     pub(crate) versions: BTreeMap<u64, Arc<Definition>>,
-    /// The instances. They are shared with snapshots, so a change after a snapshot copies the instance first.
+    /// The instances. They are shared with snapshots, so a change after a snapshot copies the
+    /// instance first.
     pub(crate) instances: SharedMap<Arc<str>, Arc<Instance>>,
-    /// For each version, the number of instances in each state. Invariant: the numbers match the content of `instances`.
+    /// For each version, the number of instances in each state. Invariant: the numbers match the
+    /// content of `instances`.
     pub(crate) counts: BTreeMap<u64, Vec<u64>>,
-    /// `counts` summed over all versions by state name, so that checking a limit does not depend on the number of versions.
+    /// `counts` summed over all versions by state name, so that checking a limit does not depend on
+    /// the number of versions.
     totals: BTreeMap<Arc<str>, u64>,
 }
 
@@ -66,7 +69,8 @@ impl Machine {
     /// The (version, state) pairs of one version that have instances.
     pub(crate) fn occupied_in_version(&self, version: u64) -> Vec<(u64, StateId)> {
         let counts = &self.counts[&version];
-        let used = self.versions[&version].states().filter(|state| counts[usize::from(state.0)] > 0);
+        let used =
+            self.versions[&version].states().filter(|state| counts[usize::from(state.0)] > 0);
         used.map(|state| (version, state)).collect()
     }
 

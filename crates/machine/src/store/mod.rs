@@ -1,9 +1,11 @@
 //! The replicated state, and read-only access to it.
 //!
-//! A [`machine`] holds its versions and each [`instance`] with its history. [`indexes`] are derived from the instances. The change [`feed`],
-//! [`principals`] and [`webhooks`] are shared by all machines. [`query`] and [`describe`] read the state.
+//! A [`machine`] holds its versions and each [`instance`] with its history. [`indexes`] are derived
+//! from the instances. The change [`feed`], [`principals`] and [`webhooks`] are shared by all
+//! machines. [`query`] and [`describe`] read the state.
 //!
-//! The functions in this file are the only ones that write instances. They keep counts, indexes and the feed consistent.
+//! The functions in this file are the only ones that write instances. They keep counts, indexes and
+//! the feed consistent.
 
 pub(crate) mod describe;
 pub(crate) mod feed;
@@ -37,7 +39,8 @@ impl Registry {
         }
     }
 
-    /// Applies `change` to an instance, updates the counts and the indexes, and adds an event to the feed.
+    /// Applies `change` to an instance, updates the counts and the indexes, and adds an event to
+    /// the feed.
     pub(crate) fn change<T>(
         &mut self,
         machine: &Arc<str>,
@@ -81,20 +84,27 @@ impl Registry {
     }
 
     /// Adds an instance.
-    pub(crate) fn put_instance(&mut self, definition: &Definition, id: Arc<str>, instance: Arc<Instance>) {
+    pub(crate) fn put_instance(
+        &mut self,
+        definition: &Definition,
+        id: Arc<str>,
+        instance: Arc<Instance>,
+    ) {
         self.indexes.add(definition, &id, &instance);
         let is_new = self.restore_instance(definition, id, instance);
         assert!(is_new, "the id is unused");
     }
 
-    /// Adds an instance without updating the secondary indexes. Returns false if the id exists already.
+    /// Adds an instance without updating the secondary indexes. Returns false if the id exists
+    /// already.
     pub(crate) fn restore_instance(
         &mut self,
         definition: &Definition,
         id: Arc<str>,
         instance: Arc<Instance>,
     ) -> bool {
-        let machine = self.machines.get_mut(definition.name()).expect("a machine outlives its instances");
+        let machine =
+            self.machines.get_mut(definition.name()).expect("a machine outlives its instances");
         machine.count((instance.version, instance.state), 1);
         self.instances += 1;
         machine.instances.insert(id, instance).is_none()
@@ -111,7 +121,9 @@ impl Registry {
         let (definition, id, instance) = self.delete_instance(machine, id);
         // Freeing the history takes time too.
         meter.charge(
-            write_cost(&definition, &instance) + instance.transitions.len() + instance.rejections.len(),
+            write_cost(&definition, &instance)
+                + instance.transitions.len()
+                + instance.rejections.len(),
         );
         self.feed.emit_deletion(&definition, &id, &instance, meta);
     }

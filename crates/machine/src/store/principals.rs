@@ -1,6 +1,7 @@
 //! Principals: the users and services that may access the cluster, with their roles.
 //!
-//! They are replicated, so every node refuses a revoked token. Only the SHA-256 of a token is stored.
+//! They are replicated, so every node refuses a revoked token. Only the SHA-256 of a token is
+//! stored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +15,8 @@ use crate::command::table_outcome::TableOutcome;
 /// A user or a service that may access the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Principal {
-    /// The SHA-256 of the principal's token. `None`: the principal authenticates with a client certificate that carries its name.
+    /// The SHA-256 of the principal's token. `None`: the principal authenticates with a client
+    /// certificate that carries its name.
     pub token: Option<Hash>,
     /// The roles of the principal. Invariant: at most [`MAX_GRANTS`].
     pub grants: Vec<Grant>,
@@ -27,15 +29,16 @@ pub struct Principal {
 pub struct PublicKey {
     /// The Ed25519 key.
     pub bytes: [u8; 32],
-    /// The cluster id that proposals signed with this key must contain.
-    /// A recovery gives the cluster a new id, but does not change this value, so signers can continue to use the old id.
+    /// The cluster id that proposals signed with this key must contain. A recovery gives the
+    /// cluster a new id, but does not change this value, so signers can continue to use the old id.
     pub cluster: String,
 }
 
 /// A change to the principals.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AccessChange {
-    /// Adds a principal. It never overwrites an existing principal, so that a token cannot be replaced by accident.
+    /// Adds a principal. It never overwrites an existing principal, so that a token cannot be
+    /// replaced by accident.
     Add {
         /// The name of the principal.
         name: String,
@@ -47,7 +50,8 @@ pub enum AccessChange {
         /// The name of the principal.
         name: String,
     },
-    /// Sets or removes the public key of a principal. To prevent accidents, an existing key must be removed before another key can be set.
+    /// Sets or removes the public key of a principal. To prevent accidents, an existing key must be
+    /// removed before another key can be set.
     Key {
         /// The name of the principal.
         name: String,
@@ -56,14 +60,17 @@ pub enum AccessChange {
     },
 }
 
-/// The caller that asks for an [`AccessChange`]. It carries everything that depends on the settings of a node, so that all nodes reach the same decision.
+/// The caller that asks for an [`AccessChange`]. It carries everything that depends on the settings
+/// of a node, so that all nodes reach the same decision.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Requester {
-    /// The caller's name, if its role comes from the principals. `None` for nodes and for operators that the settings name.
+    /// The caller's name, if its role comes from the principals. `None` for nodes and for operators
+    /// that the settings name.
     pub name: Option<String>,
     /// The SHA-256 of the caller's token. `None` for a certificate.
     pub token: Option<Hash>,
-    /// Whether the settings name an operator (`access.operators`). If so, the table does not need one.
+    /// Whether the settings name an operator (`access.operators`). If so, the table does not need
+    /// one.
     pub has_static_operator: bool,
 }
 
@@ -115,21 +122,30 @@ impl Principals {
 
     /// Returns why `requester` may not make this change, if so.
     ///
-    /// This must run in `apply`: two changes that are harmless alone can together empty the table, which makes every client certificate an operator.
-    pub(crate) fn authorize(&self, change: &AccessChange, requester: &Requester) -> Option<TableOutcome> {
+    /// This must run in `apply`: two changes that are harmless alone can together empty the table,
+    /// which makes every client certificate an operator.
+    pub(crate) fn authorize(
+        &self,
+        change: &AccessChange,
+        requester: &Requester,
+    ) -> Option<TableOutcome> {
         let is_open = self.is_empty() && !requester.has_static_operator;
         if let Some(name) = &requester.name {
             let entry = self.get(name).filter(|principal| principal.token == requester.token);
-            if !(entry.is_some_and(Principal::is_operator) || (is_open && requester.token.is_none())) {
+            if !(entry.is_some_and(Principal::is_operator)
+                || (is_open && requester.token.is_none()))
+            {
                 return Some(TableOutcome::Forbidden);
             }
         }
         match change {
             AccessChange::Key { .. } => None,
             AccessChange::Add { name, principal } if principal.is_operator() => {
-                // The first principal ends the rights of all other certificates, so it must be the caller's certificate.
+                // The first principal ends the rights of all other certificates, so it must be the
+                // caller's certificate.
                 let is_other = |caller: &String| caller != name || principal.token.is_some();
-                (is_open && requester.name.as_ref().is_some_and(is_other)).then_some(TableOutcome::Lockout)
+                (is_open && requester.name.as_ref().is_some_and(is_other))
+                    .then_some(TableOutcome::Lockout)
             }
             AccessChange::Add { name, .. } | AccessChange::Revoke { name } => {
                 (!requester.has_static_operator && !self.has_operator(name))
@@ -152,14 +168,19 @@ impl Principals {
             AccessChange::Key { name, key } => match self.0.get(&name) {
                 None => TableOutcome::Unknown,
                 Some(principal) if principal.key == key => TableOutcome::Done,
-                Some(principal) if principal.key.is_some() && key.is_some() => TableOutcome::AlreadyExists,
+                Some(principal) if principal.key.is_some() && key.is_some() => {
+                    TableOutcome::AlreadyExists
+                }
                 Some(_) => {
-                    Arc::make_mut(&mut self.0).entry(name).and_modify(|principal| principal.key = key);
+                    Arc::make_mut(&mut self.0)
+                        .entry(name)
+                        .and_modify(|principal| principal.key = key);
                     TableOutcome::Done
                 }
             },
             AccessChange::Add { name, principal } => {
-                let token_used = principal.token.is_some_and(|token| self.by_token(token).is_some());
+                let token_used =
+                    principal.token.is_some_and(|token| self.by_token(token).is_some());
                 match self.0.get(&name) {
                     Some(Principal { token, grants, key: _ })
                         if (token, grants) == (&principal.token, &principal.grants) =>
@@ -180,7 +201,8 @@ impl Principals {
         }
     }
 
-    /// Adds a principal from a snapshot. Returns `false` if it is invalid, or if its name or token is taken.
+    /// Adds a principal from a snapshot. Returns `false` if it is invalid, or if its name or token
+    /// is taken.
     pub(crate) fn restore(&mut self, name: String, principal: Principal) -> bool {
         let is_new = self.get(&name).is_none();
         let add = AccessChange::Add { name, principal };
@@ -200,8 +222,10 @@ impl AccessChange {
                 check_principal(name).map_err(invalid)?;
                 let grants = &principal.grants;
                 if grants.is_empty() || grants.len() > MAX_GRANTS {
-                    let detail =
-                        format!("a principal must have 1 to {MAX_GRANTS} roles, found {}", grants.len());
+                    let detail = format!(
+                        "a principal must have 1 to {MAX_GRANTS} roles, found {}",
+                        grants.len()
+                    );
                     return Err(invalid(detail));
                 }
                 grants.iter().try_for_each(|grant| match grant.to_string().parse::<Grant>() {

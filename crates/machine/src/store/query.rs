@@ -24,7 +24,8 @@ use crate::store::machine::Machine;
 pub struct Filter {
     /// Only instances in this state.
     pub state: Option<String>,
-    /// Only instances that entered their state at or before this time, in milliseconds since the Unix epoch.
+    /// Only instances that entered their state at or before this time, in milliseconds since the
+    /// Unix epoch.
     pub before_ms: Option<u64>,
     /// Only instances that satisfy this [expression](https://cel.dev), as in `ctx.amount > 100`.
     pub condition: Option<String>,
@@ -43,7 +44,8 @@ pub enum QueryError {
     MachineNotFound {
         /// The requested machine name.
         machine: String,
-        /// An existing machine name that is similar to the requested name, for a "did you mean" hint.
+        /// An existing machine name that is similar to the requested name, for a "did you mean"
+        /// hint.
         suggestion: Option<String>,
     },
     /// The machine does not have this version.
@@ -64,7 +66,8 @@ pub enum QueryError {
         /// The id of the instance.
         id: String,
     },
-    /// Neither the newest version of the machine nor an older version with instances has this state.
+    /// Neither the newest version of the machine nor an older version with instances has this
+    /// state.
     #[error("machine {machine:?} has no state {state:?}{}", hint(.suggestion.as_ref()))]
     UnknownState {
         /// The name of the machine.
@@ -81,7 +84,9 @@ pub enum QueryError {
         what: String,
     },
     /// The history no longer has this revision.
-    #[error("revision {from} has been compacted; the oldest available revision is {oldest_revision}")]
+    #[error(
+        "revision {from} has been compacted; the oldest available revision is {oldest_revision}"
+    )]
     Compacted {
         /// The first revision of the instance's history that the query asked for.
         from: u64,
@@ -100,8 +105,13 @@ impl Registry {
         self.machines_page(usize::MAX, None).0
     }
 
-    /// Returns at most `limit` machines after the name `after`, sorted by name. If more machines follow, also returns the last name as a cursor.
-    pub fn machines_page(&self, limit: usize, after: Option<&str>) -> (Vec<MachineSummary>, Option<String>) {
+    /// Returns at most `limit` machines after the name `after`, sorted by name. If more machines
+    /// follow, also returns the last name as a cursor.
+    pub fn machines_page(
+        &self,
+        limit: usize,
+        after: Option<&str>,
+    ) -> (Vec<MachineSummary>, Option<String>) {
         let info = |machine: &Machine| {
             let latest = machine.latest();
             MachineSummary {
@@ -115,7 +125,8 @@ impl Registry {
             }
         };
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let mut rest = self.machines.range::<str, _>((from, Bound::Unbounded)).map(|(_, machine)| machine);
+        let mut rest =
+            self.machines.range::<str, _>((from, Bound::Unbounded)).map(|(_, machine)| machine);
         let page = rest.by_ref().take(limit.max(1)).map(info).collect::<Vec<_>>();
         let next = rest.next().and_then(|_| page.last()).map(|last| last.machine.clone());
         (page, next)
@@ -125,7 +136,11 @@ impl Registry {
     ///
     /// # Errors
     /// If the machine or the version does not exist.
-    pub fn definition(&self, machine: &str, version: Option<u64>) -> Result<Arc<Definition>, QueryError> {
+    pub fn definition(
+        &self,
+        machine: &str,
+        version: Option<u64>,
+    ) -> Result<Arc<Definition>, QueryError> {
         let found = self.machine(machine)?;
         let latest = found.latest();
         let Some(version) = version else { return Ok(Arc::clone(latest)) };
@@ -140,7 +155,11 @@ impl Registry {
     ///
     /// # Errors
     /// If the machine or the instance does not exist.
-    pub fn instance(&self, machine: &str, id: &str) -> Result<quorate_api::instance::Instance, QueryError> {
+    pub fn instance(
+        &self,
+        machine: &str,
+        id: &str,
+    ) -> Result<quorate_api::instance::Instance, QueryError> {
         let (found, instance) = self.find(machine, id)?;
         let definition = found.definition_of(instance);
         let last = &instance.last_transition().meta;
@@ -161,8 +180,9 @@ impl Registry {
         })
     }
 
-    /// Returns at most `limit` instances that match the filter, sorted by id, or oldest first if `Filter::before_ms` is set. If more instances may
-    /// follow, also returns the value of `after` for the next page. A page may be shorter than `limit`, because one call scans at most
+    /// Returns at most `limit` instances that match the filter, sorted by id, or oldest first if
+    /// `Filter::before_ms` is set. If more instances may follow, also returns the value of `after`
+    /// for the next page. A page may be shorter than `limit`, because one call scans at most
     /// [`MAX_LIST_SCAN`] instances, and fewer if the condition is expensive.
     ///
     /// # Errors
@@ -178,13 +198,15 @@ impl Registry {
         if let Some(state) = &filter.state {
             found.check_state(state)?;
         }
-        let condition = Condition::new(filter.condition.as_deref(), found, filter.now_ms, &Meter::default());
+        let condition =
+            Condition::new(filter.condition.as_deref(), found, filter.now_ms, &Meter::default());
         let mut condition = condition.map_err(|error| QueryError::Condition {
             what: error.describe(filter.condition.as_deref().unwrap_or_default()),
         })?;
         let meter = Meter::new(MAX_LIST_SCAN);
         let by_age = filter.before_ms.map(|before_ms| self.by_age(found, filter, before_ms, after));
-        let by_id = found.instances.after(after).map(|(id, instance)| (id.to_string(), id, instance));
+        let by_id =
+            found.instances.after(after).map(|(id, instance)| (id.to_string(), id, instance));
         let range: Box<dyn Iterator<Item = (String, &Arc<str>, &Arc<Instance>)>> = match by_age {
             Some(by_age) => Box::new(by_age),
             None => Box::new(by_id),
@@ -216,7 +238,8 @@ impl Registry {
         Ok((page, None))
     }
 
-    /// Returns the instances that entered their state at or before `before_ms`, earliest first. Each comes with its pagination cursor.
+    /// Returns the instances that entered their state at or before `before_ms`, earliest first.
+    /// Each comes with its pagination cursor.
     fn by_age<'a>(
         &'a self,
         machine: &'a Machine,
@@ -276,8 +299,8 @@ impl Registry {
         })
     }
 
-    /// Returns one page of an instance's history, by default from the oldest revision.
-    /// The records of one revision are never split across pages, so a page may have more than `limit` records.
+    /// Returns one page of an instance's history, by default from the oldest revision. The records
+    /// of one revision are never split across pages, so a page may have more than `limit` records.
     ///
     /// # Errors
     /// If the machine or the instance does not exist, or the history no longer has the revision.
@@ -302,14 +325,19 @@ impl Registry {
             rejections_forgotten: instance.evicted_rejections,
             next: None,
         };
-        let transitions =
-            (oldest_revision..).zip(&instance.transitions).filter(|(revision, _)| *revision >= from);
-        // If the caller gave no start revision, also include rejections that are older than the oldest transition in the history.
-        let expected = |rejection: &&RejectionRecord| from_revision.is_none() || rejection.revision >= from;
+        let transitions = (oldest_revision..)
+            .zip(&instance.transitions)
+            .filter(|(revision, _)| *revision >= from);
+        // If the caller gave no start revision, also include rejections that are older than the
+        // oldest transition in the history.
+        let expected =
+            |rejection: &&RejectionRecord| from_revision.is_none() || rejection.revision >= from;
         let mut rejections = instance.rejections.iter().filter(expected).peekable();
         let (mut bytes, mut counted) = (0, 0);
         for (revision, transition) in transitions {
-            while let Some(rejection) = rejections.next_if(|rejection| rejection.revision < revision) {
+            while let Some(rejection) =
+                rejections.next_if(|rejection| rejection.revision < revision)
+            {
                 page.records.push(rejection_record(found, rejection));
             }
             let data_bytes = |record: &HistoryRecord<String>| {
@@ -343,18 +371,22 @@ impl Registry {
         let found = self.machine(machine)?;
         match found.instances.get(id) {
             Some(instance) => Ok((found, instance)),
-            None => Err(QueryError::InstanceNotFound { machine: machine.to_owned(), id: id.to_owned() }),
+            None => {
+                Err(QueryError::InstanceNotFound { machine: machine.to_owned(), id: id.to_owned() })
+            }
         }
     }
 }
 
 impl Registry {
-    /// Returns when the feed started, in Unix milliseconds, or `None` until the first command is applied.
+    /// Returns when the feed started, in Unix milliseconds, or `None` until the first command is
+    /// applied.
     pub fn feed_created_ms(&self) -> Option<u64> {
         self.feed.start.map(|_| self.feed.created_ms)
     }
 
-    /// The oldest position from which a reader can continue: the feed still keeps all events after it.
+    /// The oldest position from which a reader can continue: the feed still keeps all events after
+    /// it.
     pub fn feed_start(&self) -> Option<LogPosition> {
         self.feed.start
     }
@@ -362,7 +394,8 @@ impl Registry {
     /// Returns the number of feed events after `place`.
     pub fn feed_len_after(&self, place: LogPosition) -> u64 {
         let chunks = &self.feed.chunks;
-        let first = chunks.partition_point(|chunk| chunk.last().is_some_and(|last| last.place() <= place));
+        let first =
+            chunks.partition_point(|chunk| chunk.last().is_some_and(|last| last.place() <= place));
         let later = chunks.range(first..).map(|chunk| chunk.len()).sum::<usize>();
         let before = chunks.get(first).map_or(0, |chunk| {
             let start = if first == 0 { self.feed.skipped } else { 0 };
@@ -376,8 +409,8 @@ impl Registry {
         self.feed.end()
     }
 
-    /// Returns at most `limit` feed events that come after `place` and match the filter.
-    /// One call scans a limited number of events, because no command can be applied while a query runs.
+    /// Returns at most `limit` feed events that come after `place` and match the filter. One call
+    /// scans a limited number of events, because no command can be applied while a query runs.
     ///
     /// # Errors
     /// If the feed no longer keeps the next event.
@@ -405,7 +438,8 @@ impl Registry {
 }
 
 impl Machine {
-    /// Checks that `state` exists in the newest version of the machine, or in an older version that still has instances.
+    /// Checks that `state` exists in the newest version of the machine, or in an older version that
+    /// still has instances.
     fn check_state(&self, state: &str) -> Result<(), QueryError> {
         let latest = self.latest();
         let in_use = |definition: &&Arc<Definition>| {
@@ -423,7 +457,8 @@ impl Machine {
         Err(QueryError::UnknownState {
             machine: latest.name().to_owned(),
             state: state.to_owned(),
-            suggestion: did_you_mean(state, names.take(MAX_SUGGESTION_CANDIDATES)).map(str::to_owned),
+            suggestion: did_you_mean(state, names.take(MAX_SUGGESTION_CANDIDATES))
+                .map(str::to_owned),
         })
     }
 
@@ -457,9 +492,11 @@ fn transition_record(
     let from = || machine.name_of(transition.version, transition.from);
     let what = match transition.cause {
         Cause::Creation => HistoryKind::Created { to },
-        Cause::Event(event) => {
-            HistoryKind::Committed { event: machine.event_of(transition.version, event), from: from(), to }
-        }
+        Cause::Event(event) => HistoryKind::Committed {
+            event: machine.event_of(transition.version, event),
+            from: from(),
+            to,
+        },
         Cause::Timeout => HistoryKind::TimedOut { from: from(), to },
         Cause::Force => HistoryKind::Forced { from: from(), to },
         Cause::Migration => HistoryKind::Migrated { to },
@@ -477,9 +514,11 @@ fn rejection_record(machine: &Machine, rejection: &RejectionRecord) -> HistoryRe
     history_record(what, rejection.revision, rejection.version, &rejection.meta)
 }
 
-/// The maximum number of instances that one call of [`Registry::list`] looks at. It is limited because `apply` waits while a read runs.
+/// The maximum number of instances that one call of [`Registry::list`] looks at. It is limited
+/// because `apply` waits while a read runs.
 pub const MAX_LIST_SCAN: usize = 100_000;
-/// A history page ends when its proposal data reaches this size, in bytes. Limiting only the number of records would allow huge pages.
+/// A history page ends when its proposal data reaches this size, in bytes. Limiting only the number
+/// of records would allow huge pages.
 const HISTORY_PAGE_BYTES: usize = 4 << 20;
 
 /// The maximum number of events that one call of [`Registry::feed_after`] looks at.

@@ -4,13 +4,15 @@ use std::fmt::Write as _;
 
 use quorate_replica::request::RequestId;
 
-/// Formats a request id for the history. A session request becomes `<32 hex digits>:<sequence>`; an idempotency key is used as it is.
+/// Formats a request id for the history. A session request becomes `<32 hex digits>:<sequence>`; an
+/// idempotency key is used as it is.
 pub(crate) fn format_request_id(request: &RequestId) -> String {
     match request {
         RequestId::Session { session, sequence, .. } => {
             // This runs for every command, and `{:032x}` on a `u128` is slow.
             let mut digits = [0; 32];
-            hex::encode_to_slice(session.to_be_bytes(), &mut digits).expect("16 bytes are 32 digits");
+            hex::encode_to_slice(session.to_be_bytes(), &mut digits)
+                .expect("16 bytes are 32 digits");
             let mut text = String::with_capacity(digits.len() + 1 + MAX_SEQUENCE_DIGITS);
             text.push_str(std::str::from_utf8(&digits).expect("hex digits are ASCII"));
             write!(text, ":{sequence}").expect("writing to a string cannot fail");

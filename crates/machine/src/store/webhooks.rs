@@ -1,4 +1,5 @@
-//! Webhooks and their delivery progress. Both are replicated, so a new leader resumes where the previous one stopped.
+//! Webhooks and their delivery progress. Both are replicated, so a new leader resumes where the
+//! previous one stopped.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,13 +21,14 @@ pub struct Webhook {
     pub place: LogPosition,
     /// Whether an operator has paused the webhook.
     pub is_paused: bool,
-    /// Identifies the cluster in which the webhook was last configured.
-    /// A restore from a backup changes the cluster's identifier, and the mismatch stops delivery to the webhook.
+    /// Identifies the cluster in which the webhook was last configured. A restore from a backup
+    /// changes the cluster's identifier, and the mismatch stops delivery to the webhook.
     pub cluster: u32,
     /// The log index at which an operator created this webhook or last changed its settings.
     pub generation: u64,
-    /// The log index at which an operator last set the webhook's delivery position, `place`. Progress reports that are based on older settings are
-    /// ignored, so that they cannot overwrite the operator's position.
+    /// The log index at which an operator last set the webhook's delivery position, `place`.
+    /// Progress reports that are based on older settings are ignored, so that they cannot overwrite
+    /// the operator's position.
     pub moved: u64,
     /// The reason why the last delivery has failed.
     pub error: Option<String>,
@@ -43,9 +45,11 @@ pub enum WebhookChange {
         filter: EventFilter,
         /// Whether delivery is paused; see [`Webhook::is_paused`].
         is_paused: bool,
-        /// Identifies the cluster in which the operator configures the webhook; see [`Webhook::cluster`].
+        /// Identifies the cluster in which the operator configures the webhook; see
+        /// [`Webhook::cluster`].
         cluster: u32,
-        /// The feed position after which delivery continues. `None`: an existing webhook keeps its position, and a new webhook gets only future events.
+        /// The feed position after which delivery continues. `None`: an existing webhook keeps its
+        /// position, and a new webhook gets only future events.
         place: Option<LogPosition>,
     },
     /// An operator removes a webhook.
@@ -81,7 +85,8 @@ impl Webhooks {
         Arc::make_mut(&mut self.0).insert(name, webhook).is_none()
     }
 
-    /// Applies a validated change at the log index `index`. `end` is the position of the newest feed event.
+    /// Applies a validated change at the log index `index`. `end` is the position of the newest
+    /// feed event.
     pub(crate) fn apply(
         &mut self,
         index: u64,
@@ -99,8 +104,16 @@ impl Webhooks {
                     (None, Some(before)) => (before.place, before.moved),
                     (place, _) => (place.unwrap_or(end).min(end), index),
                 };
-                let webhook =
-                    Webhook { url, filter, place, is_paused, cluster, generation: index, moved, error: None };
+                let webhook = Webhook {
+                    url,
+                    filter,
+                    place,
+                    is_paused,
+                    cluster,
+                    generation: index,
+                    moved,
+                    error: None,
+                };
                 Arc::make_mut(&mut self.0).insert(name, webhook);
             }
             WebhookChange::Remove => {
@@ -113,7 +126,8 @@ impl Webhooks {
                 if before.is_none_or(|before| generation < before.moved) {
                     return TableOutcome::Unknown;
                 }
-                let webhook = Arc::make_mut(&mut self.0).get_mut(&name).expect("the webhook exists");
+                let webhook =
+                    Arc::make_mut(&mut self.0).get_mut(&name).expect("the webhook exists");
                 // An old and a new leader may both report. Delivery must never move backwards.
                 webhook.place = webhook.place.max(place.min(end));
                 if webhook.generation == generation {

@@ -178,21 +178,27 @@ impl From<&Command> for CommandProto {
                 CommandKind::Take(TakeProto { machine, state, event, condition, data, roles })
             }
             Command::Transact(steps) => {
-                let steps = steps.iter().map(|step| CommandProto::from(step).encode_to_vec()).collect();
+                let steps =
+                    steps.iter().map(|step| CommandProto::from(step).encode_to_vec()).collect();
                 CommandKind::Transact(TransactProto { steps })
             }
-            Command::Delete { machine, id, force } => {
-                CommandKind::Delete(DeleteProto { machine: machine.clone(), id: id.clone(), force: *force })
-            }
+            Command::Delete { machine, id, force } => CommandKind::Delete(DeleteProto {
+                machine: machine.clone(),
+                id: id.clone(),
+                force: *force,
+            }),
             Command::Drop { machine } => CommandKind::Drop(machine.clone()),
-            Command::Migrate { machine, after } => {
-                CommandKind::Migrate(MigrateProto { machine: machine.clone(), after: after.clone() })
-            }
+            Command::Migrate { machine, after } => CommandKind::Migrate(MigrateProto {
+                machine: machine.clone(),
+                after: after.clone(),
+            }),
             Command::Access(change) => CommandKind::Access(AccessProto::new(change, None)),
             Command::AccessBy { change, requester } => {
                 CommandKind::Access(AccessProto::new(change, Some(requester)))
             }
-            Command::Webhook { name, change } => CommandKind::Webhook(WebhookChangeProto::new(name, change)),
+            Command::Webhook { name, change } => {
+                CommandKind::Webhook(WebhookChangeProto::new(name, change))
+            }
         };
         CommandProto { kind: Some(kind) }
     }
@@ -227,11 +233,17 @@ impl TryFrom<CommandProto> for Command {
                 if steps.iter().any(|step| matches!(step.kind, Some(CommandKind::Transact(_)))) {
                     return Err(DecodeError::new("nested transaction"));
                 }
-                Command::Transact(steps.into_iter().map(Command::try_from).collect::<Result<_, _>>()?)
+                Command::Transact(
+                    steps.into_iter().map(Command::try_from).collect::<Result<_, _>>()?,
+                )
             }
-            CommandKind::Delete(DeleteProto { machine, id, force }) => Command::Delete { machine, id, force },
+            CommandKind::Delete(DeleteProto { machine, id, force }) => {
+                Command::Delete { machine, id, force }
+            }
             CommandKind::Drop(machine) => Command::Drop { machine },
-            CommandKind::Migrate(MigrateProto { machine, after }) => Command::Migrate { machine, after },
+            CommandKind::Migrate(MigrateProto { machine, after }) => {
+                Command::Migrate { machine, after }
+            }
             CommandKind::Access(access) => match access.into_parts()? {
                 (change, None) => Command::Access(change),
                 (change, Some(requester)) => Command::AccessBy { change, requester },

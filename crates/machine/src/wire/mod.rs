@@ -1,9 +1,12 @@
-//! The Protocol Buffers encoding of [`command`]s, [`reply`]s with their [`reason`]s, and [`snapshot`]s. [`tables`] has the messages for principals and
-//! webhooks, which commands and snapshots share.
+//! The Protocol Buffers encoding of [`command`]s, [`reply`]s with their [`reason`]s, and
+//! [`snapshot`]s. [`tables`] has the messages for principals and webhooks, which commands and
+//! snapshots share.
 //!
-//! Replies and snapshots are hashed to compare nodes, so equal values must have equal bytes: do not use map fields. Tests pin the bytes.
+//! Replies and snapshots are hashed to compare nodes, so equal values must have equal bytes: do not
+//! use map fields. Tests pin the bytes.
 //!
-//! Never reuse a tag. A new field needs a new feature level, because decoding refuses unknown fields.
+//! Never reuse a tag. A new field needs a new feature level, because decoding refuses unknown
+//! fields.
 
 mod command;
 mod reason;
@@ -29,7 +32,8 @@ fn encode(message: &impl Message, out: &mut Vec<u8>) {
     message.encode(out).expect("a Vec grows as needed");
 }
 
-/// Decodes a message, and refuses unknown fields. prost would skip them, and this node would then apply a different command than its peers.
+/// Decodes a message, and refuses unknown fields. prost would skip them, and this node would then
+/// apply a different command than its peers.
 fn decode<M: Message + Default>(bytes: &[u8]) -> Result<M, DecodeError> {
     let message = M::decode(bytes).map_err(|error| DecodeError::new(error.to_string()))?;
     if message.encoded_len() != bytes.len() {
@@ -40,7 +44,8 @@ fn decode<M: Message + Default>(bytes: &[u8]) -> Result<M, DecodeError> {
 
 /// Decodes the steps or replies of a transaction.
 ///
-/// They are stored as bytes rather than as nested messages, so that their number is checked before any of them is expanded in memory.
+/// They are stored as bytes rather than as nested messages, so that their number is checked before
+/// any of them is expanded in memory.
 fn decode_steps<M: Message + Default>(steps: &[Vec<u8>]) -> Result<Vec<M>, DecodeError> {
     if steps.len() > MAX_TRANSACTION_STEPS {
         return Err(DecodeError::new("transaction has too many steps"));
@@ -66,5 +71,7 @@ fn size(number: u64) -> Result<usize, DecodeError> {
 
 /// Returns the enum variant with the discriminant `number`. `all` lists the variants in order.
 fn variant<T: Copy>(all: &[T], number: u32, name: &str) -> Result<T, DecodeError> {
-    all.get(number as usize).copied().ok_or_else(|| DecodeError::new(format!("unknown {name} {number}")))
+    all.get(number as usize)
+        .copied()
+        .ok_or_else(|| DecodeError::new(format!("unknown {name} {number}")))
 }

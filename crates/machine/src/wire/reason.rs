@@ -191,7 +191,9 @@ enum ConstraintKind {
 }
 
 const SIGNATURE_ERRORS: [SignatureError; 7] = {
-    use SignatureError::{Expired, Invalid, NoRole, OtherCluster, OtherRequest, Repeated, UnknownKey};
+    use SignatureError::{
+        Expired, Invalid, NoRole, OtherCluster, OtherRequest, Repeated, UnknownKey,
+    };
     [UnknownKey, Invalid, OtherCluster, NoRole, Expired, OtherRequest, Repeated]
 };
 
@@ -230,18 +232,27 @@ impl From<Reason> for ReasonProto {
             }
             Reason::UnknownEvent { event } => ReasonKind::UnknownEvent(event),
             Reason::UnknownState { to } => ReasonKind::UnknownState(to),
-            Reason::NotHandled { state, event } => ReasonKind::NotHandled(NotHandledProto { state, event }),
+            Reason::NotHandled { state, event } => {
+                ReasonKind::NotHandled(NotHandledProto { state, event })
+            }
             Reason::NoPath { state, to } => ReasonKind::NoPath(NoPathProto { state, to }),
             Reason::Final { state } => ReasonKind::Final(state),
             Reason::Conflict { expected_state, expected_revision, state, revision } => {
-                ReasonKind::Conflict(ConflictProto { expected_state, expected_revision, state, revision })
+                ReasonKind::Conflict(ConflictProto {
+                    expected_state,
+                    expected_revision,
+                    state,
+                    revision,
+                })
             }
             Reason::Malformed => ReasonKind::Malformed(()),
             Reason::TooLarge => ReasonKind::TooLarge(()),
             Reason::MissingRole { event, roles } => {
                 ReasonKind::MissingRole(MissingRoleProto { event, roles })
             }
-            Reason::GuardFalse { event, guard } => ReasonKind::GuardFalse(GuardFalseProto { event, guard }),
+            Reason::GuardFalse { event, guard } => {
+                ReasonKind::GuardFalse(GuardFalseProto { event, guard })
+            }
             Reason::InvalidCondition { condition } => ReasonKind::InvalidCondition(condition),
             Reason::NotFinal { state } => ReasonKind::NotFinal(state),
             Reason::InUse { instances } => ReasonKind::InUse(instances),
@@ -250,9 +261,11 @@ impl From<Reason> for ReasonProto {
             Reason::InvalidField { source, error } => {
                 ReasonKind::InvalidField(InvalidFieldProto::new(source, error))
             }
-            Reason::Expression { text, error } => {
-                ReasonKind::Expression(ExpressionProto { text, at: error.at as u64, kind: error.kind as u32 })
-            }
+            Reason::Expression { text, error } => ReasonKind::Expression(ExpressionProto {
+                text,
+                at: error.at as u64,
+                kind: error.kind as u32,
+            }),
         };
         ReasonProto { kind: Some(kind) }
     }
@@ -279,18 +292,25 @@ impl TryFrom<ReasonProto> for Reason {
             }
             ReasonKind::UnknownEvent(event) => Reason::UnknownEvent { event },
             ReasonKind::UnknownState(to) => Reason::UnknownState { to },
-            ReasonKind::NotHandled(NotHandledProto { state, event }) => Reason::NotHandled { state, event },
+            ReasonKind::NotHandled(NotHandledProto { state, event }) => {
+                Reason::NotHandled { state, event }
+            }
             ReasonKind::NoPath(NoPathProto { state, to }) => Reason::NoPath { state, to },
             ReasonKind::Final(state) => Reason::Final { state },
-            ReasonKind::Conflict(ConflictProto { expected_state, expected_revision, state, revision }) => {
-                Reason::Conflict { expected_state, expected_revision, state, revision }
-            }
+            ReasonKind::Conflict(ConflictProto {
+                expected_state,
+                expected_revision,
+                state,
+                revision,
+            }) => Reason::Conflict { expected_state, expected_revision, state, revision },
             ReasonKind::Malformed(()) => Reason::Malformed,
             ReasonKind::TooLarge(()) => Reason::TooLarge,
             ReasonKind::MissingRole(MissingRoleProto { event, roles }) => {
                 Reason::MissingRole { event, roles }
             }
-            ReasonKind::GuardFalse(GuardFalseProto { event, guard }) => Reason::GuardFalse { event, guard },
+            ReasonKind::GuardFalse(GuardFalseProto { event, guard }) => {
+                Reason::GuardFalse { event, guard }
+            }
             ReasonKind::InvalidCondition(condition) => Reason::InvalidCondition { condition },
             ReasonKind::NotFinal(state) => Reason::NotFinal { state },
             ReasonKind::InUse(instances) => Reason::InUse { instances },
@@ -300,7 +320,10 @@ impl TryFrom<ReasonProto> for Reason {
             }
             ReasonKind::InvalidField(invalid) => invalid.into_reason()?,
             ReasonKind::Expression(ExpressionProto { text, at, kind }) => {
-                let at = required(Some(size(at)?).filter(|at| *at <= text.len()), "position in expression")?;
+                let at = required(
+                    Some(size(at)?).filter(|at| *at <= text.len()),
+                    "position in expression",
+                )?;
                 Reason::Expression {
                     text,
                     error: EvalError { at, kind: variant(&EVAL_ERRORS, kind, "evaluation error")? },
@@ -339,8 +362,12 @@ impl InvalidFieldProto {
             SourceKind::Payload(event) => FieldSource::Payload { event },
         };
         let kind = match required(self.constraint, "field constraint")? {
-            ConstraintKind::Missing(kind) => FieldErrorKind::Missing(variant(&TYPES, kind, "type")?),
-            ConstraintKind::WrongType(kind) => FieldErrorKind::WrongType(variant(&TYPES, kind, "type")?),
+            ConstraintKind::Missing(kind) => {
+                FieldErrorKind::Missing(variant(&TYPES, kind, "type")?)
+            }
+            ConstraintKind::WrongType(kind) => {
+                FieldErrorKind::WrongType(variant(&TYPES, kind, "type")?)
+            }
             ConstraintKind::Unknown(()) => FieldErrorKind::Unknown,
             ConstraintKind::ContextTooLarge(()) => FieldErrorKind::ContextTooLarge,
             ConstraintKind::TooSmall(limit) => FieldErrorKind::TooSmall(limit),

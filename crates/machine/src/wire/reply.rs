@@ -9,7 +9,8 @@ use quorate_replica::state_machine::{Codec, DecodeError};
 use super::reason::ReasonProto;
 use super::{Strings, decode, decode_steps, encode, hash, required, size};
 use crate::command::reply::{
-    DefineOutcome, Defined, InstanceState, Migrated, Rejected, Reply, TableChanged, TakenReply, Transacted,
+    DefineOutcome, Defined, InstanceState, Migrated, Rejected, Reply, TableChanged, TakenReply,
+    Transacted,
 };
 use crate::command::table_outcome::TableOutcome;
 
@@ -253,9 +254,11 @@ impl From<Reply> for ReplyProto {
                 let (hash, outcome) = (hash.0.to_vec(), Some(outcome.into()));
                 (index, term, ReplyKind::Defined(DefinedProto { machine, version, hash, outcome }))
             }
-            Reply::Created(Created { machine, id, state, revision, version, index, term }) => {
-                (index, term, ReplyKind::Created(CreatedProto { machine, id, state, revision, version }))
-            }
+            Reply::Created(Created { machine, id, state, revision, version, index, term }) => (
+                index,
+                term,
+                ReplyKind::Created(CreatedProto { machine, id, state, revision, version }),
+            ),
             Reply::Committed(committed) => {
                 (committed.index, committed.term, ReplyKind::Committed(committed.into()))
             }
@@ -269,7 +272,8 @@ impl From<Reply> for ReplyProto {
                 (index, term, ReplyKind::Table(TableProto { outcome: Some(outcome.into()) }))
             }
             Reply::Taken(TakenReply { machine, id, committed, context }) => {
-                let (index, term, committed) = (committed.index, committed.term, Some(committed.into()));
+                let (index, term, committed) =
+                    (committed.index, committed.term, Some(committed.into()));
                 (index, term, ReplyKind::Taken(TakenProto { machine, id, committed, context }))
             }
             Reply::NoMatch { index, term } => (index, term, ReplyKind::NoMatch(())),
@@ -277,18 +281,26 @@ impl From<Reply> for ReplyProto {
                 (index, term, ReplyKind::Deleted(DeletedProto { machine, id, state, revision }))
             }
             Reply::Transacted(Transacted { replies, failed, index, term }) => {
-                let replies =
-                    replies.into_iter().map(|reply| ReplyProto::from(reply).encode_to_vec()).collect();
+                let replies = replies
+                    .into_iter()
+                    .map(|reply| ReplyProto::from(reply).encode_to_vec())
+                    .collect();
                 (index, term, ReplyKind::Transacted(TransactedProto { replies, failed }))
             }
             Reply::Dropped { index, term } => (index, term, ReplyKind::Dropped(())),
             Reply::Migrated(Migrated { version, moved, failed, failure, next, index, term }) => {
-                let failure =
-                    failure.map(|(id, rejected)| FailureProto { id, rejected: Some(rejected.into()) });
+                let failure = failure
+                    .map(|(id, rejected)| FailureProto { id, rejected: Some(rejected.into()) });
                 (
                     index,
                     term,
-                    ReplyKind::Migrated(Box::new(MigratedProto { version, moved, failed, failure, next })),
+                    ReplyKind::Migrated(Box::new(MigratedProto {
+                        version,
+                        moved,
+                        failed,
+                        failure,
+                        next,
+                    })),
                 )
             }
         };
@@ -303,7 +315,14 @@ impl TryFrom<ReplyProto> for Reply {
         Ok(match required(kind, "reply")? {
             ReplyKind::Defined(DefinedProto { machine, version, hash: bytes, outcome }) => {
                 let outcome = required(outcome, "outcome")?.try_into()?;
-                Reply::Defined(Defined { outcome, machine, version, hash: hash(&bytes)?, index, term })
+                Reply::Defined(Defined {
+                    outcome,
+                    machine,
+                    version,
+                    hash: hash(&bytes)?,
+                    index,
+                    term,
+                })
             }
             ReplyKind::Created(CreatedProto { machine, id, state, revision, version }) => {
                 Reply::Created(Created { machine, id, state, revision, version, index, term })
@@ -328,7 +347,8 @@ impl TryFrom<ReplyProto> for Reply {
             }
             ReplyKind::Transacted(TransactedProto { replies, failed }) => {
                 let replies = decode_steps::<ReplyProto>(&replies)?;
-                if replies.iter().any(|reply| matches!(reply.kind, Some(ReplyKind::Transacted(_)))) {
+                if replies.iter().any(|reply| matches!(reply.kind, Some(ReplyKind::Transacted(_))))
+                {
                     return Err(DecodeError::new("nested transaction"));
                 }
                 let replies = replies.into_iter().map(Reply::try_from).collect::<Result<_, _>>()?;
@@ -365,7 +385,12 @@ impl CommittedProto {
 impl From<Rejected> for RejectedProto {
     fn from(Rejected { machine, reason, instance, .. }: Rejected) -> RejectedProto {
         let instance = instance.map(|InstanceState { state, revision, version, allowed }| {
-            InstanceStateProto { state, revision, version, allowed: allowed.map(|items| Strings { items }) }
+            InstanceStateProto {
+                state,
+                revision,
+                version,
+                allowed: allowed.map(|items| Strings { items }),
+            }
         });
         RejectedProto { machine, reason: Some(reason.into()), instance }
     }
@@ -374,9 +399,15 @@ impl From<Rejected> for RejectedProto {
 impl RejectedProto {
     fn at(self, index: u64, term: u64) -> Result<Rejected, DecodeError> {
         let reason = required(self.reason, "rejection reason")?.try_into()?;
-        let instance = self.instance.map(|InstanceStateProto { state, revision, version, allowed }| {
-            InstanceState { state, revision, version, allowed: allowed.map(|allowed| allowed.items) }
-        });
+        let instance =
+            self.instance.map(|InstanceStateProto { state, revision, version, allowed }| {
+                InstanceState {
+                    state,
+                    revision,
+                    version,
+                    allowed: allowed.map(|allowed| allowed.items),
+                }
+            });
         Ok(Rejected { machine: self.machine, reason, instance, index, term })
     }
 }
@@ -415,8 +446,12 @@ impl TryFrom<DefineKind> for DefineOutcome {
                 DefineOutcome::UnknownOldState { state, version }
             }
             DefineKind::VersionTaken(bytes) => DefineOutcome::VersionTaken { hash: hash(&bytes)? },
-            DefineKind::HashMismatch(bytes) => DefineOutcome::HashMismatch { actual: hash(&bytes)? },
-            DefineKind::LimitReached(limit) => DefineOutcome::LimitReached { max_definitions: size(limit)? },
+            DefineKind::HashMismatch(bytes) => {
+                DefineOutcome::HashMismatch { actual: hash(&bytes)? }
+            }
+            DefineKind::LimitReached(limit) => {
+                DefineOutcome::LimitReached { max_definitions: size(limit)? }
+            }
         })
     }
 }

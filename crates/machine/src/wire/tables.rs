@@ -163,8 +163,10 @@ impl PrincipalProto {
         if self.grants.len() > MAX_GRANTS {
             return Err(DecodeError::new("principal has too many roles"));
         }
-        let grants =
-            self.grants.iter().map(|grant| grant.parse().map_err(|_| DecodeError::new("invalid role")));
+        let grants = self
+            .grants
+            .iter()
+            .map(|grant| grant.parse().map_err(|_| DecodeError::new("invalid role")));
         let principal = Principal {
             token: self.token.as_deref().map(hash).transpose()?,
             grants: grants.collect::<Result<_, _>>()?,
@@ -194,11 +196,14 @@ impl TryFrom<PublicKeyProto> for PublicKey {
 impl AccessProto {
     pub(super) fn new(change: &AccessChange, requester: Option<&Requester>) -> AccessProto {
         let change = match change {
-            AccessChange::Add { name, principal } => AccessKind::Add(PrincipalProto::new(name, principal)),
-            AccessChange::Revoke { name } => AccessKind::Revoke(name.clone()),
-            AccessChange::Key { name, key } => {
-                AccessKind::Key(SetKeyProto { name: name.clone(), key: key.as_ref().map(Into::into) })
+            AccessChange::Add { name, principal } => {
+                AccessKind::Add(PrincipalProto::new(name, principal))
             }
+            AccessChange::Revoke { name } => AccessKind::Revoke(name.clone()),
+            AccessChange::Key { name, key } => AccessKind::Key(SetKeyProto {
+                name: name.clone(),
+                key: key.as_ref().map(Into::into),
+            }),
         };
         let requester = requester.map(|requester| RequesterProto {
             name: requester.name.clone(),
@@ -228,14 +233,17 @@ impl AccessProto {
 
 impl WebhookProto {
     pub(super) fn new(name: &str, webhook: &Webhook) -> WebhookProto {
-        let Webhook { url, filter, place, is_paused, cluster, generation, moved, error } = webhook.clone();
+        let Webhook { url, filter, place, is_paused, cluster, generation, moved, error } =
+            webhook.clone();
         let (name, filter, place) = (name.to_owned(), Some(filter.into()), Some(place.into()));
         WebhookProto { name, url, filter, place, is_paused, cluster, generation, moved, error }
     }
 
     pub(super) fn into_entry(self) -> Result<(String, Webhook), DecodeError> {
-        let WebhookProto { name, url, filter, place, is_paused, cluster, generation, moved, error } = self;
-        let (filter, place) = (required(filter, "filter")?.into(), required(place, "position")?.into());
+        let WebhookProto { name, url, filter, place, is_paused, cluster, generation, moved, error } =
+            self;
+        let (filter, place) =
+            (required(filter, "filter")?.into(), required(place, "position")?.into());
         Ok((name, Webhook { url, filter, place, is_paused, cluster, generation, moved, error }))
     }
 }
@@ -249,7 +257,11 @@ impl WebhookChangeProto {
             }
             WebhookChange::Remove => WebhookChangeKind::Remove(()),
             WebhookChange::Report { generation, place, error } => {
-                WebhookChangeKind::Report(ReportProto { generation, place: Some(place.into()), error })
+                WebhookChangeKind::Report(ReportProto {
+                    generation,
+                    place: Some(place.into()),
+                    error,
+                })
             }
         };
         WebhookChangeProto { name: name.to_owned(), change: Some(change) }
@@ -263,7 +275,11 @@ impl WebhookChangeProto {
             }
             WebhookChangeKind::Remove(()) => WebhookChange::Remove,
             WebhookChangeKind::Report(ReportProto { generation, place, error }) => {
-                WebhookChange::Report { generation, place: required(place, "position")?.into(), error }
+                WebhookChange::Report {
+                    generation,
+                    place: required(place, "position")?.into(),
+                    error,
+                }
             }
         };
         Ok((self.name, change))

@@ -6,11 +6,11 @@ use quorate_api::outcome::{Committed, Created, Ignored, Outcome, Rejection};
 use quorate_api::proposal::Expect;
 use quorate_api::take::Deleted;
 use quorate_machine::{
-    AccessChange, CheckError, Command, DefineOutcome, Defined, Definition, EvalError, EvalErrorKind,
-    EventFilter, FieldError, FieldErrorKind, FieldSource, Hash, InstanceState, LogPosition, MAX_DATA_BYTES,
-    MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, Migrated, Principal, ProposeCommand, PublicKey, Reason,
-    Rejected, Reply, Requester, SignatureError, SignedProposal, TableChanged, TableOutcome, TakeCommand,
-    TakenReply, Transacted, Trigger, Type, WebhookChange,
+    AccessChange, CheckError, Command, DefineOutcome, Defined, Definition, EvalError,
+    EvalErrorKind, EventFilter, FieldError, FieldErrorKind, FieldSource, Hash, InstanceState,
+    LogPosition, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, Migrated, Principal,
+    ProposeCommand, PublicKey, Reason, Rejected, Reply, Requester, SignatureError, SignedProposal,
+    TableChanged, TableOutcome, TakeCommand, TakenReply, Transacted, Trigger, Type, WebhookChange,
 };
 use quorate_replica::state_machine::Codec;
 
@@ -36,10 +36,16 @@ fn commands() -> Vec<Command> {
     };
     let webhook = |change| Command::Webhook { name: "audit".into(), change };
     let place = LogPosition { index: 3, sub: 1 };
-    let filter =
-        EventFilter { machine: Some("job".into()), id: Some("1".into()), state: Some("Done".into()) };
+    let filter = EventFilter {
+        machine: Some("job".into()),
+        id: Some("1".into()),
+        state: Some("Done".into()),
+    };
     vec![
-        Command::Define { canonical_json: definition.canonical_json().to_owned(), hash: definition.hash() },
+        Command::Define {
+            canonical_json: definition.canonical_json().to_owned(),
+            hash: definition.hash(),
+        },
         Command::Create { machine: "job".to_owned(), id: "ä".to_owned(), context: None },
         Command::Propose(proposal(Trigger::Event("start".to_owned()))),
         Command::Propose(bare),
@@ -97,14 +103,22 @@ fn commands() -> Vec<Command> {
 /// One reason for each variant of the enums that reasons contain.
 fn detailed_reasons() -> Vec<Reason> {
     use {EvalErrorKind as E, FieldErrorKind as F, SignatureError as S};
-    let signatures =
-        [S::UnknownKey, S::Invalid, S::OtherCluster, S::NoRole, S::Expired, S::OtherRequest, S::Repeated];
+    let signatures = [
+        S::UnknownKey,
+        S::Invalid,
+        S::OtherCluster,
+        S::NoRole,
+        S::Expired,
+        S::OtherRequest,
+        S::Repeated,
+    ];
     let mut reasons = signatures.map(Reason::Signature).to_vec();
     for kind in [E::Overflow, E::DivisionByZero, E::Null, E::IndexOutOfRange, E::TooLong, E::Cost] {
         reasons.push(Reason::Expression { text: "1 / 0".into(), error: EvalError { at: 2, kind } });
     }
-    let types = [Type::Bool, Type::Int, Type::String, Type::BoolList, Type::IntList, Type::StringList]
-        .map(F::WrongType);
+    let types =
+        [Type::Bool, Type::Int, Type::String, Type::BoolList, Type::IntList, Type::StringList]
+            .map(F::WrongType);
     let others = [
         F::Missing(Type::Int),
         F::Unknown,
@@ -121,7 +135,8 @@ fn detailed_reasons() -> Vec<Reason> {
         FieldSource::Migration,
     ];
     for (kind, source) in types.into_iter().chain(others).zip(sources.into_iter().cycle()) {
-        reasons.push(Reason::InvalidField { source, error: FieldError { field: "n".into(), kind } });
+        reasons
+            .push(Reason::InvalidField { source, error: FieldError { field: "n".into(), kind } });
     }
     reasons
 }
@@ -136,12 +151,18 @@ fn replies() -> Vec<Reply> {
     let hash = Definition::lifecycle().hash();
     let (index, term, version, revision) = (1 << 40, 3, 2, 300);
     let text = |text: &str| text.to_owned();
-    let instance =
-        InstanceState { state: text("Init"), revision, version, allowed: Some(vec![text("start")]) };
-    let defined =
-        |outcome| Reply::Defined(Defined { outcome, machine: text("job"), version, hash, index, term });
-    let rejected =
-        |reason, instance| Reply::Rejected(Rejected { machine: text("job"), reason, instance, index, term });
+    let instance = InstanceState {
+        state: text("Init"),
+        revision,
+        version,
+        allowed: Some(vec![text("start")]),
+    };
+    let defined = |outcome| {
+        Reply::Defined(Defined { outcome, machine: text("job"), version, hash, index, term })
+    };
+    let rejected = |reason, instance| {
+        Reply::Rejected(Rejected { machine: text("job"), reason, instance, index, term })
+    };
     let mut replies = vec![
         defined(DefineOutcome::New),
         defined(DefineOutcome::Unchanged),
@@ -168,7 +189,14 @@ fn replies() -> Vec<Reply> {
             index,
             term,
         }),
-        Reply::Ignored(Ignored { event: text("noise"), state: text("Init"), revision, version, index, term }),
+        Reply::Ignored(Ignored {
+            event: text("noise"),
+            state: text("Init"),
+            revision,
+            version,
+            index,
+            term,
+        }),
     ];
     let (event, to) = (text("start"), text("Init"));
     let (expected_state, expected_revision) = (Some(text("Done")), Some(7));
@@ -183,7 +211,12 @@ fn replies() -> Vec<Reply> {
         Reason::NoPath { state: state.clone(), to: to.clone() },
         Reason::UnknownState { to },
         Reason::Final { state: state.clone() },
-        Reason::Conflict { expected_state: None, expected_revision, state: state.clone(), revision },
+        Reason::Conflict {
+            expected_state: None,
+            expected_revision,
+            state: state.clone(),
+            revision,
+        },
         Reason::Conflict { expected_state, expected_revision: None, state, revision },
         Reason::Malformed,
         Reason::TooLarge,
@@ -198,14 +231,20 @@ fn replies() -> Vec<Reply> {
     ];
     replies.extend(reasons.map(|reason| rejected(reason, Some(instance.clone()))));
     replies.extend(detailed_reasons().into_iter().map(|reason| rejected(reason, None)));
-    let (Reply::Committed(committed), Reply::Rejected(failure)) = (replies[8].clone(), replies[10].clone())
+    let (Reply::Committed(committed), Reply::Rejected(failure)) =
+        (replies[8].clone(), replies[10].clone())
     else {
         unreachable!()
     };
     replies.extend([
         defined(DefineOutcome::UnknownOldState { state: text("Old"), version: 1 }),
         defined(DefineOutcome::Full { max_bytes: 9 }),
-        Reply::Transacted(Transacted { replies: vec![replies[10].clone()], failed: Some(0), index, term }),
+        Reply::Transacted(Transacted {
+            replies: vec![replies[10].clone()],
+            failed: Some(0),
+            index,
+            term,
+        }),
         Reply::Taken(TakenReply {
             machine: text("job"),
             id: text("7"),
@@ -253,22 +292,32 @@ fn commands_and_replies_round_trip() {
     replies().iter().for_each(|reply| drop(round_trip(reply)));
 }
 
-/// Commands are stored in the log, and replies are hashed to compare nodes. After the first release, these bytes must never change.
+/// Commands are stored in the log, and replies are hashed to compare nodes. After the first
+/// release, these bytes must never change.
 #[test]
 fn encodings_are_pinned() {
     let line = |bytes: Vec<u8>| format!("{}\n", bytes.escape_ascii());
-    insta::assert_snapshot!("commands", commands().iter().map(encoded).map(line).collect::<String>());
+    insta::assert_snapshot!(
+        "commands",
+        commands().iter().map(encoded).map(line).collect::<String>()
+    );
     insta::assert_snapshot!("replies", replies().iter().map(encoded).map(line).collect::<String>());
 }
 
-/// Skipping a field of a newer release would make this node apply a different command than its peers.
+/// Skipping a field of a newer release would make this node apply a different command than its
+/// peers.
 #[test]
 fn unknown_and_duplicate_fields_are_refused() {
     let create = |extra: &[u8]| {
         let fields = [b"\x0a\x03job\x12\x017", extra].concat();
-        Command::decode(&[&[0x12, u8::try_from(fields.len()).unwrap()], &fields[..]].concat().into())
+        Command::decode(
+            &[&[0x12, u8::try_from(fields.len()).unwrap()], &fields[..]].concat().into(),
+        )
     };
-    assert_eq!(create(b""), Ok(Command::Create { machine: "job".into(), id: "7".into(), context: None }));
+    assert_eq!(
+        create(b""),
+        Ok(Command::Create { machine: "job".into(), id: "7".into(), context: None })
+    );
     assert!(create(b"\x22\x01x").is_err(), "unknown field");
     assert!(create(b"\x0a\x01x").is_err(), "duplicate field");
     assert!(Command::decode(&Bytes::from_static(b"\x7a\x00")).is_err(), "unknown command");
@@ -282,13 +331,17 @@ fn decoding_a_transaction_is_bounded() {
     assert!(decode(vec![step.clone(); MAX_TRANSACTION_STEPS]).is_ok());
     assert!(decode(vec![step.clone(); MAX_TRANSACTION_STEPS + 1]).is_err());
     assert!(decode(vec![Command::Transact(vec![step])]).is_err());
-    let transacted = |replies| Reply::Transacted(Transacted { replies, failed: None, index: 1, term: 1 });
+    let transacted =
+        |replies| Reply::Transacted(Transacted { replies, failed: None, index: 1, term: 1 });
     assert!(Reply::decode(&encoded(&transacted(vec![transacted(Vec::new())])).into()).is_err());
 
     // 1 MiB of empty steps, which is the most that the input can be amplified.
     let bytes = Bytes::from([&b"\x32\x80\x80\x40"[..], &b"\x0a\x00".repeat(1 << 19)].concat());
     let allocated = allocation_counter::measure(|| {
-        assert_eq!(Command::decode(&bytes).unwrap_err().to_string(), "transaction has too many steps");
+        assert_eq!(
+            Command::decode(&bytes).unwrap_err().to_string(),
+            "transaction has too many steps"
+        );
     });
     assert!(allocated.bytes_max < 32 << 20, "{} bytes", allocated.bytes_max);
 }
@@ -297,7 +350,10 @@ fn decoding_a_transaction_is_bounded() {
 fn check_rejects_invalid_commands() {
     let event = |name: &str| Command::Propose(proposal(Trigger::Event(name.to_owned())));
     let with_data = |data: String| {
-        Command::Propose(ProposeCommand { data: Some(data), ..proposal(Trigger::Event("go".to_owned())) })
+        Command::Propose(ProposeCommand {
+            data: Some(data),
+            ..proposal(Trigger::Event("go".to_owned()))
+        })
     };
     let create = |machine: &str, id: &str| Command::Create {
         machine: machine.to_owned(),
@@ -312,9 +368,15 @@ fn check_rejects_invalid_commands() {
     for (command, expected) in [
         (event("start"), "ok"),
         (event(""), "event: name must not be empty"),
-        (event("a b"), "event: invalid character ' ' in name; use ASCII letters, digits, `_` and `-`"),
+        (
+            event("a b"),
+            "event: invalid character ' ' in name; use ASCII letters, digits, `_` and `-`",
+        ),
         (create("job", "a/b ä"), "ok"),
-        (create("job", ".."), "id: id must not be `.` or `..`, which have a special meaning in URLs"),
+        (
+            create("job", ".."),
+            "id: id must not be `.` or `..`, which have a special meaning in URLs",
+        ),
         (create("job", "a\u{7}"), "id: id must not contain the control character '\\u{7}'"),
         (create("job", &"x".repeat(257)), "id: id is too long: 257 bytes (limit 256)"),
         (create("", "7"), "machine: name must not be empty"),
@@ -329,7 +391,10 @@ fn check_rejects_invalid_commands() {
             "data: nesting is too deep (limit 127 levels) at byte 635",
         ),
         (with_data(object(MAX_DATA_BYTES)), "ok"),
-        (with_data(object(MAX_DATA_BYTES + 1)), "too large: data is too large: 65537 bytes (limit 65536)"),
+        (
+            with_data(object(MAX_DATA_BYTES + 1)),
+            "too large: data is too large: 65537 bytes (limit 65536)",
+        ),
         (define(MAX_DEFINITION_BYTES), "ok"),
         (
             define(MAX_DEFINITION_BYTES + 1),
@@ -380,7 +445,8 @@ fn outcomes_have_the_json_that_every_interface_shows() {
 }
 
 proptest! {
-    /// Decoding a corrupted command or reply must fail or give a value that differs from the original. It must never panic.
+    /// Decoding a corrupted command or reply must fail or give a value that differs from the
+    /// original. It must never panic.
     #[test]
     fn corruption_never_decodes_to_the_original(
         which in any::<prop::sample::Index>(),

@@ -1,5 +1,5 @@
-//! Checks the examples in `docs/machines.md`. The valid definitions must be accepted. The invalid examples must produce the error messages that the
-//! document shows.
+//! Checks the examples in `docs/machines.md`. The valid definitions must be accepted. The invalid
+//! examples must produce the error messages that the document shows.
 
 use quorate_machine::{Format, Limits, parse};
 
@@ -17,7 +17,10 @@ fn documented_definitions_and_errors_are_accurate() {
             "toml" | "json" => {
                 let format = if language == "toml" { Format::Toml } else { Format::Json };
                 let checked = parse(&text, format);
-                assert!(checked.errors.is_empty() && checked.warnings.is_empty(), "{text}\n{checked:?}");
+                assert!(
+                    checked.errors.is_empty() && checked.warnings.is_empty(),
+                    "{text}\n{checked:?}"
+                );
                 accepted += 1;
             }
             "toml error" => {
@@ -37,7 +40,8 @@ fn documented_definitions_and_errors_are_accurate() {
     assert_eq!((accepted, refused), (5, 1));
 }
 
-/// Each example command in the rejection table of `docs/machines.md` gives the documented code and message.
+/// Each example command in the rejection table of `docs/machines.md` gives the documented code and
+/// message.
 #[test]
 fn documented_rejections_are_accurate() {
     let page = include_str!("../../../../docs/machines.md");
@@ -53,7 +57,8 @@ fn documented_rejections_are_accurate() {
         let Some(command) = example.strip_prefix("`quorate ") else { continue };
         let command = command.trim_end_matches(['`', '\'']).replace(" --data '", " data=");
         let summary = driver.line(&command.replace(" --expect-revision ", " rev="));
-        let expected = format!("{}: {}", code.trim_matches(['|', ' ', '`']), message.trim_end_matches(" |"));
+        let expected =
+            format!("{}: {}", code.trim_matches(['|', ' ', '`']), message.trim_end_matches(" |"));
         assert!(summary.starts_with(&expected), "{example} is answered\n{summary}\n{expected}");
         tried += 1;
     }
@@ -74,9 +79,11 @@ fn the_incident_machine_has_two_unreachable_dead_ends() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../e2e/data/incident.toml");
     let checked = parse(&std::fs::read_to_string(path).unwrap(), Format::Toml);
     let definition = checked.definition.unwrap();
-    let transitions: usize = definition.states().map(|state| definition.allowed(state).count()).sum();
+    let transitions: usize =
+        definition.states().map(|state| definition.allowed(state).count()).sum();
     assert_eq!((definition.state_count(), transitions), (14, 51));
-    let warnings: Vec<&str> = checked.warnings.iter().map(|warning| warning.message.as_str()).collect();
+    let warnings: Vec<&str> =
+        checked.warnings.iter().map(|warning| warning.message.as_str()).collect();
     let expected = [
         "state \"Completed_Cancelled\" is unreachable from \"New\"",
         "state \"Completed_Cancelled\" has no outgoing transitions but is not final",

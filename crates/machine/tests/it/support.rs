@@ -1,23 +1,25 @@
-//! Test helpers that apply commands to a `Registry` of declared machines. A test can write a command as one line of text, such as `create job/7`, and
-//! gets the reply as text.
+//! Test helpers that apply commands to a `Registry` of declared machines. A test can write a
+//! command as one line of text, such as `create job/7`, and gets the reply as text.
 
 use bytes::Bytes;
 use quorate_api::proposal::Expect;
 use quorate_machine::{
-    Command, DefineOutcome, Definition, Format, Limits, Migrated, ProposeCommand, Registry, Rejected, Reply,
-    Transacted, Trigger, parse,
+    Command, DefineOutcome, Definition, Format, Limits, Migrated, ProposeCommand, Registry,
+    Rejected, Reply, Transacted, Trigger, parse,
 };
 use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::request::RequestId;
 use quorate_replica::state_machine::{Codec, Context, StateMachine};
 
-/// A test driver that applies commands to a registry. It also encodes and decodes every command and reply, to test their binary form.
+/// A test driver that applies commands to a registry. It also encodes and decodes every command and
+/// reply, to test their binary form.
 pub(crate) struct Driver {
     pub(crate) registry: Registry,
     pub(crate) index: u64,
     pub(crate) actor: Option<String>,
     pub(crate) request_id: Option<RequestId>,
-    /// Extra time that a test adds to the clock, in milliseconds. The clock also advances by one second for each entry.
+    /// Extra time that a test adds to the clock, in milliseconds. The clock also advances by one
+    /// second for each entry.
     pub(crate) clock_offset_ms: u64,
 }
 
@@ -38,10 +40,12 @@ impl Driver {
         round_trip(&self.registry.apply(&context, command))
     }
 
-    /// Handles all expired timeouts by calling `wake` repeatedly, as a node does. Returns the number of calls; each call uses one log entry.
+    /// Handles all expired timeouts by calling `wake` repeatedly, as a node does. Returns the
+    /// number of calls; each call uses one log entry.
     pub(crate) fn fire_timeouts(&mut self) -> u64 {
         let begin = self.index;
-        // `now_ms() + 1_000` is the timestamp of the next log entry: the test clock advances by one second for each entry.
+        // `now_ms() + 1_000` is the timestamp of the next log entry: the test clock advances by one
+        // second for each entry.
         while self.registry.wake_at_ms().is_some_and(|at_ms| at_ms <= self.now_ms() + 1_000) {
             let context = self.next_entry();
             self.registry.wake(&context);
@@ -62,8 +66,8 @@ impl Driver {
             .with_level(quorate_machine::MAX_FEATURE_LEVEL)
     }
 
-    /// Runs one command and returns the reply as one line. Examples: `create job/7`, `propose job/7 start`,
-    /// `propose job/7 >Running rev=2 state=Init data={}`, `define <toml>`.
+    /// Runs one command and returns the reply as one line. Examples: `create job/7`,
+    /// `propose job/7 start`, `propose job/7 >Running rev=2 state=Init data={}`, `define <toml>`.
     pub(crate) fn line(&mut self, line: &str) -> String {
         match line.strip_prefix("define ") {
             Some(toml) => self.define(toml),
@@ -107,7 +111,8 @@ impl Driver {
 
 pub(crate) fn definition(toml: &str) -> std::sync::Arc<Definition> {
     let checked = parse(toml, Format::Toml);
-    let errors: Vec<String> = checked.errors.iter().map(|error| error.render("test.toml", toml)).collect();
+    let errors: Vec<String> =
+        checked.errors.iter().map(|error| error.render("test.toml", toml)).collect();
     checked.definition.unwrap_or_else(|| panic!("{}", errors.join("\n")))
 }
 
@@ -153,13 +158,18 @@ pub(crate) fn summary(reply: &Reply) -> String {
                     format!("version {version} has no state {state}")
                 }
                 DefineOutcome::Invalid => "invalid".to_owned(),
-                DefineOutcome::LimitReached { max_definitions } => format!("limit {max_definitions} reached"),
+                DefineOutcome::LimitReached { max_definitions } => {
+                    format!("limit {max_definitions} reached")
+                }
                 DefineOutcome::Full { max_bytes } => format!("limit of {max_bytes} bytes reached"),
             };
             format!("{} {}: {outcome}", defined.machine, defined.version)
         }
         Reply::Created(created) => {
-            format!("created {}/{} {} r{}", created.machine, created.id, created.state, created.revision)
+            format!(
+                "created {}/{} {} r{}",
+                created.machine, created.id, created.state, created.revision
+            )
         }
         Reply::Committed(committed) => {
             let quorate_api::outcome::Committed { from, event, to, revision, .. } = committed;
@@ -170,7 +180,8 @@ pub(crate) fn summary(reply: &Reply) -> String {
         }
         Reply::Table(changed) => format!("{:?}", changed.outcome),
         Reply::Taken(taken) => {
-            let quorate_api::outcome::Committed { from, event, to, revision, .. } = &taken.committed;
+            let quorate_api::outcome::Committed { from, event, to, revision, .. } =
+                &taken.committed;
             format!(
                 "took {}: {from} -{event}-> {to} r{revision} {}",
                 taken.id,
@@ -189,7 +200,9 @@ pub(crate) fn summary(reply: &Reply) -> String {
             let replies = replies.iter().map(summary).collect::<Vec<_>>().join("; ");
             failed.map_or(replies.clone(), |failed| format!("step {failed}: {replies}"))
         }
-        Reply::Deleted(deleted) => format!("deleted {} {} r{}", deleted.id, deleted.state, deleted.revision),
+        Reply::Deleted(deleted) => {
+            format!("deleted {} {} r{}", deleted.id, deleted.state, deleted.revision)
+        }
         Reply::Rejected(rejected) => {
             let instance = rejected.instance.as_ref();
             let instance = instance.map(|at| format!(" [{} r{}]", at.state, at.revision));

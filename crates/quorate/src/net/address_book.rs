@@ -1,10 +1,12 @@
 //! The addresses of a node's peers.
 //!
-//! They come from the configuration, from the membership, and from peers, which may know members that are not in this node's log yet. A joining
-//! node starts with none: the first member that connects sends them all.
+//! They come from the configuration, from the membership, and from peers, which may know members
+//! that are not in this node's log yet. A joining node starts with none: the first member that
+//! connects sends them all.
 //!
-//! The log only has the address with which a member joined. A member that moves announces its new address on every connection that it opens. That
-//! needs no leader, which matters because there is none after a majority has moved. The first connection needs a hint from the application.
+//! The log only has the address with which a member joined. A member that moves announces its new
+//! address on every connection that it opens. That needs no leader, which matters because there is
+//! none after a majority has moved. The first connection needs a hint from the application.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -52,15 +54,17 @@ impl AddressBook {
         let path = data_dir.join(CACHE_FILE);
         let text = std::fs::read_to_string(&path).unwrap_or_default();
         let lines = text.lines().filter_map(|line| line.split_once(' '));
-        let entries =
-            lines.filter_map(|(id, address)| Some((NodeId::checked(id.parse().ok()?)?, address.to_owned())));
+        let entries = lines.filter_map(|(id, address)| {
+            Some((NodeId::checked(id.parse().ok()?)?, address.to_owned()))
+        });
         self.hints = entries.filter(|(_, address)| is_dialable(address)).collect();
         self.file.send_replace(text);
         tokio::spawn(save_changes(self.file.subscribe(), path));
         self
     }
 
-    /// Records a possible address of an unreachable member. An address that the member has announced takes precedence.
+    /// Records a possible address of an unreachable member. An address that the member has
+    /// announced takes precedence.
     pub(crate) fn on_hint(&mut self, membership: &Membership, node: NodeId, address: String) {
         if !self.announced.contains_key(&node) && self.is_move(membership, node, &address) {
             self.hints.insert(node, address);
@@ -72,7 +76,9 @@ impl AddressBook {
     pub(crate) fn on_announcement(&mut self, membership: &Membership, node: NodeId, address: &str) {
         if self.is_move(membership, node, address) {
             self.changed_at.get_or_insert_with(Instant::now);
-        } else if self.address(membership, node) != Some(address) || !membership.members().contains(&node) {
+        } else if self.address(membership, node) != Some(address)
+            || !membership.members().contains(&node)
+        {
             return;
         }
         self.announced.insert(node, address.to_owned());
@@ -87,8 +93,9 @@ impl AddressBook {
             && self.address(membership, node) != Some(address)
     }
 
-    /// Whether members have moved, so that the links must be updated. Saves their addresses. Changes
-    /// are collected for `MOVE_DELAY`, so that a faulty peer cannot cause a flood of new links.
+    /// Whether members have moved, so that the links must be updated. Saves their addresses.
+    /// Changes are collected for `MOVE_DELAY`, so that a faulty peer cannot cause a flood of new
+    /// links.
     pub(crate) fn take_moves(&mut self, membership: &Membership, now: Instant) -> bool {
         if self.changed_at.take_if(|at| now >= *at + MOVE_DELAY).is_none() {
             return false;
@@ -102,7 +109,8 @@ impl AddressBook {
         true
     }
 
-    /// Returns the nodes to connect to, with their addresses: the other members, and new members that this node knows only from its peers.
+    /// Returns the nodes to connect to, with their addresses: the other members, and new members
+    /// that this node knows only from its peers.
     pub(crate) fn peers(&self, membership: &Membership) -> BTreeMap<NodeId, String> {
         let newer = self.introduced.keys().copied().filter(|node| membership.is_unused(*node));
         // A node with an empty log knows members only from its configuration.
@@ -119,10 +127,13 @@ impl AddressBook {
     /// Returns the addresses of all members, to be sent to a peer that may not know them.
     pub(crate) fn member_addresses(&self, membership: &Membership) -> Vec<(NodeId, String)> {
         let members = membership.members().into_iter();
-        members.filter_map(|node| Some((node, self.address(membership, node)?.to_owned()))).collect()
+        members
+            .filter_map(|node| Some((node, self.address(membership, node)?.to_owned())))
+            .collect()
     }
 
-    /// Stores addresses from a peer, but only of nodes that this node's log does not know. Returns whether any was new.
+    /// Stores addresses from a peer, but only of nodes that this node's log does not know. Returns
+    /// whether any was new.
     pub(crate) fn on_member_addresses(
         &mut self,
         membership: &Membership,
@@ -146,8 +157,13 @@ impl AddressBook {
 
     /// A configured address takes precedence, so that an operator can correct the others.
     fn address<'a>(&'a self, membership: &'a Membership, node: NodeId) -> Option<&'a str> {
-        let sources =
-            [&self.configured, &self.announced, &self.hints, &membership.addresses, &self.introduced];
+        let sources = [
+            &self.configured,
+            &self.announced,
+            &self.hints,
+            &membership.addresses,
+            &self.introduced,
+        ];
         sources.into_iter().find_map(|source| source.get(&node)).map(String::as_str)
     }
 }
@@ -177,7 +193,8 @@ async fn save_changes(mut contents: watch::Receiver<String>, path: PathBuf) {
     }
 }
 
-/// The file in the data directory that caches the addresses of members: one `ID HOST:PORT` per line.
+/// The file in the data directory that caches the addresses of members: one `ID HOST:PORT` per
+/// line.
 const CACHE_FILE: &str = "ADDRESSES";
 /// How long address changes are collected before the links are updated.
 const MOVE_DELAY: Duration = Duration::from_millis(200);
@@ -199,8 +216,9 @@ mod tests {
         let configured = [(id(1), "one:1".to_owned()), (id(2), "two:1".to_owned())];
         let old = AddressBook::new(id(1), configured.into());
         membership.learners.insert(id(3));
-        membership.addresses =
-            [(id(2), "elsewhere:1".to_owned()), (id(3), "three:1".to_owned())].into_iter().collect();
+        membership.addresses = [(id(2), "elsewhere:1".to_owned()), (id(3), "three:1".to_owned())]
+            .into_iter()
+            .collect();
         let peers = old.peers(&membership);
         assert_eq!(peers.into_values().collect::<Vec<_>>(), ["two:1", "three:1"]);
 
@@ -231,7 +249,8 @@ mod tests {
             let addresses = book.peers(&membership).into_values().collect::<Vec<_>>();
             (moved, addresses.join(" "))
         };
-        let hint = |book: &mut AddressBook, node| book.on_hint(&membership, node, "hint:1".to_owned());
+        let hint =
+            |book: &mut AddressBook, node| book.on_hint(&membership, node, "hint:1".to_owned());
         for unusable in ["0.0.0.0:1", "[::]:1", "host:0", "host", "a\n2 b:1"] {
             let found = after(&|book, node| book.on_announcement(&membership, node, unusable));
             assert_eq!(found, (false, "settings:1 log:1".to_owned()), "{unusable}");

@@ -1,7 +1,8 @@
 //! Node identities, as stored in the files `NODE` and `PEERS`.
 //!
-//! In each handshake a node presents its own identity, and checks that the peer still runs on the same
-//! data directory as before. Only handshakes take these locks, so they do not slow down other traffic.
+//! In each handshake a node presents its own identity, and checks that the peer still runs on the
+//! same data directory as before. Only handshakes take these locks, so they do not slow down other
+//! traffic.
 
 use std::io;
 use std::path::Path;
@@ -50,8 +51,8 @@ pub struct NodeIdentity {
 }
 
 impl NodeIdentity {
-    /// Reads the identity from a data directory. Returns `None` if the directory does not exist or does
-    /// not belong to a cluster yet.
+    /// Reads the identity from a data directory. Returns `None` if the directory does not exist or
+    /// does not belong to a cluster yet.
     ///
     /// # Errors
     ///
@@ -69,8 +70,8 @@ impl NodeIdentity {
         Ok(Some(NodeIdentity { node, cluster: cluster.id, founded_alone }))
     }
 
-    /// Returns whether this node formed its cluster on its own and with `cluster_token`, rather than
-    /// joining it or forming it with others.
+    /// Returns whether this node formed its cluster on its own and with `cluster_token`, rather
+    /// than joining it or forming it with others.
     pub fn is_sole_founder(&self, cluster_token: &str) -> bool {
         self.founded_alone && self.cluster.has_token(token_hash(cluster_token))
     }
@@ -101,7 +102,8 @@ impl IdentityStore {
         &self.members
     }
 
-    /// Sets the identity once the cluster is known. Must precede the first handshake for that cluster.
+    /// Sets the identity once the cluster is known. Must precede the first handshake for that
+    /// cluster.
     pub(crate) fn attach(&self, identity: Identity<RealDisk>, catching_up: bool) {
         self.set_catching_up(catching_up);
         *self.start.lock().unwrap_or_else(PoisonError::into_inner) = identity.start();
@@ -132,7 +134,8 @@ impl IdentityStore {
         *self.start.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Decides whether to accept a connection with `peer`, and records a member's identity in `PEERS`.
+    /// Decides whether to accept a connection with `peer`, and records a member's identity in
+    /// `PEERS`.
     pub(super) fn check(
         &self,
         peer: NodeId,
@@ -144,18 +147,26 @@ impl IdentityStore {
         }
         let dialed = direction == Direction::Outbound;
         let admitted = self.with_identity(|identity| {
-            // An impostor could claim the id of a future member. So an identity is first recorded when this
-            // node dials a member, at an address from the log or the configuration.
-            if !(dialed && self.members.contains(peer)) && identity.known_incarnation(peer).is_none() {
+            // An impostor could claim the id of a future member. So an identity is first recorded
+            // when this node dials a member, at an address from the log or the configuration.
+            if !(dialed && self.members.contains(peer))
+                && identity.known_incarnation(peer).is_none()
+            {
                 return Ok(());
             }
             let StorageIdentity { incarnation, start, rolled_back } = claimed;
             let claim = PeerIdentity { incarnation, start, rolled_back };
-            if dialed { identity.admit_outbound(peer, claim) } else { identity.admit_inbound(peer, claim) }
+            if dialed {
+                identity.admit_outbound(peer, claim)
+            } else {
+                identity.admit_inbound(peer, claim)
+            }
         });
         match admitted {
             Ok(()) => Ok(()),
-            Err(LogError::IncarnationMismatch { known, .. }) => Err(PeerError::OtherIncarnation { known }),
+            Err(LogError::IncarnationMismatch { known, .. }) => {
+                Err(PeerError::OtherIncarnation { known })
+            }
             Err(LogError::RetiredIncarnation { .. }) => Err(PeerError::RetiredIncarnation),
             Err(LogError::StaleStart { known, .. }) => Err(PeerError::StaleStart { known }),
             Err(error) => Err(PeerError::CheckFailed(error.to_string())),
@@ -165,9 +176,11 @@ impl IdentityStore {
     /// Durably raises this node's start number above `known`, the number that a peer remembers.
     pub(crate) fn raise_start_number(&self, known: u64) -> io::Result<()> {
         let random = getrandom::u64().map_err(random_error)?;
-        let start = self
-            .with_identity(|identity| identity.raise_start_above(known, random).map(|()| identity.start()));
-        *self.start.lock().unwrap_or_else(PoisonError::into_inner) = start.map_err(io::Error::other)?;
+        let start = self.with_identity(|identity| {
+            identity.raise_start_above(known, random).map(|()| identity.start())
+        });
+        *self.start.lock().unwrap_or_else(PoisonError::into_inner) =
+            start.map_err(io::Error::other)?;
         Ok(())
     }
 }
@@ -177,14 +190,16 @@ pub(crate) fn token_hash(token: &str) -> u128 {
     truncated_sha256(token.as_bytes())
 }
 
-/// Derives the incarnation (the random id of the data directory) to present to `peer`. Each peer sees a
-/// different value, so that it cannot use it to impersonate this node to another peer.
+/// Derives the incarnation (the random id of the data directory) to present to `peer`. Each peer
+/// sees a different value, so that it cannot use it to impersonate this node to another peer.
 pub(super) fn incarnation_for(incarnation: u128, peer: NodeId) -> u128 {
     truncated_sha256(&[&incarnation.to_le_bytes()[..], &peer.get().to_le_bytes()].concat())
 }
 
 fn truncated_sha256(bytes: &[u8]) -> u128 {
-    u128::from_le_bytes(*digest(&SHA256, bytes).as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+    u128::from_le_bytes(
+        *digest(&SHA256, bytes).as_ref().first_chunk().expect("SHA-256 has 32 bytes"),
+    )
 }
 
 /// Returns 128 random bits from the operating system.

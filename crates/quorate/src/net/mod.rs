@@ -1,5 +1,6 @@
-//! The node's side of the peer network: where the peers are ([`address_book`]), the connections to them
-//! ([`peers`]), and who may connect ([`identity`]). This file connects them to `quorate-transport`.
+//! The node's side of the peer network: where the peers are ([`address_book`]), the connections to
+//! them ([`peers`]), and who may connect ([`identity`]). This file connects them to
+//! `quorate-transport`.
 
 pub(crate) mod address_book;
 pub(crate) mod identity;
@@ -12,7 +13,8 @@ use quorate_raft::types::{ClusterId, GroupId};
 use quorate_replica::input::Input;
 use quorate_replica::wire;
 use quorate_transport::{
-    Endpoint, Inbound, Lane, Link, LinkEvent, Listener, ListenerHandle, SharedBootstrap, TransportConfig,
+    Endpoint, Inbound, Lane, Link, LinkEvent, Listener, ListenerHandle, SharedBootstrap,
+    TransportConfig,
 };
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -35,7 +37,8 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// Starts accepting connections on the runtime `links`. Their messages and events go to `inbox`.
+    /// Starts accepting connections on the runtime `links`. Their messages and events go to
+    /// `inbox`.
     pub(crate) fn start(
         options: &NodeOptions,
         listener: Listener,
@@ -56,7 +59,16 @@ impl Network {
             Box::new(move |peer, lane, address, stop| {
                 let _runtime = links.enter();
                 let to_event = move |event| link_event(lane, &event, incarnation);
-                Link::start(Arc::clone(&endpoint), peer, lane, address, inbox.clone(), to_event, &tasks, stop)
+                Link::start(
+                    Arc::clone(&endpoint),
+                    peer,
+                    lane,
+                    address,
+                    inbox.clone(),
+                    to_event,
+                    &tasks,
+                    stop,
+                )
             })
         };
         let _runtime = links.enter();
@@ -115,13 +127,16 @@ fn endpoint(
         config,
         tls: options.tls.clone(),
         start: Arc::new(move || for_start.start()),
-        check_peer: Arc::new(move |peer, claimed, direction| for_check.check(peer, claimed, direction)),
+        check_peer: Arc::new(move |peer, claimed, direction| {
+            for_check.check(peer, claimed, direction)
+        }),
         is_member: Arc::new(move |peer| members.may_be_member(peer)),
     })
 }
 
-/// Converts a link event for the event loop. Connecting or disconnecting may lose messages, so the Raft
-/// core must probe the peer. The bulk lane needs no such care: lost chunks are requested again anyway.
+/// Converts a link event for the event loop. Connecting or disconnecting may lose messages, so the
+/// Raft core must probe the peer. The bulk lane needs no such care: lost chunks are requested again
+/// anyway.
 fn link_event(lane: Lane, event: &LinkEvent, mac_key: u128) -> Event {
     match *event {
         LinkEvent::Up { .. } | LinkEvent::Down { .. } | LinkEvent::Unreachable { .. }
@@ -132,7 +147,8 @@ fn link_event(lane: Lane, event: &LinkEvent, mac_key: u128) -> Event {
         LinkEvent::Up { peer, start, .. } => Event::Connected { peer, start },
         LinkEvent::Down { peer, .. } => Event::Input(Input::Dropped { peer }),
         LinkEvent::Unreachable { peer } => Event::Input(Input::ConnectionRefused { peer }),
-        // The peer claims to have seen a later start of this node. It could be lying, so check the MAC.
+        // The peer claims to have seen a later start of this node. It could be lying, so check the
+        // MAC.
         LinkEvent::StaleStart { peer, known } if known.is_signed_by(mac_key) => {
             Event::Input(Input::StaleStart { peer, known: known.number })
         }

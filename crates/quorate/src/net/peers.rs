@@ -59,7 +59,8 @@ impl KnownMembers {
         membership.members().contains(&node) || membership.voters.is_empty()
     }
 
-    /// Admits members, and unused ids: those may be new members that this node has not heard of yet.
+    /// Admits members, and unused ids: those may be new members that this node has not heard of
+    /// yet.
     pub(super) fn may_connect(&self, node: NodeId) -> bool {
         let membership = self.lock();
         membership.members().contains(&node) || membership.is_unused(node)
@@ -71,13 +72,17 @@ impl KnownMembers {
 pub(crate) enum SendFailure {
     /// The peer is not connected. The link notifies the event loop when it connects.
     Disconnected,
-    /// The queue is full or the message is too large. The Raft core must probe the peer to find out what to
-    /// resend.
+    /// The queue is full or the message is too large. The Raft core must probe the peer to find out
+    /// what to resend.
     Dropped,
 }
 
 impl Peers {
-    pub(super) fn new(connect: Box<Connect>, stop: CancellationToken, members: Arc<KnownMembers>) -> Peers {
+    pub(super) fn new(
+        connect: Box<Connect>,
+        stop: CancellationToken,
+        members: Arc<KnownMembers>,
+    ) -> Peers {
         Peers { links: RwLock::new(BTreeMap::new()), connect, stop, members }
     }
 
@@ -91,8 +96,9 @@ impl Peers {
 
     /// Opens links to the nodes in `peers`, and starts the grace period of all other links.
     ///
-    /// A link is reopened when its peer first appears as a member in the log. The earlier address came from
-    /// another peer and may have been false, and an identity is only recorded in a handshake with a member.
+    /// A link is reopened when its peer first appears as a member in the log. The earlier address
+    /// came from another peer and may have been false, and an identity is only recorded in a
+    /// handshake with a member.
     pub(crate) fn update(&self, membership: &Membership, peers: &BTreeMap<NodeId, String>) {
         self.members.lock().clone_from(membership);
         let mut links = self.write();
@@ -118,7 +124,14 @@ impl Peers {
         let stop = self.stop.child_token();
         let connect = |lane| (self.connect)(node, lane, address.to_owned(), stop.clone());
         let (messages, bulk) = (connect(Lane::Messages), connect(Lane::Bulk));
-        PeerLinks { messages, bulk, address: address.to_owned(), is_member, stop, unused_since: None }
+        PeerLinks {
+            messages,
+            bulk,
+            address: address.to_owned(),
+            is_member,
+            stop,
+            unused_since: None,
+        }
     }
 
     /// Repeats the handshake with every peer, without disturbing the links for Raft messages.
@@ -131,10 +144,15 @@ impl Peers {
 
     /// Closes the links whose grace period is over, and returns the ids of their peers.
     pub(crate) fn close_expired(&self) -> Vec<NodeId> {
-        let is_expired =
-            |peer: &PeerLinks| peer.unused_since.is_some_and(|since| since.elapsed() > REMOVAL_GRACE_PERIOD);
-        let expired: Vec<NodeId> =
-            self.read().iter().filter(|(_, peer)| is_expired(peer)).map(|(node, _)| *node).collect();
+        let is_expired = |peer: &PeerLinks| {
+            peer.unused_since.is_some_and(|since| since.elapsed() > REMOVAL_GRACE_PERIOD)
+        };
+        let expired: Vec<NodeId> = self
+            .read()
+            .iter()
+            .filter(|(_, peer)| is_expired(peer))
+            .map(|(node, _)| *node)
+            .collect();
         for node in &expired {
             if let Some(peer) = self.write().remove(node) {
                 peer.stop.cancel();
@@ -174,7 +192,11 @@ impl Peers {
 
     /// Returns the peers that have a link, except those in their grace period.
     pub(crate) fn ids(&self) -> Vec<NodeId> {
-        self.read().iter().filter(|(_, peer)| peer.unused_since.is_none()).map(|(node, _)| *node).collect()
+        self.read()
+            .iter()
+            .filter(|(_, peer)| peer.unused_since.is_none())
+            .map(|(node, _)| *node)
+            .collect()
     }
 
     pub(crate) fn status(&self, node: NodeId) -> Option<LinkStatus> {

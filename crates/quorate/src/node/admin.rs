@@ -11,8 +11,8 @@ use super::Node;
 use crate::runtime::event::Event;
 use crate::status::NodeStatus;
 
-/// How long `resign` waits, in election timeouts: two until a freshly started node may take over, and
-/// one for the transfer.
+/// How long `resign` waits, in election timeouts: two until a freshly started node may take over,
+/// and one for the transfer.
 const RESIGN_ELECTION_TIMEOUTS: u32 = 3;
 
 /// A node to add to the cluster. Pass it to [`Node::add_member`].
@@ -51,7 +51,13 @@ impl NewMember {
     /// Describes a node that replicates the log and serves requests, but neither votes nor counts
     /// towards a quorum.
     pub fn learner(address: impl Into<String>) -> NewMember {
-        NewMember { address: address.into(), voter: false, id: None, replaces: None, max_level: None }
+        NewMember {
+            address: address.into(),
+            voter: false,
+            id: None,
+            replaces: None,
+            max_level: None,
+        }
     }
 
     /// Sets [`id`](Self::id).
@@ -80,8 +86,8 @@ impl<S> Node<S> {
     ///
     /// # Errors
     ///
-    /// Fails if there is no other voter, or if it does not take over within an election timeout. The
-    /// old leader then carries on.
+    /// Fails if there is no other voter, or if it does not take over within an election timeout.
+    /// The old leader then carries on.
     ///
     /// # Examples
     ///
@@ -129,7 +135,8 @@ impl<S> Node<S> {
     }
 
     /// Tries to transfer leadership away if this node is the leader, so that stopping it does not
-    /// interrupt writes. [`stop`](Self::stop) calls this; call it yourself to drain requests in between.
+    /// interrupt writes. [`stop`](Self::stop) calls this; call it yourself to drain requests in
+    /// between.
     ///
     /// Returns within three election timeouts, and logs a failure instead of returning it.
     pub async fn resign(&self) {
@@ -142,7 +149,10 @@ impl<S> Node<S> {
             Ok(Ok(leader)) => tracing::info!(node, leader = leader.get(), "transferred leadership"),
             Ok(Err(error)) => tracing::info!(node, %error, "stopping while still the leader"),
             Err(_) => {
-                tracing::info!(node, "stopping while still the leader: no other node took over in time")
+                tracing::info!(
+                    node,
+                    "stopping while still the leader: no other node took over in time"
+                )
             }
         }
     }
@@ -154,8 +164,8 @@ impl<S> Node<S> {
     ///
     /// # Errors
     ///
-    /// Fails if the leader rejects the change or cannot be reached. If [`ClusterError::applied`] says that
-    /// the outcome is unknown, check the membership before you retry.
+    /// Fails if the leader rejects the change or cannot be reached. If [`ClusterError::applied`]
+    /// says that the outcome is unknown, check the membership before you retry.
     ///
     /// # Examples
     ///
@@ -192,8 +202,8 @@ impl<S> Node<S> {
         self.admin_request_for_id(request).await
     }
 
-    /// Marks a learner for promotion, and returns once that decision is committed. The learner becomes a
-    /// voter as soon as it has caught up.
+    /// Marks a learner for promotion, and returns once that decision is committed. The learner
+    /// becomes a voter as soon as it has caught up.
     ///
     /// # Errors
     ///
@@ -218,8 +228,8 @@ impl<S> Node<S> {
         self.admin_request(AdminRequest::Change(Change::Promote { node: id })).await.map(drop)
     }
 
-    /// Removes a node permanently; its id is never reused. A leader transfers leadership before it is
-    /// removed.
+    /// Removes a node permanently; its id is never reused. A leader transfers leadership before it
+    /// is removed.
     ///
     /// Returns once the removal is committed. The node can then be stopped and its data deleted.
     ///
@@ -248,13 +258,13 @@ impl<S> Node<S> {
         self.admin_request(AdminRequest::Change(Change::Remove { node: id })).await.map(drop)
     }
 
-    /// Suggests `address` (`host:port`) as the current peer address of the member `id`, for example from
-    /// service discovery. Use it when this node and that member have both moved, so that neither can
-    /// tell the other its [advertised](crate::NodeBuilder::advertise) address.
+    /// Suggests `address` (`host:port`) as the current peer address of the member `id`, for example
+    /// from service discovery. Use it when this node and that member have both moved, so that
+    /// neither can tell the other its [advertised](crate::NodeBuilder::advertise) address.
     ///
     /// Needs no leader. The hint is ignored if the member is connected, is listed in
-    /// [`NodeBuilder::peers`](crate::NodeBuilder::peers), or has announced its address since this node
-    /// started.
+    /// [`NodeBuilder::peers`](crate::NodeBuilder::peers), or has announced its address since this
+    /// node started.
     pub async fn suggest_address(&self, id: NodeId, address: impl Into<String>) {
         // A stopped node needs no addresses.
         let _ = self.inner.inbox.send(Event::AddressHint(id, address.into())).await;
@@ -267,10 +277,12 @@ impl<S> Node<S> {
 
     async fn admin_request(&self, request: AdminRequest) -> AdminResult {
         let (reply, response) = oneshot::channel();
-        self.inner.inbox.try_send(Event::Admin { request, reply }).map_err(|error| match error {
-            TrySendError::Full(_) => ClusterError::Overloaded,
-            TrySendError::Closed(_) => ClusterError::Stopped { sent: false },
-        })?;
+        self.inner.inbox.try_send(Event::Admin { request, reply }).map_err(
+            |error| match error {
+                TrySendError::Full(_) => ClusterError::Overloaded,
+                TrySendError::Closed(_) => ClusterError::Stopped { sent: false },
+            },
+        )?;
         response.await.unwrap_or(Err(ClusterError::Stopped { sent: true }))
     }
 }

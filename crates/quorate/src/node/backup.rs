@@ -1,4 +1,5 @@
-//! Online backups. A backup is a snapshot file (`docs/log-format.md`) that covers a linearizable read.
+//! Online backups. A backup is a snapshot file (`docs/log-format.md`) that covers a linearizable
+//! read.
 
 use std::sync::Arc;
 use std::{fmt, io};
@@ -79,11 +80,13 @@ impl<S: StateMachine> Node<S> {
     /// ```
     pub async fn backup(&self) -> Result<Backup, BackupError> {
         let source = &self.inner.backups;
-        let permit = Arc::clone(&source.permits).try_acquire_owned().map_err(|_| BackupError::InProgress)?;
+        let permit =
+            Arc::clone(&source.permits).try_acquire_owned().map_err(|_| BackupError::InProgress)?;
         let through = self.read_with_position(|_, position| position.applied.index).await?;
         self.ensure_snapshot(through).await?;
 
-        let cluster = self.cluster_id().expect("a node that has served a read belongs to a cluster");
+        let cluster =
+            self.cluster_id().expect("a node that has served a read belongs to a cluster");
         let options = SnapshotOptions { cluster, ..source.options };
         let (disk, inbox) = (source.disk.clone(), self.inner.inbox.clone());
         let opened = tokio::task::spawn_blocking(move || open_latest(&disk, &options)).await;

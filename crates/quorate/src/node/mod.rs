@@ -1,7 +1,7 @@
 //! [`Node`], the handle through which an application uses a running node.
 //!
-//! This file has the status and lifecycle methods. The others are in [`propose`], [`read`], [`admin`]
-//! and [`backup`].
+//! This file has the status and lifecycle methods. The others are in [`propose`], [`read`],
+//! [`admin`] and [`backup`].
 
 mod admin;
 mod backup;
@@ -90,8 +90,8 @@ impl Drop for Inner {
 }
 
 impl<S: StateMachine> Node<S> {
-    /// Returns a builder for a node that keeps its log and snapshots in `data_dir`. The directory is
-    /// created if it does not exist.
+    /// Returns a builder for a node that keeps its log and snapshots in `data_dir`. The directory
+    /// is created if it does not exist.
     ///
     /// See [`NodeBuilder`] for an example.
     pub fn builder(data_dir: impl Into<PathBuf>) -> NodeBuilder<S> {
@@ -119,8 +119,9 @@ impl<S> Node<S> {
 
     /// Returns the status of this node.
     ///
-    /// The node publishes its status immediately after a change of role or membership, and otherwise
-    /// every 20 to 100 ms, so the indices may lag slightly behind a call that has just returned.
+    /// The node publishes its status immediately after a change of role or membership, and
+    /// otherwise every 20 to 100 ms, so the indices may lag slightly behind a call that has just
+    /// returned.
     ///
     /// # Examples
     ///
@@ -140,8 +141,8 @@ impl<S> Node<S> {
         self.inspect(NodeStatus::clone)
     }
 
-    /// Calls `f` with the status, without cloning it. The node cannot publish a new status meanwhile,
-    /// so `f` must be quick.
+    /// Calls `f` with the status, without cloning it. The node cannot publish a new status
+    /// meanwhile, so `f` must be quick.
     ///
     /// # Examples
     ///
@@ -308,7 +309,8 @@ impl<S> Node<S> {
         self.inner.counters.snapshot()
     }
 
-    /// Adds the node's metrics to a `prometheus-client` registry. Their names start with `quorate_`.
+    /// Adds the node's metrics to a `prometheus-client` registry. Their names start with
+    /// `quorate_`.
     ///
     /// # Examples
     ///
@@ -328,8 +330,10 @@ impl<S> Node<S> {
     /// # }
     /// ```
     pub fn register_metrics(&self, registry: &mut Registry) {
-        let exporter =
-            Exporter { counters: Arc::clone(&self.inner.counters), published: self.inner.published.clone() };
+        let exporter = Exporter {
+            counters: Arc::clone(&self.inner.counters),
+            published: self.inner.published.clone(),
+        };
         registry.register_collector(Box::new(exporter));
     }
 
@@ -365,8 +369,8 @@ impl<S> Node<S> {
     ///
     /// # Errors
     ///
-    /// Returns the cause if the node had already failed, or fails while stopping. It is stopped either
-    /// way.
+    /// Returns the cause if the node had already failed, or fails while stopping. It is stopped
+    /// either way.
     ///
     /// # Examples
     ///
@@ -389,8 +393,8 @@ impl<S> Node<S> {
     /// Stops the node without transferring leadership first. Use this when the whole cluster is
     /// shutting down.
     ///
-    /// The node finishes the disk writes in progress and fails all waiting calls. When this returns,
-    /// the data directory is unlocked.
+    /// The node finishes the disk writes in progress and fails all waiting calls. When this
+    /// returns, the data directory is unlocked.
     ///
     /// # Errors
     ///

@@ -24,7 +24,8 @@ const INITIAL_COMMAND_CAPACITY: usize = 320;
 ///
 /// # Examples
 ///
-/// A request id makes it safe to retry a proposal whose outcome is unknown, even through another node:
+/// A request id makes it safe to retry a proposal whose outcome is unknown, even through another
+/// node:
 ///
 /// ```
 /// use quorate::{Proposal, RequestId};
@@ -48,23 +49,23 @@ const INITIAL_COMMAND_CAPACITY: usize = 320;
 pub struct Proposal<C> {
     /// The command for the state machine.
     pub command: C,
-    /// Identifies the request, so that the command is applied once however often the caller retries.
-    /// Without an id, only the node's own retries are deduplicated.
+    /// Identifies the request, so that the command is applied once however often the caller
+    /// retries. Without an id, only the node's own retries are deduplicated.
     pub request_id: Option<RequestId>,
     /// How long to wait for the reply, capped at
     /// [`Config::proposal_timeout`](crate::Config::proposal_timeout).
     ///
-    /// Prefer this to wrapping the call in a timeout of your own: if the proposal never left the node,
-    /// the error says that it was definitely not applied.
+    /// Prefer this to wrapping the call in a timeout of your own: if the proposal never left the
+    /// node, the error says that it was definitely not applied.
     pub timeout: Option<Duration>,
     /// For a retry with an idempotency key, the time since the first attempt.
     ///
-    /// The cluster evicts old keys. It rejects a request that is old enough for its key to have been
-    /// evicted, rather than risk applying it twice. If `age` is left at zero, retries are safe for 30
-    /// seconds.
+    /// The cluster evicts old keys. It rejects a request that is old enough for its key to have
+    /// been evicted, rather than risk applying it twice. If `age` is left at zero, retries are safe
+    /// for 30 seconds.
     pub age: Duration,
-    /// The authenticated caller. Each principal gets a fair share of the idempotency key table. A retry
-    /// must use the same principal.
+    /// The authenticated caller. Each principal gets a fair share of the idempotency key table. A
+    /// retry must use the same principal.
     pub principal: PrincipalId,
     /// The caller's name, which `apply` receives as [`Context::actor`](crate::Context::actor).
     pub actor: Option<String>,
@@ -168,8 +169,9 @@ impl<R: Codec> Future for Pending<R> {
         Pin::new(&mut self.response).poll(context).map(|response| {
             // The sender is only dropped when the node stops.
             let response = response.map_err(|_| ProposeError::Stopped { sent: true })?;
-            let reply = R::decode(&response.outcome?)
-                .map_err(|error| ProposeError::ReplyMalformed(format!("cannot decode it: {error}")))?;
+            let reply = R::decode(&response.outcome?).map_err(|error| {
+                ProposeError::ReplyMalformed(format!("cannot decode it: {error}"))
+            })?;
             Ok(Proposed { reply, steps: response.trace })
         })
     }
@@ -177,10 +179,11 @@ impl<R: Codec> Future for Pending<R> {
 
 /// # Proposals
 impl<S: StateMachine> Node<S> {
-    /// Proposes a command, and returns its reply once it is durable on a quorum and has been applied.
+    /// Proposes a command, and returns its reply once it is durable on a quorum and has been
+    /// applied.
     ///
-    /// The node retries across leader changes, and the command is applied at most once. To make your
-    /// own retries safe too, use [`propose_with`](Self::propose_with) and a request id.
+    /// The node retries across leader changes, and the command is applied at most once. To make
+    /// your own retries safe too, use [`propose_with`](Self::propose_with) and a request id.
     ///
     /// # Errors
     ///
@@ -245,8 +248,8 @@ impl<S: StateMachine> Node<S> {
     ///
     /// # Errors
     ///
-    /// Fails if the command is invalid or too large, or the node is overloaded or stopped. The command
-    /// is then never applied.
+    /// Fails if the command is invalid or too large, or the node is overloaded or stopped. The
+    /// command is then never applied.
     ///
     /// # Examples
     ///
@@ -268,9 +271,21 @@ impl<S: StateMachine> Node<S> {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn submit(&self, proposal: Proposal<S::Command>) -> Result<Pending<S::Reply>, ProposeError> {
-        let Proposal { command, request_id, timeout, age, principal, actor, trace, baggage, explain } =
-            proposal;
+    pub fn submit(
+        &self,
+        proposal: Proposal<S::Command>,
+    ) -> Result<Pending<S::Reply>, ProposeError> {
+        let Proposal {
+            command,
+            request_id,
+            timeout,
+            age,
+            principal,
+            actor,
+            trace,
+            baggage,
+            explain,
+        } = proposal;
         S::check(&command).map_err(|error| ProposeError::Malformed(error.to_string()))?;
         let mut body = Vec::with_capacity(INITIAL_COMMAND_CAPACITY);
         command.encode(&mut body);
@@ -297,14 +312,14 @@ impl<S: StateMachine> Node<S> {
 
     /// Opens a client session. Opening a session that is already open has no effect.
     ///
-    /// Within a session, requests are deduplicated by sequence number, and each reply is kept until the
-    /// client acknowledges it. Choose `id` at random.
+    /// Within a session, requests are deduplicated by sequence number, and each reply is kept until
+    /// the client acknowledges it. Choose `id` at random.
     ///
     /// # Errors
     ///
-    /// Same as [`propose`](Self::propose). [`ProposeError::RequestIdExpired`] means that the cluster has
-    /// expired an earlier session with this id, and no longer knows which of its requests were applied.
-    /// Use a new id.
+    /// Same as [`propose`](Self::propose). [`ProposeError::RequestIdExpired`] means that the
+    /// cluster has expired an earlier session with this id, and no longer knows which of its
+    /// requests were applied. Use a new id.
     ///
     /// # Examples
     ///
@@ -336,7 +351,11 @@ impl<S: StateMachine> Node<S> {
     /// # Errors
     ///
     /// Same as [`open_session`](Self::open_session).
-    pub async fn open_session_for(&self, id: u128, principal: PrincipalId) -> Result<(), ProposeError> {
+    pub async fn open_session_for(
+        &self,
+        id: u128,
+        principal: PrincipalId,
+    ) -> Result<(), ProposeError> {
         let command = CommandEnvelope {
             kind: CommandKind::OpenSession,
             request_id: Some(RequestId::Session { session: id, sequence: 0, acknowledged: 0 }),

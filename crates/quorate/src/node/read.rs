@@ -23,11 +23,11 @@ pub struct Stale<T> {
     pub value: T,
     /// The last entry that this node had applied, or [`EntryId::ZERO`].
     pub applied: EntryId,
-    /// The timestamp of that entry, in milliseconds since the Unix epoch. An idle cluster appends no
-    /// entries, so an old timestamp does not imply old data.
+    /// The timestamp of that entry, in milliseconds since the Unix epoch. An idle cluster appends
+    /// no entries, so an old timestamp does not imply old data.
     pub timestamp_ms: u64,
-    /// The time since this node last heard from the leader (on the leader, from a quorum), or `None` if
-    /// it knows no leader.
+    /// The time since this node last heard from the leader (on the leader, from a quorum), or
+    /// `None` if it knows no leader.
     ///
     /// This only estimates the age of the data: entries committed before that contact may not have
     /// arrived yet.
@@ -36,8 +36,8 @@ pub struct Stale<T> {
 
 /// # Reads
 impl<S: StateMachine> Node<S> {
-    /// Reads the state linearizably: `f` sees every proposal that completed, on any node, before this
-    /// call.
+    /// Reads the state linearizably: `f` sees every proposal that completed, on any node, before
+    /// this call.
     ///
     /// `f` runs on the thread that applies commands and delays them, so keep it short.
     ///
@@ -75,9 +75,9 @@ impl<S: StateMachine> Node<S> {
     /// Like [`read`](Self::read), but also passes the timestamp that the leader would give to a new
     /// entry, in milliseconds since the Unix epoch.
     ///
-    /// This time advances while the cluster is idle, so `f` can tell whether a deadline has passed even
-    /// if its timer has not fired yet. It is never earlier than the timestamp of an applied entry, but
-    /// after a leader change it may be earlier than in a previous read.
+    /// This time advances while the cluster is idle, so `f` can tell whether a deadline has passed
+    /// even if its timer has not fired yet. It is never earlier than the timestamp of an applied
+    /// entry, but after a leader change it may be earlier than in a previous read.
     ///
     /// # Errors
     ///

@@ -17,7 +17,8 @@ pub enum RecoveryRefusal {
     /// The survey is empty.
     #[error("no data directories were given")]
     NoDirectories,
-    /// A directory cannot be read. [`Survivor::data`](super::Survivor::data) has the underlying error.
+    /// A directory cannot be read. [`Survivor::data`](super::Survivor::data) has the underlying
+    /// error.
     #[error("cannot use {}: {message}", .directory.display())]
     Unreadable {
         /// The path of the directory.
@@ -84,7 +85,8 @@ pub enum RecoveryRefusal {
 pub enum DataLoss {
     /// The missing voters are not a quorum, so a surviving node has every acknowledged write.
     None,
-    /// The missing voters are a quorum, so they may have committed writes that no surviving node has.
+    /// The missing voters are a quorum, so they may have committed writes that no surviving node
+    /// has.
     Possible {
         /// The voters without an intact directory.
         missing: BTreeSet<NodeId>,
@@ -114,7 +116,10 @@ impl Survey {
             let found = match &survivor.data {
                 Ok(data) => data.cluster,
                 Err(error) => {
-                    return Err(RecoveryRefusal::Unreadable { directory, message: error.to_string() });
+                    return Err(RecoveryRefusal::Unreadable {
+                        directory,
+                        message: error.to_string(),
+                    });
                 }
             };
             let expected = *first_cluster.get_or_insert(found);
@@ -133,13 +138,17 @@ impl Survey {
         check_quorum_is_lost(&self.summaries())?;
         for survivor in self.survivors() {
             if let Some(damage) = survivor.data.as_ref().ok().and_then(NodeData::damage) {
-                return Err(RecoveryRefusal::Damaged { directory: survivor.directory.clone(), damage });
+                return Err(RecoveryRefusal::Damaged {
+                    directory: survivor.directory.clone(),
+                    damage,
+                });
             }
         }
         Ok(())
     }
 
-    /// Returns whether a recovery may lose acknowledged writes. Unreadable directories count as missing.
+    /// Returns whether a recovery may lose acknowledged writes. Unreadable directories count as
+    /// missing.
     pub fn data_loss(&self) -> DataLoss {
         data_loss(&self.summaries())
     }
@@ -155,8 +164,9 @@ impl Survey {
     }
 }
 
-/// Checks that the survivors are distinct members, and that none of them could win an election. Each is judged by its own
-/// latest membership, because those can differ during a membership change.
+/// Checks that the survivors are distinct members, and that none of them could win an election.
+/// Each is judged by its own latest membership, because those can differ during a membership
+/// change.
 fn check_quorum_is_lost(survivors: &[SurvivorSummary]) -> Result<(), RecoveryRefusal> {
     let mut seen = BTreeSet::new();
     for survivor in survivors {
@@ -167,12 +177,16 @@ fn check_quorum_is_lost(survivors: &[SurvivorSummary]) -> Result<(), RecoveryRef
             return Err(RecoveryRefusal::DuplicateNode(survivor.node));
         }
     }
-    for candidate in
-        survivors.iter().filter(|survivor| survivor.intact && survivor.membership.is_voter(survivor.node))
+    for candidate in survivors
+        .iter()
+        .filter(|survivor| survivor.intact && survivor.membership.is_voter(survivor.node))
     {
-        let votes =
-            survivors.iter().filter(|survivor| survivor.last <= candidate.last).map(|survivor| survivor.node);
-        let voters: BTreeSet<NodeId> = votes.filter(|node| candidate.membership.is_voter(*node)).collect();
+        let votes = survivors
+            .iter()
+            .filter(|survivor| survivor.last <= candidate.last)
+            .map(|survivor| survivor.node);
+        let voters: BTreeSet<NodeId> =
+            votes.filter(|node| candidate.membership.is_voter(*node)).collect();
         if has_quorum(&candidate.membership, |node| voters.contains(&node)) {
             return Err(RecoveryRefusal::QuorumAvailable { leader: candidate.node, voters });
         }
@@ -180,8 +194,8 @@ fn check_quorum_is_lost(survivors: &[SurvivorSummary]) -> Result<(), RecoveryRef
     Ok(())
 }
 
-/// Every acknowledged write is on a quorum. So unless the missing voters are a quorum, some survivor has it, and then so does
-/// the most up-to-date surviving log (thesis, section 3.6.3).
+/// Every acknowledged write is on a quorum. So unless the missing voters are a quorum, some
+/// survivor has it, and then so does the most up-to-date surviving log (thesis, section 3.6.3).
 fn data_loss(survivors: &[SurvivorSummary]) -> DataLoss {
     let intact: BTreeSet<NodeId> =
         survivors.iter().filter(|survivor| survivor.intact).map(|survivor| survivor.node).collect();
@@ -240,10 +254,14 @@ mod tests {
         ids.iter().copied().map(NodeId::new).collect()
     }
 
-    /// Describes a surviving node for a test: its last entry, the voters that it knows, and the outgoing voters of a joint membership.
+    /// Describes a surviving node for a test: its last entry, the voters that it knows, and the
+    /// outgoing voters of a joint membership.
     fn survivor(node: u64, last: (u64, u64), voters: &[u64], outgoing: &[u64]) -> SurvivorSummary {
-        let membership =
-            Membership { voters: set(voters), voters_outgoing: set(outgoing), ..Membership::default() };
+        let membership = Membership {
+            voters: set(voters),
+            voters_outgoing: set(outgoing),
+            ..Membership::default()
+        };
         SurvivorSummary {
             node: NodeId::new(node),
             last: EntryId::new(last.0, last.1),
@@ -252,8 +270,9 @@ mod tests {
         }
     }
 
-    /// Asserts that the surviving nodes can elect `leader` (0 for none). Also checks the warning about possible data loss: it must name the
-    /// voters in `missing`. An empty list means no warning.
+    /// Asserts that the surviving nodes can elect `leader` (0 for none). Also checks the warning
+    /// about possible data loss: it must name the voters in `missing`. An empty list means no
+    /// warning.
     fn check(survivors: &[SurvivorSummary], leader: u64, missing: &[u64]) {
         let found = match check_quorum_is_lost(survivors) {
             Err(RecoveryRefusal::QuorumAvailable { leader, .. }) => leader.get(),
@@ -290,9 +309,14 @@ mod tests {
         let joint = |node, last| survivor(node, last, &[1, 4, 5], &[1, 2, 3]);
         check(&[joint(1, (3, 9)), joint(4, (3, 9))], 0, &[]);
         check(&[joint(1, (3, 9)), joint(4, (3, 9)), joint(2, (3, 9))], 1, &[]);
-        // Only node 1 has the membership change in its log. Nodes 2 and 3 still use the old membership, in which they are a quorum.
+        // Only node 1 has the membership change in its log. Nodes 2 and 3 still use the old
+        // membership, in which they are a quorum.
         check(
-            &[joint(1, (3, 9)), survivor(2, (3, 8), &[1, 2, 3], &[]), survivor(3, (3, 8), &[1, 2, 3], &[])],
+            &[
+                joint(1, (3, 9)),
+                survivor(2, (3, 8), &[1, 2, 3], &[]),
+                survivor(3, (3, 8), &[1, 2, 3], &[]),
+            ],
             2,
             &[],
         );

@@ -1,12 +1,15 @@
-//! Disaster recovery: create a new cluster from a backup, or from the nodes that survived the loss of a quorum.
+//! Disaster recovery: create a new cluster from a backup, or from the nodes that survived the loss
+//! of a quorum.
 //!
 //! - [`restore`] creates a cluster from a file written by [`Node::backup`](crate::Node::backup).
-//! - [`Survey`] inspects the data directories of the surviving nodes, and [`Survey::recover`] creates a cluster
-//!   from the best one. Raft has no safe answer to a lost quorum (thesis, section 4.3), so acknowledged writes may
-//!   be lost and an operator has to decide. See `docs/lost-quorum.md`.
+//! - [`Survey`] inspects the data directories of the surviving nodes, and [`Survey::recover`]
+//!   creates a cluster from the best one. Raft has no safe answer to a lost quorum (thesis, section
+//!   4.3), so acknowledged writes may be lost and an operator has to decide. See
+//!   `docs/lost-quorum.md`.
 //!
-//! Either way, the new cluster has a single member and a new id, so nodes of the old cluster can never connect to
-//! it. Start that member, then grow the cluster with [`Node::add_member`](crate::Node::add_member).
+//! Either way, the new cluster has a single member and a new id, so nodes of the old cluster can
+//! never connect to it. Start that member, then grow the cluster with
+//! [`Node::add_member`](crate::Node::add_member).
 //!
 //! The functions in this module block.
 
@@ -36,8 +39,8 @@ pub struct Recovered {
     pub token: String,
     /// The id of the only member.
     pub node: NodeId,
-    /// The last entry of the new log, which holds the new membership. `None` if this call only completed an
-    /// earlier, interrupted recovery.
+    /// The last entry of the new log, which holds the new membership. `None` if this call only
+    /// completed an earlier, interrupted recovery.
     pub last: Option<EntryId>,
     /// The new data directory.
     pub directory: PathBuf,

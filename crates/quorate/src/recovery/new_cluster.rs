@@ -1,5 +1,5 @@
-//! What a restore and a recovery have in common: the identity and first entry of the new cluster, and writing its
-//! data directory atomically.
+//! What a restore and a recovery have in common: the identity and first entry of the new cluster,
+//! and writing its data directory atomically.
 
 use std::fs::{self, File};
 use std::io;
@@ -28,7 +28,8 @@ pub(super) struct LastEntry {
     pub(super) uptime_ms: u64,
 }
 
-/// The new data directory. It is written under a temporary name next to `path`, so that renaming it is atomic.
+/// The new data directory. It is written under a temporary name next to `path`, so that renaming it
+/// is atomic.
 pub(super) struct Destination<'a> {
     pub(super) path: &'a Path,
     pub(super) staging: PathBuf,
@@ -58,8 +59,12 @@ impl Destination<'_> {
             return Ok(());
         }
         let entries = fs::read_dir(staging).map_err(system("read", staging))?;
-        if entries.flatten().any(|entry| !STAGED_FILES.iter().any(|name| entry.file_name() == *name)) {
-            let reason = "is needed as a temporary directory, but contains unrelated files: move it away";
+        if entries
+            .flatten()
+            .any(|entry| !STAGED_FILES.iter().any(|name| entry.file_name() == *name))
+        {
+            let reason =
+                "is needed as a temporary directory, but contains unrelated files: move it away";
             return Err(invalid(staging, reason));
         }
         fs::remove_dir_all(staging).map_err(system("remove", staging))
@@ -73,8 +78,9 @@ impl Destination<'_> {
         File::open(parent).and_then(|parent| parent.sync_all()).map_err(system("sync", parent))
     }
 
-    /// Generates a new cluster whose only member is `node`, and whose first entry directly follows `last`. Returns its
-    /// identity, in the form of a tombstone for the old cluster, and the plan for its data directory.
+    /// Generates a new cluster whose only member is `node`, and whose first entry directly follows
+    /// `last`. Returns its identity, in the form of a tombstone for the old cluster, and the plan
+    /// for its data directory.
     pub(super) fn plan(
         &self,
         node: NodeId,
@@ -84,7 +90,8 @@ impl Destination<'_> {
         let random = || random_u128().map_err(system("generate an id for", self.path));
         let token = format!("recovered-{:032x}", random()?);
         let cluster = ClusterId::new(token_hash(&token), random()?);
-        // Not the highest term that the old cluster has seen: a hostile member may have raised that to the maximum.
+        // Not the highest term that the old cluster has seen: a hostile member may have raised that
+        // to the maximum.
         let term = last.id.term.next();
         let config = Config::default();
         let plan = BootstrapPlan {
@@ -111,8 +118,8 @@ impl Destination<'_> {
 
 /// Returns a membership in which `node` is the only voter.
 ///
-/// The other members of `old` may rejoin under the ids in their certificates, which is safe because the cluster id is
-/// new. No other id up to `max_used_id` is assigned again.
+/// The other members of `old` may rejoin under the ids in their certificates, which is safe because
+/// the cluster id is new. No other id up to `max_used_id` is assigned again.
 pub(super) fn sole_voter(node: NodeId, old: &Membership, max_used_id: u64) -> Membership {
     let mut membership = Membership::from_voters([node]);
     membership.max_used_id = max_used_id;

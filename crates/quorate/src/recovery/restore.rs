@@ -16,8 +16,8 @@ use super::{Recovered, RecoveryError};
 pub struct RestoreOptions {
     /// The id of the new cluster's only member. Defaults to the lowest voter id in the backup.
     pub node: Option<NodeId>,
-    /// The [`max_feature_level`](crate::StateMachine::max_feature_level) of the binary that will run the new cluster.
-    /// A backup that needs a higher level is rejected. Defaults to 1.
+    /// The [`max_feature_level`](crate::StateMachine::max_feature_level) of the binary that will
+    /// run the new cluster. A backup that needs a higher level is rejected. Defaults to 1.
     pub max_feature_level: u16,
 }
 
@@ -29,12 +29,13 @@ impl Default for RestoreOptions {
 
 /// Creates a new cluster from the file `backup`, in the directory `into`, which must not exist yet.
 ///
-/// Every checksum is verified while the data is copied. The members of the old cluster may later join under their old
-/// ids, in any order.
+/// Every checksum is verified while the data is copied. The members of the old cluster may later
+/// join under their old ids, in any order.
 ///
 /// # Errors
 ///
-/// Returns [`RecoveryError::Backup`] if the file cannot be used. A failure never leaves an incomplete `into` behind.
+/// Returns [`RecoveryError::Backup`] if the file cannot be used. A failure never leaves an
+/// incomplete `into` behind.
 ///
 /// # Examples
 ///
@@ -76,14 +77,17 @@ pub fn restore(
     destination.prepare()?;
 
     let meta = backup.meta();
-    let node = options.node.or(meta.membership.voters.first().copied()).expect("a membership has a voter");
-    let last = LastEntry { id: meta.last, timestamp_ms: meta.timestamp_ms, uptime_ms: meta.uptime_ms };
-    // The addresses in the backup are dropped: they belong to the old nodes, which may still be running.
+    let node =
+        options.node.or(meta.membership.voters.first().copied()).expect("a membership has a voter");
+    let last =
+        LastEntry { id: meta.last, timestamp_ms: meta.timestamp_ms, uptime_ms: meta.uptime_ms };
+    // The addresses in the backup are dropped: they belong to the old nodes, which may still be
+    // running.
     let membership = sole_voter(node, &meta.membership, meta.membership.highest_id());
     let (tombstone, plan) = destination.plan(node, last, membership)?;
 
-    let written =
-        RealDisk::open(&destination.staging).and_then(|disk| bootstrap_from_backup(backup, &disk, &plan));
+    let written = RealDisk::open(&destination.staging)
+        .and_then(|disk| bootstrap_from_backup(backup, &disk, &plan));
     if let Err(source) = written {
         // If the cleanup fails too, the next attempt repeats it.
         let _ = destination.remove_staging();

@@ -10,13 +10,15 @@ use quorate_raft::level::Level;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term};
 use quorate_wal::{
-    DataDir, Log, LogError, LogOptions, Overlay, Owner, RealDisk, Tombstone, bootstrap_from_log, owner_of,
+    DataDir, Log, LogError, LogOptions, Overlay, Owner, RealDisk, Tombstone, bootstrap_from_log,
+    owner_of,
 };
 
 use super::new_cluster::{Destination, LastEntry, invalid, sole_voter};
 use super::{Recovered, RecoveryError, RecoveryRefusal};
 
-/// The data directories of the nodes that survived the loss of a quorum. They stay locked until this value is dropped.
+/// The data directories of the nodes that survived the loss of a quorum. They stay locked until
+/// this value is dropped.
 ///
 /// # Examples
 ///
@@ -95,12 +97,16 @@ pub enum Damage {
 }
 
 impl Survey {
-    /// Locks and reads the data directories of stopped nodes, without changing them. A directory that cannot be read is
-    /// reported in [`Survivor::data`].
+    /// Locks and reads the data directories of stopped nodes, without changing them. A directory
+    /// that cannot be read is reported in [`Survivor::data`].
     ///
-    /// `max_feature_level` is the [`max_feature_level`](crate::StateMachine::max_feature_level) of the binary that will
-    /// run the new cluster. A directory that needs a higher level counts as unreadable.
-    pub fn open(directories: impl IntoIterator<Item = impl AsRef<Path>>, max_feature_level: u16) -> Survey {
+    /// `max_feature_level` is the [`max_feature_level`](crate::StateMachine::max_feature_level) of
+    /// the binary that will run the new cluster. A directory that needs a higher level counts as
+    /// unreadable.
+    pub fn open(
+        directories: impl IntoIterator<Item = impl AsRef<Path>>,
+        max_feature_level: u16,
+    ) -> Survey {
         let max_level = Level::supported_with(max_feature_level);
         let survivors = directories.into_iter().map(|directory| {
             let directory = directory.as_ref();
@@ -114,24 +120,28 @@ impl Survey {
         &self.survivors
     }
 
-    /// Returns the intact directory with the most up-to-date log, by the term and then the index of its last entry.
+    /// Returns the intact directory with the most up-to-date log, by the term and then the index of
+    /// its last entry.
     pub fn best(&self) -> Option<&NodeData> {
         let intact = self.readable().filter(|data| data.damage().is_none());
         intact.max_by_key(|data| (data.last(), Reverse(data.node)))
     }
 
-    /// Returns the tombstone that an earlier, possibly unfinished, recovery left in any of the directories.
+    /// Returns the tombstone that an earlier, possibly unfinished, recovery left in any of the
+    /// directories.
     pub fn tombstone(&self) -> Option<&Tombstone> {
         self.readable().find_map(|data| data.tombstone.as_ref())
     }
 
-    /// Creates a new cluster from the [best](Self::best) directory, in the directory `into`, which must not exist yet.
+    /// Creates a new cluster from the [best](Self::best) directory, in the directory `into`, which
+    /// must not exist yet.
     ///
     /// `old_cluster` is the id of the cluster to abandon; passing it confirms that you accept the
-    /// [data loss](Self::data_loss). The old directories keep their data, but get a tombstone so that no node can start
-    /// from them again.
+    /// [data loss](Self::data_loss). The old directories keep their data, but get a tombstone so
+    /// that no node can start from them again.
     ///
-    /// The call is idempotent: repeat it with the same arguments to complete an interrupted recovery.
+    /// The call is idempotent: repeat it with the same arguments to complete an interrupted
+    /// recovery.
     ///
     /// # Errors
     ///
@@ -146,12 +156,14 @@ impl Survey {
         if best.cluster != old_cluster {
             return Err(RecoveryRefusal::WrongClusterId { actual: best.cluster }.into());
         }
-        // There are three durable steps: write the staging directory, write the tombstones, and rename. After a crash, the
-        // next call starts over unless it finds a tombstone.
+        // There are three durable steps: write the staging directory, write the tombstones, and
+        // rename. After a crash, the next call starts over unless it finds a tombstone.
         let destination = Destination::new(into.as_ref())?;
         let (tombstone, last) = match self.tombstone() {
             Some(tombstone) => (tombstone.clone(), None),
-            None => self.stage(best, &destination).map(|(tombstone, last)| (tombstone, Some(last)))?,
+            None => {
+                self.stage(best, &destination).map(|(tombstone, last)| (tombstone, Some(last)))?
+            }
         };
         self.finish(&destination, &tombstone)?;
         Ok(destination.into_recovered(tombstone, last))
@@ -164,17 +176,24 @@ impl Survey {
     ) -> Result<(Tombstone, EntryId), RecoveryError> {
         destination.prepare()?;
         let mut membership = sole_voter(best.node, &best.membership, self.max_used_id());
-        membership
-            .addresses
-            .extend(best.membership.addresses.get(&best.node).map(|address| (best.node, address.clone())));
+        membership.addresses.extend(
+            best.membership.addresses.get(&best.node).map(|address| (best.node, address.clone())),
+        );
         let (tombstone, plan) = destination.plan(best.node, best.last, membership)?;
         RealDisk::open(&destination.staging)
             .and_then(|disk| bootstrap_from_log(&best.log, &best.stored, &disk, &plan))
-            .map_err(|source| RecoveryError::Data { directory: destination.staging.clone(), source })?;
+            .map_err(|source| RecoveryError::Data {
+                directory: destination.staging.clone(),
+                source,
+            })?;
         Ok((tombstone, plan.entry.id))
     }
 
-    fn finish(&self, destination: &Destination<'_>, tombstone: &Tombstone) -> Result<(), RecoveryError> {
+    fn finish(
+        &self,
+        destination: &Destination<'_>,
+        tombstone: &Tombstone,
+    ) -> Result<(), RecoveryError> {
         let owner = Owner { cluster: tombstone.cluster, node: tombstone.founder };
         let holds_new_cluster = |directory: &Path| {
             directory.is_dir()
@@ -205,7 +224,11 @@ impl Survey {
     fn max_used_id(&self) -> u64 {
         let memberships = self.readable().flat_map(|data| &data.stored.memberships);
         let own_ids = self.readable().map(|data| data.node.get());
-        memberships.map(|(_, membership)| membership.highest_id()).chain(own_ids).max().unwrap_or_default()
+        memberships
+            .map(|(_, membership)| membership.highest_id())
+            .chain(own_ids)
+            .max()
+            .unwrap_or_default()
     }
 }
 
@@ -231,7 +254,11 @@ impl NodeData {
             return Some(Damage::Snapshot { last });
         }
         let damaged = &self.stored.damaged;
-        Some(Damage::Entries { count: damaged.len(), first: *damaged.first()?, last: *damaged.last()? })
+        Some(Damage::Entries {
+            count: damaged.len(),
+            first: *damaged.first()?,
+            last: *damaged.last()?,
+        })
     }
 
     /// Opens a directory as a starting node would, but keeps all changes in memory.
@@ -245,13 +272,18 @@ impl NodeData {
             return Err(missing("no such directory"));
         }
         let disk = RealDisk::open(directory)?;
-        let Owner { cluster, node } = owner_of(&disk)?.ok_or_else(|| missing("not a data directory"))?;
+        let Owner { cluster, node } =
+            owner_of(&disk)?.ok_or_else(|| missing("not a data directory"))?;
         let dir = DataDir::open(Overlay::new(disk.clone()))?;
         let tombstone = Tombstone::read(&disk)?;
-        let (log, stored) =
-            Log::open(dir, LogOptions { allow_damage: true, max_level, ..LogOptions::new(cluster, None) })?;
-        let membership =
-            stored.memberships.last().map_or_else(Arc::default, |(_, membership)| Arc::clone(membership));
+        let (log, stored) = Log::open(
+            dir,
+            LogOptions { allow_damage: true, max_level, ..LogOptions::new(cluster, None) },
+        )?;
+        let membership = stored
+            .memberships
+            .last()
+            .map_or_else(Arc::default, |(_, membership)| Arc::clone(membership));
         let last = last_entry(&log, &stored)?;
         Ok(NodeData { cluster, node, membership, tombstone, last, log, stored, disk })
     }
@@ -273,8 +305,10 @@ fn last_entry(log: &Log<Overlay<RealDisk>>, stored: &Stored) -> Result<LastEntry
     if stored.last.index == Index(0) || !stored.damaged.is_empty() {
         return Ok(from_snapshot);
     }
-    let entries =
-        log.plan(stored.last.index, stored.last.index, 1).map(|plan| plan.read(log.disk())).transpose()?;
+    let entries = log
+        .plan(stored.last.index, stored.last.index, 1)
+        .map(|plan| plan.read(log.disk()))
+        .transpose()?;
     Ok(entries.as_ref().and_then(|entries| entries.last()).map_or(from_snapshot, from_entry))
 }
 
@@ -293,7 +327,9 @@ impl fmt::Debug for NodeData {
 impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Damage::Snapshot { last } => write!(f, "the snapshot of all entries up to {last} is lost"),
+            Damage::Snapshot { last } => {
+                write!(f, "the snapshot of all entries up to {last} is lost")
+            }
             Damage::Entries { count, first, last } => {
                 write!(f, "damaged entries: {count}, from {first} to {last}")
             }

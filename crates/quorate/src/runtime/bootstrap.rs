@@ -1,8 +1,8 @@
 //! The phase in which a node with an empty data directory finds or forms its cluster (ADR 37).
 //!
-//! The log cannot be created yet, because its checksums include the cluster id. The event loop already
-//! runs on an empty replica, so the node reports its status, and proposals wait for a leader as they do
-//! during an election.
+//! The log cannot be created yet, because its checksums include the cluster id. The event loop
+//! already runs on an empty replica, so the node reports its status, and proposals wait for a
+//! leader as they do during an election.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +20,9 @@ use super::supervisor::Supervisor;
 use super::workers::applier::{ApplierJob, serve_read};
 use crate::error::{NodeError, StartError};
 
-/// How long a node waits before it forms a new cluster. It may have founded one before it lost its disk,
-/// and the members that joined since need a chance to say so. Exceeds their longest reconnect backoff.
+/// How long a node waits before it forms a new cluster. It may have founded one before it lost its
+/// disk, and the members that joined since need a chance to say so. Exceeds their longest reconnect
+/// backoff.
 const FORMING_DELAY: Duration = Duration::from_millis(1_200);
 
 impl<S: StateMachine> Assembled<S> {
@@ -33,12 +34,16 @@ impl<S: StateMachine> Assembled<S> {
             "the data directory is empty: asking the initial members whether a cluster exists"
         );
         let cluster = self.find_cluster().await?;
-        let Storage::Empty(dir, record) = self.storage else { unreachable!("only an empty node bootstraps") };
+        let Storage::Empty(dir, record) = self.storage else {
+            unreachable!("only an empty node bootstraps")
+        };
         let (owner, max_level) =
             (Owner { cluster: cluster.id, node }, self.workers.snapshot_options.max_level);
         let (log, stored, identity) = record
             .bootstrap(&dir, &cluster)
-            .and_then(|()| open_log(dir, owner, record.incarnation, &self.event_loop.config, max_level))
+            .and_then(|()| {
+                open_log(dir, owner, record.incarnation, &self.event_loop.config, max_level)
+            })
             .map_err(|source| {
                 NodeError::bootstrap(StartError::Data { directory: self.data_dir.clone(), source })
             })?;
@@ -58,7 +63,8 @@ impl<S: StateMachine> Assembled<S> {
         self.spawn().map_err(NodeError::bootstrap)
     }
 
-    /// Runs the event loop, and serves stale reads, until the bootstrap protocol decides on a cluster.
+    /// Runs the event loop, and serves stale reads, until the bootstrap protocol decides on a
+    /// cluster.
     async fn find_cluster(&mut self) -> Result<ClusterRecord, NodeError> {
         let bootstrap = Arc::clone(&self.event_loop.bootstrap);
         let decision = async {
@@ -69,7 +75,9 @@ impl<S: StateMachine> Assembled<S> {
             bootstrap.decision().await
         };
         let stale_reads = async {
-            while let Some(ApplierJob::Read { read, time_ms }) = self.workers.queues.applier.recv().await {
+            while let Some(ApplierJob::Read { read, time_ms }) =
+                self.workers.queues.applier.recv().await
+            {
                 serve_read(&self.applier, read, time_ms);
             }
         };

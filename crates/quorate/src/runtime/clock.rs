@@ -51,13 +51,14 @@ impl Clock {
     /// Returns the instant at which the tick count reaches `ticks`, at most `MAX_SLEEP` from now.
     pub(crate) fn at_tick(&self, ticks: u64) -> Instant {
         let tick_us = u64::try_from(self.tick.as_micros()).unwrap_or(u64::MAX);
-        let since_start = Duration::from_micros(tick_us.saturating_mul(ticks.saturating_add(self.skipped)));
+        let since_start =
+            Duration::from_micros(tick_us.saturating_mul(ticks.saturating_add(self.skipped)));
         let latest = Instant::now() + MAX_SLEEP;
         self.start.checked_add(since_start).map_or(latest, |instant| instant.min(latest))
     }
 
-    /// Returns the microseconds since the start. Includes time during which the process or the host was
-    /// suspended, because a leader lease must expire during that time too.
+    /// Returns the microseconds since the start. Includes time during which the process or the host
+    /// was suspended, because a leader lease must expire during that time too.
     pub(crate) fn monotonic_us(&self) -> u64 {
         boot_clock_us().saturating_sub(self.boot_start_us)
     }

@@ -21,7 +21,8 @@ pub(crate) enum Event {
     Propose(ProposeRequest),
     /// A linearizable read.
     Read(ReadRequest),
-    /// A read of the local state. The channel receives the time since the last contact with a leader.
+    /// A read of the local state. The channel receives the time since the last contact with a
+    /// leader.
     ReadStale(ReadRequest, oneshot::Sender<Option<Duration>>),
     /// A leadership transfer or membership change.
     Admin {
@@ -32,14 +33,15 @@ pub(crate) enum Event {
     ClusterStatus(StatusSender),
     /// The application suggests an address for a member.
     AddressHint(NodeId, String),
-    /// Messages from a peer, in order. Dropping `permit` returns their bytes to the transport's budget.
+    /// Messages from a peer, in order. Dropping `permit` returns their bytes to the transport's
+    /// budget.
     Received {
         from: NodeId,
         messages: Vec<PeerMessage>,
         permit: InboxPermit,
     },
-    /// The link to `peer` has connected, so earlier messages may have been lost. `start` is this node's
-    /// start number, which the peer accepted in the handshake.
+    /// The link to `peer` has connected, so earlier messages may have been lost. `start` is this
+    /// node's start number, which the peer accepted in the handshake.
     Connected {
         peer: NodeId,
         start: u64,
@@ -57,8 +59,8 @@ impl Event {
     }
 }
 
-/// Sends a worker's result to the event loop, blocking while the inbox is full. The result is dropped if
-/// the loop has exited.
+/// Sends a worker's result to the event loop, blocking while the inbox is full. The result is
+/// dropped if the loop has exited.
 pub(crate) fn report(inbox: &mpsc::Sender<Event>, input: Input) {
     let _ = inbox.blocking_send(Event::Input(input));
 }
@@ -101,7 +103,8 @@ impl ReadRequest {
         let job = move |state: Result<(&dyn Any, AppliedPosition), ReadError>| {
             let _permit = permit;
             let result = state.map(|(state, position)| {
-                let state = state.downcast_ref::<S>().expect("a node has one type of state machine");
+                let state =
+                    state.downcast_ref::<S>().expect("a node has one type of state machine");
                 // A panic in the caller's closure must not take down the applier.
                 catch_unwind(AssertUnwindSafe(|| f(state, position)))
             });

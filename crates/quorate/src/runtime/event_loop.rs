@@ -1,8 +1,8 @@
-//! The event loop, which owns the replica. In each turn it waits for events, passes them to the replica,
-//! and executes the effects that result.
+//! The event loop, which owns the replica. In each turn it waits for events, passes them to the
+//! replica, and executes the effects that result.
 //!
-//! The loop never blocks on another thread's queue. It therefore always drains its own inbox, and full
-//! queues cannot deadlock.
+//! The loop never blocks on another thread's queue. It therefore always drains its own inbox, and
+//! full queues cannot deadlock.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -89,7 +89,8 @@ pub(super) struct EventLoop {
 }
 
 impl EventLoop {
-    /// Runs until the node is stopped or fails. Cancel safe, because a turn contains no await point.
+    /// Runs until the node is stopped or fails. Cancel safe, because a turn contains no await
+    /// point.
     pub(super) async fn run(&mut self) -> Result<(), NodeError> {
         let mut events = Vec::with_capacity(self.config.max_turn_len);
         let mut stopped = pin!(self.stop.clone().cancelled_owned());
@@ -131,8 +132,9 @@ impl EventLoop {
 
     /// Passes the elapsed ticks to the replica, up to one heartbeat interval, and skips the rest.
     ///
-    /// After a process pause the leader's heartbeat may have arrived but still be unread. The cap, and
-    /// calling this after handling the waiting events, both prevent a needless election in that case.
+    /// After a process pause the leader's heartbeat may have arrived but still be unread. The cap,
+    /// and calling this after handling the waiting events, both prevent a needless election in that
+    /// case.
     fn tick(&mut self) {
         let passed = self.clock.ticks() - self.ticks;
         if passed == 0 {
@@ -142,7 +144,8 @@ impl EventLoop {
         let skipped = passed - elapsed;
         self.clock.skip_ticks(skipped);
         let had_contact = self.replica.raft().contact_ticks() == Some(0);
-        self.skipped_ticks = if had_contact { skipped } else { self.skipped_ticks.saturating_add(skipped) };
+        self.skipped_ticks =
+            if had_contact { skipped } else { self.skipped_ticks.saturating_add(skipped) };
         self.ticks += elapsed;
         self.replica.step(Input::Tick { elapsed });
     }
@@ -196,7 +199,8 @@ impl EventLoop {
             }
             PeerMessage::StatusResponse { ticket, status } => {
                 if let Some(caller) = self.status_requests.take(ticket) {
-                    let _ = caller.try_send((from, NodeStatus::decode(status).map_err(StatusError::Decode)));
+                    let _ = caller
+                        .try_send((from, NodeStatus::decode(status).map_err(StatusError::Decode)));
                 }
             }
             // The first message on every new connection.
@@ -215,15 +219,17 @@ impl EventLoop {
         }
     }
 
-    /// Sends this node's status to `responses`, and asks each peer for its own. The channel has capacity
-    /// for one response per member.
+    /// Sends this node's status to `responses`, and asks each peer for its own. The channel has
+    /// capacity for one response per member.
     fn request_statuses(&mut self, responses: &StatusSender) {
         let own = self.status();
         let _ = responses.try_send((own.node, Ok(own)));
         for peer in self.peers.ids() {
             if let Some(link) = self.peers.status(peer).filter(|link| !link.connected) {
-                let _ = responses
-                    .try_send((peer, Err(StatusError::NotConnected { last_error: link.last_error })));
+                let _ = responses.try_send((
+                    peer,
+                    Err(StatusError::NotConnected { last_error: link.last_error }),
+                ));
                 continue;
             }
             let ticket = self.status_requests.insert(responses.clone());
@@ -237,8 +243,8 @@ impl EventLoop {
         if failure == SendFailure::Dropped {
             self.replica.step(Input::Dropped { peer: to });
         }
-        // The replica only retries an admin request that definitely had no effect, which a timeout cannot
-        // prove.
+        // The replica only retries an admin request that definitely had no effect, which a timeout
+        // cannot prove.
         if let PeerMessage::AdminRequest { ticket, .. } = message {
             self.replica.step(Input::AdminUnsent { ticket: *ticket });
         }
@@ -253,18 +259,27 @@ impl EventLoop {
             }
             Effect::Apply(batch) => {
                 let local = batch.waiters.iter().filter(|waiter| !waiter.forwarded);
-                let callers = local.map(|waiter| (waiter.ticket, self.take_caller(waiter.ticket))).collect();
+                let callers =
+                    local.map(|waiter| (waiter.ticket, self.take_caller(waiter.ticket))).collect();
                 self.jobs.applier(ApplierJob::Apply { batch, callers })?;
             }
             Effect::Read { ticket, time_ms, .. } => {
                 let read = self.take_read(ticket);
                 self.queue_read(read, time_ms)?;
             }
-            Effect::Compact { through, keep } => self.jobs.log(LogJob::Compact { through, keep })?,
-            Effect::TakeSnapshot { term } => self.jobs.applier(ApplierJob::TakeSnapshot { term })?,
+            Effect::Compact { through, keep } => {
+                self.jobs.log(LogJob::Compact { through, keep })?
+            }
+            Effect::TakeSnapshot { term } => {
+                self.jobs.applier(ApplierJob::TakeSnapshot { term })?
+            }
             Effect::Restore { last } => self.jobs.applier(ApplierJob::Restore { last })?,
-            Effect::ReadChunk { to, last, chunk } => self.jobs.chunks(ChunkJob::Read { to, last, chunk })?,
-            Effect::StoreChunk { chunk, bytes } => self.jobs.chunks(ChunkJob::Store { chunk, bytes })?,
+            Effect::ReadChunk { to, last, chunk } => {
+                self.jobs.chunks(ChunkJob::Read { to, last, chunk })?
+            }
+            Effect::StoreChunk { chunk, bytes } => {
+                self.jobs.chunks(ChunkJob::Store { chunk, bytes })?
+            }
             Effect::DiscardSnapshot => self.jobs.chunks(ChunkJob::Discard)?,
             Effect::Respond { ticket, response } => {
                 if let Err(ProposeError::Overloaded) = response.outcome {
@@ -274,13 +289,14 @@ impl EventLoop {
             }
             Effect::RejectRead { ticket, error } => self.take_read(ticket).fail(error),
             Effect::RespondAdmin { ticket, result } => {
-                let caller = self.admin_requests.take(ticket).expect("an admin request gets one response");
+                let caller =
+                    self.admin_requests.take(ticket).expect("an admin request gets one response");
                 let _ = caller.send(result);
             }
             Effect::Diverged(divergence) => self.on_divergence(divergence)?,
             Effect::RaiseStartNumber { known } => {
-                // This blocks the loop, but only once: after the data directory was restored from an older
-                // copy, and before the node serves requests.
+                // This blocks the loop, but only once: after the data directory was restored from
+                // an older copy, and before the node serves requests.
                 if let Err(error) = self.identities.raise_start_number(known) {
                     tracing::error!(%error, "cannot persist the new start number of this node, retrying");
                 }
@@ -309,7 +325,8 @@ impl EventLoop {
         let peers: Vec<NodeId> = from.into_iter().collect();
         self.counters.divergences.inc();
         if outvoted {
-            // Otherwise a process supervisor would restart the node, and it would serve the wrong state again.
+            // Otherwise a process supervisor would restart the node, and it would serve the wrong
+            // state again.
             if let Err(error) = self.identities.mark_diverged() {
                 tracing::error!(%error, "cannot mark the data directory as diverged: do not start a node from it again");
             }
@@ -344,13 +361,15 @@ impl EventLoop {
         match self.jobs.applier.try_reserve() {
             Ok(permit) => permit.send(ApplierJob::Read { read, time_ms }),
             Err(TrySendError::Full(())) => read.fail(ReadError::Overloaded),
-            Err(TrySendError::Closed(())) => return Err(NodeError::Exited { component: "applier" }),
+            Err(TrySendError::Closed(())) => {
+                return Err(NodeError::Exited { component: "applier" });
+            }
         }
         Ok(())
     }
 
-    /// Returns the time since this node last heard from a leader (on a leader, from a quorum), including
-    /// process pauses.
+    /// Returns the time since this node last heard from a leader (on a leader, from a quorum),
+    /// including process pauses.
     fn last_contact(&self) -> Option<Duration> {
         let ticks = self.replica.raft().contact_ticks()?;
         Some(self.config.duration_of(ticks.saturating_add(self.skipped_ticks)))
@@ -371,13 +390,14 @@ impl EventLoop {
         self.peers.update(membership, &peers);
     }
 
-    /// Brings the links up to date with removals, address changes and this node's progress in catching up.
+    /// Brings the links up to date with removals, address changes and this node's progress in
+    /// catching up.
     fn maintain_links(&mut self, now: Instant) {
         self.detect_rejection();
         let catching_up = self.replica.raft().is_rolled_back();
         if self.identities.set_catching_up(catching_up) && !catching_up {
-            // Peers only retire this node's previous incarnation when a handshake says that the new one has
-            // caught up.
+            // Peers only retire this node's previous incarnation when a handshake says that the new
+            // one has caught up.
             self.peers.reconnect_bulk();
         }
         let membership = self.replica.raft().membership();
@@ -395,8 +415,8 @@ impl EventLoop {
         }
     }
 
-    /// Detects that this node was removed while it was down: the other voters then reject its connections.
-    /// It keeps trying to connect, because an uncommitted removal can be undone.
+    /// Detects that this node was removed while it was down: the other voters then reject its
+    /// connections. It keeps trying to connect, because an uncommitted removal can be undone.
     fn detect_rejection(&mut self) {
         let raft = self.replica.raft();
         let (node, members) = (raft.node(), raft.membership());

@@ -1,7 +1,8 @@
 //! Bounds the total size of the commands that a node holds for local callers.
 //!
-//! The check runs on the caller's thread, so rejected commands cost the event loop nothing. Commands
-//! that peers forward are not counted: the sender and the connection have limits of their own.
+//! The check runs on the caller's thread, so rejected commands cost the event loop nothing.
+//! Commands that peers forward are not counted: the sender and the connection have limits of their
+//! own.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -10,7 +11,8 @@ pub(crate) struct InboxBudget {
     /// The size of the commands in the inbox.
     bytes: AtomicUsize,
     max_bytes: usize,
-    /// The size of the commands that have left the inbox but have no response yet. Updated after each turn.
+    /// The size of the commands that have left the inbox but have no response yet. Updated after
+    /// each turn.
     pending_bytes: AtomicUsize,
     /// The limit on `bytes + pending_bytes`.
     max_pending_bytes: usize,
@@ -24,11 +26,12 @@ impl InboxBudget {
 
     /// Reserves `bytes` for a command, or returns `false` if it does not fit.
     pub(crate) fn try_reserve(&self, bytes: usize) -> bool {
-        // The counters guard no other data, so relaxed ordering is enough. They cannot overflow, because a
-        // caller that exceeds the limit releases its bytes immediately.
+        // The counters guard no other data, so relaxed ordering is enough. They cannot overflow,
+        // because a caller that exceeds the limit releases its bytes immediately.
         let total = self.bytes.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes);
         let pending = self.pending_bytes.load(Ordering::Relaxed);
-        let fits = total <= self.max_bytes && total.saturating_add(pending) <= self.max_pending_bytes;
+        let fits =
+            total <= self.max_bytes && total.saturating_add(pending) <= self.max_pending_bytes;
         if !fits {
             self.release(bytes);
         }
@@ -41,7 +44,8 @@ impl InboxBudget {
         assert!(before >= bytes, "released more bytes than were reserved");
     }
 
-    /// Records that a turn took `taken` bytes out of the inbox, and left `pending_bytes` without a response.
+    /// Records that a turn took `taken` bytes out of the inbox, and left `pending_bytes` without a
+    /// response.
     pub(crate) fn end_turn(&self, taken: usize, pending_bytes: usize) {
         // In this order, every command is always in at least one counter.
         self.pending_bytes.store(pending_bytes, Ordering::Relaxed);

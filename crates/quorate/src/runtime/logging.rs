@@ -13,21 +13,34 @@ pub(super) fn log_event(status: &Status, event: &RaftEvent) {
         RaftEvent::LeaderSuspected { leader } => {
             warn!(node, term, leader = leader.get(), "leader is refusing connections");
         }
-        RaftEvent::PreVoteStarted(next) => debug!(node, term, next_term = next.0, "starting pre-vote"),
+        RaftEvent::PreVoteStarted(next) => {
+            debug!(node, term, next_term = next.0, "starting pre-vote")
+        }
         RaftEvent::ElectionStarted(term) => info!(node, term = term.0, "starting election"),
-        RaftEvent::BecameLeader(term) => info!(node, term = term.0, last = %status.last, "became leader"),
+        RaftEvent::BecameLeader(term) => {
+            info!(node, term = term.0, last = %status.last, "became leader")
+        }
         RaftEvent::BecameFollower { term, leader } => {
             info!(node, term = term.0, leader = leader.get(), "following leader");
         }
-        RaftEvent::SteppedDown { term, reason } => warn!(node, term = term.0, reason, "stepped down"),
+        RaftEvent::SteppedDown { term, reason } => {
+            warn!(node, term = term.0, reason, "stepped down")
+        }
         RaftEvent::CaughtUpFromVoter { from, through } => {
             info!(node, term, from = from.get(), %through, "received missing entries from a voter");
         }
         RaftEvent::VoteWithheld { from, after_start } => {
-            debug!(node, candidate = from.get(), after_start, "withholding vote: a lease may still be valid");
+            debug!(
+                node,
+                candidate = from.get(),
+                after_start,
+                "withholding vote: a lease may still be valid"
+            );
         }
 
-        RaftEvent::TransferStarted { to } => info!(node, term, to = to.get(), "transferring leadership"),
+        RaftEvent::TransferStarted { to } => {
+            info!(node, term, to = to.get(), "transferring leadership")
+        }
         RaftEvent::AutoTransferStarted { to, reason } => {
             warn!(node, term, to = to.get(), reason, "yielding leadership");
         }
@@ -42,11 +55,21 @@ pub(super) fn log_event(status: &Status, event: &RaftEvent) {
         }
 
         RaftEvent::LogTruncated { from } => {
-            warn!(node, term, from = from.0, "truncated uncommitted entries that conflict with the leader");
+            warn!(
+                node,
+                term,
+                from = from.0,
+                "truncated uncommitted entries that conflict with the leader"
+            );
         }
-        RaftEvent::SnapshotInstalled { last } => info!(node, term, %last, "installed snapshot from a peer"),
+        RaftEvent::SnapshotInstalled { last } => {
+            info!(node, term, %last, "installed snapshot from a peer")
+        }
         RaftEvent::WritesPaused => {
-            error!(node, term, "disk is full; refusing proposals and leadership until space is freed");
+            error!(
+                node,
+                term, "disk is full; refusing proposals and leadership until space is freed"
+            );
         }
         RaftEvent::WritesResumed => info!(node, term, "disk space is available; resuming writes"),
 
@@ -70,7 +93,9 @@ pub(super) fn log_event(status: &Status, event: &RaftEvent) {
             "data directory is an older copy and lacks acknowledged data; this node will not vote or count \
              toward quorums until the other voters have committed a new entry without it"
         ),
-        RaftEvent::Rejoined { through } => info!(node, term, %through, "caught up and rejoined the cluster"),
+        RaftEvent::Rejoined { through } => {
+            info!(node, term, %through, "caught up and rejoined the cluster")
+        }
 
         RaftEvent::ClockSkew { node: member, skew_ms, exceeds_limit: true } => warn!(
             node,

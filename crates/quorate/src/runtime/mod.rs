@@ -1,8 +1,8 @@
 //! The threads of a running node.
 //!
-//! [`start`] assembles a node and hands it to the [`supervisor`]. The [`event_loop`] owns the replica:
-//! it feeds it the [`event`]s from its inbox and passes blocking work to the [`workers`]. A node with an
-//! empty data directory goes through [`bootstrap`] first.
+//! [`start`] assembles a node and hands it to the [`supervisor`]. The [`event_loop`] owns the
+//! replica: it feeds it the [`event`]s from its inbox and passes blocking work to the [`workers`].
+//! A node with an empty data directory goes through [`bootstrap`] first.
 
 mod bootstrap;
 mod clock;

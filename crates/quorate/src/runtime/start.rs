@@ -43,7 +43,8 @@ use crate::telemetry::traces::TRACE_BUFFER_LEN;
 
 /// A snapshot chunk that has not arrived after this long is requested again.
 const SNAPSHOT_RETRY_INTERVAL: Duration = Duration::from_secs(4);
-/// How long a snapshot is kept for a peer that has stopped fetching it. Covers a restart of the peer.
+/// How long a snapshot is kept for a peer that has stopped fetching it. Covers a restart of the
+/// peer.
 const SNAPSHOT_PIN_DURATION: Duration = Duration::from_secs(120);
 /// The delay before a rejected proposal or read is retried, plus up to as much again in jitter.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -75,7 +76,10 @@ impl<S: StateMachine> Assembled<S> {
 }
 
 /// Starts a node on a thread of its own, and returns once it is running.
-pub(crate) async fn start<S: StateMachine>(options: NodeOptions, machine: S) -> Result<Node<S>, StartError> {
+pub(crate) async fn start<S: StateMachine>(
+    options: NodeOptions,
+    machine: S,
+) -> Result<Node<S>, StartError> {
     let members = options.validate()?;
     let thread_name = format!("{} loop", options.id);
     let (sender, started) = oneshot::channel();
@@ -83,7 +87,9 @@ pub(crate) async fn start<S: StateMachine>(options: NodeOptions, machine: S) -> 
         Ok((event_loop, links)) => {
             event_loop.block_on(run(options, members, machine, links.handle(), sender))
         }
-        Err(source) => drop(sender.send(Err(StartError::System { operation: "create a runtime", source }))),
+        Err(source) => {
+            drop(sender.send(Err(StartError::System { operation: "create a runtime", source })))
+        }
     };
     std::thread::Builder::new()
         .name(thread_name)
@@ -97,9 +103,9 @@ pub(crate) async fn start<S: StateMachine>(options: NodeOptions, machine: S) -> 
     })
 }
 
-/// Creates the runtimes for the event loop and for peer connections. They are separate so that neither
-/// the application's tasks nor handshakes, checksums and decoding can delay a heartbeat. The first has no
-/// I/O driver, which makes its wake-ups cheaper.
+/// Creates the runtimes for the event loop and for peer connections. They are separate so that
+/// neither the application's tasks nor handshakes, checksums and decoding can delay a heartbeat.
+/// The first has no I/O driver, which makes its wake-ups cheaper.
 fn runtimes(node: NodeId) -> io::Result<(runtime::Runtime, runtime::Runtime)> {
     let event_loop = runtime::Builder::new_current_thread().enable_time().build()?;
     let links = runtime::Builder::new_multi_thread()
@@ -110,8 +116,8 @@ fn runtimes(node: NodeId) -> io::Result<(runtime::Runtime, runtime::Runtime)> {
     Ok((event_loop, links))
 }
 
-/// Runs a node from start to shutdown. If the caller has stopped waiting, sending to `started` drops the
-/// only handle, which stops the node.
+/// Runs a node from start to shutdown. If the caller has stopped waiting, sending to `started`
+/// drops the only handle, which stops the node.
 async fn run<S: StateMachine>(
     options: NodeOptions,
     members: BTreeMap<NodeId, String>,
@@ -153,12 +159,14 @@ async fn assemble<S: StateMachine>(
     let skipped_entries =
         options.skipped_entries.iter().map(|name| name.parse()).collect::<Result<Vec<_>, _>>();
     let skipped_entries = skipped_entries.map_err(|error| ConfigError::new("skip_entry", error))?;
-    let forming = if options.own_address() == ANY_LOCAL_PORT && matches!(options.listen, Listen::Default) {
-        Forming::Immediately
-    } else {
-        Forming::AfterDelay
-    };
-    let listener = net::listen(std::mem::take(&mut options.listen), options.own_address(), links).await?;
+    let forming =
+        if options.own_address() == ANY_LOCAL_PORT && matches!(options.listen, Listen::Default) {
+            Forming::Immediately
+        } else {
+            Forming::AfterDelay
+        };
+    let listener =
+        net::listen(std::mem::take(&mut options.listen), options.own_address(), links).await?;
     let bound_address = listener.local_addr().to_string();
     for address in members.values_mut().filter(|address| *address == ANY_LOCAL_PORT) {
         address.clone_from(&bound_address);
@@ -166,8 +174,13 @@ async fn assemble<S: StateMachine>(
 
     let supported = Level::supported_with(machine.max_feature_level());
     let identities = Arc::new(IdentityStore::new());
-    let Opened { disk, storage, stored, bootstrap, incarnation } =
-        storage::open(&options, members.keys().copied().collect(), forming, supported, &identities)?;
+    let Opened { disk, storage, stored, bootstrap, incarnation } = storage::open(
+        &options,
+        members.keys().copied().collect(),
+        forming,
+        supported,
+        &identities,
+    )?;
     let bootstrap = Arc::new(SharedBootstrap::new(bootstrap));
     let (inbox, events) = mpsc::channel(config.max_inbox_len);
     let Network { peers, inbound, tasks, stop: stop_network } =
@@ -185,19 +198,26 @@ async fn assemble<S: StateMachine>(
         .map_err(|source| StartError::Data { directory: options.data_dir.clone(), source })?;
 
     let features = config.cap_level(supported);
-    let (raft_config, replica_config) = replica_config(id, &config, members.clone(), features, incarnation)?;
+    let (raft_config, replica_config) =
+        replica_config(id, &config, members.clone(), features, incarnation)?;
     let mut replica = Replica::new(replica_config, Raft::new(raft_config.clone(), stored));
     if let Some(name) = snapshot {
         replica.step(Input::SnapshotTaken { name });
     }
 
     let info = NodeInfo {
-        peer_address: members.get(&id).or(options.advertise.as_ref()).cloned().unwrap_or(bound_address),
+        peer_address: members
+            .get(&id)
+            .or(options.advertise.as_ref())
+            .cloned()
+            .unwrap_or(bound_address),
         api_address: options.api_address,
         max_feature_level: features.machine,
     };
-    let status =
-        NodeStatus { bootstrapping: bootstrap.cluster().is_none(), ..NodeStatus::new(&info, &replica) };
+    let status = NodeStatus {
+        bootstrapping: bootstrap.cluster().is_none(),
+        ..NodeStatus::new(&info, &replica)
+    };
     let (publisher, published) =
         watch::channel(Arc::new(Published { status, replica: replica.status().metrics }));
     let (exit_sender, exit) = watch::channel(None);
@@ -238,7 +258,9 @@ async fn assemble<S: StateMachine>(
         identities,
         bootstrap,
         jobs,
-        addresses: AddressBook::new(id, members).advertising(options.advertise).cached_in(&options.data_dir),
+        addresses: AddressBook::new(id, members)
+            .advertising(options.advertise)
+            .cached_in(&options.data_dir),
         tls: options.tls,
         publisher,
         counters: Arc::clone(&inner.counters),
@@ -257,7 +279,8 @@ async fn assemble<S: StateMachine>(
         rejected_by_quorum: false,
     };
     event_loop.update_links(&event_loop.replica.raft().membership());
-    let shutdown = Shutdown { node: id, tasks, stop_network, stop: inner.stop.clone(), exit: exit_sender };
+    let shutdown =
+        Shutdown { node: id, tasks, stop_network, stop: inner.stop.clone(), exit: exit_sender };
     let assembled = Assembled {
         data_dir: options.data_dir,
         storage,

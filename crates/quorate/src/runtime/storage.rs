@@ -11,7 +11,8 @@ use quorate_raft::types::NodeId;
 use quorate_replica::apply::Applier;
 use quorate_replica::state_machine::StateMachine;
 use quorate_wal::{
-    DataDir, Identity, Log, LogError, LogOptions, NodeRecord, Owner, RealDisk, SnapshotFile, SnapshotOptions,
+    DataDir, Identity, Log, LogError, LogOptions, NodeRecord, Owner, RealDisk, SnapshotFile,
+    SnapshotOptions,
 };
 
 use crate::builder::NodeOptions;
@@ -43,8 +44,8 @@ pub(super) struct Opened {
     pub(super) incarnation: u128,
 }
 
-/// Opens the data directory, and its log if the cluster is known. This blocks the node's own thread, on
-/// which nothing else is running yet.
+/// Opens the data directory, and its log if the cluster is known. This blocks the node's own
+/// thread, on which nothing else is running yet.
 pub(super) fn open(
     options: &NodeOptions,
     members: BTreeSet<NodeId>,

@@ -1,5 +1,5 @@
-//! Runs the threads of a node. When one of them exits, the supervisor stops the others and publishes
-//! the root cause.
+//! Runs the threads of a node. When one of them exits, the supervisor stops the others and
+//! publishes the root cause.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -75,8 +75,8 @@ impl Supervisor {
     pub(super) async fn run(mut self) {
         let mut errors = Vec::new();
         while let Some(joined) = self.components.join_next().await {
-            // The event loop drops the job queues when it stops, so each worker finishes its remaining
-            // jobs and exits.
+            // The event loop drops the job queues when it stops, so each worker finishes its
+            // remaining jobs and exits.
             self.shutdown.stop.cancel();
             // Only the event loop can panic here, because workers catch their own panics.
             let result = joined.unwrap_or_else(|error| match error.try_into_panic() {
@@ -85,7 +85,8 @@ impl Supervisor {
             });
             errors.extend(result.err());
         }
-        // Connections close last, so that the acknowledgements of the final writes can still be sent.
+        // Connections close last, so that the acknowledgements of the final writes can still be
+        // sent.
         self.shutdown.finish(root_cause(errors)).await;
     }
 
@@ -98,19 +99,21 @@ impl Supervisor {
         let (sender, result) = oneshot::channel();
         let body = move || {
             let result = catch_unwind(AssertUnwindSafe(run));
-            let _ = sender.send(result.unwrap_or_else(|panic| Err(panicked(component, panic.as_ref()))));
+            let _ = sender
+                .send(result.unwrap_or_else(|panic| Err(panicked(component, panic.as_ref()))));
         };
         std::thread::Builder::new()
             .name(format!("{} {component}", self.shutdown.node))
             .spawn(body)
             .map_err(StartError::system("spawn a thread"))?;
-        self.components.spawn(async move { result.await.unwrap_or(Err(NodeError::Exited { component })) });
+        self.components
+            .spawn(async move { result.await.unwrap_or(Err(NodeError::Exited { component })) });
         Ok(())
     }
 }
 
-/// Picks the error that caused the others: a panic or a disk failure, say, rather than the exits that
-/// followed from it.
+/// Picks the error that caused the others: a panic or a disk failure, say, rather than the exits
+/// that followed from it.
 fn root_cause(errors: Vec<NodeError>) -> NodeError {
     let rank = |error: &NodeError| match error {
         NodeError::Panicked { .. } => 0,

@@ -1,6 +1,7 @@
 //! A table of waiting callers, keyed by ticket.
 //!
-//! Tickets are consecutive and mostly complete in order, so the table is a queue: no hashing, and no allocation per proposal.
+//! Tickets are consecutive and mostly complete in order, so the table is a queue: no hashing, and
+//! no allocation per proposal.
 
 use std::collections::VecDeque;
 

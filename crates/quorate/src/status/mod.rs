@@ -34,14 +34,17 @@ pub struct NodeStatus {
     pub voter: bool,
     /// The value of [`Config::priority`](crate::Config::priority).
     pub priority: u8,
-    /// Whether the node is temporarily avoiding leadership, after stepping down because it was too slow.
+    /// Whether the node is temporarily avoiding leadership, after stepping down because it was too
+    /// slow.
     pub avoids_leadership: bool,
     /// Whether the node knows that it was removed from the cluster. It can then be stopped.
     pub removed: bool,
-    /// Whether the disk is full. The node neither accepts proposals nor leads until space is available.
+    /// Whether the disk is full. The node neither accepts proposals nor leads until space is
+    /// available.
     pub disk_full: bool,
-    /// Whether the node started from an empty data directory or an older copy of one. It does not vote or
-    /// count towards a quorum until it has received an entry that the other voters committed without it.
+    /// Whether the node started from an empty data directory or an older copy of one. It does not
+    /// vote or count towards a quorum until it has received an entry that the other voters
+    /// committed without it.
     pub catching_up: bool,
     /// Whether the node has an empty data directory and is waiting to form or find its cluster.
     pub bootstrapping: bool,
@@ -63,17 +66,18 @@ pub struct NodeStatus {
     pub snapshot_index: u64,
     /// The time left on the leader lease, if the node holds one. Capped at one hour.
     pub lease: Option<Duration>,
-    /// The number of damaged entries that peers have yet to resend. Until they are repaired, the node does not
-    /// lead and acknowledges no later entries.
+    /// The number of damaged entries that peers have yet to resend. Until they are repaired, the
+    /// node does not lead and acknowledges no later entries.
     pub damaged_entries: u64,
-    /// Whether the node has lost the snapshot that its log builds on, and is waiting for one from a peer.
+    /// Whether the node has lost the snapshot that its log builds on, and is waiting for one from a
+    /// peer.
     pub snapshot_lost: bool,
     /// The number of proposals from local callers that have no reply yet.
     pub pending_proposals: u64,
     /// The number of voters, according to this node's log.
     pub voters: u64,
-    /// On the leader, the number of voters that responded within the election timeout, including itself. Zero
-    /// on other nodes.
+    /// On the leader, the number of voters that responded within the election timeout, including
+    /// itself. Zero on other nodes.
     pub voters_active: u64,
     /// On the leader, how overdue the state machine's earliest timer is. Zero on other nodes.
     pub timer_lag: Duration,
@@ -109,7 +113,8 @@ pub struct PeerStatus {
     pub connected: bool,
     /// Why the connection is down, once an attempt has failed.
     pub last_error: Option<String>,
-    /// Whether the last attempt reached the peer, but one side rejected the other's identity or certificate.
+    /// Whether the last attempt reached the peer, but one side rejected the other's identity or
+    /// certificate.
     pub rejected: bool,
     /// On the leader, the index of the last entry that the peer is known to have.
     pub matched_index: Option<u64>,
@@ -119,7 +124,8 @@ pub struct PeerStatus {
     pub send_failures: u64,
     /// The number of bytes sent to the peer.
     pub sent_bytes: u64,
-    /// On the leader, how far the peer's wall clock is ahead, in milliseconds. Negative if it is behind.
+    /// On the leader, how far the peer's wall clock is ahead, in milliseconds. Negative if it is
+    /// behind.
     pub clock_skew_ms: Option<i64>,
 }
 
@@ -134,8 +140,8 @@ pub struct MemberStatus {
     pub status: Result<NodeStatus, StatusError>,
 }
 
-/// A checksum of all replies up to a log index. Nodes that report different values for the same index have
-/// diverged.
+/// A checksum of all replies up to a log index. Nodes that report different values for the same
+/// index have diverged.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub struct StateChecksum {
     /// The index of the last entry that the checksum covers.
@@ -195,7 +201,8 @@ impl NodeStatus {
     pub(crate) fn new(info: &NodeInfo, replica: &Replica) -> NodeStatus {
         let (status, members) = (replica.status(), replica.raft().membership());
         let raft = &status.raft;
-        let active_peers = raft.peers.iter().filter(|peer| peer.voter && peer.recently_active).count() as u64;
+        let active_peers =
+            raft.peers.iter().filter(|peer| peer.voter && peer.recently_active).count() as u64;
         NodeStatus {
             node: raft.node,
             version: env!("CARGO_PKG_VERSION").to_owned(),

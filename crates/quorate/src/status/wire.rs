@@ -15,8 +15,8 @@ use super::{Latency, NodeStatus, PeerStatus, StateChecksum};
 /// Longer strings are truncated when encoding, and rejected when decoding.
 const MAX_STRING_BYTES: usize = 1024;
 const MAX_PEERS: usize = 64;
-/// Fits `MAX_PEERS` peers with strings of the maximum length. Checked first, because an empty peer takes two
-/// bytes on the wire and far more in memory.
+/// Fits `MAX_PEERS` peers with strings of the maximum length. Checked first, because an empty peer
+/// takes two bytes on the wire and far more in memory.
 const MAX_MESSAGE_BYTES: usize = 160 << 10;
 /// A role is encoded as its position in this list.
 const ROLES: [Role; 4] = [Role::Follower, Role::PreCandidate, Role::Candidate, Role::Leader];
@@ -139,10 +139,14 @@ struct LatencyMessage {
 
 impl NodeStatus {
     pub(crate) fn encode(&self) -> Bytes {
-        let latency =
-            |latency: Latency| LatencyMessage { p50_us: micros(latency.p50), p99_us: micros(latency.p99) };
-        let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        let role = (0..).zip(ROLES).find(|(_, role)| *role == self.role).expect("all roles are listed").0;
+        let latency = |latency: Latency| LatencyMessage {
+            p50_us: micros(latency.p50),
+            p99_us: micros(latency.p99),
+        };
+        let seconds =
+            |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let role =
+            (0..).zip(ROLES).find(|(_, role)| *role == self.role).expect("all roles are listed").0;
         let message = StatusMessage {
             node: self.node.get(),
             version: truncated(&self.version),
@@ -190,7 +194,8 @@ impl NodeStatus {
         if bytes.len() > MAX_MESSAGE_BYTES {
             return Err(invalid("size"));
         }
-        let message = StatusMessage::decode(bytes).map_err(|error| DecodeError::new(error.to_string()))?;
+        let message =
+            StatusMessage::decode(bytes).map_err(|error| DecodeError::new(error.to_string()))?;
         if message.peers.len() > MAX_PEERS {
             return Err(invalid("number of peers"));
         }
@@ -198,8 +203,9 @@ impl NodeStatus {
             p50: Duration::from_micros(latency.p50_us),
             p99: Duration::from_micros(latency.p99_us),
         };
-        let time =
-            |seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds)).ok_or_else(|| invalid("time"));
+        let time = |seconds| {
+            UNIX_EPOCH.checked_add(Duration::from_secs(seconds)).ok_or_else(|| invalid("time"))
+        };
         let level = |level| u16::try_from(level).map_err(|_| invalid("feature level"));
         Ok(NodeStatus {
             node: node_id(message.node)?,
@@ -300,8 +306,9 @@ mod tests {
     use super::*;
 
     fn sample() -> NodeStatus {
-        let latency =
-            |us| Some(Latency { p50: Duration::from_micros(us), p99: Duration::from_micros(2 * us) });
+        let latency = |us| {
+            Some(Latency { p50: Duration::from_micros(us), p99: Duration::from_micros(2 * us) })
+        };
         NodeStatus {
             node: NodeId::new(2),
             version: "0.1.0".into(),
@@ -368,9 +375,15 @@ mod tests {
     #[test]
     fn unknown_fields_are_skipped_and_missing_ones_are_empty() {
         let field_100 = [0xa0, 0x06, 1];
-        assert_eq!(NodeStatus::decode([&sample().encode()[..], &field_100].concat().into()), Ok(sample()));
+        assert_eq!(
+            NodeStatus::decode([&sample().encode()[..], &field_100].concat().into()),
+            Ok(sample())
+        );
         let only_the_id = NodeStatus::decode(Bytes::from_static(&[0x08, 2])).unwrap();
-        assert_eq!((only_the_id.node, only_the_id.leader, only_the_id.term), (NodeId::new(2), None, 0));
+        assert_eq!(
+            (only_the_id.node, only_the_id.leader, only_the_id.term),
+            (NodeId::new(2), None, 0)
+        );
     }
 
     /// Protobuf cannot detect a cut between two fields; the frame's length and checksum do that.
@@ -394,8 +407,12 @@ mod tests {
             ("feature level", |message| message.feature_level = Some(1 << 16)),
             ("time", |message| message.ca_expiry_s = Some(u64::MAX)),
             ("string length", |message| message.version = "x".repeat(MAX_STRING_BYTES + 1)),
-            ("number of peers", |message| message.peers = vec![message.peers[0].clone(); MAX_PEERS + 1]),
-            ("size", |message| message.peers = vec![PeerStatusMessage::default(); MAX_MESSAGE_BYTES]),
+            ("number of peers", |message| {
+                message.peers = vec![message.peers[0].clone(); MAX_PEERS + 1]
+            }),
+            ("size", |message| {
+                message.peers = vec![PeerStatusMessage::default(); MAX_MESSAGE_BYTES]
+            }),
         ];
         for (field, change) in changes {
             let mut message = StatusMessage::decode(sample().encode()).unwrap();
@@ -407,7 +424,8 @@ mod tests {
     #[test]
     fn long_strings_are_truncated_so_that_the_largest_status_decodes() {
         let (mut status, long) = (sample(), "€".repeat(MAX_STRING_BYTES));
-        let peer = PeerStatus { address: long.clone(), last_error: Some(long), ..status.peers[0].clone() };
+        let peer =
+            PeerStatus { address: long.clone(), last_error: Some(long), ..status.peers[0].clone() };
         status.peers = vec![peer; MAX_PEERS];
         let decoded = NodeStatus::decode(status.encode()).unwrap();
         assert_eq!(decoded.peers[0].address, "€".repeat(MAX_STRING_BYTES / 3));

@@ -1,7 +1,7 @@
 //! The counters that a node's threads share.
 //!
-//! Anything that changes with every proposal is counted inside the replica instead, which needs no atomics,
-//! and is published together with the status.
+//! Anything that changes with every proposal is counted inside the replica instead, which needs no
+//! atomics, and is published together with the status.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -19,7 +19,8 @@ use crate::status::StateChecksum;
 pub struct Metrics {
     /// The duration of each fsync of the log.
     pub fsync: Histogram,
-    /// How long each call to [`StateMachine::snapshot`](crate::StateMachine::snapshot) held up commands.
+    /// How long each call to [`StateMachine::snapshot`](crate::StateMachine::snapshot) held up
+    /// commands.
     pub snapshot_pause: Histogram,
     /// The number of bytes written to the log.
     pub log_written_bytes: u64,
@@ -55,8 +56,8 @@ impl Counters {
         }
     }
 
-    /// Records the applier's running hash. The term is mixed in, so that different histories have different
-    /// checksums even if their replies are equal.
+    /// Records the applier's running hash. The term is mixed in, so that different histories have
+    /// different checksums even if their replies are equal.
     pub(crate) fn set_state_checksum(&self, applied: EntryId, hash: u64) {
         let checksum = StateChecksum { index: applied.index.0, value: hash ^ applied.term.0 };
         *self.state_checksum.lock().unwrap_or_else(PoisonError::into_inner) = Some(checksum);
@@ -101,7 +102,8 @@ pub(crate) struct SlidingWindow {
     checkpoints: [Histogram; 2],
     advanced_at: Instant,
     min_interval: Duration,
-    /// Percentiles of too few samples are unreliable, so the window waits for this many before it advances.
+    /// Percentiles of too few samples are unreliable, so the window waits for this many before it
+    /// advances.
     min_samples: u64,
 }
 
@@ -117,7 +119,12 @@ impl SlidingWindow {
     }
 
     fn new(now: Instant, min_interval: Duration, min_samples: u64) -> SlidingWindow {
-        SlidingWindow { checkpoints: Default::default(), advanced_at: now, min_interval, min_samples }
+        SlidingWindow {
+            checkpoints: Default::default(),
+            advanced_at: now,
+            min_interval,
+            min_samples,
+        }
     }
 
     /// Advances the window if enough time has passed and enough samples have arrived.
@@ -159,7 +166,8 @@ mod tests {
         (0..90).for_each(|_| histogram.observe(Duration::from_micros(100)));
         (0..10).for_each(|_| histogram.observe(Duration::from_millis(5)));
         assert_eq!(histogram.snapshot().count(), 100);
-        let expected = Latency { p50: Duration::from_micros(128), p99: Duration::from_micros(8_192) };
+        let expected =
+            Latency { p50: Duration::from_micros(128), p99: Duration::from_micros(8_192) };
         assert_eq!(Latency::of(&histogram.snapshot()), Some(expected));
     }
 

@@ -1,4 +1,5 @@
-//! What a node reports about itself: [`metrics`], their export to [`prometheus`], and proposal [`traces`].
+//! What a node reports about itself: [`metrics`], their export to [`prometheus`], and proposal
+//! [`traces`].
 
 pub(crate) mod metrics;
 pub(crate) mod prometheus;

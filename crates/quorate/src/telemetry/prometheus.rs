@@ -1,6 +1,8 @@
-//! The names and help texts of a node's Prometheus metrics. `docs/metrics.md` is generated from them.
+//! The names and help texts of a node's Prometheus metrics. `docs/metrics.md` is generated from
+//! them.
 //!
-//! Names follow <https://prometheus.io/docs/practices/naming/>. The encoder adds `_total` to counters.
+//! Names follow <https://prometheus.io/docs/practices/naming/>. The encoder adds `_total` to
+//! counters.
 
 use std::fmt;
 use std::sync::Arc;
@@ -30,7 +32,8 @@ pub(crate) struct Exporter {
 impl Collector for Exporter {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let published = self.published.borrow().clone();
-        let (metrics, replica, status) = (self.counters.snapshot(), &published.replica, &published.status);
+        let (metrics, replica, status) =
+            (self.counters.snapshot(), &published.replica, &published.status);
         let out = &mut Writer(encoder);
         requests(out, &metrics, replica, status)?;
         leadership(out, replica, status)?;
@@ -62,7 +65,11 @@ fn requests(
         "outcome",
         outcomes.map(labeled_counter),
     )?;
-    out.counter("quorate_proposals_retried", "Internal retries of proposals", replica.proposals_retried)?;
+    out.counter(
+        "quorate_proposals_retried",
+        "Internal retries of proposals",
+        replica.proposals_retried,
+    )?;
     out.gauge(
         "quorate_pending_proposals",
         "Proposals submitted to this node that have no response yet",
@@ -73,8 +80,16 @@ fn requests(
         "Time from the arrival of a proposal to its commit",
         &replica.commit_latency_us,
     )?;
-    out.counter("quorate_forwards_sent", "Proposals forwarded to the leader", replica.forwards_sent)?;
-    out.counter("quorate_forwards_received", "Proposals forwarded by peers", replica.forwards_received)?;
+    out.counter(
+        "quorate_forwards_sent",
+        "Proposals forwarded to the leader",
+        replica.forwards_sent,
+    )?;
+    out.counter(
+        "quorate_forwards_received",
+        "Proposals forwarded by peers",
+        replica.forwards_received,
+    )?;
     out.counter(
         "quorate_inbox_overloaded",
         "Proposals and reads rejected because a queue was full",
@@ -109,7 +124,11 @@ fn leadership(out: &mut Writer<'_>, replica: &ReplicaMetrics, status: &NodeStatu
         status.leader.map_or(0, NodeId::get),
     )?;
     out.gauge("quorate_term", "Current Raft term", status.term)?;
-    out.gauge("quorate_priority", "Leadership priority of this node, from 0 to 100", status.priority)?;
+    out.gauge(
+        "quorate_priority",
+        "Leadership priority of this node, from 0 to 100",
+        status.priority,
+    )?;
     out.gauge(
         "quorate_avoiding_leadership",
         "1 while this node avoids leadership because it was too slow",
@@ -131,7 +150,8 @@ fn leadership(out: &mut Writer<'_>, replica: &ReplicaMetrics, status: &NodeStatu
         "Voters that responded to the leader within the election timeout, including itself; 0 on other nodes",
         status.voters_active,
     )?;
-    let step_downs = replica.stepped_down.iter().map(|(reason, count)| labeled_counter((*reason, *count)));
+    let step_downs =
+        replica.stepped_down.iter().map(|(reason, count)| labeled_counter((*reason, *count)));
     out.family(
         "quorate_leader_step_downs",
         "Times this node stepped down as leader, by reason",
@@ -147,9 +167,17 @@ fn log(out: &mut Writer<'_>, metrics: &Metrics, status: &NodeStatus) -> fmt::Res
         "Index of the last entry that is durable on this node",
         status.persisted_index,
     )?;
-    out.gauge("quorate_commit_index", "Index of the last entry known to be committed", status.commit_index)?;
+    out.gauge(
+        "quorate_commit_index",
+        "Index of the last entry known to be committed",
+        status.commit_index,
+    )?;
     out.gauge("quorate_log_base_index", "Index of the last compacted entry", status.base_index)?;
-    out.counter("quorate_log_written_bytes", "Bytes written to the log", metrics.log_written_bytes)?;
+    out.counter(
+        "quorate_log_written_bytes",
+        "Bytes written to the log",
+        metrics.log_written_bytes,
+    )?;
     out.histogram("quorate_fsync", "Latency of log fsyncs", &metrics.fsync)?;
     out.gauge(
         "quorate_disk_full",
@@ -224,13 +252,21 @@ fn snapshots(
         &metrics.snapshot_pause,
     )?;
     out.counter("quorate_snapshots_taken", "Snapshots written", replica.snapshots_taken)?;
-    out.counter("quorate_snapshots_failed", "Snapshots that could not be written", replica.snapshots_failed)?;
+    out.counter(
+        "quorate_snapshots_failed",
+        "Snapshots that could not be written",
+        replica.snapshots_failed,
+    )?;
     out.counter(
         "quorate_snapshots_installed",
         "Snapshots installed from peers",
         replica.snapshots_installed,
     )?;
-    out.counter("quorate_snapshot_sent_bytes", "Snapshot bytes sent to peers", replica.snapshot_bytes_sent)?;
+    out.counter(
+        "quorate_snapshot_sent_bytes",
+        "Snapshot bytes sent to peers",
+        replica.snapshot_bytes_sent,
+    )?;
     out.counter(
         "quorate_snapshot_received_bytes",
         "Snapshot bytes received from peers",
@@ -287,7 +323,12 @@ struct Writer<'a>(DescriptorEncoder<'a>);
 
 impl Writer<'_> {
     fn counter(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
-        ConstCounter::new(value).encode(self.0.encode_descriptor(name, help, None, MetricType::Counter)?)
+        ConstCounter::new(value).encode(self.0.encode_descriptor(
+            name,
+            help,
+            None,
+            MetricType::Counter,
+        )?)
     }
 
     fn gauge(&mut self, name: &str, help: &str, value: impl Into<u64>) -> fmt::Result {
@@ -296,18 +337,25 @@ impl Writer<'_> {
 
     /// Writes a gauge, and adds `_seconds` to its name.
     fn duration(&mut self, name: &str, help: &str, value: Duration) -> fmt::Result {
-        let encoder = self.0.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Gauge)?;
+        let encoder =
+            self.0.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Gauge)?;
         ConstGauge::new(value.as_secs_f64()).encode(encoder)
     }
 
     /// Writes a histogram, and adds `_seconds` to its name.
     fn histogram(&mut self, name: &str, help: &str, histogram: &Histogram) -> fmt::Result {
         let seconds = |us| us as f64 / 1e6;
-        let bounds = (0..Histogram::BUCKETS).map(|n| Histogram::bound_us(n).map_or(f64::INFINITY, seconds));
+        let bounds =
+            (0..Histogram::BUCKETS).map(|n| Histogram::bound_us(n).map_or(f64::INFINITY, seconds));
         let buckets: Vec<(f64, u64)> = bounds.zip(histogram.buckets).collect();
         let mut encoder =
             self.0.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Histogram)?;
-        encoder.encode_histogram::<NoLabelSet>(seconds(histogram.sum_us), histogram.count(), &buckets, None)
+        encoder.encode_histogram::<NoLabelSet>(
+            seconds(histogram.sum_us),
+            histogram.count(),
+            &buckets,
+            None,
+        )
     }
 
     /// Writes a metric with one label, given the label's value for each sample.
@@ -332,7 +380,8 @@ impl Writer<'_> {
         peers: &[PeerStatus],
         sample: impl Fn(&PeerStatus) -> Option<M>,
     ) -> fmt::Result {
-        let samples = peers.iter().filter_map(|peer| Some((peer.node.get().to_string(), sample(peer)?)));
+        let samples =
+            peers.iter().filter_map(|peer| Some((peer.node.get().to_string(), sample(peer)?)));
         self.family(name, help, "peer", samples)
     }
 }

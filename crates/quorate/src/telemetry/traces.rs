@@ -9,8 +9,8 @@ pub(crate) const TRACE_BUFFER_LEN: usize = 256;
 
 /// Receives the traces of a node. Returned by [`Node::traces`](crate::Node::traces).
 ///
-/// The node never waits for a receiver. One that falls more than 256 traces behind loses the oldest, and
-/// `recv` reports how many.
+/// The node never waits for a receiver. One that falls more than 256 traces behind loses the
+/// oldest, and `recv` reports how many.
 pub type TraceReceiver = broadcast::Receiver<ProposalTrace>;
 
 /// The steps that the leader recorded for one proposal.
@@ -22,8 +22,8 @@ pub struct ProposalTrace {
     pub baggage: Option<String>,
     /// When the leader received the proposal. The times of the steps are relative to this.
     pub received: SystemTime,
-    /// The steps, including each node's acknowledgement unless it arrived more than an election timeout after
-    /// the commit.
+    /// The steps, including each node's acknowledgement unless it arrived more than an election
+    /// timeout after the commit.
     pub steps: Vec<Step>,
 }
 

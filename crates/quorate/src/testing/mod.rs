@@ -1,7 +1,7 @@
 //! Run a whole cluster inside a test. Requires the `test-util` feature.
 //!
-//! A [`TestCluster`] consists of real nodes, with real threads, files and sockets. For a deterministic search
-//! through thousands of fault schedules, use the `quorate-sim` crate instead.
+//! A [`TestCluster`] consists of real nodes, with real threads, files and sockets. For a
+//! deterministic search through thousands of fault schedules, use the `quorate-sim` crate instead.
 
 mod network;
 
@@ -14,7 +14,9 @@ use std::{fmt, io};
 use tempfile::TempDir;
 
 use self::network::ProxyNetwork;
-use crate::{Config, Context, Node, NodeBuilder, NodeError, NodeId, Snapshot, StartError, StateMachine};
+use crate::{
+    Config, Context, Node, NodeBuilder, NodeError, NodeId, Snapshot, StartError, StateMachine,
+};
 
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long `drop` waits for the nodes. One of them may be stuck in the test's own closure.
@@ -22,12 +24,12 @@ const DROP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An in-process cluster whose nodes can be partitioned, stopped and restarted.
 ///
-/// The nodes have the ids 1 to `size`. They keep their data in a temporary directory, and talk to each other
-/// through loopback proxies that the cluster controls. Dropping the cluster stops the nodes and deletes their
-/// data.
+/// The nodes have the ids 1 to `size`. They keep their data in a temporary directory, and talk to
+/// each other through loopback proxies that the cluster controls. Dropping the cluster stops the
+/// nodes and deletes their data.
 ///
-/// Methods that take a [`NodeId`] panic if it is not one of the cluster's. None of the methods has a timeout:
-/// [`leader`](Self::leader), for example, waits forever if there is no quorum.
+/// Methods that take a [`NodeId`] panic if it is not one of the cluster's. None of the methods has
+/// a timeout: [`leader`](Self::leader), for example, waits forever if there is no quorum.
 ///
 /// # Examples
 ///
@@ -63,8 +65,8 @@ pub struct TestCluster<S> {
 }
 
 impl<S: StateMachine> TestCluster<S> {
-    /// Starts `size` nodes and waits until all of them know a leader. `new_machine` creates the initial state
-    /// whenever a node starts.
+    /// Starts `size` nodes and waits until all of them know a leader. `new_machine` creates the
+    /// initial state whenever a node starts.
     ///
     /// # Errors
     ///
@@ -116,7 +118,8 @@ impl<S: StateMachine> TestCluster<S> {
         })
     }
 
-    /// Starts every node that is not running, waits until all know a leader, and returns them in order of id.
+    /// Starts every node that is not running, waits until all know a leader, and returns them in
+    /// order of id.
     ///
     /// # Errors
     ///
@@ -132,8 +135,8 @@ impl<S: StateMachine> TestCluster<S> {
         Ok(nodes)
     }
 
-    /// Starts a node from whatever is in its data directory, unless it is already running. Does not wait for a
-    /// leader.
+    /// Starts a node from whatever is in its data directory, unless it is already running. Does not
+    /// wait for a leader.
     ///
     /// # Errors
     ///
@@ -167,8 +170,8 @@ impl<S: StateMachine> TestCluster<S> {
         Ok(node)
     }
 
-    /// Stops a node abruptly, without transferring leadership. Its data is kept, and it finishes the disk writes
-    /// in progress. For a graceful stop, call [`Node::stop`].
+    /// Stops a node abruptly, without transferring leadership. Its data is kept, and it finishes
+    /// the disk writes in progress. For a graceful stop, call [`Node::stop`].
     ///
     /// # Errors
     ///
@@ -181,8 +184,8 @@ impl<S: StateMachine> TestCluster<S> {
         }
     }
 
-    /// [Stops](Self::stop_node) a node and [starts](Self::start_node) it again. Earlier handles to the node stay
-    /// stopped.
+    /// [Stops](Self::stop_node) a node and [starts](Self::start_node) it again. Earlier handles to
+    /// the node stay stopped.
     ///
     /// # Errors
     ///
@@ -196,8 +199,8 @@ impl<S: StateMachine> TestCluster<S> {
 impl<S> TestCluster<S> {
     /// Returns the configuration for nodes that start from now on.
     ///
-    /// It begins as [`Config::default`], but with 4 MiB log segments and 30-second request timeouts, so that
-    /// tests start quickly and survive a busy host.
+    /// It begins as [`Config::default`], but with 4 MiB log segments and 30-second request
+    /// timeouts, so that tests start quickly and survive a busy host.
     pub fn config(&self) -> &Config {
         &self.config
     }
@@ -233,14 +236,14 @@ impl<S> TestCluster<S> {
         self.dir.path().join(id.to_string())
     }
 
-    /// Returns an address at which a node accepts peer connections. It survives restarts, and partitions do not
-    /// affect it.
+    /// Returns an address at which a node accepts peer connections. It survives restarts, and
+    /// partitions do not affect it.
     pub fn peer_address(&self, id: NodeId) -> String {
         self.network.address(id, id)
     }
 
-    /// Returns the builder that [`start_node`](Self::start_node) would use, so that you can start a stopped node
-    /// with other options or another state machine, for example to test an upgrade.
+    /// Returns the builder that [`start_node`](Self::start_node) would use, so that you can start a
+    /// stopped node with other options or another state machine, for example to test an upgrade.
     ///
     /// Partitions apply to the resulting node, but the cluster keeps no handle to it.
     ///
@@ -248,7 +251,8 @@ impl<S> TestCluster<S> {
     ///
     /// Fails if no socket can be bound.
     pub fn builder<T: StateMachine>(&self, id: NodeId) -> Result<NodeBuilder<T>, StartError> {
-        let listener = TcpListener::bind("127.0.0.1:0").map_err(StartError::system("bind a socket"))?;
+        let listener =
+            TcpListener::bind("127.0.0.1:0").map_err(StartError::system("bind a socket"))?;
         self.network.route(id, listener.local_addr().map_err(StartError::system("bind a socket"))?);
         let peers = self.ids().into_iter().map(|peer| (peer, self.network.address(id, peer)));
         Ok(Node::builder(self.data_dir(id))
@@ -258,8 +262,8 @@ impl<S> TestCluster<S> {
             .config(self.config.clone()))
     }
 
-    /// Waits until there is a leader that a majority of the voters can reach and acknowledges, and returns its id.
-    /// A leader that has just been stopped or cut off is never returned.
+    /// Waits until there is a leader that a majority of the voters can reach and acknowledges, and
+    /// returns its id. A leader that has just been stopped or cut off is never returned.
     pub async fn leader(&self) -> NodeId {
         loop {
             let statuses: Vec<_> = self.running().map(Node::status).collect();
@@ -318,8 +322,8 @@ impl<S> TestCluster<S> {
 
 impl<S> Drop for TestCluster<S> {
     fn drop(&mut self) {
-        // The nodes must stop before their directories disappear. They run on their own threads, so blocking the
-        // caller's runtime cannot hold them up.
+        // The nodes must stop before their directories disappear. They run on their own threads, so
+        // blocking the caller's runtime cannot hold them up.
         self.nodes.values().for_each(|node| node.inner.stop.cancel());
         let deadline = std::time::Instant::now() + DROP_TIMEOUT;
         while self.running().next().is_some() && std::time::Instant::now() < deadline {
@@ -352,7 +356,8 @@ pub enum TestClusterError {
     Node(#[from] NodeError),
 }
 
-/// A minimal state machine for tests and examples. A command is a number to add, and its reply is the new total.
+/// A minimal state machine for tests and examples. A command is a number to add, and its reply is
+/// the new total.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Counter(u64);
 

@@ -1,7 +1,8 @@
 //! The network of a test cluster: one TCP proxy for each ordered pair of nodes.
 //!
-//! Each node is configured with its own set of peer addresses, so a proxy knows both ends of its connections.
-//! Partitions therefore need no hook in the nodes, and no knowledge of the wire format.
+//! Each node is configured with its own set of peer addresses, so a proxy knows both ends of its
+//! connections. Partitions therefore need no hook in the nodes, and no knowledge of the wire
+//! format.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -25,8 +26,8 @@ pub(super) struct ProxyNetwork {
     ids: Vec<NodeId>,
     proxies: BTreeMap<Route, SocketAddr>,
     state: Arc<Mutex<State>>,
-    /// A runtime of its own, so that a test that blocks its thread does not stall the network. `None` only in
-    /// `drop`.
+    /// A runtime of its own, so that a test that blocks its thread does not stall the network.
+    /// `None` only in `drop`.
     runtime: Option<Runtime>,
 }
 
@@ -46,16 +47,25 @@ impl ProxyNetwork {
             .enable_all()
             .build()?;
         let handle = runtime.handle().clone();
-        let routes: Vec<Route> = ids.iter().flat_map(|from| ids.iter().map(|to| (*from, *to))).collect();
-        let mut network =
-            ProxyNetwork { ids, proxies: BTreeMap::new(), state: Arc::default(), runtime: Some(runtime) };
+        let routes: Vec<Route> =
+            ids.iter().flat_map(|from| ids.iter().map(|to| (*from, *to))).collect();
+        let mut network = ProxyNetwork {
+            ids,
+            proxies: BTreeMap::new(),
+            state: Arc::default(),
+            runtime: Some(runtime),
+        };
         let _runtime = handle.enter();
         for route in routes {
             let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
             listener.set_nonblocking(true)?;
             network.proxies.insert(route, listener.local_addr()?);
             lock(&network.state).routes.insert(route, CancellationToken::new());
-            handle.spawn(accept(TcpListener::from_std(listener)?, route, Arc::clone(&network.state)));
+            handle.spawn(accept(
+                TcpListener::from_std(listener)?,
+                route,
+                Arc::clone(&network.state),
+            ));
         }
         Ok(network)
     }
@@ -125,7 +135,8 @@ async fn accept(listener: TcpListener, route: Route, state: Arc<Mutex<State>>) {
         tokio::spawn(async move {
             let (mut cut, mut forwarding) = (pin!(cut.cancelled()), pin!(forward(inbound, target)));
             poll_fn(|context| {
-                // Forwarding under the lock guarantees that nothing passes after `partition` has returned.
+                // Forwarding under the lock guarantees that nothing passes after `partition` has
+                // returned.
                 let _state = lock(&state);
                 if cut.as_mut().poll(context).is_ready() {
                     return Poll::Ready(());

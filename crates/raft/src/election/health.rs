@@ -1,6 +1,8 @@
-//! Node health: how suitable this node is as a leader, based on its priority, its disk latency, and whether it recently failed as leader. Followers report their health in each heartbeat response.
+//! Node health: how suitable this node is as a leader, based on its priority, its disk latency, and
+//! whether it recently failed as leader. Followers report their health in each heartbeat response.
 //!
-//! Safety never depends on health. An unhealthy node lets others campaign first, but only a few times, because it may be the only node that can win (thesis 3.6.1).
+//! Safety never depends on health. An unhealthy node lets others campaign first, but only a few
+//! times, because it may be the only node that can win (thesis 3.6.1).
 
 use crate::raft::Raft;
 use crate::role::RoleState;
@@ -11,9 +13,11 @@ use crate::types::message::PeerHealth;
 pub(crate) struct NodeHealth {
     /// The measured write latency of this node's disk.
     pub(crate) disk: DiskLatency,
-    /// Active after this node gave up leadership because of a disk or network fault. The node avoids leadership meanwhile.
+    /// Active after this node gave up leadership because of a disk or network fault. The node
+    /// avoids leadership meanwhile.
     pub(crate) cooldown: Backoff,
-    /// Active after a transfer to a higher-priority node, successful or not. Rate-limits such transfers.
+    /// Active after a transfer to a higher-priority node, successful or not. Rate-limits such
+    /// transfers.
     pub(crate) priority_backoff: Backoff,
     /// Consecutive election timeouts at which this node let others campaign first.
     pub(crate) skipped_elections: u64,
@@ -23,7 +27,8 @@ impl Raft {
     pub(crate) fn on_health_tick(&mut self, elapsed: u64) {
         let (timeout, busy) = (self.config.election_timeout_ticks, self.log.pending_writes() > 0);
         let slow_ticks = self.config.slow_disk_ticks();
-        let NodeHealth { disk, cooldown, priority_backoff, skipped_elections: _ } = &mut self.health;
+        let NodeHealth { disk, cooldown, priority_backoff, skipped_elections: _ } =
+            &mut self.health;
         disk.on_tick(elapsed, busy, timeout);
         priority_backoff.on_tick(elapsed);
         // The cooldown does not run out while the disk is still slow.
@@ -44,7 +49,8 @@ impl Raft {
             priority: self.config.priority,
             disk_ticks: u32::try_from(disk_ticks).unwrap_or(u32::MAX),
             in_cooldown: self.health.cooldown.is_active(),
-            // The leader only needs to know that this node cannot help to commit, whatever the reason.
+            // The leader only needs to know that this node cannot help to commit, whatever the
+            // reason.
             full: self.is_append_blocked() || !self.log.damage.is_empty() || self.is_rolled_back(),
             may_vote: !self.withholds_votes_after_start() && self.is_eligible(),
         }
@@ -60,7 +66,8 @@ impl Raft {
         let alone = self.membership().voters.len() == 1;
         let unfit = self.health.cooldown.is_active() || self.config.priority == 0;
         let is_candidate = matches!(self.role, RoleState::Candidate(_));
-        if alone || !unfit || is_candidate || self.health.skipped_elections >= MAX_SKIPPED_ELECTIONS {
+        if alone || !unfit || is_candidate || self.health.skipped_elections >= MAX_SKIPPED_ELECTIONS
+        {
             return false;
         }
         self.health.skipped_elections += 1;
@@ -83,7 +90,8 @@ pub(crate) struct DiskLatency {
 }
 
 impl DiskLatency {
-    /// `busy` is whether a write is pending. While the disk is idle, the average halves every `timeout` ticks.
+    /// `busy` is whether a write is pending. While the disk is idle, the average halves every
+    /// `timeout` ticks.
     pub(crate) fn on_tick(&mut self, elapsed: u64, busy: bool, timeout: u64) {
         self.busy_ticks = if busy { self.busy_ticks.saturating_add(elapsed) } else { 0 };
         self.idle_ticks = if busy { 0 } else { self.idle_ticks.saturating_add(elapsed) };
@@ -102,8 +110,8 @@ impl DiskLatency {
         (self.busy_ticks, self.idle_ticks) = (0, 0);
     }
 
-    /// Estimates the write latency in ticks, as the mean of recent writes. While a write is pending (`busy`), the estimate is at least the age
-    /// of that write.
+    /// Estimates the write latency in ticks, as the mean of recent writes. While a write is pending
+    /// (`busy`), the estimate is at least the age of that write.
     pub(crate) fn write_ticks(&self, busy: bool) -> u64 {
         let pending = if busy { self.busy_ticks } else { 0 };
         pending.max(self.mean_sixteenths / 16)
@@ -122,7 +130,8 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    /// Begins a backoff period. If the previous period ended recently, the new period is twice as long, up to a maximum.
+    /// Begins a backoff period. If the previous period ended recently, the new period is twice as
+    /// long, up to a maximum.
     pub(crate) fn begin(&mut self, timeout: u64) {
         let [min, max] =
             [MIN_BACKOFF_TIMEOUTS, MAX_BACKOFF_TIMEOUTS].map(|count| timeout.saturating_mul(count));
@@ -154,7 +163,8 @@ const MAX_BACKOFF_TIMEOUTS: u64 = 64;
 mod tests {
     use super::DiskLatency;
 
-    /// Regression test: the idle time before a write counted as write latency, so a fast disk looked slow under a light load.
+    /// Regression test: the idle time before a write counted as write latency, so a fast disk
+    /// looked slow under a light load.
     #[test]
     fn idle_time_is_no_write_latency() {
         let mut gauge = DiskLatency::default();
@@ -164,7 +174,10 @@ mod tests {
             assert_eq!(gauge.write_ticks(true), 2);
             gauge.on_persisted();
         }
-        assert!((1..=2).contains(&gauge.write_ticks(false)), "the average tracks the write latency");
+        assert!(
+            (1..=2).contains(&gauge.write_ticks(false)),
+            "the average tracks the write latency"
+        );
         (0..200).for_each(|_| gauge.on_tick(1, false, 100));
         assert_eq!(gauge.write_ticks(false), 0, "the average decays while the disk is idle");
     }

@@ -1,13 +1,18 @@
 //! When a leader should give up leadership even though a quorum acknowledges its heartbeats.
 //!
-//! Check-quorum (thesis 6.2) only detects a leader that is cut off. A reachable leader also yields if:
+//! Check-quorum (thesis 6.2) only detects a leader that is cut off. A reachable leader also yields
+//! if:
 //!
-//! - *Its disk is slow.* The followers persist each entry first, and clients wait for the leader. If all disks are equally slow, it stays.
+//! - *Its disk is slow.* The followers persist each entry first, and clients wait for the leader.
+//!   If all disks are equally slow, it stays.
 //! - *Its disk hangs*, and the followers form a quorum without it.
-//! - *Heartbeats get through but entries do not*, for example because a link drops large packets. It stays as long as a quorum receives entries.
+//! - *Heartbeats get through but entries do not*, for example because a link drops large packets.
+//!   It stays as long as a quorum receives entries.
 //! - *A healthy, up-to-date voter has a higher priority.*
 //!
-//! The first three are faults. They must last for several election timeouts, so that a brief disturbance does not change the leader, and they put the node into a cooldown (`health.rs`). See ADR 17.
+//! The first three are faults. They must last for several election timeouts, so that a brief
+//! disturbance does not change the leader, and they put the node into a cooldown (`health.rs`). See
+//! ADR 17.
 
 use crate::config::MAX_PRIORITY;
 use crate::election::transfer::Transfer;
@@ -25,8 +30,8 @@ pub(crate) struct LeaderHealth {
     pub(crate) ticks_as_leader: u64,
     /// Ticks since the commit index last advanced, counted while there are uncommitted entries.
     pub(crate) uncommitted_ticks: u64,
-    /// Set while the leader's disk lags behind the commit index: the commit index when the lag began, and the ticks since then. Cleared
-    /// once the disk reaches that index.
+    /// Set while the leader's disk lags behind the commit index: the commit index when the lag
+    /// began, and the ticks since then. Cleared once the disk reaches that index.
     pub(crate) disk_lag: Option<(Index, u64)>,
     /// A leaky bucket that fills while the disk lags for long, and drains otherwise.
     pub(crate) disk_lag_ticks: u64,
@@ -51,8 +56,9 @@ impl LeaderHealth {
         }
     }
 
-    /// Tracks how long the leader's persisted index lags behind its commit index. A measurement starts when the commit index is ahead. It ends when
-    /// the persisted index reaches the commit index that was noted at the start.
+    /// Tracks how long the leader's persisted index lags behind its commit index. A measurement
+    /// starts when the commit index is ahead. It ends when the persisted index reaches the commit
+    /// index that was noted at the start.
     pub(crate) fn on_progress(&mut self, persisted: Index, commit: Index, bound: u64) {
         if let Some((through, ticks)) = self.disk_lag
             && persisted >= through
@@ -70,14 +76,17 @@ impl LeaderHealth {
 
 impl Raft {
     pub(crate) fn update_disk_lag(&mut self) {
-        let (persisted, commit, bound) = (self.log.persisted(), self.commit, self.config.slow_disk_ticks());
+        let (persisted, commit, bound) =
+            (self.log.persisted(), self.commit, self.config.slow_disk_ticks());
         self.role.expect_leader_mut().health.on_progress(persisted, commit, bound);
     }
 
-    /// Runs on every tick, and transfers leadership or steps down if another node would serve better. `disk_hangs` is only true if the other nodes form a quorum without this one.
+    /// Runs on every tick, and transfers leadership or steps down if another node would serve
+    /// better. `disk_hangs` is only true if the other nodes form a quorum without this one.
     pub(crate) fn check_leader_health(&mut self, elapsed: u64, disk_hangs: bool) {
         let timeout = self.config.election_timeout_ticks;
-        let (last, commit, slow_ticks) = (self.log.last.index, self.commit, self.config.slow_disk_ticks());
+        let (last, commit, slow_ticks) =
+            (self.log.last.index, self.commit, self.config.slow_disk_ticks());
         let leader = self.role.expect_leader_mut();
         leader.health.on_tick(elapsed, slow_ticks);
         leader.health.on_progress(self.log.persisted(), commit, slow_ticks);
@@ -105,10 +114,13 @@ impl Raft {
         }
     }
 
-    /// Whether the network seems to lose this leader's appends. True if all of these conditions hold:
+    /// Whether the network seems to lose this leader's appends. True if all of these conditions
+    /// hold:
     ///
-    /// - No entry has been committed for a long time. Without this condition, a follower that returns after an outage could cause a false alarm.
-    /// - Some followers are stalled: they respond to heartbeats and their disks work, but they have not acknowledged a new entry for a long time.
+    /// - No entry has been committed for a long time. Without this condition, a follower that
+    ///   returns after an outage could cause a false alarm.
+    /// - Some followers are stalled: they respond to heartbeats and their disks work, but they have
+    ///   not acknowledged a new entry for a long time.
     /// - The next entry would reach a quorum if the stalled followers acknowledged it.
     fn loses_entries(&self, leader: &Leader) -> bool {
         let timeout = self.config.election_timeout_ticks;
@@ -119,7 +131,8 @@ impl Raft {
             return false;
         }
         let gets_nothing = |peer: &Progress| {
-            let could_write = |health: PeerHealth| !health.full && u64::from(health.disk_ticks) < timeout;
+            let could_write =
+                |health: PeerHealth| !health.full && u64::from(health.disk_ticks) < timeout;
             peer.silent_ticks < timeout
                 && peer.stalled_ticks >= lost_ticks
                 && !peer.needs_snapshot()
@@ -130,7 +143,8 @@ impl Raft {
             && self.quorum_reached(leader, &self.membership(), true, would_hold)
     }
 
-    /// A voter that holds all committed entries and whose disk is at least twice as fast as this node's.
+    /// A voter that holds all committed entries and whose disk is at least twice as fast as this
+    /// node's.
     fn node_with_faster_disk(&self, leader: &Leader) -> Option<NodeId> {
         let own_ticks = self.own_disk_ticks();
         self.best_successor(leader, |_, health| {
@@ -138,15 +152,19 @@ impl Raft {
         })
     }
 
-    /// A healthy voter of higher priority to hand over to, if leadership and the membership are stable.
+    /// A healthy voter of higher priority to hand over to, if leadership and the membership are
+    /// stable.
     fn node_of_higher_priority(&self, leader: &Leader) -> Option<NodeId> {
         let own = self.config.priority;
-        // A leader of priority 0 hands over as soon as it can, any other leader only after `STABLE_TIMEOUTS` election timeouts.
+        // A leader of priority 0 hands over as soon as it can, any other leader only after
+        // `STABLE_TIMEOUTS` election timeouts.
         let stable_ticks = self.config.election_timeout_ticks.saturating_mul(STABLE_TIMEOUTS);
         let is_stable = own == 0 || leader.health.ticks_as_leader >= stable_ticks;
         let membership = self.newest_membership();
-        let changes = membership.is_none_or(|(index, members)| index > self.commit || members.is_joint());
-        if own == MAX_PRIORITY || self.health.priority_backoff.is_active() || !is_stable || changes {
+        let changes =
+            membership.is_none_or(|(index, members)| index > self.commit || members.is_joint());
+        if own == MAX_PRIORITY || self.health.priority_backoff.is_active() || !is_stable || changes
+        {
             return None;
         }
         let slow_ticks = self.config.slow_disk_ticks().max(2 * self.own_disk_ticks());
@@ -157,16 +175,17 @@ impl Raft {
         })
     }
 
-    /// Chooses the best successor among the other voters that satisfy `suits`. A successor must have responded recently, hold all committed entries,
-    /// and be able to take over now. Nodes that recently stepped down as unfit are excluded.
+    /// Chooses the best successor among the other voters that satisfy `suits`. A successor must
+    /// have responded recently, hold all committed entries, and be able to take over now. Nodes
+    /// that recently stepped down as unfit are excluded.
     fn best_successor(
         &self,
         leader: &Leader,
         suits: impl Fn(&Progress, PeerHealth) -> bool,
     ) -> Option<NodeId> {
         if self.commit < leader.term_start_index {
-            // A new leader's commit index may be too low until the leader commits an entry of its own term. Until then, the leader cannot tell which
-            // peers hold all committed entries.
+            // A new leader's commit index may be too low until the leader commits an entry of its
+            // own term. Until then, the leader cannot tell which peers hold all committed entries.
             return None;
         }
         let (membership, timeout) = (self.membership(), self.config.election_timeout_ticks);
@@ -195,9 +214,11 @@ impl Raft {
     }
 }
 
-/// The leader hands over to a node with a faster disk once its own disk has lagged for this many election timeouts in total.
+/// The leader hands over to a node with a faster disk once its own disk has lagged for this many
+/// election timeouts in total.
 const DISK_LAG_TIMEOUTS: u64 = 2;
-/// The leader steps down if nothing commits for this many election timeouts although followers acknowledge heartbeats.
+/// The leader steps down if nothing commits for this many election timeouts although followers
+/// acknowledge heartbeats.
 const STALL_TIMEOUTS: u64 = 4;
 /// A leader serves for this many election timeouts before it yields to a higher priority.
 const STABLE_TIMEOUTS: u64 = 4;

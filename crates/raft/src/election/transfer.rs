@@ -1,8 +1,15 @@
-//! Leadership transfer (thesis 3.10), used before a shutdown or when another node would be a better leader.
+//! Leadership transfer (thesis 3.10), used before a shutdown or when another node would be a better
+//! leader.
 //!
-//! The leader chooses a healthy voter as its successor. The successor and a quorum must be able to vote now. (With leases, a node cannot vote for a while after it starts.) If no successor is ready, the leader waits for up to two election timeouts and continues to serve clients.
+//! The leader chooses a healthy voter as its successor. The successor and a quorum must be able to
+//! vote now. (With leases, a node cannot vote for a while after it starts.) If no successor is
+//! ready, the leader waits for up to two election timeouts and continues to serve clients.
 //!
-//! Once a successor is ready, the leader stops accepting proposals, brings the successor up to date, and tells it to start an election immediately. Voters normally refuse candidates while they hear from a leader, but they make an exception for this election. If the successor has not taken over after one election timeout, the leader aborts the transfer and accepts proposals again.
+//! Once a successor is ready, the leader stops accepting proposals, brings the successor up to
+//! date, and tells it to start an election immediately. Voters normally refuse candidates while
+//! they hear from a leader, but they make an exception for this election. If the successor has not
+//! taken over after one election timeout, the leader aborts the transfer and accepts proposals
+//! again.
 
 use crate::event::RaftEvent;
 use crate::membership::change::AdminRefusal;
@@ -18,11 +25,13 @@ use crate::types::message::{CampaignReason, Message};
 /// A leadership transfer in progress.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Transfer {
-    /// The ticket of the operator's request for this leadership transfer. `None` if the leader started the transfer on its own.
+    /// The ticket of the operator's request for this leadership transfer. `None` if the leader
+    /// started the transfer on its own.
     pub(crate) ticket: Option<u64>,
     /// The successor.
     pub(crate) to: NodeId,
-    /// Whether the successor is fixed, because the operator named it or it was chosen for its health or priority. Otherwise the leader may switch to another one.
+    /// Whether the successor is fixed, because the operator named it or it was chosen for its
+    /// health or priority. Otherwise the leader may switch to another one.
     pub(crate) is_pinned: bool,
     /// Whether the successor is ready to take over. While it is, the leader refuses proposals.
     pub(crate) has_started: bool,
@@ -39,11 +48,14 @@ impl Transfer {
 }
 
 impl Raft {
-    /// Handles an operator's request to transfer leadership to `to`, or to whichever voter can take over fastest.
+    /// Handles an operator's request to transfer leadership to `to`, or to whichever voter can take
+    /// over fastest.
     pub(crate) fn on_transfer(&mut self, ticket: u64, to: Option<NodeId>) {
         let end = match self.choose_successor(to) {
             Ok(target) if target == self.config.node => AdminOutcome::Done { node: to },
-            Ok(target) => return self.prepare_transfer(Transfer::new(Some(ticket), target, to.is_some())),
+            Ok(target) => {
+                return self.prepare_transfer(Transfer::new(Some(ticket), target, to.is_some()));
+            }
             Err(refusal) => AdminOutcome::Refused(refusal),
         };
         self.out.admin_outcomes.push((ticket, end));
@@ -57,8 +69,8 @@ impl Raft {
         self.advance_transfer();
     }
 
-    /// Checks the requested successor `to`, which may be this node, or chooses one. The choice prefers voters that can take over now, then
-    /// the longest log, then the most recent response.
+    /// Checks the requested successor `to`, which may be this node, or chooses one. The choice
+    /// prefers voters that can take over now, then the longest log, then the most recent response.
     pub(crate) fn choose_successor(&self, to: Option<NodeId>) -> Result<NodeId, AdminRefusal> {
         let RoleState::Leader(leader) = &self.role else {
             return Err(AdminRefusal::NotLeader { leader: self.leader() });
@@ -69,13 +81,15 @@ impl Raft {
         let may_lead = |node| node == self.config.node || self.membership().voters.contains(&node);
         match to {
             Some(node) if may_lead(node) => Ok(node),
-            // The new leader must be a voter that stays in the cluster. A learner may not campaign. A voter that is being removed would have to transfer leadership again immediately.
+            // The new leader must be a voter that stays in the cluster. A learner may not campaign.
+            // A voter that is being removed would have to transfer leadership again immediately.
             Some(node) => Err(AdminRefusal::NotVoter(node)),
             None => self.fastest_successor(leader).ok_or(AdminRefusal::NoSuccessor),
         }
     }
 
-    /// The voter that can take over fastest, among those that have responded within an election timeout and can accept entries.
+    /// The voter that can take over fastest, among those that have responded within an election
+    /// timeout and can accept entries.
     fn fastest_successor(&self, leader: &Leader) -> Option<NodeId> {
         let (membership, timeout) = (self.membership(), self.config.election_timeout_ticks);
         let is_fit = |(node, progress): &(&NodeId, &Progress)| {
@@ -83,13 +97,16 @@ impl Raft {
             membership.voters.contains(node) && progress.silent_ticks < timeout && !full
         };
         let rank = |(node, progress): &(&NodeId, &Progress)| {
-            let (silent, id) = (std::cmp::Reverse(progress.silent_ticks), std::cmp::Reverse(**node));
+            let (silent, id) =
+                (std::cmp::Reverse(progress.silent_ticks), std::cmp::Reverse(**node));
             (self.can_take_over(leader, **node), progress.matched, silent, id)
         };
         leader.peers.iter().filter(is_fit).max_by_key(rank).map(|(node, _)| *node)
     }
 
-    /// Whether `node` could win an election now, judging by the voters' heartbeat responses. A voter that has not responded yet is assumed to be able to vote; if `node` cannot, it says so in response to `TimeoutNow`.
+    /// Whether `node` could win an election now, judging by the voters' heartbeat responses. A
+    /// voter that has not responded yet is assumed to be able to vote; if `node` cannot, it says so
+    /// in response to `TimeoutNow`.
     pub(crate) fn can_take_over(&self, leader: &Leader, node: NodeId) -> bool {
         let timeout = self.config.election_timeout_ticks;
         let may_vote = |voter: NodeId| {
@@ -98,17 +115,21 @@ impl Raft {
             }
             let may_vote = |peer: &Progress| peer.health.is_none_or(|health| health.may_vote);
             let peer = leader.peers.get(&voter);
-            peer.is_some_and(|peer| may_vote(peer) && (voter == node || peer.silent_ticks < timeout))
+            peer.is_some_and(|peer| {
+                may_vote(peer) && (voter == node || peer.silent_ticks < timeout)
+            })
         };
-        let full = leader.peers.get(&node).and_then(|peer| peer.health).is_some_and(|peer| peer.full);
+        let full =
+            leader.peers.get(&node).and_then(|peer| peer.health).is_some_and(|peer| peer.full);
         !full && may_vote(node) && quorum::has_quorum(&self.membership(), may_vote)
     }
 
-    /// Advances the leadership transfer, if there is one. The transfer begins once a successor can take over, and stops again if the
-    /// successor says that it cannot.
+    /// Advances the leadership transfer, if there is one. The transfer begins once a successor can
+    /// take over, and stops again if the successor says that it cannot.
     ///
-    /// The leader sends `TimeoutNow` only once the successor holds all entries. With a shorter log the successor could lose the election and leave
-    /// the cluster without a leader. `TimeoutNow` may be lost, so it is repeated with each heartbeat; duplicates have no effect.
+    /// The leader sends `TimeoutNow` only once the successor holds all entries. With a shorter log
+    /// the successor could lose the election and leave the cluster without a leader. `TimeoutNow`
+    /// may be lost, so it is repeated with each heartbeat; duplicates have no effect.
     pub(crate) fn advance_transfer(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
         let Some(mut transfer) = leader.transfer else { return };
@@ -127,36 +148,43 @@ impl Raft {
         }
         let leader = self.role.expect_leader_mut();
         leader.transfer = Some(transfer);
-        let holds_all = leader.peers.get(&to).is_some_and(|peer| peer.matched == self.log.last.index);
+        let holds_all =
+            leader.peers.get(&to).is_some_and(|peer| peer.matched == self.log.last.index);
         if transfer.has_started && holds_all {
             let round = leader.round;
             leader.revoke_lease();
             self.send(to, Message::TimeoutNow { round });
             if !self.may_campaign() {
-                // This leader was removed from the cluster, so it will get no vote request that tells it the new term. It must step down by itself.
+                // This leader was removed from the cluster, so it will get no vote request that
+                // tells it the new term. It must step down by itself.
                 self.become_follower(None, "this node was removed and has transferred leadership");
             }
         }
     }
 
-    /// The target of the leadership transfer that has started, if any. The leader refuses proposals meanwhile.
+    /// The target of the leadership transfer that has started, if any. The leader refuses proposals
+    /// meanwhile.
     pub fn successor(&self) -> Option<NodeId> {
         let RoleState::Leader(leader) = &self.role else { return None };
         leader.transfer.filter(|transfer| transfer.has_started).map(|transfer| transfer.to)
     }
 
-    /// Advances the timers of a leadership transfer. Aborts the transfer if no successor becomes ready within two election timeouts, or if a ready
-    /// successor has not taken over within one election timeout.
+    /// Advances the timers of a leadership transfer. Aborts the transfer if no successor becomes
+    /// ready within two election timeouts, or if a ready successor has not taken over within one
+    /// election timeout.
     pub(crate) fn on_transfer_tick(&mut self, elapsed: u64) {
         let timeout = self.config.election_timeout_ticks;
-        // Normally the leader serves clients while it waits for a successor that can take over. A leader with a full disk cannot accept proposals, so
-        // it does not wait.
+        // Normally the leader serves clients while it waits for a successor that can take over. A
+        // leader with a full disk cannot accept proposals, so it does not wait.
         let max_wait_ticks =
             if self.is_paused() { 0 } else { timeout.saturating_mul(MAX_SUCCESSOR_TIMEOUTS) };
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(transfer) = &mut leader.transfer else { return };
-        let ticks =
-            if transfer.has_started { &mut transfer.elapsed_ticks } else { &mut transfer.waited_ticks };
+        let ticks = if transfer.has_started {
+            &mut transfer.elapsed_ticks
+        } else {
+            &mut transfer.waited_ticks
+        };
         *ticks = ticks.saturating_add(elapsed);
         let waited_too_long = !transfer.has_started && transfer.waited_ticks >= max_wait_ticks;
         let is_over = transfer.elapsed_ticks >= timeout || waited_too_long;
@@ -176,9 +204,12 @@ impl Raft {
         }
     }
 
-    /// Handles `TimeoutNow`: this node campaigns immediately, if the sender is its current leader. If this node may not vote now, it tells the leader, so that the leader can choose another successor.
+    /// Handles `TimeoutNow`: this node campaigns immediately, if the sender is its current leader.
+    /// If this node may not vote now, it tells the leader, so that the leader can choose another
+    /// successor.
     ///
-    /// The message cancels this node's lease promises (not to vote or campaign) only up to heartbeat `round`. If a later promise is still valid, the node does not campaign.
+    /// The message cancels this node's lease promises (not to vote or campaign) only up to
+    /// heartbeat `round`. If a later promise is still valid, the node does not campaign.
     pub(crate) fn on_timeout_now(&mut self, from: NodeId, round: u64) {
         if matches!(self.role, RoleState::Leader(_)) || self.leader() != Some(from) {
             return;
@@ -192,5 +223,6 @@ impl Raft {
     }
 }
 
-/// How many election timeouts a leader waits for a successor to become ready. One is not enough: with leases, a restarted node cannot vote for a full timeout.
+/// How many election timeouts a leader waits for a successor to become ready. One is not enough:
+/// with leases, a restarted node cannot vote for a full timeout.
 const MAX_SUCCESSOR_TIMEOUTS: u64 = 2;

@@ -8,10 +8,14 @@
 //!       newer term, another leader, election lost, or no contact with a quorum
 //! ```
 //!
-//! Two extensions keep partial network failures from stalling the cluster, and they only work together (Howard and Abraham, "Raft does not Guarantee Liveness in the face of Network Faults", 2020):
+//! Two extensions keep partial network failures from stalling the cluster, and they only work
+//! together (Howard and Abraham, "Raft does not Guarantee Liveness in the face of Network Faults",
+//! 2020):
 //!
-//! - *Pre-vote* (thesis 9.6): a node increments its term only if it could win, so an isolated node cannot depose a working leader when it returns.
-//! - *Check-quorum* (thesis 6.2): a leader that cannot reach a quorum steps down, so the nodes that still hear from it are free to elect another.
+//! - *Pre-vote* (thesis 9.6): a node increments its term only if it could win, so an isolated node
+//!   cannot depose a working leader when it returns.
+//! - *Check-quorum* (thesis 6.2): a leader that cannot reach a quorum steps down, so the nodes that
+//!   still hear from it are free to elect another.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,7 +46,8 @@ impl Raft {
             return self.on_leader_tick(elapsed);
         }
         self.election_elapsed_ticks = self.election_elapsed_ticks.saturating_add(elapsed);
-        // A lease promise is measured by the monotonic clock and can outlast the election timer. The election then waits for it.
+        // A lease promise is measured by the monotonic clock and can outlast the election timer.
+        // The election then waits for it.
         if self.election_elapsed_ticks >= self.election_due_ticks
             && !self.withholds_vote(self.hard_state.term.next(), CampaignReason::ElectionTimeout)
         {
@@ -70,9 +75,12 @@ impl Raft {
         matches!(&self.role, RoleState::Candidate(role) if !role.votes.contains_key(&self.config.node))
     }
 
-    /// Whether this node may campaign. It must be a voter in its latest membership, and its log must be intact, because a leader has to be able to send every entry.
+    /// Whether this node may campaign. It must be a voter in its latest membership, and its log
+    /// must be intact, because a leader has to be able to send every entry.
     ///
-    /// Until the latest membership is known to be committed, voters of the previous one may campaign too (thesis 4.2.2). A removed leader may have the only copy of the entry that removes it, and then be the only node that can win.
+    /// Until the latest membership is known to be committed, voters of the previous one may
+    /// campaign too (thesis 4.2.2). A removed leader may have the only copy of the entry that
+    /// removes it, and then be the only node that can win.
     pub(crate) fn may_campaign(&self) -> bool {
         let is_intact = self.log.damage.is_empty();
         if !is_intact || !self.is_eligible() {
@@ -82,11 +90,13 @@ impl Raft {
         let is_voter = |membership: &Membership| membership.is_voter(self.config.node);
         newest.is_some_and(|(index, membership)| {
             let before = self.log.memberships.iter().rev().find(|(other, _)| *other < index);
-            is_voter(membership) || index > self.commit && before.is_some_and(|(_, before)| is_voter(before))
+            is_voter(membership)
+                || index > self.commit && before.is_some_and(|(_, before)| is_voter(before))
         })
     }
 
-    /// The latest membership in the log, committed or not (thesis 4.1). Empty on a joining node that has not received one yet.
+    /// The latest membership in the log, committed or not (thesis 4.1). Empty on a joining node
+    /// that has not received one yet.
     pub fn membership(&self) -> Arc<Membership> {
         self.newest_membership().map(|(_, membership)| Arc::clone(membership)).unwrap_or_default()
     }
@@ -97,7 +107,8 @@ impl Raft {
         voters.union(voters_outgoing).copied().filter(|node| *node != self.config.node).collect()
     }
 
-    /// Restarts the election timer. The timeout is randomized to break split votes (thesis 3.4), and a low priority adds up to half a timeout.
+    /// Restarts the election timer. The timeout is randomized to break split votes (thesis 3.4),
+    /// and a low priority adds up to half a timeout.
     pub(crate) fn restart_election_timer(&mut self) {
         let timeout = self.config.election_timeout_ticks;
         let priority_gap = u64::from(MAX_PRIORITY.saturating_sub(self.config.priority));
@@ -108,19 +119,24 @@ impl Raft {
         assert!(self.election_due_ticks < 2 * timeout + delay, "the jitter is below one timeout");
     }
 
-    /// Whether this node is the leader or has heard from one within the election timeout. Such a node refuses votes and ignores the candidate's term (thesis 4.2.3, 9.6).
+    /// Whether this node is the leader or has heard from one within the election timeout. Such a
+    /// node refuses votes and ignores the candidate's term (thesis 4.2.3, 9.6).
     pub(crate) fn has_live_leader(&self) -> bool {
-        // At a follower with a known leader, the election timer measures the time since the leader's last message: nothing else restarts it.
+        // At a follower with a known leader, the election timer measures the time since the
+        // leader's last message: nothing else restarts it.
         let is_heard = self.election_elapsed_ticks < self.config.election_timeout_ticks;
         matches!(self.role, RoleState::Leader(_)) || self.leader().is_some() && is_heard
     }
 
-    /// Becomes a follower in the current term. A leader logs `reason` and fails its pending reads and admin requests.
+    /// Becomes a follower in the current term. A leader logs `reason` and fails its pending reads
+    /// and admin requests.
     pub(crate) fn become_follower(&mut self, leader: Option<NodeId>, reason: &'static str) {
         if let RoleState::Leader(role) = &mut self.role {
             assert!(leader.is_none(), "a term has one leader");
             let reads = role.reads.drain();
-            self.out.refused.extend(reads.into_iter().map(|ticket| (ticket, Refusal::NotLeader { leader })));
+            self.out
+                .refused
+                .extend(reads.into_iter().map(|ticket| (ticket, Refusal::NotLeader { leader })));
             if let Some((ticket, _)) = role.pending_change {
                 self.out.admin_outcomes.push((ticket, AdminOutcome::LeadershipLost));
             }
@@ -140,7 +156,8 @@ impl Raft {
         self.role = RoleState::Follower(leader);
     }
 
-    /// Starts a pre-vote: asks whether this node would win the next term, without entering it (thesis 9.6).
+    /// Starts a pre-vote: asks whether this node would win the next term, without entering it
+    /// (thesis 9.6).
     pub(crate) fn pre_campaign(&mut self) {
         assert!(!matches!(self.role, RoleState::Leader(_)), "a leader does not campaign");
         let term = self.hard_state.term.next();
@@ -153,7 +170,8 @@ impl Raft {
         self.on_vote(self.config.node, true);
     }
 
-    /// Starts an election: increments the term and votes for itself (thesis 3.4). The vote requests are sent once both are durable.
+    /// Starts an election: increments the term and votes for itself (thesis 3.4). The vote requests
+    /// are sent once both are durable.
     fn campaign(&mut self, reason: CampaignReason) {
         assert!(!matches!(self.role, RoleState::Leader(_)), "a leader does not campaign");
         assert!(self.may_campaign(), "only a voter campaigns");
@@ -169,7 +187,9 @@ impl Raft {
         }
     }
 
-    /// Starts an election without a pre-vote, on behalf of an operator or the old leader. Voters consider it even if they have a live leader. Does nothing if this node cannot campaign right now.
+    /// Starts an election without a pre-vote, on behalf of an operator or the old leader. Voters
+    /// consider it even if they have a live leader. Does nothing if this node cannot campaign right
+    /// now.
     pub(crate) fn on_campaign(&mut self, reason: CampaignReason) {
         let leads = matches!(self.role, RoleState::Leader(_));
         if leads || self.own_vote_pending() || !self.may_campaign() || self.is_paused() {
@@ -182,8 +202,15 @@ impl Raft {
         }
     }
 
-    /// Responds to a pre-vote request without changing term or vote (thesis 9.6). A refusal carries this node's term; otherwise a pre-candidate with a lower term would be refused forever.
-    pub(crate) fn on_pre_vote_request(&mut self, from: NodeId, term: Term, last: EntryId, two_voters: bool) {
+    /// Responds to a pre-vote request without changing term or vote (thesis 9.6). A refusal carries
+    /// this node's term; otherwise a pre-candidate with a lower term would be refused forever.
+    pub(crate) fn on_pre_vote_request(
+        &mut self,
+        from: NodeId,
+        term: Term,
+        last: EntryId,
+        two_voters: bool,
+    ) {
         let has_live_leader = self.has_live_leader();
         if has_live_leader {
             self.remember_early_request(from, term, Message::PreVoteRequest { last, two_voters });
@@ -221,12 +248,16 @@ impl Raft {
         }
     }
 
-    /// Counts a vote or pre-vote, which may be this node's own. Changes the role once the election is won or lost.
+    /// Counts a vote or pre-vote, which may be this node's own. Changes the role once the election
+    /// is won or lost.
     pub(crate) fn on_vote(&mut self, from: NodeId, granted: bool) {
         let is_candidate = matches!(self.role, RoleState::Candidate(_));
         let membership = self.membership();
-        let (RoleState::PreCandidate(role) | RoleState::Candidate(role)) = &mut self.role else { return };
-        // A granted vote overrides an earlier refusal from the same voter, because the candidate's log may have caught up since the refusal.
+        let (RoleState::PreCandidate(role) | RoleState::Candidate(role)) = &mut self.role else {
+            return;
+        };
+        // A granted vote overrides an earlier refusal from the same voter, because the candidate's
+        // log may have caught up since the refusal.
         *role.votes.entry(from).or_insert(granted) |= granted;
         match quorum::vote_result(&membership, |node| role.votes.get(&node).copied()) {
             VoteResult::Won if is_candidate => {
@@ -241,7 +272,9 @@ impl Raft {
         }
     }
 
-    /// Grants at most one vote per term, which gives Election Safety (thesis 3.4), and only to a candidate whose log is at least as up-to-date as this one, which gives Leader Completeness (thesis 3.6.1). [`EntryId`]'s ordering is that comparison: by term, then by index.
+    /// Grants at most one vote per term, which gives Election Safety (thesis 3.4), and only to a
+    /// candidate whose log is at least as up-to-date as this one, which gives Leader Completeness
+    /// (thesis 3.6.1). [`EntryId`]'s ordering is that comparison: by term, then by index.
     pub(crate) fn on_vote_request(
         &mut self,
         from: NodeId,
@@ -279,13 +312,16 @@ impl Raft {
         if granted { self.send_after_sync(to, response) } else { self.send(to, response) }
     }
 
-    /// Becomes leader and appends a no-op. Committing it also commits the entries of earlier terms (thesis 3.6.2) and enables reads (thesis 6.4). `clocks` are the wall clocks that the voters reported.
+    /// Becomes leader and appends a no-op. Committing it also commits the entries of earlier terms
+    /// (thesis 3.6.2) and enables reads (thesis 6.4). `clocks` are the wall clocks that the voters
+    /// reported.
     fn become_leader(&mut self, clocks: BTreeMap<NodeId, u64>) {
         assert!(self.hard_state.vote == Some(self.config.node), "a leader has voted for itself");
         assert!(self.log.damage.is_empty(), "a leader's log is intact");
         self.role = RoleState::Leader(Box::new(Leader {
             term_start_index: self.log.last.index.next(),
-            // The time between two leaders does not count: the uptime may lag behind real time, but must never run ahead of it.
+            // The time between two leaders does not count: the uptime may lag behind real time, but
+            // must never run ahead of it.
             uptime_start_ms: self.log.last_uptime_ms,
             elected_us: self.lease_promises.clock_us,
             ..Leader::default()

@@ -1,6 +1,8 @@
 //! Tracks damaged entries, whose ids are known but whose contents are lost, and a lost snapshot.
 //!
-//! The node may have acknowledged these entries, so it must keep their ids and vote as if it still had them (Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018). `storage/repair.rs` fetches the contents from peers.
+//! The node may have acknowledged these entries, so it must keep their ids and vote as if it still
+//! had them (Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018).
+//! `storage/repair.rs` fetches the contents from peers.
 
 use crate::types::entry::Entry;
 use crate::types::{EntryId, Index, WriteNumber};
@@ -10,7 +12,8 @@ use crate::types::{EntryId, Index, WriteNumber};
 pub(crate) struct Damage {
     /// The damaged entries. Invariant: indices strictly increase, all after the base of the log.
     entries: Vec<DamagedEntry>,
-    /// The snapshot that covered the compacted entries is lost. No entry can be applied until a peer sends a snapshot.
+    /// The snapshot that covered the compacted entries is lost. No entry can be applied until a
+    /// peer sends a snapshot.
     pub(crate) snapshot_lost: bool,
 }
 
@@ -27,15 +30,18 @@ enum RepairState {
     Missing,
     /// A peer has sent the bytes of the entry, which wait for the next write.
     Received(Entry),
-    /// The repaired entry is in a disk write that is not durable yet. The value identifies that write.
+    /// The repaired entry is in a disk write that is not durable yet. The value identifies that
+    /// write.
     Written(WriteNumber),
 }
 
 impl Damage {
     pub(crate) fn new(damaged: Vec<EntryId>, snapshot_lost: bool) -> Damage {
         assert!(damaged.is_sorted_by(|a, b| a.index < b.index), "damaged entries are in log order");
-        let entries =
-            damaged.into_iter().map(|id| DamagedEntry { id, state: RepairState::Missing }).collect();
+        let entries = damaged
+            .into_iter()
+            .map(|id| DamagedEntry { id, state: RepairState::Missing })
+            .collect();
         Damage { entries, snapshot_lost }
     }
 
@@ -54,22 +60,26 @@ impl Damage {
         Some((self.entries.first()?.id, self.entries.last()?.id))
     }
 
-    /// The last index before the first damaged entry. Entries after this index do not count as persisted and are not applied.
+    /// The last index before the first damaged entry. Entries after this index do not count as
+    /// persisted and are not applied.
     pub(crate) fn on_disk_through(&self) -> Index {
         self.through(|_| true)
     }
 
-    /// The index before the first damaged entry whose bytes are still missing. This node must not acknowledge entries after this index.
+    /// The index before the first damaged entry whose bytes are still missing. This node must not
+    /// acknowledge entries after this index.
     pub(crate) fn available_through(&self) -> Index {
         self.through(|state| *state == RepairState::Missing)
     }
 
-    /// The index up to which all damaged entries are repaired on disk, or have a repair that is being written.
+    /// The index up to which all damaged entries are repaired on disk, or have a repair that is
+    /// being written.
     pub(crate) fn written_through(&self) -> Index {
         self.through(|state| !matches!(state, RepairState::Written(_)))
     }
 
-    /// The index before the first damaged entry for which `matters` is true, or `u64::MAX` if there is none. 0 if the snapshot is lost.
+    /// The index before the first damaged entry for which `matters` is true, or `u64::MAX` if there
+    /// is none. 0 if the snapshot is lost.
     fn through(&self, matters: impl Fn(&RepairState) -> bool) -> Index {
         match self.entries.iter().find(|slot| matters(&slot.state)) {
             _ if self.snapshot_lost => Index(0),
@@ -78,7 +88,8 @@ impl Damage {
         }
     }
 
-    /// The disk had no space for write `from` and those after it. The repaired entries in them are missing again.
+    /// The disk had no space for write `from` and those after it. The repaired entries in them are
+    /// missing again.
     pub(crate) fn on_disk_full(&mut self, from: WriteNumber) {
         for slot in &mut self.entries {
             if matches!(slot.state, RepairState::Written(write) if write >= from) {
@@ -103,10 +114,12 @@ impl Damage {
         self.entries.get(from).is_some_and(|slot| slot.id.index < high)
     }
 
-    /// Accepts `entry` as the replacement for a damaged entry, and returns true. Returns false if no damaged entry with the same index and term needs
-    /// a replacement. The term must match because another term may have a different entry at that index.
+    /// Accepts `entry` as the replacement for a damaged entry, and returns true. Returns false if
+    /// no damaged entry with the same index and term needs a replacement. The term must match
+    /// because another term may have a different entry at that index.
     pub(crate) fn repair(&mut self, entry: &Entry) -> bool {
-        let Ok(position) = self.entries.binary_search_by_key(&entry.id.index, |slot| slot.id.index) else {
+        let Ok(position) = self.entries.binary_search_by_key(&entry.id.index, |slot| slot.id.index)
+        else {
             return false;
         };
         let slot = &mut self.entries[position];
@@ -136,7 +149,8 @@ impl Damage {
 
     /// Forgets the entries whose copies are now durable.
     pub(crate) fn on_persisted(&mut self, number: WriteNumber) {
-        self.entries.retain(|slot| !matches!(slot.state, RepairState::Written(write) if write <= number));
+        self.entries
+            .retain(|slot| !matches!(slot.state, RepairState::Written(write) if write <= number));
     }
 
     /// The log was truncated at `from`. Damaged entries from there on no longer matter.

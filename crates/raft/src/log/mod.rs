@@ -7,7 +7,9 @@
 //!                                                └ pending writes ─┘
 //! ```
 //!
-//! The term of every entry after `base` is known, even if the entry itself has left the window. This module does no I/O: it tracks which writes were requested and which are durable. `damage` tracks entries that the disk has lost, and `time` assigns timestamps to new entries.
+//! The term of every entry after `base` is known, even if the entry itself has left the window.
+//! This module does no I/O: it tracks which writes were requested and which are durable. `damage`
+//! tracks entries that the disk has lost, and `time` assigns timestamps to new entries.
 
 pub(crate) mod damage;
 pub(crate) mod time;
@@ -33,7 +35,8 @@ pub(crate) struct RaftLog {
     pub(crate) last_timestamp_ms: u64,
     /// The cluster uptime in the header of the last entry, in milliseconds.
     pub(crate) last_uptime_ms: u64,
-    /// The first entry of each run of equal terms. Invariant: terms and indices strictly increase, the first follows `base`.
+    /// The first entry of each run of equal terms. Invariant: terms and indices strictly increase,
+    /// the first follows `base`.
     pub(crate) term_starts: Vec<EntryId>,
     /// The membership entries of the whole log. Invariant: indices strictly increase.
     pub(crate) memberships: Vec<(Index, Arc<Membership>)>,
@@ -45,7 +48,8 @@ pub(crate) struct RaftLog {
     committed_bytes: usize,
     /// Above this size the window drops entries that are persisted and applied.
     max_window_bytes: usize,
-    /// Up to this index, the disk holds the current version of every entry, except for damaged entries. Invariant: at most `last`.
+    /// Up to this index, the disk holds the current version of every entry, except for damaged
+    /// entries. Invariant: at most `last`.
     persisted: Index,
     /// The first entry that has not been submitted to the disk. Invariant: at most one past `last`.
     pub(crate) unwritten: Index,
@@ -58,7 +62,8 @@ pub(crate) struct RaftLog {
 #[derive(Clone, Default, Debug)]
 pub(crate) struct PendingWrites(pub(crate) VecDeque<PendingWrite>);
 
-/// Hashes nothing: the model checker identifies states by their hash, and compares pending writes separately.
+/// Hashes nothing: the model checker identifies states by their hash, and compares pending writes
+/// separately.
 impl Hash for PendingWrites {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
@@ -67,8 +72,8 @@ impl Hash for PendingWrites {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct PendingWrite {
     pub(crate) number: WriteNumber,
-    /// Once this write is durable, the log is persisted up to this index. If the log is truncated before then, this index is lowered to exclude the
-    /// removed entries.
+    /// Once this write is durable, the log is persisted up to this index. If the log is truncated
+    /// before then, this index is lowered to exclude the removed entries.
     pub(crate) through: Index,
     /// Whether the write contains entries or a snapshot, and not only term and vote.
     pub(crate) carries_log: bool,
@@ -93,18 +98,27 @@ impl RaftLog {
         );
         match term_starts.first() {
             Some(first) => {
-                assert!(first.index == base.index.next(), "the first term starts right after the base")
+                assert!(
+                    first.index == base.index.next(),
+                    "the first term starts right after the base"
+                )
             }
             None => assert!(last == base, "only an empty log has no term starts"),
         }
-        assert!(memberships.windows(2).all(|pair| pair[0].0 < pair[1].0), "memberships are in log order");
+        assert!(
+            memberships.windows(2).all(|pair| pair[0].0 < pair[1].0),
+            "memberships are in log order"
+        );
         if let Some(entry) = tail.last() {
             assert!(entry.id == last, "the window ends with the last entry");
         }
         if let (Some(entry), Some(id)) = (tail.first(), damaged.last()) {
             assert!(entry.id.index > id.index, "the window starts after the last damaged entry");
         }
-        assert!(tail.is_sorted_by(|a, b| a.id.index.next() == b.id.index), "the window is consecutive");
+        assert!(
+            tail.is_sorted_by(|a, b| a.id.index.next() == b.id.index),
+            "the window is consecutive"
+        );
         // Without an entry in memory, the last timestamp and uptime come from the snapshot.
         let (timestamp_ms, uptime_ms) =
             snapshot.map_or((0, 0), |snapshot| (snapshot.timestamp_ms, snapshot.uptime_ms));
@@ -131,20 +145,22 @@ impl RaftLog {
         self.persisted.min(self.damage.on_disk_through())
     }
 
-    /// The highest index that this node may acknowledge: the end of the log, or the index before the first entry whose bytes are missing; 0
-    /// if the snapshot is lost.
+    /// The highest index that this node may acknowledge: the end of the log, or the index before
+    /// the first entry whose bytes are missing; 0 if the snapshot is lost.
     pub(crate) fn last_available(&self) -> Index {
         self.last.index.min(self.damage.available_through())
     }
 
-    /// Repairs a damaged entry with `entry`, a peer's copy. Any peer may supply the copy, because entries with equal term and index are identical
-    /// (Log Matching). Returns whether the entry was missing.
+    /// Repairs a damaged entry with `entry`, a peer's copy. Any peer may supply the copy, because
+    /// entries with equal term and index are identical (Log Matching). Returns whether the entry
+    /// was missing.
     pub(crate) fn repair(&mut self, entry: &Entry) -> bool {
         if !self.damage.repair(entry) {
             return false;
         }
         if let Payload::Membership(membership) = &entry.payload {
-            // `self.memberships` may already contain this membership, if an earlier repair of this entry failed because the disk was full.
+            // `self.memberships` may already contain this membership, if an earlier repair of this
+            // entry failed because the disk was full.
             let position = self.memberships.partition_point(|(index, _)| *index < entry.id.index);
             if self.memberships.get(position).is_none_or(|(index, _)| *index > entry.id.index) {
                 self.memberships.insert(position, (entry.id.index, Arc::clone(membership)));
@@ -169,23 +185,33 @@ impl RaftLog {
 
     /// Whether to stop accepting entries because the disk or the state machine is too far behind.
     ///
-    /// Only committed entries count, because only they are certain to be evicted. Counting uncommitted ones could deadlock: committing them may take one more entry, such as a new leader's no-op. `max_uncommitted_bytes` bounds those.
+    /// Only committed entries count, because only they are certain to be evicted. Counting
+    /// uncommitted ones could deadlock: committing them may take one more entry, such as a new
+    /// leader's no-op. `max_uncommitted_bytes` bounds those.
     pub(crate) fn is_full(&self) -> bool {
         self.committed_bytes >= self.max_window_bytes.saturating_mul(2)
     }
 
     /// Updates `committed_bytes` when the commit index advances from `before` to `commit`.
     pub(crate) fn on_committed(&mut self, before: Index, commit: Index) {
-        assert!(before <= commit && commit <= self.last.index, "the commit index advances within the log");
+        assert!(
+            before <= commit && commit <= self.last.index,
+            "the commit index advances within the log"
+        );
         let first = before.next().max(self.window_first());
         if first <= commit {
             let range = self.window_position(first)..=self.window_position(commit);
-            self.committed_bytes += self.window.range(range).map(Entry::window_bytes).sum::<usize>();
+            self.committed_bytes +=
+                self.window.range(range).map(Entry::window_bytes).sum::<usize>();
         }
-        assert!(self.committed_bytes <= self.window_bytes, "committed bytes are part of the window");
+        assert!(
+            self.committed_bytes <= self.window_bytes,
+            "committed bytes are part of the window"
+        );
     }
 
-    /// The term of the entry at `index`. `None` unless the entry is in the log or is the last compacted entry.
+    /// The term of the entry at `index`. `None` unless the entry is in the log or is the last
+    /// compacted entry.
     pub(crate) fn term_at(&self, index: Index) -> Option<Term> {
         if index < self.base.index || index > self.last.index {
             return None;
@@ -194,7 +220,8 @@ impl RaftLog {
         Some(if runs == 0 { self.base.term } else { self.term_starts[runs - 1].term })
     }
 
-    /// The id of the entry at `index`. `None` unless the entry is in the log or is the last compacted entry.
+    /// The id of the entry at `index`. `None` unless the entry is in the log or is the last
+    /// compacted entry.
     pub(crate) fn id_at(&self, index: Index) -> Option<EntryId> {
         self.term_at(index).map(|term| EntryId { term, index })
     }
@@ -213,10 +240,13 @@ impl RaftLog {
         self.entry(index).map(|entry| (entry.timestamp_ms, entry.uptime_ms))
     }
 
-    /// The last entry with an index of at most `id.index` and a term of at most `id.term`: the last position where this log may agree with
-    /// a log that holds `id` (thesis 3.5, conflict hints). The base if there is none.
+    /// The last entry with an index of at most `id.index` and a term of at most `id.term`: the last
+    /// position where this log may agree with a log that holds `id` (thesis 3.5, conflict hints).
+    /// The base if there is none.
     pub(crate) fn find_conflict_by_term(&self, id: EntryId) -> EntryId {
-        let runs = self.term_starts.partition_point(|first| first.index <= id.index && first.term <= id.term);
+        let runs = self
+            .term_starts
+            .partition_point(|first| first.index <= id.index && first.term <= id.term);
         if runs == 0 {
             return self.base;
         }
@@ -252,7 +282,10 @@ impl RaftLog {
     /// # Panics
     /// If `from` is outside the log.
     pub(crate) fn truncate(&mut self, from: Index) {
-        assert!(from > self.base.index && from <= self.last.index, "only entries of the log are truncated");
+        assert!(
+            from > self.base.index && from <= self.last.index,
+            "only entries of the log are truncated"
+        );
         let keep = from.prev();
         let term = self.term_at(keep).expect("the entry before a truncation has a known term");
         while self.window.back().is_some_and(|entry| entry.id.index >= from) {
@@ -265,7 +298,8 @@ impl RaftLog {
         self.persisted = self.persisted.min(keep);
         self.unwritten = self.unwritten.min(from);
         self.damage.truncate(from);
-        // A write in progress may contain removed entries. Its acknowledgement must not count for the entries that replace them (the "append ABA race" of etcd/raft).
+        // A write in progress may contain removed entries. Its acknowledgement must not count for
+        // the entries that replace them (the "append ABA race" of etcd/raft).
         for write in &mut self.writes.0 {
             write.through = write.through.min(keep);
         }
@@ -276,7 +310,10 @@ impl RaftLog {
     /// # Panics
     /// If `base` is not an entry of the log, or not persisted.
     pub(crate) fn compact(&mut self, base: EntryId) {
-        assert!((self.base.index..=self.persisted).contains(&base.index), "compacted entries are durable");
+        assert!(
+            (self.base.index..=self.persisted).contains(&base.index),
+            "compacted entries are durable"
+        );
         assert!(self.term_at(base.index) == Some(base.term), "the new base is an entry of the log");
         self.advance_base(base);
         // Keep the newest compacted membership: it is still in force at the start of the log.
@@ -284,7 +321,8 @@ impl RaftLog {
         self.memberships.drain(..covered.saturating_sub(1));
     }
 
-    /// Moves the start of the log to after `base`, and drops the entries and terms up to `base` from memory.
+    /// Moves the start of the log to after `base`, and drops the entries and terms up to `base`
+    /// from memory.
     fn advance_base(&mut self, base: EntryId) {
         while self.window_first() <= base.index {
             self.evict_first();
@@ -292,8 +330,8 @@ impl RaftLog {
         let first = base.index.next();
         let runs = self.term_starts.partition_point(|start| start.index <= first);
         if first <= self.last.index {
-            // `term_starts` holds the first entry of each term. Drop the terms that are fully compacted, and let the oldest remaining term start
-            // right after the new base.
+            // `term_starts` holds the first entry of each term. Drop the terms that are fully
+            // compacted, and let the oldest remaining term start right after the new base.
             let term = self.term_starts[runs - 1].term;
             self.term_starts.drain(..runs - 1);
             self.term_starts[0] = EntryId { term, index: first };
@@ -304,9 +342,10 @@ impl RaftLog {
         assert!(self.window_first() > base.index, "compacted entries are not in memory");
     }
 
-    /// Moves the start of the log to after a received snapshot. If the log holds the last entry of the snapshot, the entries after it stay, because
-    /// this node has acknowledged them. Otherwise all entries are removed. The persisted index is capped at `durable` until the write that installs
-    /// the snapshot completes.
+    /// Moves the start of the log to after a received snapshot. If the log holds the last entry of
+    /// the snapshot, the entries after it stay, because this node has acknowledged them. Otherwise
+    /// all entries are removed. The persisted index is capped at `durable` until the write that
+    /// installs the snapshot completes.
     pub(crate) fn install(&mut self, meta: &SnapshotMeta, durable: Index) {
         let last = meta.last;
         let keeps = self.term_at(last.index) == Some(last.term);
@@ -345,8 +384,9 @@ impl RaftLog {
         self.writes.0.len()
     }
 
-    /// Assigns unwritten entries to write `number` and returns them. They are limited to about `max_bytes` bytes, but the first entry is always
-    /// included. `installs` says whether the write contains a snapshot.
+    /// Assigns unwritten entries to write `number` and returns them. They are limited to about
+    /// `max_bytes` bytes, but the first entry is always included. `installs` says whether the write
+    /// contains a snapshot.
     pub(crate) fn begin_write(
         &mut self,
         number: WriteNumber,
@@ -366,7 +406,8 @@ impl RaftLog {
         entries
     }
 
-    /// Records the start of a disk write that contains no entries. The write may contain the term and the vote. Unwritten entries wait for a later write.
+    /// Records the start of a disk write that contains no entries. The write may contain the term
+    /// and the vote. Unwritten entries wait for a later write.
     pub(crate) fn begin_write_without_entries(&mut self, number: WriteNumber) {
         assert!(
             self.writes.0.back().is_none_or(|write| write.number < number),
@@ -376,8 +417,9 @@ impl RaftLog {
         self.writes.0.push_back(PendingWrite { number, through, carries_log: false });
     }
 
-    /// Handles a write that failed because the disk is full; `from` is its number. Cancels this write and all later writes, and marks their entries
-    /// as unwritten again. Returns whether the failed write contained more than the term and the vote.
+    /// Handles a write that failed because the disk is full; `from` is its number. Cancels this
+    /// write and all later writes, and marks their entries as unwritten again. Returns whether the
+    /// failed write contained more than the term and the vote.
     pub(crate) fn on_disk_full(&mut self, from: WriteNumber) -> bool {
         let refused = self.writes.0.iter().find(|write| write.number == from);
         let carried_log = refused.expect("only a pending write can fail").carries_log;
@@ -394,7 +436,8 @@ impl RaftLog {
         self.persisted.max(pending)
     }
 
-    /// Records that all writes up to `number` are durable. Returns whether any of them was still pending.
+    /// Records that all writes up to `number` are durable. Returns whether any of them was still
+    /// pending.
     pub(crate) fn on_persisted(&mut self, number: WriteNumber) -> bool {
         let mut advanced = false;
         while self.writes.0.front().is_some_and(|write| write.number <= number) {
@@ -403,23 +446,31 @@ impl RaftLog {
             advanced = true;
         }
         self.damage.on_persisted(number);
-        assert!(self.persisted <= self.last.index, "nothing is persisted beyond the end of the log");
+        assert!(
+            self.persisted <= self.last.index,
+            "nothing is persisted beyond the end of the log"
+        );
         advanced
     }
 
     /// Drops the oldest entries from memory, but only if they are persisted and applied.
     ///
-    /// - On a leader, a peer still needs the entries after `replicated`. They are dropped only if the memory limit is exceeded.
-    /// - Entries up to `replicated` are dropped early, so that new entries reuse their memory while it is in the CPU cache. A few of them stay,
-    ///   because a follower may become the leader and then need to send them.
+    /// - On a leader, a peer still needs the entries after `replicated`. They are dropped only if
+    ///   the memory limit is exceeded.
+    /// - Entries up to `replicated` are dropped early, so that new entries reuse their memory while
+    ///   it is in the CPU cache. A few of them stay, because a follower may become the leader and
+    ///   then need to send them.
     pub(crate) fn evict(&mut self, applied: Index, replicated: Index) {
         let bound = applied.min(self.persisted);
         while self.window_bytes > self.max_window_bytes && self.window_first() <= bound {
             self.evict_first();
         }
         let bound = bound.min(replicated);
-        // Keep the entry at `bound` in memory: `validate.rs` needs its timestamp to validate the entry that follows it.
-        while self.window_bytes > self.max_window_bytes / REPLICATED_DIVISOR && self.window_first() < bound {
+        // Keep the entry at `bound` in memory: `validate.rs` needs its timestamp to validate the
+        // entry that follows it.
+        while self.window_bytes > self.max_window_bytes / REPLICATED_DIVISOR
+            && self.window_first() < bound
+        {
             self.evict_first();
         }
     }
@@ -431,9 +482,14 @@ impl RaftLog {
         self.committed_bytes -= bytes;
     }
 
-    /// Entries from `from` up to `through`, at most `max_bytes` bytes but at least one entry if there is any. `None` if the entry at `from`
-    /// is no longer in memory.
-    pub(crate) fn entries(&self, from: Index, through: Index, max_bytes: usize) -> Option<Vec<Entry>> {
+    /// Entries from `from` up to `through`, at most `max_bytes` bytes but at least one entry if
+    /// there is any. `None` if the entry at `from` is no longer in memory.
+    pub(crate) fn entries(
+        &self,
+        from: Index,
+        through: Index,
+        max_bytes: usize,
+    ) -> Option<Vec<Entry>> {
         if from < self.window_first() {
             return None;
         }
@@ -459,7 +515,8 @@ impl Entry {
         ENTRY_OVERHEAD_BYTES + self.payload.encoded_len()
     }
 
-    /// Clones the longest prefix of `entries` that fits into `max_bytes` bytes, but at least one entry if there is any.
+    /// Clones the longest prefix of `entries` that fits into `max_bytes` bytes, but at least one
+    /// entry if there is any.
     pub(crate) fn take_up_to_bytes<'a>(
         entries: impl Iterator<Item = &'a Entry>,
         max_bytes: usize,
@@ -476,5 +533,6 @@ impl Entry {
 
 /// Entries that no peer needs may fill 1/32 of the window: 2 MiB by default.
 const REPLICATED_DIVISOR: usize = 32;
-/// The bytes of memory counted for each entry in addition to its payload, for the `Entry` struct and buffer overhead.
+/// The bytes of memory counted for each entry in addition to its payload, for the `Entry` struct
+/// and buffer overhead.
 const ENTRY_OVERHEAD_BYTES: usize = 64;

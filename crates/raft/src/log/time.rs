@@ -1,14 +1,25 @@
-//! Entry timestamps (ADR 16; not in the thesis). They come from the leader's wall clock, but stay close to the clocks of a quorum.
+//! Entry timestamps (ADR 16; not in the thesis). They come from the leader's wall clock, but stay
+//! close to the clocks of a quorum.
 //!
-//! All nodes use these timestamps to expire replicated data, and timestamps never decrease. Without a limit, a leader whose clock is a year ahead would expire all such data at once.
+//! All nodes use these timestamps to expire replicated data, and timestamps never decrease. Without
+//! a limit, a leader whose clock is a year ahead would expire all such data at once.
 //!
-//! Each heartbeat response and each vote carries the sender's wall clock. From these readings and its own clock, the leader computes the *quorum time*: the latest time that the clocks of a quorum have all reached. If only a minority of the clocks is wrong, the quorum time lies between two correct clocks.
+//! Each heartbeat response and each vote carries the sender's wall clock. From these readings and
+//! its own clock, the leader computes the *quorum time*: the latest time that the clocks of a
+//! quorum have all reached. If only a minority of the clocks is wrong, the quorum time lies between
+//! two correct clocks.
 //!
-//! An entry's timestamp is the leader's clock, clamped to the quorum time plus or minus [`Config::max_clock_skew_ms`](crate::config::Config::max_clock_skew_ms). There are three special cases:
+//! An entry's timestamp is the leader's clock, clamped to the quorum time plus or minus
+//! [`Config::max_clock_skew_ms`](crate::config::Config::max_clock_skew_ms). There are three special
+//! cases:
 //!
-//! - The readings are old, for example because the leader's process was suspended. Then the upper limit grows: if the readings are one minute old, the timestamp may be one minute ahead of the quorum time.
-//! - The leader has no readings from a quorum yet. Then timestamps continue from the previous entry's timestamp, at half the speed of real time.
-//! - The previous entry's timestamp is ahead of the clocks. Then timestamps also advance at half speed, and data expires a little later.
+//! - The readings are old, for example because the leader's process was suspended. Then the upper
+//!   limit grows: if the readings are one minute old, the timestamp may be one minute ahead of the
+//!   quorum time.
+//! - The leader has no readings from a quorum yet. Then timestamps continue from the previous
+//!   entry's timestamp, at half the speed of real time.
+//! - The previous entry's timestamp is ahead of the clocks. Then timestamps also advance at half
+//!   speed, and data expires a little later.
 //!
 //! A wrong wall clock never makes a leader step down or refuse a request.
 
@@ -23,14 +34,18 @@ use crate::types::NodeId;
 /// The leader's view of the members' wall clocks. Each peer's last reading is in its `Progress`.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Clocks {
-    /// The latest time that the wall clocks of a quorum have reached, in milliseconds since the Unix epoch; 0 until a quorum has reported its clocks.
+    /// The latest time that the wall clocks of a quorum have reached, in milliseconds since the
+    /// Unix epoch; 0 until a quorum has reported its clocks.
     pub(crate) quorum_time_ms: u64,
-    /// When the leader sent a heartbeat that a quorum has since acknowledged, in milliseconds since the election. The responses carry the peers' wall clock readings. The leader uses this send time to compute the maximum age of those readings.
+    /// When the leader sent a heartbeat that a quorum has since acknowledged, in milliseconds since
+    /// the election. The responses carry the peers' wall clock readings. The leader uses this send
+    /// time to compute the maximum age of those readings.
     pub(crate) sampled_after_ms: u64,
-    /// The number and the send time of a heartbeat round. Once a quorum has acknowledged that round, the send time is stored in `sampled_after_ms`.
+    /// The number and the send time of a heartbeat round. Once a quorum has acknowledged that
+    /// round, the send time is stored in `sampled_after_ms`.
     pub(crate) timed_round: Option<(u64, u64)>,
-    /// The round number of the last periodic heartbeat, and the leader's wall clock when it was sent. Used to tell whether a heartbeat response is
-    /// recent enough to measure clock skew.
+    /// The round number of the last periodic heartbeat, and the leader's wall clock when it was
+    /// sent. Used to tell whether a heartbeat response is recent enough to measure clock skew.
     pub(crate) periodic_round: (u64, u64),
     /// The members whose clocks were last reported as wrong.
     pub(crate) skewed: BTreeSet<NodeId>,
@@ -39,16 +54,20 @@ pub(crate) struct Clocks {
 /// The wall clock of a peer.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct ClockReading {
-    /// The heartbeat round whose response carried the clock reading. Readings from older rounds are ignored.
+    /// The heartbeat round whose response carried the clock reading. Readings from older rounds are
+    /// ignored.
     pub(crate) round: u64,
-    /// The wall clock that the peer reported, in milliseconds since the Unix epoch. Network delay is not added: a lower bound of the peer's time is enough.
+    /// The wall clock that the peer reported, in milliseconds since the Unix epoch. Network delay
+    /// is not added: a lower bound of the peer's time is enough.
     pub(crate) wall_ms: u64,
-    /// How many milliseconds the peer's clock was ahead of the leader's, if the response came quickly enough to tell.
+    /// How many milliseconds the peer's clock was ahead of the leader's, if the response came
+    /// quickly enough to tell.
     pub(crate) skew_ms: Option<i64>,
 }
 
 impl Clocks {
-    /// Compares the wall clock of `node` with the quorum time. Returns an event when the skew first exceeds `max_skew_ms`, and when it has recovered.
+    /// Compares the wall clock of `node` with the quorum time. Returns an event when the skew first
+    /// exceeds `max_skew_ms`, and when it has recovered.
     fn check_skew(&mut self, node: NodeId, wall_ms: u64, max_skew_ms: u64) -> Option<RaftEvent> {
         let skew_ms = difference(wall_ms, self.quorum_time_ms);
         let was_skewed = self.skewed.remove(&node);
@@ -56,7 +75,11 @@ impl Clocks {
         let limit = if was_skewed { max_skew_ms / 2 } else { max_skew_ms };
         let exceeds_limit = self.quorum_time_ms > 0 && skew_ms.unsigned_abs() > limit;
         self.skewed.extend(exceeds_limit.then_some(node));
-        (exceeds_limit != was_skewed).then_some(RaftEvent::ClockSkew { node, skew_ms, exceeds_limit })
+        (exceeds_limit != was_skewed).then_some(RaftEvent::ClockSkew {
+            node,
+            skew_ms,
+            exceeds_limit,
+        })
     }
 }
 
@@ -73,7 +96,8 @@ impl Leader {
 }
 
 impl Raft {
-    /// Updates the wall clock, in milliseconds since the Unix epoch. It only affects timestamps, never timers.
+    /// Updates the wall clock, in milliseconds since the Unix epoch. It only affects timestamps,
+    /// never timers.
     pub fn set_wall_clock(&mut self, wall_ms: u64) {
         self.wall_ms = wall_ms;
     }
@@ -82,28 +106,34 @@ impl Raft {
     pub(crate) fn entry_timestamp(&self, leader: &Leader, own_ms: u64) -> u64 {
         let (before, bound) = (self.log.last_timestamp_ms, self.config.max_clock_skew_ms);
         let (reached, now_us) = (leader.clocks.quorum_time_ms, self.lease_promises.clock_us);
-        // Timestamps advance at least half as fast as the cluster's uptime. Without this minimum, if the wall clocks jumped an hour ahead and back,
-        // timestamps and timers would stop for an hour.
+        // Timestamps advance at least half as fast as the cluster's uptime. Without this minimum,
+        // if the wall clocks jumped an hour ahead and back, timestamps and timers would stop for an
+        // hour.
         //
-        // Compute `a / 2 - b / 2`, because `(a - b) / 2` would always be 0 for entries that are 1 ms apart.
-        let slow = before.saturating_add(leader.uptime_ms(now_us) / 2 - self.log.last_uptime_ms / 2);
+        // Compute `a / 2 - b / 2`, because `(a - b) / 2` would always be 0 for entries that are
+        // 1 ms apart.
+        let slow =
+            before.saturating_add(leader.uptime_ms(now_us) / 2 - self.log.last_uptime_ms / 2);
         if reached == 0 {
             return slow;
         }
-        // The clock readings from the peers may be old, for example after this process was suspended. If they are one minute old, allow a timestamp
-        // up to one minute later than the readings. Otherwise the timestamp would be in the past, and a timeout that is counted from it would expire
-        // early.
+        // The clock readings from the peers may be old, for example after this process was
+        // suspended. If they are one minute old, allow a timestamp up to one minute later than the
+        // readings. Otherwise the timestamp would be in the past, and a timeout that is counted
+        // from it would expire early.
         let age_ms = leader.elapsed_ms(now_us) - leader.clocks.sampled_after_ms;
         let ahead_ms = bound.max(age_ms);
         own_ms.clamp(reached.saturating_sub(bound), reached.saturating_add(ahead_ms)).max(slow)
     }
 
-    /// The timestamp that an entry appended now would get, or `None` if this node is not the leader.
+    /// The timestamp that an entry appended now would get, or `None` if this node is not the
+    /// leader.
     pub fn next_entry_ms(&self) -> Option<u64> {
         self.role.as_leader().map(|leader| self.entry_timestamp(leader, self.wall_ms))
     }
 
-    /// Records the wall clock from a peer's response to `round`. A `wall_ms` of 0 means that the peer does not know the time.
+    /// Records the wall clock from a peer's response to `round`. A `wall_ms` of 0 means that the
+    /// peer does not know the time.
     pub(crate) fn record_peer_clock(&mut self, from: NodeId, round: u64, wall_ms: u64) {
         let (own_ms, bound) = (self.wall_ms, self.config.max_clock_skew_ms);
         let RoleState::Leader(leader) = &mut self.role else { return };
@@ -116,10 +146,12 @@ impl Raft {
             peer.clock = None;
             return;
         }
-        // Network delay would distort the skew, so measure it only from prompt responses to the latest periodic heartbeat.
+        // Network delay would distort the skew, so measure it only from prompt responses to the
+        // latest periodic heartbeat.
         let (periodic_round, sent_ms) = leader.clocks.periodic_round;
-        let age_ms =
-            (periodic_round > 0 && round >= periodic_round).then(|| own_ms.checked_sub(sent_ms)).flatten();
+        let age_ms = (periodic_round > 0 && round >= periodic_round)
+            .then(|| own_ms.checked_sub(sent_ms))
+            .flatten();
         let is_fresh = age_ms.is_some_and(|age_ms| age_ms <= bound / 2);
         let skew_before = peer.clock.and_then(|reading| reading.skew_ms);
         let skew_ms = if is_fresh { Some(difference(wall_ms, own_ms)) } else { skew_before };
@@ -132,8 +164,9 @@ impl Raft {
         }
     }
 
-    /// Computes the latest time that the wall clocks of a quorum have all reached. Runs on each tick, each new clock reading from a peer, and each
-    /// membership change, but not for each entry.
+    /// Computes the latest time that the wall clocks of a quorum have all reached. Runs on each
+    /// tick, each new clock reading from a peer, and each membership change, but not for each
+    /// entry.
     pub(crate) fn update_quorum_time(&mut self) {
         let (leader, membership) = (self.role.expect_leader(), self.membership());
         let reading = |peer: &Progress| peer.clock.map_or(0, |reading| reading.wall_ms);

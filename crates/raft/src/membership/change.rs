@@ -1,9 +1,11 @@
 //! Pure functions that validate a membership and apply changes to it (thesis chapter 4).
 //!
-//! Voters change only by joint consensus (thesis 4.3). The cluster first moves to a joint membership, in which the old and the new voters must both
-//! agree. Then it moves to the new voters alone. Learners never count in a quorum, so they are added and removed in one step.
+//! Voters change only by joint consensus (thesis 4.3). The cluster first moves to a joint
+//! membership, in which the old and the new voters must both agree. Then it moves to the new voters
+//! alone. Learners never count in a quorum, so they are added and removed in one step.
 //!
-//! Node ids are never reused within a cluster: a new node gets an id that is higher than all earlier ids, or one that a recovery has reserved.
+//! Node ids are never reused within a cluster: a new node gets an id that is higher than all
+//! earlier ids, or one that a recovery has reserved.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +18,8 @@ use crate::types::{MAX_NODE_ID, NodeId};
 pub enum Change {
     /// Adds a node as a learner.
     Add {
-        /// The id of the new node, which must be higher than all earlier ones. With `None`, the leader assigns the next id.
+        /// The id of the new node, which must be higher than all earlier ones. With `None`, the
+        /// leader assigns the next id.
         node: Option<NodeId>,
         /// The address at which peers reach the new node.
         address: String,
@@ -37,7 +40,8 @@ pub enum Change {
     },
 }
 
-/// Why a membership change or leadership transfer was refused. The membership and the leader are unchanged.
+/// Why a membership change or leadership transfer was refused. The membership and the leader are
+/// unchanged.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum AdminRefusal {
     /// This node is not the leader.
@@ -45,11 +49,13 @@ pub enum AdminRefusal {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// The leader has not committed an entry in its term yet, or is transferring leadership. Retry shortly.
+    /// The leader has not committed an entry in its term yet, or is transferring leadership. Retry
+    /// shortly.
     LeaderNotReady,
     /// An earlier change is not complete.
     ChangeInProgress,
-    /// The new node id would be above [`MAX_NODE_ID`], or more than `MAX_ID_STEP` above the highest id used so far.
+    /// The new node id would be above [`MAX_NODE_ID`], or more than `MAX_ID_STEP` above the highest
+    /// id used so far.
     InvalidId,
     /// The new node id is not higher than all ids used so far.
     IdUsed {
@@ -92,7 +98,8 @@ pub enum AdminRefusal {
         /// The target of the leadership transfer that is in progress.
         to: NodeId,
     },
-    /// No other voter can take over leadership. Each one has been silent for an election timeout, or cannot accept entries.
+    /// No other voter can take over leadership. Each one has been silent for an election timeout,
+    /// or cannot accept entries.
     NoSuccessor,
     /// The successor did not take over within an election timeout. The old leader remains.
     TransferTimedOut {
@@ -133,14 +140,22 @@ impl std::fmt::Display for AdminRefusal {
                 write!(f, "an address must be host:port and at most {MAX_ADDRESS_BYTES} bytes long")
             }
             AdminRefusal::NotMember(node) => {
-                write!(f, "node {} is not a member (a node to be replaced must be a voter)", node.get())
+                write!(
+                    f,
+                    "node {} is not a member (a node to be replaced must be a voter)",
+                    node.get()
+                )
             }
             AdminRefusal::LastVoter => {
                 f.write_str("the last voter cannot be removed; add another voter first")
             }
-            AdminRefusal::TooManyMembers => write!(f, "a cluster can have at most {MAX_MEMBERS} members"),
+            AdminRefusal::TooManyMembers => {
+                write!(f, "a cluster can have at most {MAX_MEMBERS} members")
+            }
             AdminRefusal::NoQuorum { silent } => {
-                f.write_str("this change would leave no quorum, because these nodes are unreachable:")?;
+                f.write_str(
+                    "this change would leave no quorum, because these nodes are unreachable:",
+                )?;
                 silent.iter().try_for_each(|node| write!(f, " {}", node.get()))?;
                 f.write_str("; bring them back or remove them first")
             }
@@ -154,7 +169,9 @@ impl std::fmt::Display for AdminRefusal {
             AdminRefusal::TransferInProgress { to } => {
                 write!(f, "leadership is already being transferred to node {}", to.get())
             }
-            AdminRefusal::NoSuccessor => f.write_str("no other voter is available to take over leadership"),
+            AdminRefusal::NoSuccessor => {
+                f.write_str("no other voter is available to take over leadership")
+            }
             AdminRefusal::TransferTimedOut { to } => write!(
                 f,
                 "node {} did not take over within an election timeout; the leader is unchanged",
@@ -180,7 +197,8 @@ impl Membership {
         node.get() > self.highest_id() || self.reserved_ids.contains(&node)
     }
 
-    /// The membership to append for `change`; a joint one if a voter is removed. `None` if there is nothing to change.
+    /// The membership to append for `change`; a joint one if a voter is removed. `None` if there is
+    /// nothing to change.
     ///
     /// # Errors
     /// If this membership does not allow the change.
@@ -193,7 +211,9 @@ impl Membership {
                 self.with_added(*node, address, *voter || replaces.is_some(), *replaces)
             }
             Change::Promote { node } if self.voters.contains(node) => Ok(None),
-            Change::Promote { node } if !self.learners.contains(node) => Err(AdminRefusal::NotMember(*node)),
+            Change::Promote { node } if !self.learners.contains(node) => {
+                Err(AdminRefusal::NotMember(*node))
+            }
             Change::Promote { node } if self.promotions.contains_key(node) => Ok(None),
             Change::Promote { node } => {
                 let mut next = self.clone();
@@ -211,7 +231,8 @@ impl Membership {
         promote: bool,
         replaces: Option<NodeId>,
     ) -> Result<Option<Membership>, AdminRefusal> {
-        // A new node id must be higher than all earlier ids, but by at most `MAX_ID_STEP`. Otherwise one mistyped, huge id could use up all remaining ids.
+        // A new node id must be higher than all earlier ids, but by at most `MAX_ID_STEP`.
+        // Otherwise one mistyped, huge id could use up all remaining ids.
         let Some(lowest) = NodeId::checked(self.highest_id() + 1) else {
             return Err(AdminRefusal::InvalidId);
         };
@@ -223,7 +244,8 @@ impl Membership {
             return Err(AdminRefusal::InvalidAddress);
         }
         if self.members().contains(&node) {
-            // A node that joins with an empty directory assumes that it has lost data, so even a voter may repeat its request.
+            // A node that joins with an empty directory assumes that it has lost data, so even a
+            // voter may repeat its request.
             let is_repeated = self.addresses.get(&node).is_some_and(|known| known == address);
             return if is_repeated { Ok(None) } else { Err(AdminRefusal::AlreadyMember(node)) };
         }
@@ -267,7 +289,8 @@ impl Membership {
         Ok(next)
     }
 
-    /// The joint membership in which a learner becomes a voter, and the voter that it replaces is removed.
+    /// The joint membership in which a learner becomes a voter, and the voter that it replaces is
+    /// removed.
     ///
     /// # Panics
     /// If the node is not a learner that waits for promotion, or a change is in progress.
@@ -296,7 +319,8 @@ impl Membership {
         next
     }
 
-    /// Cleans up after a membership change: drops the addresses of non-members, and cancels the planned promotions of nodes that are no longer learners.
+    /// Cleans up after a membership change: drops the addresses of non-members, and cancels the
+    /// planned promotions of nodes that are no longer learners.
     fn prune_non_members(&mut self) {
         let members = self.members();
         self.addresses.retain(|node, _| members.contains(node));
@@ -311,14 +335,17 @@ impl Membership {
     #[must_use]
     pub fn with_addresses(mut self, known: &BTreeMap<NodeId, String>) -> Membership {
         for node in self.members() {
-            if let Some(address) = known.get(&node).filter(|address| address.len() <= MAX_ADDRESS_BYTES) {
+            if let Some(address) =
+                known.get(&node).filter(|address| address.len() <= MAX_ADDRESS_BYTES)
+            {
                 self.addresses.entry(node).or_insert_with(|| address.clone());
             }
         }
         self
     }
 
-    /// Whether this membership is a valid successor of `before`: voters change only through a joint membership (thesis 4.3), and the highest used node id never decreases.
+    /// Whether this membership is a valid successor of `before`: voters change only through a joint
+    /// membership (thesis 4.3), and the highest used node id never decreases.
     pub(crate) fn follows(&self, before: &Membership) -> bool {
         let enters = self.is_joint() && self.voters_outgoing == before.voters && !before.is_joint();
         let leaves_or_keeps = !self.is_joint() && self.voters == before.voters;
@@ -345,5 +372,6 @@ impl Membership {
 pub const MAX_ID_STEP: u64 = 1 << 32;
 /// The longest address of a node, in bytes.
 pub const MAX_ADDRESS_BYTES: usize = 255;
-/// The maximum number of members after a change. Each heartbeat and each entry is sent to all of them.
+/// The maximum number of members after a change. Each heartbeat and each entry is sent to all of
+/// them.
 pub const MAX_MEMBERS: usize = 31;

@@ -1,13 +1,19 @@
 //! The leader's side of a membership change (thesis chapter 4).
 //!
-//! A membership is a log entry, and takes effect on each node as soon as it is appended there, committed or not (thesis 4.1). Changing voters takes two entries (thesis 4.3):
+//! A membership is a log entry, and takes effect on each node as soon as it is appended there,
+//! committed or not (thesis 4.1). Changing voters takes two entries (thesis 4.3):
 //!
 //! 1. The leader appends the joint membership, in which both the old and the new voters must agree.
-//! 2. Once that is committed, it appends the new membership. A newly elected leader finishes this step for its predecessor.
+//! 2. Once that is committed, it appends the new membership. A newly elected leader finishes this
+//!    step for its predecessor.
 //!
-//! Only one change runs at a time, and a leader starts one only after committing an entry in its own term. Otherwise it could overlook an earlier leader's uncommitted change (Ongaro, "bug in single-server membership changes", raft-dev, 2015).
+//! Only one change runs at a time, and a leader starts one only after committing an entry in its
+//! own term. Otherwise it could overlook an earlier leader's uncommitted change (Ongaro, "bug in
+//! single-server membership changes", raft-dev, 2015).
 //!
-//! New nodes join as learners and are promoted once they have caught up (thesis 4.2.1). A leader that removes itself serves until the new membership is committed, then transfers leadership and steps down (thesis 4.2.2).
+//! New nodes join as learners and are promoted once they have caught up (thesis 4.2.1). A leader
+//! that removes itself serves until the new membership is committed, then transfers leadership and
+//! steps down (thesis 4.2.2).
 
 use std::sync::Arc;
 
@@ -22,7 +28,8 @@ use crate::types::entry::{Membership, Payload};
 use crate::types::level::Level;
 use crate::types::{Index, NodeId};
 
-/// One round of a learner's catch-up (thesis 4.2.1). A learner is promoted after a round shorter than an election timeout, because it is then close enough not to stall commits.
+/// One round of a learner's catch-up (thesis 4.2.1). A learner is promoted after a round shorter
+/// than an election timeout, because it is then close enough not to stall commits.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct CatchUpRound {
     /// The leader's last index when the round began.
@@ -42,11 +49,12 @@ impl Raft {
         self.log.memberships.last().is_none_or(|(index, _)| *index <= self.commit)
     }
 
-    /// Whether this node was removed from the cluster and knows that the removal is committed. False for a joining node whose log does not yet
-    /// contain the entry that added it.
+    /// Whether this node was removed from the cluster and knows that the removal is committed.
+    /// False for a joining node whose log does not yet contain the entry that added it.
     pub fn was_removed(&self) -> bool {
         let node = self.config.node;
-        let is_member = |newest: &Membership| newest.is_voter(node) || newest.learners.contains(&node);
+        let is_member =
+            |newest: &Membership| newest.is_voter(node) || newest.learners.contains(&node);
         let newest = self.newest_membership().filter(|(_, newest)| !is_member(newest));
         newest.is_some_and(|(_, newest)| !newest.is_unused(node)) && self.is_membership_committed()
     }
@@ -69,7 +77,9 @@ impl Raft {
                 let node = if let Change::Add { node, .. } = change { *node } else { None };
                 return self.out.admin_outcomes.push((ticket, AdminOutcome::Done { node }));
             }
-            Err(refusal) => return self.out.admin_outcomes.push((ticket, AdminOutcome::Refused(refusal))),
+            Err(refusal) => {
+                return self.out.admin_outcomes.push((ticket, AdminOutcome::Refused(refusal)));
+            }
         };
         let added = next.learners.difference(&self.membership().learners).next().copied();
         self.append_membership(next);
@@ -77,7 +87,8 @@ impl Raft {
         assert!(before.is_none(), "one change at a time");
     }
 
-    /// Checks that `change` is allowed now, and returns the membership to append; `None` if there is nothing to change.
+    /// Checks that `change` is allowed now, and returns the membership to append; `None` if there
+    /// is nothing to change.
     fn validate_change(&self, change: &Change) -> Result<Option<Membership>, AdminRefusal> {
         let RoleState::Leader(leader) = &self.role else {
             return Err(AdminRefusal::NotLeader { leader: self.leader() });
@@ -89,7 +100,8 @@ impl Raft {
         if !self.is_membership_committed() || leader.pending_change.is_some() {
             return Err(AdminRefusal::ChangeInProgress);
         }
-        // The first membership has no addresses. Add them from the settings, so that a new node cannot take the address of a founding member.
+        // The first membership has no addresses. Add them from the settings, so that a new node
+        // cannot take the address of a founding member.
         let members = Membership::clone(&self.membership()).with_addresses(&self.config.addresses);
         let Some(next) = members.with_change(change)? else { return Ok(None) };
         if next.is_joint() {
@@ -98,7 +110,8 @@ impl Raft {
         Ok(Some(next))
     }
 
-    /// Refuses a change that would leave no reachable quorum, since it could be neither completed nor undone.
+    /// Refuses a change that would leave no reachable quorum, since it could be neither completed
+    /// nor undone.
     fn check_live_quorum(&self, leader: &Leader, next: &Membership) -> Result<(), AdminRefusal> {
         let is_alive = |peer: &Progress| {
             peer.silent_ticks < self.config.election_timeout_ticks && peer.rollback.is_none()
@@ -109,7 +122,9 @@ impl Raft {
         let peers = &leader.peers;
         let is_silent =
             |voter: &NodeId| *voter != self.config.node && !peers.get(voter).is_some_and(is_alive);
-        Err(AdminRefusal::NoQuorum { silent: next.voters.iter().copied().filter(is_silent).collect() })
+        Err(AdminRefusal::NoQuorum {
+            silent: next.voters.iter().copied().filter(is_silent).collect(),
+        })
     }
 
     fn append_membership(&mut self, next: Membership) {
@@ -145,7 +160,8 @@ impl Raft {
         }
         let membership = self.membership();
         if membership.is_joint() {
-            // During a leadership transfer, do not end the joint membership: the next leader will end it.
+            // During a leadership transfer, do not end the joint membership: the next leader will
+            // end it.
             if leader.transfer.is_none() {
                 self.append_membership(membership.leave_joint());
             }
@@ -155,7 +171,8 @@ impl Raft {
             self.out.admin_outcomes.push((ticket, AdminOutcome::Done { node }));
         }
         if !membership.is_voter(self.config.node) {
-            // The committed membership no longer has this leader as a voter (thesis 4.2.2). The leader tries to transfer leadership, and steps down even if the transfer fails.
+            // The committed membership no longer has this leader as a voter (thesis 4.2.2). The
+            // leader tries to transfer leadership, and steps down even if the transfer fails.
             match self.choose_successor(None) {
                 Ok(to) => self.prepare_transfer(Transfer::new(None, to, false)),
                 Err(AdminRefusal::TransferInProgress { .. }) => {}
@@ -166,20 +183,24 @@ impl Raft {
         }
     }
 
-    /// The next learner to promote. It must have caught up, and a quorum of the resulting voters must be alive. `None` during a leadership transfer.
+    /// The next learner to promote. It must have caught up, and a quorum of the resulting voters
+    /// must be alive. `None` during a leadership transfer.
     fn next_promotion(&self, leader: &Leader, membership: &Membership) -> Option<NodeId> {
         let timeout = self.config.election_timeout_ticks;
         if leader.transfer.is_some() {
             return None;
         }
         let has_caught_up = |peer: &Progress| {
-            let is_in_time = |round: &CatchUpRound| round.elapsed_ticks.max(peer.silent_ticks) < timeout;
+            let is_in_time =
+                |round: &CatchUpRound| round.elapsed_ticks.max(peer.silent_ticks) < timeout;
             let round = peer.catching_up.filter(is_in_time);
             round.is_some_and(|round| {
                 peer.matched_for_quorum() >= round.goal && peer.matched_for_quorum() > Index(0)
             })
         };
-        let fits = |learner: &NodeId| self.check_live_quorum(leader, &membership.promoted(*learner)).is_ok();
+        let fits = |learner: &NodeId| {
+            self.check_live_quorum(leader, &membership.promoted(*learner)).is_ok()
+        };
         leader
             .peers
             .iter()
@@ -187,7 +208,9 @@ impl Raft {
             .map(|(learner, _)| *learner)
     }
 
-    /// The feature level to which the cluster can be raised from `level`, because all members support it. `None` if there is no higher level, this node is not the leader, or a member has been silent for an election timeout: that member may return with another binary.
+    /// The feature level to which the cluster can be raised from `level`, because all members
+    /// support it. `None` if there is no higher level, this node is not the leader, or a member has
+    /// been silent for an election timeout: that member may return with another binary.
     pub fn next_feature_level(&self, level: Level) -> Option<Level> {
         let RoleState::Leader(leader) = &self.role else { return None };
         if level.includes(self.config.features) {
@@ -195,14 +218,18 @@ impl Raft {
             return None;
         }
         let mut lowest = self.config.features;
-        for member in self.membership().members().iter().filter(|member| **member != self.config.node) {
-            let is_heard = |peer: &&Progress| peer.silent_ticks < self.config.election_timeout_ticks;
+        for member in
+            self.membership().members().iter().filter(|member| **member != self.config.node)
+        {
+            let is_heard =
+                |peer: &&Progress| peer.silent_ticks < self.config.election_timeout_ticks;
             lowest = lowest.pointwise_min(leader.peers.get(member).filter(is_heard)?.features);
         }
         Some(level.pointwise_max(lowest)).filter(|higher| *higher != level)
     }
 
-    /// Advances the timers of learners that are catching up, and of removed nodes to which the leader still sends.
+    /// Advances the timers of learners that are catching up, and of removed nodes to which the
+    /// leader still sends.
     pub(crate) fn on_membership_tick(&mut self, elapsed: u64) {
         let (timeout, last) = (self.config.election_timeout_ticks, self.log.last.index);
         let is_committed = self.is_membership_committed();
@@ -222,9 +249,12 @@ impl Raft {
         }
         // A removed node may never respond, so stop trying eventually.
         let limit_ticks = timeout.saturating_mul(REMOVED_PEER_TIMEOUTS);
-        leader.peers.retain(|_, peer| peer.ticks_since_removal.is_none_or(|ticks| ticks < limit_ticks));
+        leader
+            .peers
+            .retain(|_, peer| peer.ticks_since_removal.is_none_or(|ticks| ticks < limit_ticks));
     }
 }
 
-/// The leader sends to a removed node for this many election timeouts, so that the node learns of its removal.
+/// The leader sends to a removed node for this many election timeouts, so that the node learns of
+/// its removal.
 const REMOVED_PEER_TIMEOUTS: u64 = 2;

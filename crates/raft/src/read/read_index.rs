@@ -1,8 +1,10 @@
 //! ReadIndex: linearizable reads without a log entry (thesis 6.4).
 //!
-//! 1. The leader waits until it has committed an entry in its term. Before that, its commit index may be stale.
+//! 1. The leader waits until it has committed an entry in its term. Before that, its commit index
+//!    may be stale.
 //! 2. It records its commit index as the *read index*.
-//! 3. It sends a round of heartbeats and waits for a quorum to acknowledge it. This proves that no newer leader had committed anything when the read arrived.
+//! 3. It sends a round of heartbeats and waits for a quorum to acknowledge it. This proves that no
+//!    newer leader had committed anything when the read arrived.
 //! 4. The caller serves the read once the state machine has applied the read index.
 //!
 //! All reads of a turn share one round.
@@ -20,7 +22,8 @@ use crate::types::Index;
 pub(crate) struct ReadQueue {
     /// Reads that wait for a round to begin, oldest first.
     pub(crate) queued: Vec<u64>,
-    /// Reads that wait for the responses to a round. Invariant: rounds strictly increase, indices never decrease.
+    /// Reads that wait for the responses to a round. Invariant: rounds strictly increase, indices
+    /// never decrease.
     pub(crate) rounds: VecDeque<ReadRound>,
     /// The number of waiting reads.
     pub(crate) len: usize,
@@ -51,22 +54,32 @@ impl ReadQueue {
         std::mem::take(&mut self.queued)
     }
 
-    /// Assigns all queued reads to the new heartbeat round `round`, with the commit index `index` as their read index.
+    /// Assigns all queued reads to the new heartbeat round `round`, with the commit index `index`
+    /// as their read index.
     pub(crate) fn begin_round(&mut self, round: u64, index: Index) {
-        assert!(self.rounds.back().is_none_or(|newest| newest.round < round), "rounds only increase");
+        assert!(
+            self.rounds.back().is_none_or(|newest| newest.round < round),
+            "rounds only increase"
+        );
         assert!(
             self.rounds.back().is_none_or(|newest| newest.index <= index),
             "commit indices never decrease"
         );
-        self.rounds.push_back(ReadRound { round, index, tickets: std::mem::take(&mut self.queued) });
+        self.rounds.push_back(ReadRound {
+            round,
+            index,
+            tickets: std::mem::take(&mut self.queued),
+        });
     }
 
-    /// Removes the reads that wait for heartbeat rounds up to `confirmed`, and returns the ticket and the read index of each.
+    /// Removes the reads that wait for heartbeat rounds up to `confirmed`, and returns the ticket
+    /// and the read index of each.
     pub(crate) fn confirm(&mut self, confirmed: u64) -> Vec<(u64, Index)> {
         let count = self.rounds.partition_point(|read| read.round <= confirmed);
         let rounds = self.rounds.drain(..count);
-        let of_round =
-            |ReadRound { index, tickets, .. }| tickets.into_iter().map(move |ticket| (ticket, index));
+        let of_round = |ReadRound { index, tickets, .. }| {
+            tickets.into_iter().map(move |ticket| (ticket, index))
+        };
         let served: Vec<(u64, Index)> = rounds.flat_map(of_round).collect();
         assert!(served.len() <= self.len, "no read is served twice");
         self.len -= served.len();
@@ -75,7 +88,8 @@ impl ReadQueue {
 
     /// Takes all waiting reads, which must be refused because this node no longer leads.
     pub(crate) fn drain(&mut self) -> Vec<u64> {
-        let mut tickets: Vec<u64> = self.confirm(u64::MAX).into_iter().map(|(ticket, _)| ticket).collect();
+        let mut tickets: Vec<u64> =
+            self.confirm(u64::MAX).into_iter().map(|(ticket, _)| ticket).collect();
         tickets.append(&mut self.take_queued());
         assert!(self.len == 0, "every read is released exactly once");
         tickets
@@ -97,7 +111,8 @@ impl Raft {
         }
     }
 
-    /// Confirms the queued reads by lease if there is one, and otherwise starts a heartbeat round for them.
+    /// Confirms the queued reads by lease if there is one, and otherwise starts a heartbeat round
+    /// for them.
     pub(crate) fn begin_read_round(&mut self) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let knows_commit = self.commit >= leader.term_start_index;
@@ -124,8 +139,10 @@ impl Raft {
     /// Releases the reads whose round a quorum has acknowledged.
     pub(crate) fn serve_reads(&mut self) {
         let membership = self.membership();
-        let confirmed = |peer: &Progress| if peer.rollback.is_none() { peer.confirmed_round } else { 0 };
-        let round = self.quorum_reached(self.role.expect_leader(), &membership, u64::MAX, confirmed);
+        let confirmed =
+            |peer: &Progress| if peer.rollback.is_none() { peer.confirmed_round } else { 0 };
+        let round =
+            self.quorum_reached(self.role.expect_leader(), &membership, u64::MAX, confirmed);
         self.out.reads.extend(self.role.expect_leader_mut().reads.confirm(round));
         self.set_read_timestamp();
     }

@@ -10,7 +10,8 @@
 //!     └─── next is compacted ─▶ Snapshot ───────────────┘
 //! ```
 //!
-//! Nothing here depends on the order of responses. A stale or duplicate response may teach the leader less, but never something wrong.
+//! Nothing here depends on the order of responses. A stale or duplicate response may teach the
+//! leader less, but never something wrong.
 
 use std::collections::VecDeque;
 
@@ -24,7 +25,8 @@ use crate::types::{EntryId, Index};
 /// The leader's view of one peer.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Progress {
-    /// `matchIndex` in thesis figure 3.1: the peer's log is durable and identical to the leader's up to here. Within a term, it decreases only if the peer reports a rollback.
+    /// `matchIndex` in thesis figure 3.1: the peer's log is durable and identical to the leader's
+    /// up to here. Within a term, it decreases only if the peer reports a rollback.
     pub(crate) matched: Index,
     /// `nextIndex` in thesis figure 3.1: the next entry to send. Invariant: above `matched`.
     pub(crate) next: Index,
@@ -37,17 +39,22 @@ pub(crate) struct Progress {
     pub(crate) health: Option<PeerHealth>,
     /// The highest heartbeat round that the peer has acknowledged.
     pub(crate) confirmed_round: u64,
-    /// The number of the heartbeat round at the last append or snapshot offer to the peer. Used to detect lost messages.
+    /// The number of the heartbeat round at the last append or snapshot offer to the peer. Used to
+    /// detect lost messages.
     pub(crate) sent_round: u64,
-    /// Until this time, by the leader's clock in microseconds, the peer keeps its promise to vote for no other node.
+    /// Until this time, by the leader's clock in microseconds, the peer keeps its promise to vote
+    /// for no other node.
     pub(crate) promised_until_us: u64,
     /// The index from which entries are being read back for this peer.
     pub(crate) fetching: Option<Index>,
-    /// `Some` if the peer has reported that it lost data. Such a peer does not count toward the quorum for commits.
+    /// `Some` if the peer has reported that it lost data. Such a peer does not count toward the
+    /// quorum for commits.
     pub(crate) rollback: Option<Rollback>,
-    /// The leader's heartbeat round when the peer reported `rollback`. Responses up to this round may come from the peer's previous incarnation.
+    /// The leader's heartbeat round when the peer reported `rollback`. Responses up to this round
+    /// may come from the peer's previous incarnation.
     pub(crate) rollback_round: u64,
-    /// The peer's MAC of the term, echoed in heartbeats as proof that it has responded in this term. 0 before its first response.
+    /// The peer's MAC of the term, echoed in heartbeats as proof that it has responded in this
+    /// term. 0 before its first response.
     pub(crate) mac: u64,
     /// The last wall clock that the peer has reported.
     pub(crate) clock: Option<ClockReading>,
@@ -55,7 +62,8 @@ pub(crate) struct Progress {
     pub(crate) features: Level,
     /// The peer's current catch-up round, if the peer is a learner that waits for promotion.
     pub(crate) catching_up: Option<CatchUpRound>,
-    /// The ticks since the peer was removed from the members. The leader still sends it the entry that removed it.
+    /// The ticks since the peer was removed from the members. The leader still sends it the entry
+    /// that removed it.
     pub(crate) ticks_since_removal: Option<u64>,
 }
 
@@ -64,21 +72,26 @@ pub(crate) struct Progress {
 pub(crate) enum ProgressState {
     /// The leader does not know where the logs agree. It sends one message at a time (a probe).
     Probe {
-        /// Whether a probe is in flight. The next one waits for a response to it, or to a later heartbeat.
+        /// Whether a probe is in flight. The next one waits for a response to it, or to a later
+        /// heartbeat.
         probe_sent: bool,
-        /// Whether the next probe carries no entries. Set after a message may have been lost, to avoid resending entries over a bad link.
+        /// Whether the next probe carries no entries. Set after a message may have been lost, to
+        /// avoid resending entries over a bad link.
         empty: bool,
     },
     /// The logs are known to match, so the leader pipelines appends up to the in-flight limits.
     Replicate {
-        /// For each unacknowledged append request: the index of its last entry, and the size of its entries in bytes. Invariant: indices strictly increase.
+        /// For each unacknowledged append request: the index of its last entry, and the size of its
+        /// entries in bytes. Invariant: indices strictly increase.
         inflight: VecDeque<(Index, usize)>,
         /// The total bytes of the entries in unacknowledged messages.
         inflight_bytes: usize,
     },
-    /// The peer needs a compacted entry, so the leader offers it the snapshot. Invariant: `next` is at or before the base of the log.
+    /// The peer needs a compacted entry, so the leader offers it the snapshot. Invariant: `next` is
+    /// at or before the base of the log.
     Snapshot {
-        /// Whether an offer is in flight. It is repeated when the peer responds to a later heartbeat.
+        /// Whether an offer is in flight. It is repeated when the peer responds to a later
+        /// heartbeat.
         offered: bool,
     },
 }
@@ -94,9 +107,11 @@ impl Progress {
         if self.rollback.is_some() { Index(0) } else { self.matched }
     }
 
-    /// Handles the rollback status in a peer's response to heartbeat `round`, and returns whether it has changed. A new rollback resets the match index.
+    /// Handles the rollback status in a peer's response to heartbeat `round`, and returns whether
+    /// it has changed. A new rollback resets the match index.
     ///
-    /// `id` identifies the rollback, or is 0 if the peer is not rolled back. `leader_round` and `last` are the leader's latest round and entry.
+    /// `id` identifies the rollback, or is 0 if the peer is not rolled back. `leader_round` and
+    /// `last` are the leader's latest round and entry.
     pub(crate) fn on_rollback_report(
         &mut self,
         round: u64,
@@ -112,7 +127,8 @@ impl Progress {
         self.rollback = (id > 0).then_some(Rollback { id, rejoin_at });
         self.rollback_round = if id > 0 { leader_round } else { 0 };
         if id > 0 {
-            // A delayed acknowledgement may wrongly raise `matched` again. The peer notices that in the next heartbeat and reports a new rollback.
+            // A delayed acknowledgement may wrongly raise `matched` again. The peer notices that in
+            // the next heartbeat and reports a new rollback.
             self.matched = Index(0);
             self.next = last.index.next();
             self.stalled_ticks = 0;
@@ -125,14 +141,18 @@ impl Progress {
     pub(crate) fn inflight(&self) -> (usize, usize) {
         match &self.state {
             ProgressState::Probe { .. } | ProgressState::Snapshot { .. } => (0, 0),
-            ProgressState::Replicate { inflight, inflight_bytes } => (inflight.len(), *inflight_bytes),
+            ProgressState::Replicate { inflight, inflight_bytes } => {
+                (inflight.len(), *inflight_bytes)
+            }
         }
     }
 
-    /// Records that the peer holds all entries up to `matched`. Returns whether the match index has advanced.
+    /// Records that the peer holds all entries up to `matched`. Returns whether the match index has
+    /// advanced.
     ///
-    /// Within a term an acknowledgement stays true however late it arrives, because the peer never truncates entries that it shares with
-    /// this leader. So a late acknowledgement never lowers `matched`.
+    /// Within a term an acknowledgement stays true however late it arrives, because the peer never
+    /// truncates entries that it shares with this leader. So a late acknowledgement never lowers
+    /// `matched`.
     pub(crate) fn on_acknowledged(&mut self, matched: Index) -> bool {
         let advanced = matched > self.matched;
         if advanced {
@@ -142,7 +162,8 @@ impl Progress {
         match &mut self.state {
             ProgressState::Probe { .. } | ProgressState::Snapshot { .. } => {
                 self.next = self.matched.next();
-                self.state = ProgressState::Replicate { inflight: VecDeque::new(), inflight_bytes: 0 };
+                self.state =
+                    ProgressState::Replicate { inflight: VecDeque::new(), inflight_bytes: 0 };
             }
             ProgressState::Replicate { inflight, inflight_bytes } => {
                 while inflight.front().is_some_and(|(last, _)| *last <= self.matched) {
@@ -156,7 +177,8 @@ impl Progress {
         advanced
     }
 
-    /// Lowers the next index after the peer failed the consistency check at `prev`. `agreed` is the last index at which the logs may match. Stale rejections are ignored.
+    /// Lowers the next index after the peer failed the consistency check at `prev`. `agreed` is the
+    /// last index at which the logs may match. Stale rejections are ignored.
     pub(crate) fn on_rejected(&mut self, prev: Index, agreed: Index) {
         let stale = match &self.state {
             ProgressState::Probe { .. } => prev.next() != self.next,
@@ -184,7 +206,8 @@ impl Progress {
         matches!(self.state, ProgressState::Snapshot { .. })
     }
 
-    /// Records a response to heartbeat `round`. Returns whether to probe, because an append sent before that heartbeat is still unacknowledged and may be lost.
+    /// Records a response to heartbeat `round`. Returns whether to probe, because an append sent
+    /// before that heartbeat is still unacknowledged and may be lost.
     pub(crate) fn on_round_acked(&mut self, round: u64) -> bool {
         self.confirmed_round = self.confirmed_round.max(round);
         let overdue = round > self.sent_round;
@@ -216,7 +239,8 @@ impl Progress {
         }
     }
 
-    /// Records that an append request was sent to the peer during heartbeat `round`. Its entries, if any, end at `last` and have `bytes` bytes.
+    /// Records that an append request was sent to the peer during heartbeat `round`. Its entries,
+    /// if any, end at `last` and have `bytes` bytes.
     pub(crate) fn on_sent(&mut self, last: Index, bytes: usize, round: u64) {
         self.sent_round = round;
         match &mut self.state {

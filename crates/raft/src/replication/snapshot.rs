@@ -1,6 +1,8 @@
 //! Snapshots and log compaction (thesis 5.1).
 //!
-//! When a follower needs entries that the leader has compacted, the leader offers its snapshot. Unlike InstallSnapshot in the thesis, the offer carries no data: the follower fetches the file outside of this protocol (ADR 14) and reports its arrival as an input.
+//! When a follower needs entries that the leader has compacted, the leader offers its snapshot.
+//! Unlike InstallSnapshot in the thesis, the offer carries no data: the follower fetches the file
+//! outside of this protocol (ADR 14) and reports its arrival as an input.
 
 use crate::event::RaftEvent;
 use crate::raft::Raft;
@@ -11,16 +13,18 @@ use crate::types::snapshot::SnapshotMeta;
 use crate::types::{EntryId, Index, NodeId};
 
 impl Raft {
-    /// Handles the leader's offer of a snapshot that ends with `last`. If this node already holds all covered entries, it acknowledges them. If it
-    /// needs the snapshot, it passes the offer to the caller, which fetches the snapshot. A node that has lost its own snapshot ignores an offer that
-    /// is too old to replace it.
+    /// Handles the leader's offer of a snapshot that ends with `last`. If this node already holds
+    /// all covered entries, it acknowledges them. If it needs the snapshot, it passes the offer to
+    /// the caller, which fetches the snapshot. A node that has lost its own snapshot ignores an
+    /// offer that is too old to replace it.
     pub(crate) fn on_snapshot_offer(&mut self, from: NodeId, last: EntryId) {
         self.on_leader_contact(from);
         if !self.may_acknowledge() {
             return;
         }
         if self.log.term_at(last.index) == Some(last.term) {
-            // This node's log matches the leader's log up to `last`. These entries are committed, because the leader's snapshot covers them.
+            // This node's log matches the leader's log up to `last`. These entries are committed,
+            // because the leader's snapshot covers them.
             self.commit_to(last.index);
         }
         if self.needs_snapshot(last) {
@@ -31,12 +35,18 @@ impl Raft {
         }
     }
 
-    /// Installs or refuses a snapshot that has arrived from a peer and is on disk. The snapshot is refused if it is invalid or this node does not need it.
+    /// Installs or refuses a snapshot that has arrived from a peer and is on disk. The snapshot is
+    /// refused if it is invalid or this node does not need it.
     ///
-    /// This node first adopts the term in which the snapshot was taken, if that term is newer. Otherwise it could acknowledge the snapshot to an outdated leader, which would count the acknowledgement for its own, different entries at the same indices.
+    /// This node first adopts the term in which the snapshot was taken, if that term is newer.
+    /// Otherwise it could acknowledge the snapshot to an outdated leader, which would count the
+    /// acknowledgement for its own, different entries at the same indices.
     pub(crate) fn on_snapshot_received(&mut self, meta: SnapshotMeta) {
         let last = meta.last;
-        assert!(meta.term >= last.term, "a snapshot is taken in the term of its last entry or later");
+        assert!(
+            meta.term >= last.term,
+            "a snapshot is taken in the term of its last entry or later"
+        );
         if self.validate_snapshot(&meta).is_err() {
             self.out.refused_snapshot = Some(last);
             return;
@@ -48,7 +58,8 @@ impl Raft {
         if !leads && self.log.term_at(last.index) == Some(last.term) {
             self.commit_to(last.index);
         }
-        // A node with damaged entries or a lost snapshot may need the received snapshot even if its log reaches further.
+        // A node with damaged entries or a lost snapshot may need the received snapshot even if its
+        // log reaches further.
         let is_needed = self.needs_snapshot(last);
         if leads || !is_needed {
             self.out.refused_snapshot = Some(last);
@@ -81,13 +92,18 @@ impl Raft {
     /// The log no longer holds the entries up to `base`. Peers that need them get the snapshot.
     pub(crate) fn on_compacted(&mut self, base: EntryId) {
         if base.index <= self.log.base.index {
-            // Nothing to do: an installed snapshot has already moved the start of the log to `base` or beyond.
+            // Nothing to do: an installed snapshot has already moved the start of the log to `base`
+            // or beyond.
             return;
         }
-        assert!(base.index <= self.snapshot.index, "a snapshot covers the entries that the log removes");
+        assert!(
+            base.index <= self.snapshot.index,
+            "a snapshot covers the entries that the log removes"
+        );
         self.log.compact(base);
         if let RoleState::Leader(leader) = &mut self.role {
-            for progress in leader.peers.values_mut().filter(|progress| progress.next <= base.index) {
+            for progress in leader.peers.values_mut().filter(|progress| progress.next <= base.index)
+            {
                 progress.become_snapshot();
             }
         }
@@ -98,12 +114,14 @@ impl Raft {
         self.snapshot
     }
 
-    /// The last compacted entry, after which the log begins; `EntryId::ZERO` if nothing is compacted.
+    /// The last compacted entry, after which the log begins; `EntryId::ZERO` if nothing is
+    /// compacted.
     pub fn base(&self) -> EntryId {
         self.log.base
     }
 
-    /// The lowest match index among the peers that do not need a snapshot, or `None` if this node is not the leader. Compacting beyond it would force a snapshot on the slowest peer.
+    /// The lowest match index among the peers that do not need a snapshot, or `None` if this node
+    /// is not the leader. Compacting beyond it would force a snapshot on the slowest peer.
     pub fn slowest_peer(&self) -> Option<Index> {
         let RoleState::Leader(leader) = &self.role else { return None };
         let reached = leader.peers.values().filter(|progress| !progress.needs_snapshot());

@@ -1,8 +1,11 @@
 //! What a node does while its disk is full (ADR 19).
 //!
-//! The write-ahead log detects a full disk before it changes anything, so a refused write can be retried. The node *pauses*: it refuses entries and proposals, gives up leadership and does not campaign. It still votes, because the log reserves space for the hard state.
+//! The write-ahead log detects a full disk before it changes anything, so a refused write can be
+//! retried. The node *pauses*: it refuses entries and proposals, gives up leadership and does not
+//! campaign. It still votes, because the log reserves space for the hard state.
 //!
-//! Unwritten entries stay in memory and are retried with exponential backoff. Once a write succeeds, the node continues as if its disk had merely been slow.
+//! Unwritten entries stay in memory and are retried with exponential backoff. Once a write
+//! succeeds, the node continues as if its disk had merely been slow.
 
 use crate::event::RaftEvent;
 use crate::membership::change::AdminRefusal;
@@ -16,16 +19,19 @@ use crate::types::{EntryId, WriteNumber};
 pub(crate) struct Pause {
     /// The ticks until the next attempt to write to the full disk.
     pub(crate) retry_in_ticks: u64,
-    /// The current interval between write attempts, in ticks. It doubles after each failed attempt, up to two election timeouts.
+    /// The current interval between write attempts, in ticks. It doubles after each failed attempt,
+    /// up to two election timeouts.
     pub(crate) waited_ticks: u64,
     /// The pending write that tests whether the disk has free space again.
     pub(crate) retry_write: Option<WriteNumber>,
-    /// Whether the disk is too full even for the hard state (term and vote). If so, the node does not write the hard state until the next retry is due.
+    /// Whether the disk is too full even for the hard state (term and vote). If so, the node does
+    /// not write the hard state until the next retry is due.
     pub(crate) hard_state_blocked: bool,
 }
 
 impl Raft {
-    /// Whether this node's disk is full. Such a node accepts no new entries. If it is the leader, it gives up leadership.
+    /// Whether this node's disk is full. Such a node accepts no new entries. If it is the leader,
+    /// it gives up leadership.
     pub fn is_paused(&self) -> bool {
         self.pause.is_some()
     }
@@ -42,7 +48,8 @@ impl Raft {
         if let Some((_, meta)) = self.installing.take_if(|(number, _)| *number >= from) {
             self.install = Some(meta);
         }
-        let (shortest, longest) = (self.config.heartbeat_ticks, 2 * self.config.election_timeout_ticks);
+        let (shortest, longest) =
+            (self.config.heartbeat_ticks, 2 * self.config.election_timeout_ticks);
         let was_paused = self.is_paused();
         let pause = self.pause.get_or_insert(Pause {
             retry_in_ticks: shortest,
@@ -62,7 +69,8 @@ impl Raft {
         assert!(self.is_paused(), "a node whose disk is full pauses");
     }
 
-    /// Gives up leadership or the candidacy because the disk is full. A leader hands over if a successor is ready.
+    /// Gives up leadership or the candidacy because the disk is full. A leader hands over if a
+    /// successor is ready.
     fn step_down_for_full_disk(&mut self) {
         let leader = match &self.role {
             RoleState::Follower(_) => return,
@@ -74,25 +82,28 @@ impl Raft {
         match self.choose_successor(None) {
             Ok(to) if self.can_take_over(leader, to) => self.yield_leadership(to, DISK_FULL),
             Err(AdminRefusal::TransferInProgress { .. }) => {}
-            // Do not wait for a successor to become ready: this leader cannot accept proposals meanwhile.
+            // Do not wait for a successor to become ready: this leader cannot accept proposals
+            // meanwhile.
             Ok(_) | Err(_) => self.become_follower(None, DISK_FULL),
         }
     }
 
-    /// Advances the timer for retrying a write that failed on a full disk. If the retry is due but there is nothing to write, the node stops treating
-    /// the disk as full.
+    /// Advances the timer for retrying a write that failed on a full disk. If the retry is due but
+    /// there is nothing to write, the node stops treating the disk as full.
     pub(crate) fn on_pause_tick(&mut self, elapsed: u64) {
         if let Some(pause) = &mut self.pause {
             pause.retry_in_ticks = pause.retry_in_ticks.saturating_sub(elapsed);
         }
         let waits = self.has_unwritten_log() || self.hard_state_dirty;
         if self.pause.is_some() && self.may_write_log() && !waits {
-            // There is no write to retry, so stop treating the disk as full. The next write will show whether the disk has space.
+            // There is no write to retry, so stop treating the disk as full. The next write will
+            // show whether the disk has space.
             self.resume();
         }
     }
 
-    /// The ticks until the node retries a write that failed because the disk was full. `None` if no retry is needed, or a retry is already in progress.
+    /// The ticks until the node retries a write that failed because the disk was full. `None` if no
+    /// retry is needed, or a retry is already in progress.
     pub(crate) fn next_pause_ticks(&self) -> Option<u64> {
         let pause = self.pause.filter(|pause| pause.retry_write.is_none());
         pause.map(|pause| pause.retry_in_ticks)
@@ -103,7 +114,8 @@ impl Raft {
         self.install.is_some() || self.log.has_unwritten() || self.log.damage.has_unwritten()
     }
 
-    /// Whether the next write may contain entries. While the disk is full, true only when a retry is due.
+    /// Whether the next write may contain entries. While the disk is full, true only when a retry
+    /// is due.
     pub(crate) fn may_write_log(&self) -> bool {
         self.pause.is_none_or(|pause| pause.retry_write.is_none() && pause.retry_in_ticks == 0)
     }
@@ -122,12 +134,15 @@ impl Raft {
         }
     }
 
-    /// Called when all writes up to `number` are durable. If one of them was a retry after a full disk, the node resumes normal operation.
+    /// Called when all writes up to `number` are durable. If one of them was a retry after a full
+    /// disk, the node resumes normal operation.
     pub(crate) fn on_write_succeeded(&mut self, number: WriteNumber) {
         if self.installing.as_ref().is_some_and(|(write, _)| *write <= number) {
             self.installing = None;
         }
-        if self.pause.is_some_and(|pause| pause.retry_write.is_some_and(|retry_write| retry_write <= number))
+        if self
+            .pause
+            .is_some_and(|pause| pause.retry_write.is_some_and(|retry_write| retry_write <= number))
         {
             self.resume();
         }
@@ -138,8 +153,9 @@ impl Raft {
         self.out.events.push(RaftEvent::WritesResumed);
     }
 
-    /// While the disk is full, lowers outgoing acknowledgements to the last entry that is on disk or in a pending write. Drops messages
-    /// that depend on a term, a vote or a snapshot that cannot be written.
+    /// While the disk is full, lowers outgoing acknowledgements to the last entry that is on disk
+    /// or in a pending write. Drops messages that depend on a term, a vote or a snapshot that
+    /// cannot be written.
     pub(crate) fn cap_to_written(&self, messages: &mut Vec<Envelope>) {
         if self.pause.is_none() {
             return;
@@ -157,9 +173,10 @@ impl Raft {
 
     /// The last entry of this node's log, for the comparison with a candidate's log in a vote.
     ///
-    /// Entries that could not be written because the disk is full do not count. This is safe because this node never acknowledged them. If they
-    /// counted, this node would refuse every candidate that lacks them. A node with a full disk cannot be a candidate itself, so the cluster could
-    /// stay without a leader.
+    /// Entries that could not be written because the disk is full do not count. This is safe
+    /// because this node never acknowledged them. If they counted, this node would refuse every
+    /// candidate that lacks them. A node with a full disk cannot be a candidate itself, so the
+    /// cluster could stay without a leader.
     pub(crate) fn last_for_voting(&self) -> EntryId {
         if self.pause.is_none() || self.install.is_some() {
             return self.log.last;

@@ -1,8 +1,14 @@
-//! Repair of damaged entries from peers (Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018; ADR 15).
+//! Repair of damaged entries from peers (Alagappan et al., "Protocol-Aware Recovery for
+//! Consensus-Based Storage", FAST 2018; ADR 15).
 //!
-//! A node requests each damaged entry by id, and any peer with an intact copy sends it. By Log Matching (thesis 3.5), an id identifies one entry forever, committed or not, so roles and terms are irrelevant. Repair needs no leader, which matters because none can be elected while every node is damaged.
+//! A node requests each damaged entry by id, and any peer with an intact copy sends it. By Log
+//! Matching (thesis 3.5), an id identifies one entry forever, committed or not, so roles and terms
+//! are irrelevant. Repair needs no leader, which matters because none can be elected while every
+//! node is damaged.
 //!
-//! Repair must not crowd out other work. A node has one request in flight at a time, messages are bounded, unsuccessful rounds back off exponentially, and a node serves one repair from disk at a time.
+//! Repair must not crowd out other work. A node has one request in flight at a time, messages are
+//! bounded, unsuccessful rounds back off exponentially, and a node serves one repair from disk at a
+//! time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,19 +35,23 @@ pub(crate) struct Repair {
     pub(crate) pause_ticks: u64,
     /// Whether the current round, which asks each peer in turn, has repaired anything.
     pub(crate) progressed: bool,
-    /// The index from which the next repair request lists missing entries. It moves past entries that no peer could supply, so that later entries are
-    /// requested too.
+    /// The index from which the next repair request lists missing entries. It moves past entries
+    /// that no peer could supply, so that later entries are requested too.
     pub(crate) cursor: Index,
-    /// The nodes that have sent messages since startup. They are asked too, because the latest membership entry may itself be damaged.
+    /// The nodes that have sent messages since startup. They are asked too, because the latest
+    /// membership entry may itself be damaged.
     pub(crate) heard: BTreeSet<NodeId>,
-    /// The peer for which a disk read is in progress, and for a vote catch-up the last entry of that peer's log.
+    /// The peer for which a disk read is in progress, and for a vote catch-up the last entry of
+    /// that peer's log.
     pub(crate) reading_for: Option<(NodeId, Option<EntryId>)>,
-    /// For each voter that has reported a lost snapshot: the last entry that the snapshot covered, according to the voter.
+    /// For each voter that has reported a lost snapshot: the last entry that the snapshot covered,
+    /// according to the voter.
     pub(crate) covered: BTreeMap<NodeId, EntryId>,
 }
 
 impl Raft {
-    /// Advances the repair timer of a damaged node, and sends the next repair request when it is due.
+    /// Advances the repair timer of a damaged node, and sends the next repair request when it is
+    /// due.
     pub(crate) fn on_repair_tick(&mut self, elapsed: u64) {
         if self.wants_repair() {
             self.repair.elapsed_ticks = self.repair.elapsed_ticks.saturating_add(elapsed);
@@ -63,12 +73,16 @@ impl Raft {
         if !self.wants_repair() {
             return None;
         }
-        let due =
-            if self.repair.asked.is_some() { self.repair_timeout_ticks() } else { self.repair.pause_ticks };
+        let due = if self.repair.asked.is_some() {
+            self.repair_timeout_ticks()
+        } else {
+            self.repair.pause_ticks
+        };
         Some(due.saturating_sub(self.repair.elapsed_ticks))
     }
 
-    /// Whether this node needs data from a peer: intact copies of damaged entries, or a replacement for a lost snapshot.
+    /// Whether this node needs data from a peer: intact copies of damaged entries, or a replacement
+    /// for a lost snapshot.
     fn wants_repair(&self) -> bool {
         self.log.damage.snapshot_lost || self.log.damage.missing().next().is_some()
     }
@@ -78,8 +92,9 @@ impl Raft {
         self.config.heartbeat_ticks.saturating_mul(2)
     }
 
-    /// Starts a repair round, which asks all known nodes one after the other. The newest membership entry may be damaged, so the round also
-    /// includes the nodes in the settings and the nodes that have sent messages.
+    /// Starts a repair round, which asks all known nodes one after the other. The newest membership
+    /// entry may be damaged, so the round also includes the nodes in the settings and the nodes
+    /// that have sent messages.
     fn begin_round(&mut self) {
         let mut peers: BTreeSet<NodeId> = self.membership().members();
         peers.extend(self.config.addresses.keys());
@@ -97,15 +112,17 @@ impl Raft {
         self.ask_next();
     }
 
-    /// Sends the repair request to the next peer. If all peers have been asked and none could help, this node pauses. It then asks for its next group
-    /// of missing entries.
+    /// Sends the repair request to the next peer. If all peers have been asked and none could help,
+    /// this node pauses. It then asks for its next group of missing entries.
     fn ask_next(&mut self) {
         self.repair.elapsed_ticks = 0;
         self.repair.asked = self.repair.remaining.pop();
         match self.repair.asked {
             Some(peer) => self.ask(peer),
             None if self.repair.progressed => self.repair.pause_ticks = 0,
-            None => self.repair.cursor = self.wanted().last().map_or(Index(0), |id| id.index.next()),
+            None => {
+                self.repair.cursor = self.wanted().last().map_or(Index(0), |id| id.index.next())
+            }
         }
     }
 
@@ -113,7 +130,11 @@ impl Raft {
     fn wanted(&self) -> Vec<EntryId> {
         let from_cursor = self.log.damage.missing().filter(|id| id.index >= self.repair.cursor);
         let wanted: Vec<EntryId> = from_cursor.take(MAX_REPAIR_IDS).collect();
-        if wanted.is_empty() { self.log.damage.missing().take(MAX_REPAIR_IDS).collect() } else { wanted }
+        if wanted.is_empty() {
+            self.log.damage.missing().take(MAX_REPAIR_IDS).collect()
+        } else {
+            wanted
+        }
     }
 
     fn ask(&mut self, peer: NodeId) {
@@ -121,8 +142,14 @@ impl Raft {
         self.send(peer, Message::RepairRequest { wanted: self.wanted(), lost_snapshot });
     }
 
-    /// Sends a peer the requested entries, regardless of role and term. If they are compacted, offers the snapshot instead.
-    pub(crate) fn on_repair_request(&mut self, from: NodeId, wanted: &[EntryId], lost_base: Option<EntryId>) {
+    /// Sends a peer the requested entries, regardless of role and term. If they are compacted,
+    /// offers the snapshot instead.
+    pub(crate) fn on_repair_request(
+        &mut self,
+        from: NodeId,
+        wanted: &[EntryId],
+        lost_base: Option<EntryId>,
+    ) {
         if let Some(lost_base) = lost_base {
             self.on_peer_lost_snapshot(from, lost_base);
         }
@@ -141,13 +168,16 @@ impl Raft {
             .enumerate()
             .take_while(|(position, id)| id.index.0 == first.index.0 + *position as u64);
         let through = consecutive.last().map_or(first.index, |(_, id)| id.index);
-        // If another disk read for a repair is in progress, the request is dropped. The peer will retry.
+        // If another disk read for a repair is in progress, the request is dropped. The peer will
+        // retry.
         self.read_for(from, None, first.index, through);
     }
 
-    /// Requests a disk read of entries to send to `peer`. Returns false if an earlier read of this kind is still in progress.
+    /// Requests a disk read of entries to send to `peer`. Returns false if an earlier read of this
+    /// kind is still in progress.
     ///
-    /// If `catch_up_after` is `None`, the peer needs the entries to repair its log. Otherwise the peer is a candidate that lacks the entries, and its log ends with `catch_up_after`.
+    /// If `catch_up_after` is `None`, the peer needs the entries to repair its log. Otherwise the
+    /// peer is a candidate that lacks the entries, and its log ends with `catch_up_after`.
     pub(crate) fn read_for(
         &mut self,
         peer: NodeId,
@@ -163,13 +193,15 @@ impl Raft {
         is_free
     }
 
-    /// Handles a voter's report that it has lost its snapshot. `lost_base` is the last entry that the voter has compacted.
+    /// Handles a voter's report that it has lost its snapshot. `lost_base` is the last entry that
+    /// the voter has compacted.
     ///
-    /// The voter once held the log up to `lost_base`, so the leader counts the report as one acknowledgement of these entries. As usual, a commit needs
-    /// acknowledgements from a quorum.
+    /// The voter once held the log up to `lost_base`, so the leader counts the report as one
+    /// acknowledgement of these entries. As usual, a commit needs acknowledgements from a quorum.
     ///
-    /// Counting the report prevents a deadlock. The voter cannot send a normal acknowledgement until it gets a new snapshot. The leader cannot take
-    /// that snapshot until it commits the entries.
+    /// Counting the report prevents a deadlock. The voter cannot send a normal acknowledgement
+    /// until it gets a new snapshot. The leader cannot take that snapshot until it commits the
+    /// entries.
     fn on_peer_lost_snapshot(&mut self, from: NodeId, lost_base: EntryId) {
         let RoleState::Leader(leader) = &self.role else { return };
         let membership = self.membership();
@@ -181,12 +213,18 @@ impl Raft {
             (self.config.node, self.log.persisted(), &self.log, &self.repair.covered);
         let held = quorum::reached(&membership, |voter| {
             let lost = covered.get(&voter).filter(|last| log.id_at(last.index) == Some(**last));
-            let acknowledged = leader.peers.get(&voter).map_or(Index(0), Progress::matched_for_quorum);
-            if voter == node { persisted } else { acknowledged.max(lost.map_or(Index(0), |last| last.index)) }
+            let acknowledged =
+                leader.peers.get(&voter).map_or(Index(0), Progress::matched_for_quorum);
+            if voter == node {
+                persisted
+            } else {
+                acknowledged.max(lost.map_or(Index(0), |last| last.index))
+            }
         });
         let index = held.min(lost_base.index);
         if index > self.commit {
-            let last = self.log.id_at(index).expect("entries that a quorum holds are in the leader's log");
+            let last =
+                self.log.id_at(index).expect("entries that a quorum holds are in the leader's log");
             self.commit_to(index);
             self.out.events.push(RaftEvent::CommitInferred { last, by: from });
         }
@@ -201,10 +239,13 @@ impl Raft {
             && !self.log.damage.contains(id.index)
     }
 
-    /// Responds to a repair request without entries, offering the snapshot if it would help. If the peer has lost its snapshot and this node's is too old to replace it, asks the caller for a new one.
+    /// Responds to a repair request without entries, offering the snapshot if it would help. If the
+    /// peer has lost its snapshot and this node's is too old to replace it, asks the caller for a
+    /// new one.
     fn offer_snapshot(&mut self, from: NodeId, wanted: &[EntryId], lost_base: Option<EntryId>) {
         let (base, snapshot) = (self.log.base, self.snapshot);
-        let is_covered = wanted.iter().any(|id| id.index <= base.index && id.index <= snapshot.index);
+        let is_covered =
+            wanted.iter().any(|id| id.index <= base.index && id.index <= snapshot.index);
         let gives_state = lost_base.is_some_and(|lost_base| lost_base.index <= snapshot.index);
         self.out.snapshot_wanted |=
             !gives_state && lost_base.is_some_and(|lost_base| lost_base.index <= self.applied);
@@ -212,7 +253,8 @@ impl Raft {
         self.send(from, Message::RepairResponse { entries: Vec::new(), snapshot });
     }
 
-    /// Sends entries that were read from disk for a repair or a vote catch-up. `entries` is empty if they were compacted meanwhile.
+    /// Sends entries that were read from disk for a repair or a vote catch-up. `entries` is empty
+    /// if they were compacted meanwhile.
     pub(crate) fn on_fetched_for_repair(&mut self, peer: NodeId, entries: Vec<Entry>) {
         match self.repair.reading_for.take_if(|(reading_for, _)| *reading_for == peer) {
             Some((_, Some(_))) if entries.is_empty() => {}
@@ -223,8 +265,15 @@ impl Raft {
         }
     }
 
-    /// Handles a peer's response to a repair request. Only entries that are missing here under exactly the same id are taken. No further check is needed, because an id identifies one entry.
-    pub(crate) fn on_repair_response(&mut self, from: NodeId, entries: &[Entry], snapshot: EntryId) {
+    /// Handles a peer's response to a repair request. Only entries that are missing here under
+    /// exactly the same id are taken. No further check is needed, because an id identifies one
+    /// entry.
+    pub(crate) fn on_repair_response(
+        &mut self,
+        from: NodeId,
+        entries: &[Entry],
+        snapshot: EntryId,
+    ) {
         let taken = entries.iter().filter(|entry| self.log.repair(entry)).count() as u64;
         if taken > 0 {
             self.repair.progressed = true;
@@ -251,13 +300,15 @@ impl Raft {
         }
     }
 
-    /// Whether this node needs a snapshot that ends with `last`: some of the entries that it covers are not committed here, or are damaged.
+    /// Whether this node needs a snapshot that ends with `last`: some of the entries that it covers
+    /// are not committed here, or are damaged.
     pub fn needs_snapshot(&self, last: EntryId) -> bool {
         let has_all = last.index <= self.commit.min(self.log.last_available());
         !has_all && last.index >= self.log.base.index
     }
 
-    /// If the log was damaged and is now fully repaired, resets the repair state and reports `RaftEvent::RepairCompleted`.
+    /// If the log was damaged and is now fully repaired, resets the repair state and reports
+    /// `RaftEvent::RepairCompleted`.
     pub(crate) fn emit_if_repaired(&mut self, was_damaged: bool) {
         if was_damaged && self.log.damage.is_empty() {
             self.repair = Repair { reading_for: self.repair.reading_for, ..Repair::default() };

@@ -6,7 +6,8 @@ use std::str::FromStr;
 
 use crate::types::mac;
 
-/// The highest term, index or round allowed in a log or a message. Real values are far lower, and adding two values cannot overflow.
+/// The highest term, index or round allowed in a log or a message. Real values are far lower, and
+/// adding two values cannot overflow.
 pub const MAX_NUMBER: u64 = 1 << 62;
 
 /// The highest valid node id. JSON clients can represent every id exactly.
@@ -20,9 +21,13 @@ impl NodeId {
     /// Creates an id from a trusted number.
     ///
     /// # Panics
-    /// If `number` is zero or above [`MAX_NODE_ID`]. Use [`NodeId::checked`] or `TryFrom` for untrusted input.
+    /// If `number` is zero or above [`MAX_NODE_ID`]. Use [`NodeId::checked`] or `TryFrom` for
+    /// untrusted input.
     pub const fn new(number: u64) -> NodeId {
-        assert!(number != 0 && number <= MAX_NODE_ID, "a node id must be between 1 and MAX_NODE_ID");
+        assert!(
+            number != 0 && number <= MAX_NODE_ID,
+            "a node id must be between 1 and MAX_NODE_ID"
+        );
         NodeId(number)
     }
 
@@ -81,7 +86,8 @@ impl Term {
     }
 }
 
-/// The position of an entry in the log. The first entry has index 1; index 0 means "before the first entry".
+/// The position of an entry in the log. The first entry has index 1; index 0 means "before the
+/// first entry".
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Index(pub u64);
 
@@ -114,7 +120,8 @@ impl Index {
     }
 }
 
-/// The id of an entry. Term and index together identify one entry forever (Log Matching, thesis 3.5).
+/// The id of an entry. Term and index together identify one entry forever (Log Matching, thesis
+/// 3.5).
 ///
 /// Ids are ordered as logs are compared in votes: by term first, then by index (thesis 3.6.1).
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -135,34 +142,40 @@ impl EntryId {
     }
 }
 
-/// The random id of a cluster. A node refuses messages and files that carry the id of another cluster.
+/// The random id of a cluster. A node refuses messages and files that carry the id of another
+/// cluster.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub [u8; 16]);
 
-/// The id of a Raft group within a cluster. Always 0 for now. The binary formats include it, so that a future version can run many groups on one log.
+/// The id of a Raft group within a cluster. Always 0 for now. The binary formats include it, so
+/// that a future version can run many groups on one log.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct GroupId(pub u32);
 
-/// Identifies one start of a node's process. Each start has a higher `number` than the one before, and peers remember the newest id. If a node
-/// presents a lower `number`, or the same `number` with another `value`, it runs on an older copy of its data directory, or two processes run on copies
+/// Identifies one start of a node's process. Each start has a higher `number` than the one before,
+/// and peers remember the newest id. If a node presents a lower `number`, or the same `number` with
+/// another `value`, it runs on an older copy of its data directory, or two processes run on copies
 /// of that directory.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct StartId {
-    /// How many times the node has started on this data directory. Starts that no peer has seen are not counted.
+    /// How many times the node has started on this data directory. Starts that no peer has seen are
+    /// not counted.
     pub number: u64,
-    /// 32 random bits, followed by 32 bits of a [MAC](crate::mac) over them and `number`. The node can thus verify that it created this id.
+    /// 32 random bits, followed by 32 bits of a [MAC](crate::mac) over them and `number`. The node
+    /// can thus verify that it created this id.
     pub value: u64,
 }
 
 impl StartId {
-    /// Creates the id for a node's start with the counter `number`, authenticated with the secret `key` of the data directory. `random` distinguishes
-    /// starts with equal numbers.
+    /// Creates the id for a node's start with the counter `number`, authenticated with the secret
+    /// `key` of the data directory. `random` distinguishes starts with equal numbers.
     pub fn new(key: u128, number: u64, random: u64) -> StartId {
         let random = random >> 32;
         StartId { number, value: random << 32 | mac::mac(key, [number, random]) >> 32 }
     }
 
-    /// Whether this start id was created with the secret `key` of a node's data directory. A peer cannot forge such an id.
+    /// Whether this start id was created with the secret `key` of a node's data directory. A peer
+    /// cannot forge such an id.
     pub fn is_signed_by(self, key: u128) -> bool {
         self == StartId::new(key, self.number, self.value)
     }
@@ -173,12 +186,14 @@ impl StartId {
     }
 }
 
-/// The sequence number of a node's disk write. The same log index may be written twice with different entries, so only this number tells which write
-/// has completed (etcd/raft's "append ABA race").
+/// The sequence number of a node's disk write. The same log index may be written twice with
+/// different entries, so only this number tells which write has completed (etcd/raft's "append ABA
+/// race").
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct WriteNumber(pub u64);
 
-/// Hashes nothing: the model checker identifies states by their hash, and states that differ only in write numbers behave identically.
+/// Hashes nothing: the model checker identifies states by their hash, and states that differ only
+/// in write numbers behave identically.
 impl Hash for WriteNumber {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
@@ -235,11 +250,13 @@ impl ClusterId {
     /// Stands for "no cluster yet" in files and handshakes.
     pub const NIL: ClusterId = ClusterId([0; 16]);
 
-    /// Creates the id of a new cluster: 96 bits of `random`, and 32 bits that tie the id to `token`, a hash of the cluster token.
+    /// Creates the id of a new cluster: 96 bits of `random`, and 32 bits that tie the id to
+    /// `token`, a hash of the cluster token.
     pub fn new(token: u128, random: u128) -> ClusterId {
         let random = random >> 32;
         let words = [random >> 64, random & u128::from(u64::MAX)];
-        let tag = mac::mac(token, words.map(|word| u64::try_from(word).expect("the value has 64 bits")));
+        let tag =
+            mac::mac(token, words.map(|word| u64::try_from(word).expect("the value has 64 bits")));
         ClusterId((random << 32 | u128::from(tag >> 32)).to_be_bytes())
     }
 

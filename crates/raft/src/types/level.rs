@@ -1,10 +1,12 @@
-//! The feature level: the versions of the rules by which nodes apply entries. It is replicated, because during a rolling upgrade the
-//! binaries of two releases must apply each entry in the same way.
+//! The feature level: the versions of the rules by which nodes apply entries. It is replicated,
+//! because during a rolling upgrade the binaries of two releases must apply each entry in the same
+//! way.
 
 use std::fmt;
 
-/// A feature level: the version of the rules for applying entries. It consists of two numbers, one for Quorate itself (the engine) and one for the
-/// application's state machine. An application can upgrade either part without the other.
+/// A feature level: the version of the rules for applying entries. It consists of two numbers, one
+/// for Quorate itself (the engine) and one for the application's state machine. An application can
+/// upgrade either part without the other.
 #[derive(Copy, Clone, PartialEq, Eq, Default, Hash, Debug)]
 pub struct Level {
     /// The version of the engine's own rules: sessions, keys, timers, and the form of snapshots.
@@ -19,13 +21,14 @@ impl Level {
     /// The highest possible feature level. It includes all others.
     pub const MAX: Level = Level { engine: u16::MAX, machine: u16::MAX };
 
-    /// The highest feature level that this binary supports. `machine` is the highest version of the state machine's rules that the application supports.
+    /// The highest feature level that this binary supports. `machine` is the highest version of the
+    /// state machine's rules that the application supports.
     pub fn supported_with(machine: u16) -> Level {
         Level { engine: MAX_ENGINE_LEVEL, machine }
     }
 
-    /// Whether a binary that supports the feature level `self` also supports `other`. True if `self.engine >= other.engine` and
-    /// `self.machine >= other.machine`.
+    /// Whether a binary that supports the feature level `self` also supports `other`. True if
+    /// `self.engine >= other.engine` and `self.machine >= other.machine`.
     pub fn includes(self, other: Level) -> bool {
         other.engine <= self.engine && other.machine <= self.machine
     }
@@ -59,8 +62,9 @@ impl fmt::Display for Level {
     }
 }
 
-/// The newest version of Quorate's own rules for applying entries (`Level::engine`). A release that changes these rules raises this version by one.
-/// That release must still follow the old rules while the cluster uses an older version.
+/// The newest version of Quorate's own rules for applying entries (`Level::engine`). A release that
+/// changes these rules raises this version by one. That release must still follow the old rules
+/// while the cluster uses an older version.
 pub const MAX_ENGINE_LEVEL: u16 = 1;
 
 /// The cluster is at a feature level that this binary does not support.
@@ -76,7 +80,8 @@ pub struct LevelTooNew {
 }
 
 impl LevelTooNew {
-    /// Checks that a binary supports `level`, the feature level of a cluster or a snapshot. `max_level` is the highest feature level that the binary supports.
+    /// Checks that a binary supports `level`, the feature level of a cluster or a snapshot.
+    /// `max_level` is the highest feature level that the binary supports.
     ///
     /// # Errors
     /// If the binary does not support `level`.

@@ -1,6 +1,7 @@
 //! The vocabulary of the protocol: plain data without behaviour.
 //!
-//! Ids, terms and indices are defined here. The submodules add log [entries](entry), the [messages](message) between nodes, [snapshot] metadata and [feature levels](level).
+//! Ids, terms and indices are defined here. The submodules add log [entries](entry), the
+//! [messages](message) between nodes, [snapshot] metadata and [feature levels](level).
 
 pub mod entry;
 mod id;

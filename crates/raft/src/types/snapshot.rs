@@ -1,5 +1,5 @@
-//! The metadata of a snapshot (thesis 5.1). The last covered entry shows where the log must continue. The members are listed because the
-//! membership entry may be compacted.
+//! The metadata of a snapshot (thesis 5.1). The last covered entry shows where the log must
+//! continue. The members are listed because the membership entry may be compacted.
 
 use std::sync::Arc;
 
@@ -12,33 +12,39 @@ use crate::types::{EntryId, Index, Term};
 
 pub use crate::types::level::LevelTooNew;
 
-/// The metadata of a snapshot: the last entry that it covers, and the times and the membership at that entry.
+/// The metadata of a snapshot: the last entry that it covers, and the times and the membership at
+/// that entry.
 ///
-/// Invariant: it covers all committed entries up to its last one, and no others. So it is valid in every term and on every node, and any
-/// node may send it to any other.
+/// Invariant: it covers all committed entries up to its last one, and no others. So it is valid in
+/// every term and on every node, and any node may send it to any other.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct SnapshotMeta {
     /// The last entry that the snapshot covers.
     pub last: EntryId,
-    /// The term of the node that took the snapshot; at least the term in which the last covered entry was committed. A node that installs the
-    /// snapshot or starts from it adopts this term. Otherwise it could acknowledge the snapshot to an outdated leader, whose log has different
+    /// The term of the node that took the snapshot; at least the term in which the last covered
+    /// entry was committed. A node that installs the snapshot or starts from it adopts this term.
+    /// Otherwise it could acknowledge the snapshot to an outdated leader, whose log has different
     /// entries at the same indices.
     pub term: Term,
-    /// The timestamp of the last covered entry, in milliseconds. Entries after the snapshot must not have a lower timestamp.
+    /// The timestamp of the last covered entry, in milliseconds. Entries after the snapshot must
+    /// not have a lower timestamp.
     pub timestamp_ms: u64,
-    /// The cluster uptime in the last covered entry, in milliseconds. Entries after the snapshot must not have a lower uptime.
+    /// The cluster uptime in the last covered entry, in milliseconds. Entries after the snapshot
+    /// must not have a lower uptime.
     pub uptime_ms: u64,
-    /// The index of the newest membership entry that the snapshot covers. Invariant: at most the index of the snapshot's last entry.
+    /// The index of the newest membership entry that the snapshot covers. Invariant: at most the
+    /// index of the snapshot's last entry.
     pub membership_index: Index,
     /// The membership that is in force at the last entry that the snapshot covers.
     pub membership: Arc<Membership>,
-    /// The feature level that a binary must support to read the snapshot, at least 1. It is in the metadata, so that an older binary can refuse the
-    /// snapshot before it fetches or installs the contents.
+    /// The feature level that a binary must support to read the snapshot, at least 1. It is in the
+    /// metadata, so that an older binary can refuse the snapshot before it fetches or installs the
+    /// contents.
     pub level: Level,
 }
 
-/// Identifies the exact contents of a snapshot file. The snapshots of two nodes at the same index may differ in their bytes, so a download must never
-/// mix chunks of both.
+/// Identifies the exact contents of a snapshot file. The snapshots of two nodes at the same index
+/// may differ in their bytes, so a download must never mix chunks of both.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct SnapshotId {
     /// The last entry that the snapshot covers.
@@ -55,8 +61,9 @@ impl SnapshotMeta {
         META_FIXED_BYTES + self.membership.encoded_len()
     }
 
-    /// Appends the binary form: last term u64, last index u64, term u64, timestamp_ms u64, uptime_ms u64, membership index u64,
-    /// feature level (engine u16, state machine u16), membership.
+    /// Appends the binary form: last term u64, last index u64, term u64, timestamp_ms u64,
+    /// uptime_ms u64, membership index u64, feature level (engine u16, state machine u16),
+    /// membership.
     pub fn encode(&self, out: &mut BytesMut) {
         put_id(out, self.last);
         for number in [self.term.0, self.timestamp_ms, self.uptime_ms, self.membership_index.0] {
@@ -72,8 +79,10 @@ impl SnapshotMeta {
     /// If `bytes` is not exactly one valid `SnapshotMeta`.
     pub fn decode(bytes: &mut Bytes) -> Result<SnapshotMeta, DecodeError> {
         let mut from = Reader(bytes);
-        let (last, term, timestamp_ms, uptime_ms) = (from.id()?, from.term()?, from.u64()?, from.u64()?);
-        let (membership_index, level) = (from.index()?, Level::from_bytes(from.u32()?.to_le_bytes()));
+        let (last, term, timestamp_ms, uptime_ms) =
+            (from.id()?, from.term()?, from.u64()?, from.u64()?);
+        let (membership_index, level) =
+            (from.index()?, Level::from_bytes(from.u32()?.to_le_bytes()));
         let membership = Arc::new(Membership::decode(from.0)?);
         from.end()?;
         if membership_index > last.index || last.index == Index(0) {
@@ -85,7 +94,15 @@ impl SnapshotMeta {
         if level.engine == 0 || level.machine == 0 {
             return Err(DecodeError::Invalid("snapshot feature level"));
         }
-        Ok(SnapshotMeta { last, term, timestamp_ms, uptime_ms, membership_index, membership, level })
+        Ok(SnapshotMeta {
+            last,
+            term,
+            timestamp_ms,
+            uptime_ms,
+            membership_index,
+            membership,
+            level,
+        })
     }
 }
 

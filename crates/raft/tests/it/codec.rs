@@ -1,4 +1,5 @@
-//! The binary format: decoding returns the encoded value, and invalid bytes cause an error and nothing worse.
+//! The binary format: decoding returns the encoded value, and invalid bytes cause an error and
+//! nothing worse.
 
 use std::sync::Arc;
 
@@ -25,8 +26,12 @@ fn membership() -> Membership {
 }
 
 fn envelopes() -> Vec<Envelope> {
-    let entry =
-        |index, payload| Entry { id: EntryId::new(3, index), timestamp_ms: 77, uptime_ms: 78, payload };
+    let entry = |index, payload| Entry {
+        id: EntryId::new(3, index),
+        timestamp_ms: 77,
+        uptime_ms: 78,
+        payload,
+    };
     let entries = vec![
         entry(6, Payload::Noop),
         entry(7, Payload::Command(Bytes::from_static(b"command"))),
@@ -37,7 +42,11 @@ fn envelopes() -> Vec<Envelope> {
     let messages = vec![
         Message::PreVoteRequest { last, two_voters: false },
         Message::PreVoteResponse { granted: true },
-        Message::VoteRequest { last, reason: CampaignReason::Transfer { round: 6 }, two_voters: false },
+        Message::VoteRequest {
+            last,
+            reason: CampaignReason::Transfer { round: 6 },
+            two_voters: false,
+        },
         Message::VoteResponse { granted: false, wall_ms: 1_790_000_000_000 },
         Message::AppendRequest { prev: last, entries: entries.clone(), commit: Index(4) },
         Message::AppendRequest { prev: EntryId::ZERO, entries: vec![], commit: Index(0) },
@@ -110,7 +119,8 @@ fn decoding_does_not_copy_commands() {
     assert!(range.contains(&command.as_ptr()));
 }
 
-/// Compares an encoded message with fixed bytes, because logs and peers of other versions depend on the format.
+/// Compares an encoded message with fixed bytes, because logs and peers of other versions depend on
+/// the format.
 #[test]
 fn encoding_is_stable() {
     let entry = Entry {
@@ -119,14 +129,18 @@ fn encoding_is_stable() {
         uptime_ms: 4,
         payload: Payload::Command(Bytes::from_static(b"ab")),
     };
-    let message = Message::AppendRequest { prev: EntryId::new(0, 1), entries: vec![entry], commit: Index(1) };
+    let message =
+        Message::AppendRequest { prev: EntryId::new(0, 1), entries: vec![entry], commit: Index(1) };
     let bytes = encoded(&Envelope { from: id(1), to: id(2), term: Term(5), message });
     let expected = [
         &[1, 4][..],
         &[1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0],
         &[0; 8],
         &[1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0],
-        &[1, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0],
+        &[
+            1, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0,
+            0, 0, 0, 0,
+        ],
         &[2, 0, 0, 0, b'a', b'b'],
     ];
     assert_eq!(bytes, expected.concat());
@@ -137,7 +151,8 @@ fn truncated_and_trailing_input_is_rejected() {
     for envelope in envelopes() {
         let bytes = encoded(&envelope);
         for len in 0..bytes.len() {
-            let error = Envelope::decode(&mut bytes.slice(..len)).expect_err("a part is not the whole");
+            let error =
+                Envelope::decode(&mut bytes.slice(..len)).expect_err("a part is not the whole");
             assert_eq!(error, DecodeError::Truncated, "{len} bytes of {envelope:?}");
         }
         let mut longer = BytesMut::from(bytes);
@@ -172,7 +187,10 @@ fn invalid_fields_are_named() {
     }
     let mut learner_votes = BytesMut::new();
     Membership { learners: [id(2)].into(), ..membership() }.encode(&mut learner_votes);
-    assert_eq!(Membership::decode(&mut learner_votes.freeze()), Err(DecodeError::Invalid("learner set")));
+    assert_eq!(
+        Membership::decode(&mut learner_votes.freeze()),
+        Err(DecodeError::Invalid("learner set"))
+    );
     let strangers = [
         Membership { promotions: [(id(3), None)].into(), ..membership() },
         Membership { promotions: [(id(4), Some(id(7)))].into(), ..membership() },
@@ -186,7 +204,8 @@ fn invalid_fields_are_named() {
     }
 }
 
-/// A length that exceeds the received bytes is refused before memory is allocated. Otherwise this test would run out of memory.
+/// A length that exceeds the received bytes is refused before memory is allocated. Otherwise this
+/// test would run out of memory.
 #[test]
 fn lengths_are_checked_before_allocation() {
     let mut bytes = BytesMut::from(encoded(&envelopes()[5]));
@@ -199,7 +218,8 @@ fn lengths_are_checked_before_allocation() {
     assert!(Envelope::decode(&mut bytes.freeze()).is_err());
 }
 
-/// Corrupts encoded messages at random. Decoding must never panic, and if it succeeds, the result must encode to the same bytes.
+/// Corrupts encoded messages at random. Decoding must never panic, and if it succeeds, the result
+/// must encode to the same bytes.
 #[test]
 fn decoder_never_panics() {
     let mut rng = TestRng::new(1);

@@ -1,8 +1,10 @@
-//! Runs the golden scripts. Each file in `golden/TOPIC/` is a scenario with its expected output. The scripts run on the simulator's network, disk
-//! and log, with the simulator's checks on. A script whose output contains `FAILED` never passes.
+//! Runs the golden scripts. Each file in `golden/TOPIC/` is a scenario with its expected output.
+//! The scripts run on the simulator's network, disk and log, with the simulator's checks on. A
+//! script whose output contains `FAILED` never passes.
 //!
-//! `cargo xtask golden [FILE] [--update]` runs all scripts, or those whose paths contain FILE. `--update` rewrites the outputs and prints
-//! the changes. The options reach this test as `QUORATE_GOLDEN_FILE` and `QUORATE_GOLDEN_UPDATE`.
+//! `cargo xtask golden [FILE] [--update]` runs all scripts, or those whose paths contain FILE.
+//! `--update` rewrites the outputs and prints the changes. The options reach this test as
+//! `QUORATE_GOLDEN_FILE` and `QUORATE_GOLDEN_UPDATE`.
 
 use std::fs;
 use std::path::PathBuf;
@@ -15,7 +17,9 @@ fn scripts_produce_their_expected_output() {
     let mut paths: Vec<PathBuf> = list(&directory).flat_map(|topic| list(&topic)).collect();
     paths.sort();
     assert!(paths.len() >= 100, "the scripts were found");
-    if let Some(wanted) = std::env::var("QUORATE_GOLDEN_FILE").ok().filter(|wanted| !wanted.is_empty()) {
+    if let Some(wanted) =
+        std::env::var("QUORATE_GOLDEN_FILE").ok().filter(|wanted| !wanted.is_empty())
+    {
         paths.retain(|path| path.to_string_lossy().contains(&wanted));
         assert!(!paths.is_empty(), "no script is called {wanted}");
     }
@@ -45,10 +49,12 @@ fn list(directory: &std::path::Path) -> impl Iterator<Item = PathBuf> + use<> {
         .map(|entry| entry.expect("read the directory").path())
 }
 
-/// Prints up to 20 lines each of the expected and the actual output, from the first line that differs.
+/// Prints up to 20 lines each of the expected and the actual output, from the first line that
+/// differs.
 fn print_difference(path: &std::path::Path, known: &str, output: &str) {
     println!("--- {}", path.display());
-    let (known, output): (Vec<&str>, Vec<&str>) = (known.lines().collect(), output.lines().collect());
+    let (known, output): (Vec<&str>, Vec<&str>) =
+        (known.lines().collect(), output.lines().collect());
     let same = known.iter().zip(&output).take_while(|(one, other)| one == other).count();
     known[same..].iter().take(20).for_each(|line| println!("-{line}"));
     output[same..].iter().take(20).for_each(|line| println!("+{line}"));

@@ -1,5 +1,5 @@
-//! Leases for reads (thesis 6.4.1): when a leader may answer without a round, and the promises of the voters. The tests set the clock of
-//! each node, in milliseconds.
+//! Leases for reads (thesis 6.4.1): when a leader may answer without a round, and the promises of
+//! the voters. The tests set the clock of each node, in milliseconds.
 
 use quorate_raft::config::{Config, LeaseConfig};
 use quorate_raft::entry::{Entry, HardState, Membership};
@@ -11,7 +11,8 @@ use quorate_raft::types::{EntryId, Index, Term};
 
 use crate::support::cluster::{Cluster, id, small_config};
 
-/// The length of a follower's lease promise. The leader's lease (`LEASE_MS`) is shorter: it allows for 25 percent clock drift and a 1 ms margin.
+/// The length of a follower's lease promise. The leader's lease (`LEASE_MS`) is shorter: it allows
+/// for 25 percent clock drift and a 1 ms margin.
 const PROMISE_MS: u64 = 100;
 const LEASE_MS: u64 = 79;
 const DRIFT: u64 = 25;
@@ -24,9 +25,10 @@ fn config(node: u64, leases: bool) -> Config {
 /// A cluster at time 0 in which the nodes in `with` have leases.
 fn cluster_of(count: u64, with: &[u64]) -> Cluster {
     let bootstrap = vec![Entry::bootstrap(Membership::from_voters((1..=count).map(id)))];
-    let mut cluster = Cluster::from_logs(
-        (1..=count).map(|node| (config(node, with.contains(&node)), HardState::default(), bootstrap.clone())),
-    );
+    let mut cluster =
+        Cluster::from_logs((1..=count).map(|node| {
+            (config(node, with.contains(&node)), HardState::default(), bootstrap.clone())
+        }));
     clocks(&mut cluster, 0);
     cluster
 }
@@ -41,7 +43,8 @@ fn clocks(cluster: &mut Cluster, ms: u64) {
     }
 }
 
-/// Three nodes at time 1,000 ms. Node 1 leads, its no-op is committed everywhere, and its last round was sent and answered at that time.
+/// Three nodes at time 1,000 ms. Node 1 leads, its no-op is committed everywhere, and its last
+/// round was sent and answered at that time.
 fn led_by_one() -> Cluster {
     let mut cluster = cluster_of(3, &[1, 2, 3]);
     clocks(&mut cluster, 1_000);
@@ -71,10 +74,14 @@ fn s6_4_1_reads_fall_back_to_read_index_when_the_lease_expires() {
     assert_eq!(cluster.network.len(), 2, "it waits for a round");
     cluster.settle();
     assert_eq!(cluster.node(1).reads.last(), Some(&(1, Index(2))));
-    assert!(is_leased(&mut cluster, 1_200 + LEASE_MS - 1), "the round of a read brings a lease as well");
+    assert!(
+        is_leased(&mut cluster, 1_200 + LEASE_MS - 1),
+        "the round of a read brings a lease as well"
+    );
 }
 
-/// The lease starts when the heartbeat is sent, not when the response arrives: the peer's promise may have begun at any time in between.
+/// The lease starts when the heartbeat is sent, not when the response arrives: the peer's promise
+/// may have begun at any time in between.
 #[test]
 fn s6_4_1_lease_starts_when_the_heartbeat_is_sent() {
     let mut cluster = led_by_one();
@@ -88,16 +95,18 @@ fn s6_4_1_lease_starts_when_the_heartbeat_is_sent() {
     assert!(!is_leased(&mut cluster, 2_000 + LEASE_MS));
 }
 
-/// A peer promises not to vote for a certain time, but its clock may run faster than the leader's clock. So the leader's lease must be shorter than
-/// the promised time.
+/// A peer promises not to vote for a certain time, but its clock may run faster than the leader's
+/// clock. So the leader's lease must be shorter than the promised time.
 #[test]
 fn s6_4_1_lease_allows_for_clock_drift() {
-    let lease_us =
-        |percent| LeaseConfig { promise_us: 0, max_clock_drift_percent: percent }.lease_us(1_000_000);
+    let lease_us = |percent| {
+        LeaseConfig { promise_us: 0, max_clock_drift_percent: percent }.lease_us(1_000_000)
+    };
     assert_eq!(lease_us(1), 989_099);
     assert_eq!(lease_us(10), 908_090);
     assert_eq!(lease_us(100), 499_000);
-    let verdict = |promise_us, percent| small_config(1).with_lease(promise_us, percent).validate().is_ok();
+    let verdict =
+        |promise_us, percent| small_config(1).with_lease(promise_us, percent).validate().is_ok();
     assert!(verdict(100_000, 10) && verdict(100_000, 100));
     assert!(!verdict(100_000, 0), "no two clocks run alike");
     assert!(!verdict(100_000, 101));
@@ -105,8 +114,8 @@ fn s6_4_1_lease_allows_for_clock_drift() {
     assert!(!verdict(u64::MAX, 10));
 }
 
-/// A leader does not know the newest commit index until it has committed an entry of its own term, so until then it answers no read, even with a
-/// valid lease. Known bug T54.
+/// A leader does not know the newest commit index until it has committed an entry of its own term,
+/// so until then it answers no read, even with a valid lease. Known bug T54.
 #[test]
 fn s6_4_1_a_new_leader_reads_nothing_before_its_no_op_is_committed() {
     let mut cluster = led_by_one();
@@ -130,8 +139,8 @@ fn s6_4_1_a_new_leader_reads_nothing_before_its_no_op_is_committed() {
     assert_eq!(cluster.node(2).leased, [(1, cluster.raft(2).commit_index())]);
 }
 
-/// A node neither votes nor campaigns until its lease promise ends by the monotonic clock (thesis 4.2.3). This holds even if its election timer fires
-/// early, or an operator requests an election.
+/// A node neither votes nor campaigns until its lease promise ends by the monotonic clock (thesis
+/// 4.2.3). This holds even if its election timer fires early, or an operator requests an election.
 #[test]
 fn s6_4_1_promise_forbids_voting_and_campaigning() {
     for (ms, is_free) in [(1_000 + PROMISE_MS - 1, false), (1_000 + PROMISE_MS, true)] {
@@ -149,13 +158,18 @@ fn s6_4_1_promise_forbids_voting_and_campaigning() {
         let responses = cluster.ask(3, 2, 2, Message::PreVoteRequest { last, two_voters: false });
         assert_eq!(responses[0].message, Message::PreVoteResponse { granted: is_free });
         for reason in [CampaignReason::ElectionTimeout, CampaignReason::Operator] {
-            let responses = cluster.ask(3, 2, 2, Message::VoteRequest { last, reason, two_voters: false });
+            let responses =
+                cluster.ask(3, 2, 2, Message::VoteRequest { last, reason, two_voters: false });
             assert_eq!(
                 responses[0].message,
                 Message::VoteResponse { granted: is_free, wall_ms: 0 },
                 "{reason:?} at {ms}"
             );
-            assert_eq!(cluster.raft(2).term() == Term(2), is_free, "a vote that is withheld raises no term");
+            assert_eq!(
+                cluster.raft(2).term() == Term(2),
+                is_free,
+                "a vote that is withheld raises no term"
+            );
         }
 
         let mut cluster = led_by_one();
@@ -167,7 +181,8 @@ fn s6_4_1_promise_forbids_voting_and_campaigning() {
     }
 }
 
-/// A restarted node does not vote for the length of a lease promise: the leader may still rely on a promise that the node forgot in the crash.
+/// A restarted node does not vote for the length of a lease promise: the leader may still rely on a
+/// promise that the node forgot in the crash.
 #[test]
 fn s6_4_1_restarted_node_waits_out_a_promise() {
     let mut cluster = led_by_one();
@@ -179,21 +194,31 @@ fn s6_4_1_restarted_node_waits_out_a_promise() {
             3,
             2,
             2,
-            Message::VoteRequest { last, reason: CampaignReason::Transfer { round: 99 }, two_voters: false },
+            Message::VoteRequest {
+                last,
+                reason: CampaignReason::Transfer { round: 99 },
+                two_voters: false,
+            },
         );
         responses[0].message == Message::VoteResponse { granted: true, wall_ms: 0 }
     };
     assert!(!ask(&mut cluster), "it does not even know the time");
     clock(&mut cluster, 2, 5);
     assert!(!ask(&mut cluster));
-    assert!(cluster.node(2).events.contains(&RaftEvent::VoteWithheld { from: id(3), after_start: true }));
+    assert!(
+        cluster
+            .node(2)
+            .events
+            .contains(&RaftEvent::VoteWithheld { from: id(3), after_start: true })
+    );
     clock(&mut cluster, 2, 5 + PROMISE_MS - 1);
     assert!(!ask(&mut cluster));
     clock(&mut cluster, 2, 5 + PROMISE_MS);
     assert!(ask(&mut cluster));
 }
 
-/// The leader's lease ends when the leader asks another node to take over. Lease promises from before that request do not restore the lease.
+/// The leader's lease ends when the leader asks another node to take over. Lease promises from
+/// before that request do not restore the lease.
 ///
 /// See bug R36 in docs/known-bugs.md.
 #[test]
@@ -204,7 +229,8 @@ fn s6_4_1_transfer_revokes_the_lease_until_a_later_round() {
     cluster.step(1, Input::Transfer { ticket: 1, to: Some(id(2)) });
     assert!(cluster.node(1).events.contains(&RaftEvent::LeaseReleased));
     assert!(!is_leased(&mut cluster, 1_010));
-    // There is no lease until the leadership transfer times out: during a transfer, heartbeats ask for no lease promises.
+    // There is no lease until the leadership transfer times out: during a transfer, heartbeats ask
+    // for no lease promises.
     cluster.tick(9);
     assert!(!is_leased(&mut cluster, 1_010));
     cluster.tick(1);
@@ -218,20 +244,22 @@ fn s6_4_1_transfer_revokes_the_lease_until_a_later_round() {
     assert!(is_leased(&mut cluster, 1_010 + LEASE_MS - 1));
 }
 
-/// The TimeoutNow of a failed leadership transfer arrives late and starts an election. Meanwhile, a voter has answered newer heartbeats, and so has
-/// promised again not to vote for another node. The voter keeps this promise.
+/// The TimeoutNow of a failed leadership transfer arrives late and starts an election. Meanwhile, a
+/// voter has answered newer heartbeats, and so has promised again not to vote for another node. The
+/// voter keeps this promise.
 #[test]
 fn s6_4_1_stale_timeout_now_does_not_release_later_promises() {
     let mut cluster = led_by_one();
     cluster.step(1, Input::Transfer { ticket: 1, to: Some(id(2)) });
-    let word = cluster.sent().into_iter().find(|sent| matches!(sent.message, Message::TimeoutNow { .. }));
+    let word =
+        cluster.sent().into_iter().find(|sent| matches!(sent.message, Message::TimeoutNow { .. }));
     let word = word.expect("the peer has caught up");
     let Message::TimeoutNow { round } = word.message else { panic!("it is the word") };
     cluster.cuts.insert((id(1), id(2)));
     cluster.tick(12);
     assert!(is_leased(&mut cluster, 1_010), "node 3 has answered newer rounds");
-    // Deliver the delayed `TimeoutNow`. Node 2 has missed all heartbeats sent after that message, so it starts an election. Node 3 has received those
-    // heartbeats.
+    // Deliver the delayed `TimeoutNow`. Node 2 has missed all heartbeats sent after that message,
+    // so it starts an election. Node 3 has received those heartbeats.
     cluster.network.clear();
     cluster.cuts = [(id(2), id(1))].into();
     cluster.deliver(word);
@@ -249,7 +277,8 @@ fn s6_4_1_stale_timeout_now_does_not_release_later_promises() {
     assert_eq!(responses[0].message, Message::VoteResponse { granted: false, wall_ms: 0 });
 }
 
-/// A follower with leases turned off gives no promises, so its heartbeat responses do not count for the leader's lease.
+/// A follower with leases turned off gives no promises, so its heartbeat responses do not count for
+/// the leader's lease.
 #[test]
 fn s6_4_1_only_responses_with_a_promise_count() {
     for (with, holds) in [(&[1, 2][..], true), (&[1][..], false), (&[2, 3][..], false)] {
@@ -268,7 +297,8 @@ fn s6_4_1_in_a_joint_membership_both_sets_must_have_promised() {
     cluster.cut(3);
     clocks(&mut cluster, 2_000);
     // Nodes 1 and 2 are a quorum of three voters, but not of four. Node 4 does not exist.
-    let add = Change::Add { node: Some(id(4)), address: "n4:1".into(), voter: true, replaces: None };
+    let add =
+        Change::Add { node: Some(id(4)), address: "n4:1".into(), voter: true, replaces: None };
     cluster.step(1, Input::Change { ticket: 1, change: add });
     cluster.tick(4);
     assert!(is_leased(&mut cluster, 2_000), "a learner does not count");
@@ -294,8 +324,9 @@ fn s6_4_1_a_single_voter_needs_nobodys_promise() {
     assert!(is_leased(&mut cluster, 99_000));
 }
 
-/// The leader computes its lease from the send times of heartbeat rounds, but stores only a limited number of these times. The lease must also work
-/// when the number of rounds is far above that limit.
+/// The leader computes its lease from the send times of heartbeat rounds, but stores only a limited
+/// number of these times. The lease must also work when the number of rounds is far above that
+/// limit.
 #[test]
 fn s6_4_1_recorded_rounds_are_bounded() {
     let mut cluster = led_by_one();
@@ -303,7 +334,8 @@ fn s6_4_1_recorded_rounds_are_bounded() {
         clocks(&mut cluster, 3_000 + step / 20);
         cluster.tick(2);
     }
-    // The leader has now sent far more heartbeat rounds than it can store send times for. One more round must still extend the lease.
+    // The leader has now sent far more heartbeat rounds than it can store send times for. One more
+    // round must still extend the lease.
     clocks(&mut cluster, 3_100);
     cluster.tick(2);
     assert!(is_leased(&mut cluster, 3_100 + LEASE_MS / 2));
@@ -319,8 +351,8 @@ fn lease_read_gets_the_current_timestamp() {
     assert_eq!((ready.lease_reads.len(), Some(ready.read_ms)), (1, raft.next_entry_ms()));
 }
 
-/// A successor that is given entries stands again in a later term, for which the transfer has not released it from its promise. (Found by the
-/// simulator with seed 1798283000001032.)
+/// A successor that is given entries stands again in a later term, for which the transfer has not
+/// released it from its promise. (Found by the simulator with seed 1798283000001032.)
 #[test]
 fn successor_keeps_its_promise_after_catching_up() {
     let mut cluster = led_by_one();
@@ -329,8 +361,12 @@ fn successor_keeps_its_promise_after_catching_up() {
     assert_eq!(cluster.raft(2).role(), Role::Candidate);
     cluster.cut(2);
     cluster.propose(1, b"a");
-    let entries = cluster.raft(1).entries(prev.index.next(), prev.index.next(), usize::MAX).unwrap();
+    let entries =
+        cluster.raft(1).entries(prev.index.next(), prev.index.next(), usize::MAX).unwrap();
     cluster.heal();
     cluster.ask(1, 2, 2, Message::VoteCatchUp { prev, entries });
-    assert_eq!((cluster.raft(2).last(), cluster.raft(2).role()), (cluster.raft(1).last(), Role::Follower));
+    assert_eq!(
+        (cluster.raft(2).last(), cluster.raft(2).role()),
+        (cluster.raft(1).last(), Role::Follower)
+    );
 }

@@ -24,8 +24,9 @@ fn three_nodes_left_alone_elect_one_leader_and_commit() {
     }
 }
 
-/// Checks the safety properties of the thesis (figure 3.2) while messages are lost, repeated and reordered, links are cut, nodes crash and
-/// lose data that is not durable, disks and state machines are slow, and limits are tiny. Then all faults end, and the cluster must commit.
+/// Checks the safety properties of the thesis (figure 3.2) while messages are lost, repeated and
+/// reordered, links are cut, nodes crash and lose data that is not durable, disks and state
+/// machines are slow, and limits are tiny. Then all faults end, and the cluster must commit.
 #[test]
 fn no_entry_is_lost_or_duplicated_under_random_faults() {
     let mut seen = [0; 7];
@@ -50,7 +51,8 @@ fn no_entry_is_lost_or_duplicated_under_random_faults() {
             *count += more;
         }
     }
-    // Check that the runs reached each kind of rare event often enough. Otherwise they prove little.
+    // Check that the runs reached each kind of rare event often enough. Otherwise they prove
+    // little.
     assert!(
         seen.iter().all(|count| *count > 100),
         "truncated, led, stepped down, read, overloaded, fetched, transferred: {seen:?}"
@@ -74,10 +76,13 @@ fn run(seed: u64) -> Cluster {
     let count = [1, 2, 3, 3, 3, 4, 5, 5][rng.below(8)];
     let bootstrap = vec![Entry::bootstrap(Membership::from_voters((1..=count).map(id)))];
     let mut cluster = Cluster::from_logs(
-        (1..=count).map(|node| (random_config(node, &mut rng), HardState::default(), bootstrap.clone())),
+        (1..=count)
+            .map(|node| (random_config(node, &mut rng), HardState::default(), bootstrap.clone())),
     );
-    cluster.slow_disks = cluster.numbers().into_iter().filter(|_| rng.below(2) == 0).map(id).collect();
-    cluster.slow_appliers = cluster.numbers().into_iter().filter(|_| rng.below(2) == 0).map(id).collect();
+    cluster.slow_disks =
+        cluster.numbers().into_iter().filter(|_| rng.below(2) == 0).map(id).collect();
+    cluster.slow_appliers =
+        cluster.numbers().into_iter().filter(|_| rng.below(2) == 0).map(id).collect();
     let faults = Faults {
         rollback_id: rng.below(30),
         repetition: rng.below(20),
@@ -179,7 +184,8 @@ fn deliver_some(cluster: &mut Cluster, faults: &Faults, rng: &mut TestRng) {
     }
 }
 
-/// Restarts a stopped node, or may crash a running one. In a crash, a random prefix of the pending writes still reaches the disk.
+/// Restarts a stopped node, or may crash a running one. In a crash, a random prefix of the pending
+/// writes still reaches the disk.
 fn crash_or_restart(cluster: &mut Cluster, faults: &Faults, number: u64, rng: &mut TestRng) {
     if !cluster.node(number).up {
         cluster.restart(number);
@@ -193,7 +199,8 @@ fn crash_or_restart(cluster: &mut Cluster, faults: &Faults, number: u64, rng: &m
     }
 }
 
-/// Ends all faults, and checks that within a bounded time one node leads, and all nodes have all committed entries.
+/// Ends all faults, and checks that within a bounded time one node leads, and all nodes have all
+/// committed entries.
 fn calm(cluster: &mut Cluster, seed: u64) {
     cluster.heal();
     cluster.slow_disks = BTreeSet::new();

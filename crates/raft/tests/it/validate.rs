@@ -1,5 +1,6 @@
-//! Tests for messages that a hostile member may send. The receiver drops and reports each message. It does not panic, does not adopt a huge term that
-//! would block future elections, and commits nothing. Known bug Q07.
+//! Tests for messages that a hostile member may send. The receiver drops and reports each message.
+//! It does not panic, does not adopt a huge term that would block future elections, and commits
+//! nothing. Known bug Q07.
 
 use std::sync::Arc;
 
@@ -13,7 +14,8 @@ use crate::replication::late_messages::settled_leader;
 use crate::support::cluster::{Cluster, heartbeat, heartbeat_response};
 use crate::thesis::basics::entry;
 
-/// Sends `message` from the hostile node 2 to the leader (node 1) and to a follower (node 3), and checks that both ignore it.
+/// Sends `message` from the hostile node 2 to the leader (node 1) and to a follower (node 3), and
+/// checks that both ignore it.
 fn refused(term: u64, message: &Message) {
     for to in [1, 3] {
         let mut cluster = settled_leader();
@@ -39,7 +41,10 @@ fn implausibly_high_term_is_refused() {
     let last = EntryId::new(1, 10);
     for term in [1 << 41, 1 << 61, 1 << 62] {
         refused(term, &heartbeat(0, 1));
-        refused(term, &Message::VoteRequest { last, reason: CampaignReason::Operator, two_voters: false });
+        refused(
+            term,
+            &Message::VoteRequest { last, reason: CampaignReason::Operator, two_voters: false },
+        );
         refused(term, &Message::PreVoteRequest { last, two_voters: false });
         refused(term, &Message::PreVoteResponse { granted: false });
         refused(term, &Message::VoteResponse { granted: true, wall_ms: 0 });
@@ -48,8 +53,9 @@ fn implausibly_high_term_is_refused() {
     }
 }
 
-/// A node refuses messages whose term exceeds a limit. The limit grows with the wall clock and depends on nothing else. So a node that was offline
-/// accepts any term that the others have accepted. And a hostile member cannot pass the limit by raising the term in many small steps.
+/// A node refuses messages whose term exceeds a limit. The limit grows with the wall clock and
+/// depends on nothing else. So a node that was offline accepts any term that the others have
+/// accepted. And a hostile member cannot pass the limit by raising the term in many small steps.
 #[test]
 fn term_limit_grows_with_time() {
     let wall_ms = 1_790_000_000_000;
@@ -63,7 +69,8 @@ fn term_limit_grows_with_time() {
     }
 }
 
-/// Regression test: a message from a second leader of a term made the receiver panic with "a term has one leader".
+/// Regression test: a message from a second leader of a term made the receiver panic with "a term
+/// has one leader".
 #[test]
 fn second_leader_of_a_term_is_refused() {
     refused(
@@ -81,7 +88,8 @@ fn second_leader_of_a_term_is_refused() {
     refused(1, &Message::SnapshotOffer { last: EntryId::new(1, 10) });
 }
 
-/// Regression test: an entry that conflicted with a committed entry made the receiver fail an assertion.
+/// Regression test: an entry that conflicted with a committed entry made the receiver fail an
+/// assertion.
 #[test]
 fn conflicting_committed_entries_are_refused() {
     refused(2, &appends(EntryId::new(1, 4), vec![entry(2, 5)]));
@@ -90,7 +98,8 @@ fn conflicting_committed_entries_are_refused() {
     refused(2, &Message::SnapshotOffer { last: EntryId::new(2, 5) });
 }
 
-/// Regression test: an entry with a lower timestamp than the previous entry stopped the state machine of every node.
+/// Regression test: an entry with a lower timestamp than the previous entry stopped the state
+/// machine of every node.
 #[test]
 fn an_entry_that_is_older_than_the_one_before_it_is_refused() {
     let mut cluster = settled_leader();
@@ -106,7 +115,8 @@ fn an_entry_that_is_older_than_the_one_before_it_is_refused() {
     assert_eq!(cluster.raft(3).last(), EntryId::new(3, 12));
 }
 
-/// Regression test: a follower accepted a membership that changed the voters without joint consensus, which allows two disjoint quorums.
+/// Regression test: a follower accepted a membership that changed the voters without joint
+/// consensus, which allows two disjoint quorums.
 #[test]
 fn a_membership_that_does_not_follow_from_the_one_before_is_refused() {
     let other = |voters: &[u64]| {
@@ -134,8 +144,8 @@ fn ack_beyond_what_was_sent_is_refused() {
     }
 }
 
-/// A hostile node claims in a repair request that its lost snapshot covered uncommitted entries. The leader counts the claim only as one
-/// acknowledgement, and still needs a quorum to commit.
+/// A hostile node claims in a repair request that its lost snapshot covered uncommitted entries.
+/// The leader counts the claim only as one acknowledgement, and still needs a quorum to commit.
 #[test]
 fn a_forged_repair_request_commits_nothing() {
     let logs: [&[u64]; 5] = [&[1, 2, 2]; 5];

@@ -40,7 +40,8 @@ impl Replica {
         if self.admin_requests.len() >= MAX_REQUESTS_LEN {
             return self.respond_admin(origin, Err(ClusterError::Overloaded));
         }
-        let (number, deadline) = (self.next_number(), self.tick + self.config.proposal_timeout_ticks);
+        let (number, deadline) =
+            (self.next_number(), self.tick + self.config.proposal_timeout_ticks);
         let call = AdminCall { request, stage: AdminStage::Queued };
         self.admin_requests.insert(number, origin, call, self.tick, deadline);
     }
@@ -60,7 +61,8 @@ impl Replica {
                 self.start_admin_request(number);
                 continue;
             }
-            let caller = self.admin_requests.get_mut(number).expect("only pending requests are sent");
+            let caller =
+                self.admin_requests.get_mut(number).expect("only pending requests are sent");
             caller.request.stage = AdminStage::Sent(leader);
             let (ticket, request) = (Ticket(number), caller.request.request.clone());
             self.send(leader, PeerMessage::AdminRequest { ticket, request });
@@ -69,7 +71,11 @@ impl Replica {
 
     fn start_admin_request(&mut self, number: u64) {
         let level = self.level;
-        let call = &mut self.admin_requests.get_mut(number).expect("only pending requests are sent").request;
+        let call = &mut self
+            .admin_requests
+            .get_mut(number)
+            .expect("only pending requests are sent")
+            .request;
         call.stage = AdminStage::Started;
         let input = match &call.request {
             AdminRequest::Transfer { to } => ready::Input::Transfer { ticket: number, to: *to },
@@ -88,7 +94,8 @@ impl Replica {
         self.raft.step(input);
     }
 
-    /// Retries a request that had no effect after a delay. If it came from a peer and this node is no longer the leader, responds `NoLeader` so that the peer retries instead.
+    /// Retries a request that had no effect after a delay. If it came from a peer and this node is
+    /// no longer the leader, responds `NoLeader` so that the peer retries instead.
     pub(crate) fn requeue_admin_request(&mut self, number: u64, stage: AdminStage) {
         let (not_before, leader) = (self.next_retry_tick(), self.raft.leader());
         let Some(caller) = self.admin_requests.get_mut(number) else { return };
@@ -101,8 +108,9 @@ impl Replica {
 
     /// On losing leadership, sends queued requests back to the peers they came from.
     pub(crate) fn redirect_admin_requests(&mut self) {
-        let is_unstarted =
-            |caller: &PendingRequest<AdminCall>| caller.origin.is_peer() && caller.request.is_unsent();
+        let is_unstarted = |caller: &PendingRequest<AdminCall>| {
+            caller.origin.is_peer() && caller.request.is_unsent()
+        };
         for number in self.admin_requests.all(is_unstarted) {
             self.requeue_admin_request(number, AdminStage::Queued);
         }
@@ -118,7 +126,9 @@ impl Replica {
             return;
         }
         match result {
-            Err(ClusterError::NoLeader { .. }) => self.requeue_admin_request(number, AdminStage::Queued),
+            Err(ClusterError::NoLeader { .. }) => {
+                self.requeue_admin_request(number, AdminStage::Queued)
+            }
             result => self.complete_admin_request(number, result),
         }
     }
@@ -135,7 +145,9 @@ impl Replica {
             }
             // The next leader may or may not have the entry.
             AdminOutcome::LeadershipLost => Err(ClusterError::TimedOut),
-            AdminOutcome::Refused(AdminRefusal::NotLeader { .. } | AdminRefusal::LeaderNotReady) => {
+            AdminOutcome::Refused(
+                AdminRefusal::NotLeader { .. } | AdminRefusal::LeaderNotReady,
+            ) => {
                 return self.requeue_admin_request(number, AdminStage::Queued);
             }
             AdminOutcome::Refused(AdminRefusal::ChangeInProgress) => {
@@ -158,7 +170,8 @@ impl Replica {
 
     pub(crate) fn expire_admin_requests(&mut self) {
         for number in self.admin_requests.expired(self.tick) {
-            let caller = self.admin_requests.get_mut(number).expect("an expired request is waiting");
+            let caller =
+                self.admin_requests.get_mut(number).expect("an expired request is waiting");
             let error = match caller.request.stage {
                 AdminStage::Blocked => ClusterError::Refused(AdminRefusal::ChangeInProgress),
                 AdminStage::Queued => ClusterError::NoLeader { leader: self.last_leader() },
@@ -179,7 +192,9 @@ impl Replica {
     fn respond_admin(&mut self, origin: Origin, result: AdminResult) {
         match origin {
             Origin::Local(ticket) => self.effects.push(Effect::RespondAdmin { ticket, result }),
-            Origin::Peer(peer, ticket) => self.respond(peer, ticket, ForwardResponse::Admin(result)),
+            Origin::Peer(peer, ticket) => {
+                self.respond(peer, ticket, ForwardResponse::Admin(result))
+            }
             Origin::Node => unreachable!("only operators send such requests"),
         }
     }

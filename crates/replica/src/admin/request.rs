@@ -42,7 +42,8 @@ pub(crate) enum AdminStage {
     Started,
     /// Forwarded to this leader.
     Sent(NodeId),
-    /// This node gave up its leadership of this term. The request completes once a later term has a leader.
+    /// This node gave up its leadership of this term. The request completes once a later term has a
+    /// leader.
     SteppedDown(Term),
 }
 
@@ -53,7 +54,8 @@ impl AdminCall {
     }
 }
 
-/// The result of an admin request: the new leader after a transfer, or the added node, if any, after a membership change. An added node votes only once it has caught up.
+/// The result of an admin request: the new leader after a transfer, or the added node, if any,
+/// after a membership change. An added node votes only once it has caught up.
 pub type AdminResult = Result<Option<NodeId>, ClusterError>;
 
 /// Why a leadership transfer or membership change failed.
@@ -75,7 +77,8 @@ pub enum ClusterError {
     /// The leader refused the request, and a retry would have the same result. Nothing was changed.
     #[error("{0}")]
     Refused(AdminRefusal),
-    /// The leader did not respond in time. The outcome is unknown; check the cluster status before retrying.
+    /// The leader did not respond in time. The outcome is unknown; check the cluster status before
+    /// retrying.
     #[error("timed out: the outcome is unknown")]
     TimedOut,
     /// The node is shutting down or has failed.

@@ -43,7 +43,8 @@ pub struct Applier<S: StateMachine> {
     supported: Level,
     /// Checksums taken since the last report to the replica.
     checksums: Vec<StateChecksum>,
-    /// The encoded reply to the last command. The buffer is reused, and copied only for a waiter or the session table.
+    /// The encoded reply to the last command. The buffer is reused, and copied only for a waiter or
+    /// the session table.
     reply: Vec<u8>,
     /// Entries that an operator wants skipped.
     skipped: Vec<SkippedEntry>,
@@ -65,7 +66,8 @@ pub struct ApplyResult {
     pub responses: Vec<LocalResponse>,
     /// The input that the runtime must pass to the replica.
     pub report: Input,
-    /// Set if an entry raised the feature level above what this binary supports. Later entries were not applied and their waiters got no response. The node must stop.
+    /// Set if an entry raised the feature level above what this binary supports. Later entries were
+    /// not applied and their waiters got no response. The node must stop.
     pub too_new: Option<LevelTooNew>,
 }
 
@@ -83,12 +85,16 @@ pub struct LocalResponse {
 impl LocalResponse {
     /// Completes the trace, if any, at monotonic time `now_us`, and returns the response.
     pub fn finish(self, now_us: u64) -> ProposalResponse {
-        ProposalResponse { outcome: self.outcome, trace: self.trace.map(|trace| trace.finish(now_us)) }
+        ProposalResponse {
+            outcome: self.outcome,
+            trace: self.trace.map(|trace| trace.finish(now_us)),
+        }
     }
 }
 
 impl<S: StateMachine> Applier<S> {
-    /// Creates an applier with no entries applied. `supported` is this binary's highest feature level.
+    /// Creates an applier with no entries applied. `supported` is this binary's highest feature
+    /// level.
     pub fn new(machine: S, supported: Level, limits: SessionLimits) -> Applier<S> {
         Applier {
             machine,
@@ -106,7 +112,8 @@ impl<S: StateMachine> Applier<S> {
         }
     }
 
-    /// Sets the entries to skip. Their commands fail as malformed. All nodes must skip the same entries: one that does not will panic, or diverge and be outvoted.
+    /// Sets the entries to skip. Their commands fail as malformed. All nodes must skip the same
+    /// entries: one that does not will panic, or diverge and be outvoted.
     pub fn skip(&mut self, entries: Vec<SkippedEntry>) {
         self.skipped = entries;
     }
@@ -115,7 +122,8 @@ impl<S: StateMachine> Applier<S> {
     ///
     /// # Panics
     ///
-    /// Panics if the batch does not directly follow the previous one, or if the state machine panics. The node must then stop.
+    /// Panics if the batch does not directly follow the previous one, or if the state machine
+    /// panics. The node must then stop.
     pub fn apply(&mut self, batch: ApplyBatch) -> ApplyResult {
         let mut waiting = batch.waiters.into_iter().peekable();
         let mut responses = Vec::with_capacity(waiting.len());
@@ -147,7 +155,8 @@ impl<S: StateMachine> Applier<S> {
         );
         let (through, checksums) = (self.applied.index, std::mem::take(&mut self.checksums));
         let (level, wake_at_ms) = (self.level, self.machine.wake_at_ms());
-        let report = Input::Applied { through, forwarded, unknown_sessions, checksums, level, wake_at_ms };
+        let report =
+            Input::Applied { through, forwarded, unknown_sessions, checksums, level, wake_at_ms };
         ApplyResult { responses, report, too_new }
     }
 
@@ -170,12 +179,14 @@ impl<S: StateMachine> Applier<S> {
         self.applied
     }
 
-    /// Returns the time of a read, in milliseconds since the Unix epoch: the later of `leader_ms`, when the leader confirmed it, and the last applied entry's timestamp.
+    /// Returns the time of a read, in milliseconds since the Unix epoch: the later of `leader_ms`,
+    /// when the leader confirmed it, and the last applied entry's timestamp.
     pub fn read_time_ms(&self, leader_ms: u64) -> u64 {
         self.timestamp_ms.max(leader_ms)
     }
 
-    /// A running hash of each command's index and outcome. Two nodes with different hashes at the same index have diverged.
+    /// A running hash of each command's index and outcome. Two nodes with different hashes at the
+    /// same index have diverged.
     pub fn state_hash(&self) -> u64 {
         self.state_hash
     }
@@ -185,9 +196,13 @@ impl<S: StateMachine> Applier<S> {
         &self.sessions
     }
 
-    /// Applies one entry. Returns a result if the entry holds a command; after `Ok`, the reply is in `self.reply`.
+    /// Applies one entry. Returns a result if the entry holds a command; after `Ok`, the reply is
+    /// in `self.reply`.
     fn apply_entry(&mut self, entry: &Entry) -> Option<Result<(), ProposeError>> {
-        assert!(entry.id.index == self.applied.index.next(), "entries are applied in order, and each once");
+        assert!(
+            entry.id.index == self.applied.index.next(),
+            "entries are applied in order, and each once"
+        );
         assert!(entry.id.term >= self.applied.term, "terms never decrease");
         assert!(entry.timestamp_ms >= self.timestamp_ms, "timestamps never decrease");
         assert!(entry.uptime_ms >= self.uptime_ms, "the uptimestamps never decrease");
@@ -214,11 +229,14 @@ impl<S: StateMachine> Applier<S> {
         applied
     }
 
-    /// Applies a command and leaves its reply in `self.reply`. A retry gets the cached reply, even if the state has changed since.
+    /// Applies a command and leaves its reply in `self.reply`. A retry gets the cached reply, even
+    /// if the state has changed since.
     fn apply_command(&mut self, bytes: &Bytes) -> Result<(), ProposeError> {
-        let envelope =
-            CommandEnvelope::decode(bytes).map_err(|error| ProposeError::Malformed(error.message))?;
-        let CommandEnvelope { kind, request_id, principal, actor, node_session, age_ms, body, .. } = envelope;
+        let envelope = CommandEnvelope::decode(bytes)
+            .map_err(|error| ProposeError::Malformed(error.message))?;
+        let CommandEnvelope {
+            kind, request_id, principal, actor, node_session, age_ms, body, ..
+        } = envelope;
         match kind {
             CommandKind::User => {}
             CommandKind::OpenSession => return self.open_session(request_id.as_ref(), principal),
@@ -235,12 +253,26 @@ impl<S: StateMachine> Applier<S> {
         if matches!(request, RequestId::Session { sequence: 0, .. }) {
             return Err(ProposeError::Malformed("session sequence numbers start at 1".into()));
         }
-        // The hash detects a request id that is reused for a different command. A node never reuses the ids it generates, so those need no hash.
+        // The hash detects a request id that is reused for a different command. A node never reuses
+        // the ids it generates, so those need no hash.
         let command_hash = if node_session { 0 } else { mix_bytes(COMMAND_HASH_SEED, &body) };
-        let cached = match self.sessions.look_up(&request, principal, command_hash, self.uptime_ms, age_ms)? {
+        let cached = match self.sessions.look_up(
+            &request,
+            principal,
+            command_hash,
+            self.uptime_ms,
+            age_ms,
+        )? {
             None => {
-                let cached = self.apply_once(&body, actor, (!node_session).then(|| request.clone()));
-                self.sessions.record(&request, principal, command_hash, self.uptime_ms, cached.clone());
+                let cached =
+                    self.apply_once(&body, actor, (!node_session).then(|| request.clone()));
+                self.sessions.record(
+                    &request,
+                    principal,
+                    command_hash,
+                    self.uptime_ms,
+                    cached.clone(),
+                );
                 cached
             }
             Some(cached) => {
@@ -265,9 +297,9 @@ impl<S: StateMachine> Applier<S> {
                 Ok(())
             }
             Some(RequestId::Session { sequence: 0, .. }) => Err(ProposeError::RequestIdExpired),
-            Some(_) | None => {
-                Err(ProposeError::Malformed("a session is opened with its id and sequence 0".into()))
-            }
+            Some(_) | None => Err(ProposeError::Malformed(
+                "a session is opened with its id and sequence 0".into(),
+            )),
         }
     }
 
@@ -298,7 +330,8 @@ impl<S: StateMachine> Applier<S> {
         self.reply.extend_from_slice(&next_ms.to_le_bytes());
     }
 
-    /// Decodes and applies a command, unless its entry is skipped. A panic is re-raised with the entry's name added.
+    /// Decodes and applies a command, unless its entry is skipped. A panic is re-raised with the
+    /// entry's name added.
     fn apply_once(
         &mut self,
         body: &Bytes,
@@ -330,13 +363,17 @@ impl<S: StateMachine> Applier<S> {
         Context { entry: self.applied, timestamp_ms: self.timestamp_ms, actor, request_id, level }
     }
 
-    /// Captures the state machine and the session table, for another thread to write while applying continues. `term` is the node's current term.
+    /// Captures the state machine and the session table, for another thread to write while applying
+    /// continues. `term` is the node's current term.
     ///
     /// # Panics
     ///
     /// Panics if no entry has been applied, since the membership is then unknown.
     pub fn snapshot(&self, term: Term) -> (SnapshotMeta, Snapshot) {
-        assert!(term >= self.applied.term, "applied entries are not of a later term than the node's");
+        assert!(
+            term >= self.applied.term,
+            "applied entries are not of a later term than the node's"
+        );
         let (membership_index, membership) =
             self.membership.clone().expect("the first entry is a membership");
         let meta = SnapshotMeta {
@@ -359,13 +396,16 @@ impl<S: StateMachine> Applier<S> {
         (meta, Box::new(write))
     }
 
-    /// Restores the state machine and the session table from what [`snapshot`](Self::snapshot) wrote.
+    /// Restores the state machine and the session table from what [`snapshot`](Self::snapshot)
+    /// wrote.
     ///
     /// # Errors
     ///
-    /// Fails if `source` cannot be read, exceeds the session limits, or has trailing bytes. The applier must not be used afterwards.
+    /// Fails if `source` cannot be read, exceeds the session limits, or has trailing bytes. The
+    /// applier must not be used afterwards.
     ///
-    /// The kind `Unsupported` means that the snapshot is intact but needs a newer binary. A feature level that is too new ([`LevelTooNew`]) is detected before anything is read.
+    /// The kind `Unsupported` means that the snapshot is intact but needs a newer binary. A feature
+    /// level that is too new ([`LevelTooNew`]) is detected before anything is read.
     pub fn restore(&mut self, meta: &SnapshotMeta, source: &mut dyn io::Read) -> io::Result<()> {
         assert!(meta.last.index > self.applied.index, "a snapshot never replaces a newer state");
         LevelTooNew::check(meta.level, self.supported)
@@ -373,7 +413,8 @@ impl<S: StateMachine> Applier<S> {
         let version = session_codec::read_number(source)?;
         if version != FORMAT_VERSION {
             let is_newer = version > FORMAT_VERSION;
-            let kind = if is_newer { io::ErrorKind::Unsupported } else { io::ErrorKind::InvalidData };
+            let kind =
+                if is_newer { io::ErrorKind::Unsupported } else { io::ErrorKind::InvalidData };
             let advice = if is_newer { ": start a newer binary" } else { "" };
             let what = format!(
                 "the state has format {version}, and this binary reads format {FORMAT_VERSION}{advice}"
@@ -400,7 +441,14 @@ impl<S: StateMachine> Applier<S> {
         let through = self.applied.index;
         let (forwarded, unknown_sessions, checksums) = (Vec::new(), Vec::new(), Vec::new());
         let wake_at_ms = self.machine.wake_at_ms();
-        Input::Applied { through, forwarded, unknown_sessions, checksums, level: self.level, wake_at_ms }
+        Input::Applied {
+            through,
+            forwarded,
+            unknown_sessions,
+            checksums,
+            level: self.level,
+            wake_at_ms,
+        }
     }
 }
 
@@ -418,7 +466,8 @@ fn session_of(entry: &Entry) -> Option<u128> {
     }
 }
 
-/// Converts a cached reply to the caller's result. Error messages may differ between releases and are not replicated, so a malformed command is decoded again to get one.
+/// Converts a cached reply to the caller's result. Error messages may differ between releases and
+/// are not replicated, so a malformed command is decoded again to get one.
 fn result<S: StateMachine>(cached: &CachedReply, body: &Bytes) -> Result<(), ProposeError> {
     match cached {
         CachedReply::Reply(_) => Ok(()),
@@ -429,7 +478,8 @@ fn result<S: StateMachine>(cached: &CachedReply, body: &Bytes) -> Result<(), Pro
     }
 }
 
-/// Mixes a reply, or an error's number, into the state hash. Error messages are left out, or rewording one would stop healthy nodes during a rolling upgrade.
+/// Mixes a reply, or an error's number, into the state hash. Error messages are left out, or
+/// rewording one would stop healthy nodes during a rolling upgrade.
 fn mix_outcome(state: u64, outcome: Result<&[u8], &ProposeError>) -> u64 {
     match outcome {
         Ok(reply) => mix_bytes(mix(state, 1), reply),

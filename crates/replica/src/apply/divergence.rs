@@ -1,6 +1,10 @@
-//! Detects nodes that compute different results from the same entries, because of non-determinism in `apply`, bad memory, or a mismatched binary.
+//! Detects nodes that compute different results from the same entries, because of non-determinism
+//! in `apply`, bad memory, or a mismatched binary.
 //!
-//! The applier keeps a running hash of all outcomes, and nodes exchange it every [`CHECKSUM_INTERVAL`] entries. A node whose checksum differs from a quorum's stops before more callers see its state. Without a quorum nobody knows who is right, so all continue and report the mismatch.
+//! The applier keeps a running hash of all outcomes, and nodes exchange it every
+//! [`CHECKSUM_INTERVAL`] entries. A node whose checksum differs from a quorum's stops before more
+//! callers see its state. Without a quorum nobody knows who is right, so all continue and report
+//! the mismatch.
 
 use std::collections::BTreeMap;
 
@@ -49,13 +53,15 @@ pub(crate) struct DivergenceDetector {
 }
 
 impl DivergenceDetector {
-    /// Takes the unsent checksums, at most once per tick to limit traffic under load. The rest wait for a later turn, at most a heartbeat away.
+    /// Takes the unsent checksums, at most once per tick to limit traffic under load. The rest wait
+    /// for a later turn, at most a heartbeat away.
     pub(crate) fn take_due(&mut self, tick: u64) -> Option<Vec<StateChecksum>> {
         let is_due = !self.unsent.is_empty() && self.sent_tick.replace(tick) != Some(tick);
         is_due.then(|| std::mem::take(&mut self.unsent))
     }
 
-    /// Returns this node's checksums that contradict those of `from`. Ones it has sent before are skipped, or two nodes would contradict each other forever.
+    /// Returns this node's checksums that contradict those of `from`. Ones it has sent before are
+    /// skipped, or two nodes would contradict each other forever.
     pub(crate) fn mismatches(
         &self,
         node: NodeId,
@@ -71,7 +77,8 @@ impl DivergenceDetector {
         checksums.iter().filter_map(mismatch).collect()
     }
 
-    /// Records the checksums of `from`, which may be this node, and compares them. A restarted peer may resend an index; the newer value wins.
+    /// Records the checksums of `from`, which may be this node, and compares them. A restarted peer
+    /// may resend an index; the newer value wins.
     pub(crate) fn on_checksums(
         &mut self,
         membership: &Membership,
@@ -80,7 +87,10 @@ impl DivergenceDetector {
         checksums: Vec<StateChecksum>,
     ) -> Option<Divergence> {
         if from == node {
-            assert!(checksums.is_sorted_by_key(|checksum| checksum.index), "entries are applied in order");
+            assert!(
+                checksums.is_sorted_by_key(|checksum| checksum.index),
+                "entries are applied in order"
+            );
             self.own_last = checksums.last().map_or(self.own_last, |checksum| checksum.index);
             self.unsent.extend(&checksums);
             let excess = self.unsent.len().saturating_sub(MAX_CHECKSUMS_LEN);
@@ -100,7 +110,8 @@ impl DivergenceDetector {
             let Some(own) = hashes.get(&node) else { continue };
             let others = hashes.iter().filter(|(_, hash)| *hash != own);
             let differing: Vec<NodeId> = others.clone().map(|(peer, _)| *peer).collect();
-            let has_quorum = |hash| quorum::has_quorum(membership, |voter| hashes.get(&voter) == Some(hash));
+            let has_quorum =
+                |hash| quorum::has_quorum(membership, |voter| hashes.get(&voter) == Some(hash));
             let outvoted = others.map(|(_, hash)| hash).any(has_quorum);
             // Report one mismatch: the first that outvotes this node, or else the first new one.
             let is_new = outvoted || (!differing.is_empty() && index > self.reported_through);

@@ -8,7 +8,8 @@ use crate::config::ReplicaConfig;
 
 /// The applier's progress: `applied <= dispatched <= through`.
 ///
-/// Batches never overlap, and leave a gap only where a snapshot replaces entries. At most `max_apply_inflight` are in flight, plus one snapshot restore.
+/// Batches never overlap, and leave a gap only where a snapshot replaces entries. At most
+/// `max_apply_inflight` are in flight, plus one snapshot restore.
 #[derive(Debug, Default)]
 pub(crate) struct ApplyQueue {
     /// Entries up to this index may be applied.
@@ -21,7 +22,8 @@ pub(crate) struct ApplyQueue {
     pub(crate) inflight: VecDeque<(Index, u64)>,
     /// Whether the next batch is being read back from the log.
     fetching: bool,
-    /// The last index of the snapshot being installed. Once that is durable, the applier restores it instead of applying entries up to it.
+    /// The last index of the snapshot being installed. Once that is durable, the applier restores
+    /// it instead of applying entries up to it.
     pub(crate) installing: Option<Index>,
     /// The last index of the last snapshot that was given to the applier.
     restoring: Index,
@@ -38,13 +40,18 @@ impl ApplyQueue {
         self.installing.is_some() || self.restoring > self.applied
     }
 
-    /// Records that a snapshot up to index `last` is being installed. The snapshot replaces the entries that the applier has not received yet.
+    /// Records that a snapshot up to index `last` is being installed. The snapshot replaces the
+    /// entries that the applier has not received yet.
     pub(crate) fn on_installing(&mut self, last: Index) {
-        assert!(last > self.through, "an installed snapshot is newer than all entries that may be applied");
+        assert!(
+            last > self.through,
+            "an installed snapshot is newer than all entries that may be applied"
+        );
         self.installing = Some(last);
     }
 
-    /// Returns the last index of an installed snapshot once it is durable, and counts its restore as a batch in flight.
+    /// Returns the last index of an installed snapshot once it is durable, and counts its restore
+    /// as a batch in flight.
     pub(crate) fn take_restore(&mut self, now_us: u64) -> Option<Index> {
         let last = self.installing.filter(|last| self.through >= *last)?;
         self.installing = None;
@@ -56,7 +63,10 @@ impl ApplyQueue {
 
     /// Raft allows entries up to `through` to be applied.
     pub(crate) fn on_apply_through(&mut self, through: Index) {
-        assert!(through >= self.through, "the index up to which entries may be applied never decreases");
+        assert!(
+            through >= self.through,
+            "the index up to which entries may be applied never decreases"
+        );
         self.through = through;
     }
 
@@ -69,7 +79,10 @@ impl ApplyQueue {
         {
             return None;
         }
-        Some((self.dispatched.next(), self.through.min(self.dispatched.plus(config.max_apply_batch_len))))
+        Some((
+            self.dispatched.next(),
+            self.through.min(self.dispatched.plus(config.max_apply_batch_len)),
+        ))
     }
 
     /// The next batch must be read back from the log.
@@ -78,7 +91,8 @@ impl ApplyQueue {
         self.fetching = true;
     }
 
-    /// Entries from `first` on were read back. Returns whether they are still needed: a snapshot may have replaced them.
+    /// Entries from `first` on were read back. Returns whether they are still needed: a snapshot
+    /// may have replaced them.
     pub(crate) fn on_fetched(&mut self, first: Option<Index>) -> bool {
         assert!(self.fetching, "a batch for the applier was being read back");
         self.fetching = false;
@@ -88,14 +102,18 @@ impl ApplyQueue {
     pub(crate) fn on_dispatched(&mut self, first: Index, last: Index, now_us: u64) {
         assert!(!self.fetching, "no batch overtakes one that is being read back");
         assert!(first == self.dispatched.next(), "batches are consecutive");
-        assert!(first <= last && last <= self.through, "only committed and durable entries are applied");
+        assert!(
+            first <= last && last <= self.through,
+            "only committed and durable entries are applied"
+        );
         self.dispatched = last;
         self.inflight.push_back((last, now_us));
     }
 
     /// Completes the oldest batch and returns its dispatch time in microseconds.
     pub(crate) fn on_applied(&mut self, through: Index) -> u64 {
-        let (last, dispatched_us) = self.inflight.pop_front().expect("only a dispatched batch is applied");
+        let (last, dispatched_us) =
+            self.inflight.pop_front().expect("only a dispatched batch is applied");
         assert!(last == through, "batches are applied whole and in order");
         assert!(
             through > self.applied && through <= self.dispatched,

@@ -1,4 +1,5 @@
-//! Skipping an entry whose command makes `apply` panic, which would otherwise stop every node after each restart (ADR 10).
+//! Skipping an entry whose command makes `apply` panic, which would otherwise stop every node after
+//! each restart (ADR 10).
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,7 +9,8 @@ use quorate_raft::types::{EntryId, Index, Term};
 
 use crate::hash::mix_bytes;
 
-/// An entry to skip, written `term:index:checksum` as in the panic message. The checksum of the command keeps a typo from selecting a different entry.
+/// An entry to skip, written `term:index:checksum` as in the panic message. The checksum of the
+/// command keeps a typo from selecting a different entry.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct SkippedEntry {
     id: EntryId,
@@ -33,7 +35,9 @@ impl fmt::Display for SkippedEntry {
 
 /// The text is not of the form `term:index:checksum`.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("invalid entry to skip {0:?}: expected term:index:checksum, as shown by the node that panicked")]
+#[error(
+    "invalid entry to skip {0:?}: expected term:index:checksum, as shown by the node that panicked"
+)]
 pub struct ParseSkippedEntryError(String);
 
 impl FromStr for SkippedEntry {

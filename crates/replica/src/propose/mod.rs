@@ -39,7 +39,8 @@ impl Replica {
         let timeout = timeout_ticks.unwrap_or(u64::MAX).min(self.config.proposal_timeout_ticks);
         let bytes = command.body.len();
         let command = if command.request_id.is_some() {
-            let bytes = command.encode_in(&mut self.proposals.block).expect("its limits were checked");
+            let bytes =
+                command.encode_in(&mut self.proposals.block).expect("its limits were checked");
             ProposalCommand::Encoded { bytes, own: None }
         } else {
             ProposalCommand::AwaitingId(command)
@@ -70,13 +71,22 @@ impl Replica {
         if full { Err(ProposeError::Overloaded) } else { Ok(()) }
     }
 
-    /// Only the leader limits apply lag: a follower can still forward proposals while it catches up.
+    /// Only the leader limits apply lag: a follower can still forward proposals while it catches
+    /// up.
     fn is_applier_behind(&self) -> bool {
-        self.is_leader() && self.apply.through.0 - self.apply.applied.0 > self.config.max_apply_lag_len
+        self.is_leader()
+            && self.apply.through.0 - self.apply.applied.0 > self.config.max_apply_lag_len
     }
 
     /// Queues a proposal to be sent in this turn.
-    fn admit(&mut self, origin: Origin, command: ProposalCommand, bytes: usize, explain: bool, timeout: u64) {
+    fn admit(
+        &mut self,
+        origin: Origin,
+        command: ProposalCommand,
+        bytes: usize,
+        explain: bool,
+        timeout: u64,
+    ) {
         let (number, now_us) = (self.next_number(), self.now.monotonic_us);
         let mut trace = None;
         if explain && self.traced.len() < self.config.max_traces_len {
@@ -129,7 +139,8 @@ impl Replica {
         }
     }
 
-    /// Forwards the due proposals to the leader in batches, or submits them to Raft on the leader. Without a leader they wait.
+    /// Forwards the due proposals to the leader in batches, or submits them to Raft on the leader.
+    /// Without a leader they wait.
     pub(crate) fn send_proposals(&mut self) {
         let Some(leader) = self.raft.leader() else {
             return self.reject_unsent();
@@ -168,7 +179,8 @@ impl Replica {
         }
     }
 
-    /// With no leader known, fails unsent proposals early if the disk is full or this node was removed. On a removed node, sent proposals fail too, with an unknown outcome.
+    /// With no leader known, fails unsent proposals early if the disk is full or this node was
+    /// removed. On a removed node, sent proposals fail too, with an unknown outcome.
     fn reject_unsent(&mut self) {
         let removed = self.is_removed();
         if !removed && !self.raft.is_paused() {
@@ -192,7 +204,8 @@ impl Replica {
     fn open_session(&mut self) {
         if let Some(command) = self.proposals.session.open() {
             let bytes = command.encode().expect("an envelope without a body is within all limits");
-            let command = ProposalCommand::Encoded { bytes, own: Some((self.proposals.session.id, 0)) };
+            let command =
+                ProposalCommand::Encoded { bytes, own: Some((self.proposals.session.id, 0)) };
             self.admit(Origin::Node, command, 0, false, self.config.proposal_timeout_ticks);
         }
     }
@@ -200,7 +213,8 @@ impl Replica {
     /// Proposes a command of the leader's own, with no waiter. Returns its request number.
     pub(crate) fn propose_internal(&mut self, kind: CommandKind, body: Bytes) -> u64 {
         let envelope = CommandEnvelope { kind, body, ..CommandEnvelope::default() };
-        let command = envelope.encode().expect("an envelope without other fields is within all limits");
+        let command =
+            envelope.encode().expect("an envelope without other fields is within all limits");
         let (ticket, timestamp_ms) = (self.next_number(), self.now.wall_ms);
         self.raft.step(ready::Input::Propose { ticket, command, timestamp_ms });
         ticket
@@ -216,7 +230,8 @@ impl Replica {
         }
     }
 
-    /// On losing leadership, tells peers to retry their uncommitted proposals elsewhere. Local proposals keep waiting: the log will show whether they commit.
+    /// On losing leadership, tells peers to retry their uncommitted proposals elsewhere. Local
+    /// proposals keep waiting: the log will show whether they commit.
     pub(crate) fn redirect_forwarded(&mut self) {
         let is_lost = |caller: &PendingRequest<PendingProposal>| {
             caller.origin.is_peer() && !matches!(caller.request.stage, Stage::Dispatched(_))
@@ -251,11 +266,15 @@ impl Replica {
         assert!(proposal.stage == Stage::Submitted, "only a submitted proposal is refused");
         let error = match refusal {
             // Temporary: soon another node leads, or this one accepts proposals again.
-            Refusal::NotLeader { .. } | Refusal::TransferInProgress => return self.retry(number, false),
-            Refusal::TooLarge => {
-                ProposeError::TooLarge { bytes: proposal.bytes, max_bytes: self.config.max_command_bytes }
+            Refusal::NotLeader { .. } | Refusal::TransferInProgress => {
+                return self.retry(number, false);
             }
-            // Retry if an earlier attempt may still be applied, or if the proposal is not a local caller's. Fail the rest, whose retries would only fill the queue.
+            Refusal::TooLarge => ProposeError::TooLarge {
+                bytes: proposal.bytes,
+                max_bytes: self.config.max_command_bytes,
+            },
+            // Retry if an earlier attempt may still be applied, or if the proposal is not a local
+            // caller's. Fail the rest, whose retries would only fill the queue.
             Refusal::Overloaded | Refusal::DiskFull
                 if proposal.sent || !matches!(origin, Origin::Local(_)) =>
             {
@@ -268,14 +287,21 @@ impl Replica {
     }
 
     /// Handles the response to a forwarded proposal, read or admin request.
-    pub(crate) fn on_forward_response(&mut self, from: NodeId, number: u64, response: ForwardResponse) {
+    pub(crate) fn on_forward_response(
+        &mut self,
+        from: NodeId,
+        number: u64,
+        response: ForwardResponse,
+    ) {
         let is_read = self.reads.was_sent_to(number, from);
-        let proposal = self.proposals.get_mut(number).filter(|proposal| proposal.sent_to.contains(&from));
+        let proposal =
+            self.proposals.get_mut(number).filter(|proposal| proposal.sent_to.contains(&from));
         // A late rejection is ignored if the proposal has since been sent elsewhere.
-        let (was_asked, is_at_sender) =
-            proposal.map_or((false, false), |proposal| (true, proposal.stage == Stage::Forwarded(from)));
+        let (was_asked, is_at_sender) = proposal
+            .map_or((false, false), |proposal| (true, proposal.stage == Stage::Forwarded(from)));
         match response {
-            // All copies of a proposal have the same outcome, so accept it from any node that was sent one.
+            // All copies of a proposal have the same outcome, so accept it from any node that was
+            // sent one.
             ForwardResponse::Proposal(ProposalResponse { outcome, trace }) if was_asked => {
                 self.complete(number, outcome, trace);
             }
@@ -320,23 +346,27 @@ impl Replica {
         }
     }
 
-    /// Retries a rejected proposal after a delay, with exponential backoff while the leader is overloaded. A forwarded proposal is returned to its peer, which retries instead.
+    /// Retries a rejected proposal after a delay, with exponential backoff while the leader is
+    /// overloaded. A forwarded proposal is returned to its peer, which retries instead.
     fn retry(&mut self, number: u64, overloaded: bool) {
         let delay = self.next_retry_tick() - self.tick;
         let Some(caller) = self.proposals.requests.get_mut(number) else { return };
         if let Origin::Peer(peer, ticket) = caller.origin {
             drop(self.proposals.remove(number));
-            let response = if overloaded { ForwardResponse::Overloaded } else { ForwardResponse::NotLeader };
+            let response =
+                if overloaded { ForwardResponse::Overloaded } else { ForwardResponse::NotLeader };
             return self.respond(peer, ticket, response);
         }
         let proposal = &mut caller.request;
         proposal.stage = Stage::Rejected;
-        proposal.overloads = if overloaded { (proposal.overloads + 1).min(MAX_OVERLOADS_COUNTED) } else { 0 };
+        proposal.overloads =
+            if overloaded { (proposal.overloads + 1).min(MAX_OVERLOADS_COUNTED) } else { 0 };
         let doublings = u32::from(proposal.overloads.saturating_sub(1));
         self.proposals.requests.send_at(number, self.tick + (delay << doublings));
     }
 
-    /// Returns the waiter for a proposal whose index has committed. If `committed` is a different entry, retries the proposal instead.
+    /// Returns the waiter for a proposal whose index has committed. If `committed` is a different
+    /// entry, retries the proposal instead.
     pub(crate) fn take_waiter(&mut self, number: u64, committed: EntryId) -> Option<Waiter> {
         let caller = self.proposals.requests.get_mut(number)?;
         let Stage::Appended(entry) = caller.request.stage else {
@@ -354,7 +384,11 @@ impl Replica {
         {
             let until_tick = self.tick + self.config.forward_retry_ticks;
             let traced = LeaderTrace::of(trace, bytes);
-            self.committed_traces.extend(traced.map(|traced| CommittedTrace { entry, until_tick, traced }));
+            self.committed_traces.extend(traced.map(|traced| CommittedTrace {
+                entry,
+                until_tick,
+                traced,
+            }));
         }
         let Origin::Local(ticket) = caller.origin else {
             caller.request.stage = Stage::Dispatched(entry);
@@ -382,8 +416,14 @@ impl Replica {
     }
 
     /// Completes a proposal. `steps` is the leader's part of the trace.
-    pub(crate) fn complete(&mut self, number: u64, mut outcome: ProposeResult, steps: Option<Vec<Step>>) {
-        let Some(PendingRequest { origin, request: proposal, .. }) = self.proposals.remove(number) else {
+    pub(crate) fn complete(
+        &mut self,
+        number: u64,
+        mut outcome: ProposeResult,
+        steps: Option<Vec<Step>>,
+    ) {
+        let Some(PendingRequest { origin, request: proposal, .. }) = self.proposals.remove(number)
+        else {
             return;
         };
         let session = self.proposals.session.id;
@@ -394,7 +434,8 @@ impl Replica {
                 if is_own {
                     self.proposals.session.on_opened(&outcome);
                 }
-                // Resume the proposals that were waiting for the session. If opening it failed, they trigger a new attempt.
+                // Resume the proposals that were waiting for the session. If opening it failed,
+                // they trigger a new attempt.
                 for number in std::mem::take(&mut self.proposals.awaiting_id) {
                     self.proposals.requests.send_at(number, self.tick);
                 }
@@ -406,7 +447,8 @@ impl Replica {
                     (outcome.as_ref().map_or(0, Bytes::len), self.config.max_reply_bytes);
                 if bytes > max_bytes {
                     // The transport would drop it, and the peer would retry until it timed out.
-                    let why = format!("it is {bytes} bytes, and the leader can send at most {max_bytes}");
+                    let why =
+                        format!("it is {bytes} bytes, and the leader can send at most {max_bytes}");
                     outcome = Err(ProposeError::ReplyMalformed(why));
                 }
                 return self.respond(
@@ -417,11 +459,13 @@ impl Replica {
             }
         };
         if is_own && outcome == Err(ProposeError::SessionUnknown) {
-            // The session expired, possibly after an earlier copy was applied. Unsent proposals get their ids from a new session.
+            // The session expired, possibly after an earlier copy was applied. Unsent proposals get
+            // their ids from a new session.
             self.proposals.session.replace();
         }
-        let trace =
-            proposal.trace.map(|trace| trace.steps.into_iter().chain(steps.into_iter().flatten()).collect());
+        let trace = proposal
+            .trace
+            .map(|trace| trace.steps.into_iter().chain(steps.into_iter().flatten()).collect());
         match &outcome {
             Err(error) => self.count_rejection(error),
             Ok(_) => {
@@ -430,7 +474,8 @@ impl Replica {
                 self.metrics.commit_latency_us.observe(us);
             }
         }
-        self.effects.push(Effect::Respond { ticket, response: ProposalResponse { outcome, trace } });
+        self.effects
+            .push(Effect::Respond { ticket, response: ProposalResponse { outcome, trace } });
     }
 
     fn count_rejection(&mut self, error: &ProposeError) {

@@ -1,4 +1,5 @@
-//! Proposals in flight, from local callers and, on the leader, from peers. A proposal may be sent many times, always under the same request id.
+//! Proposals in flight, from local callers and, on the leader, from peers. A proposal may be sent
+//! many times, always under the same request id.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +23,8 @@ pub(crate) struct Proposals {
     pub(crate) awaiting_id: Vec<u64>,
     /// The session that gives a request id to proposals without one.
     pub(crate) session: NodeSession,
-    /// Spare capacity for encoding local proposals. Consecutive entries share a block, which saves an allocation each and keeps them adjacent in memory.
+    /// Spare capacity for encoding local proposals. Consecutive entries share a block, which saves
+    /// an allocation each and keeps them adjacent in memory.
     pub(crate) block: BytesMut,
 }
 
@@ -34,7 +36,8 @@ pub(crate) struct PendingProposal {
     pub(crate) stage: Stage,
     /// Only these peers may respond.
     pub(crate) sent_to: BTreeSet<NodeId>,
-    /// Whether the proposal was ever forwarded to a leader or appended by this node. If so, it may still be applied.
+    /// Whether the proposal was ever forwarded to a leader or appended by this node. If so, it may
+    /// still be applied.
     pub(crate) sent: bool,
     /// How many attempts in a row failed because the leader was overloaded.
     pub(crate) overloads: u8,
@@ -52,7 +55,8 @@ pub(crate) enum ProposalCommand {
     Encoded {
         /// The encoded envelope.
         bytes: Bytes,
-        /// The session id and the sequence, if the proposal uses the node's own session. The command that opens the session has sequence 0.
+        /// The session id and the sequence, if the proposal uses the node's own session. The
+        /// command that opens the session has sequence 0.
         own: Option<(u128, u64)>,
     },
 }
@@ -104,15 +108,19 @@ impl Proposals {
             }
             Origin::Local(_) | Origin::Node => self.bytes -= caller.request.bytes,
         }
-        if let ProposalCommand::Encoded { own: Some((session, sequence)), .. } = &caller.request.command {
+        if let ProposalCommand::Encoded { own: Some((session, sequence)), .. } =
+            &caller.request.command
+        {
             self.session.on_completed(*session, *sequence);
         }
         Some(caller)
     }
 
-    /// Returns a proposal and its encoded command, assigning a request id if it has none. Returns `None` and parks the proposal if the node's session is not open yet.
+    /// Returns a proposal and its encoded command, assigning a request id if it has none. Returns
+    /// `None` and parks the proposal if the node's session is not open yet.
     pub(crate) fn encoded(&mut self, number: u64) -> Option<(&mut PendingProposal, Bytes)> {
-        let proposal = &mut self.requests.get_mut(number).expect("only pending proposals are sent").request;
+        let proposal =
+            &mut self.requests.get_mut(number).expect("only pending proposals are sent").request;
         let bytes = match &mut proposal.command {
             ProposalCommand::Encoded { bytes, .. } => bytes.clone(),
             ProposalCommand::AwaitingId(envelope) => {
@@ -123,8 +131,10 @@ impl Proposals {
                 envelope.request_id = Some(RequestId::Session { session, sequence, acknowledged });
                 envelope.node_session = true;
                 let bytes = envelope.encode_in(&mut self.block).expect("its limits were checked");
-                proposal.command =
-                    ProposalCommand::Encoded { bytes: bytes.clone(), own: Some((session, sequence)) };
+                proposal.command = ProposalCommand::Encoded {
+                    bytes: bytes.clone(),
+                    own: Some((session, sequence)),
+                };
                 bytes
             }
         };
@@ -132,5 +142,6 @@ impl Proposals {
     }
 }
 
-/// Small, because a block stays in memory until all its entries are dropped. A larger command gets a larger block.
+/// Small, because a block stays in memory until all its entries are dropped. A larger command gets
+/// a larger block.
 const BLOCK_BYTES: usize = 8 << 10;

@@ -26,7 +26,8 @@ impl Replica {
         if self.reads.len(origin.is_peer()) >= self.config.max_reads_len {
             return self.reject_read(origin, ReadError::Overloaded);
         }
-        let deadline = if origin.is_peer() { u64::MAX } else { self.tick + self.config.read_timeout_ticks };
+        let deadline =
+            if origin.is_peer() { u64::MAX } else { self.tick + self.config.read_timeout_ticks };
         self.reads.push(Read { origin, deadline, time_ms: 0 });
     }
 
@@ -49,9 +50,13 @@ impl Replica {
         }
     }
 
-    /// Sends one read request for all reads of this turn: to the local Raft core if this node leads, otherwise to the leader.
+    /// Sends one read request for all reads of this turn: to the local Raft core if this node
+    /// leads, otherwise to the leader.
     pub(crate) fn send_read_request(&mut self) {
-        let Some(leader) = self.raft.leader().filter(|_| self.reads.wants_request(self.tick)) else { return };
+        let Some(leader) = self.raft.leader().filter(|_| self.reads.wants_request(self.tick))
+        else {
+            return;
+        };
         let number = self.next_number();
         self.reads.start_request(number, leader, self.tick + self.config.forward_retry_ticks);
         if leader == self.raft.node() {
@@ -61,7 +66,8 @@ impl Replica {
         }
     }
 
-    /// Local reads now wait for the applier, and peers get the index. Returns how many reads shared the request.
+    /// Local reads now wait for the applier, and peers get the index. Returns how many reads shared
+    /// the request.
     pub(crate) fn on_read_index(&mut self, number: u64, index: Index, time_ms: u64) -> u64 {
         let (peers, len) = self.reads.end(number, Some((index, time_ms)));
         for (peer, ticket) in peers {
@@ -81,20 +87,27 @@ impl Replica {
         }
     }
 
-    /// Serves the reads whose index has been dispatched. `Effect::Read` is ordered after those batches.
+    /// Serves the reads whose index has been dispatched. `Effect::Read` is ordered after those
+    /// batches.
     pub(crate) fn serve_reads(&mut self) {
         let dispatched = self.apply.dispatched;
         while let Some((index, reads)) = self.reads.next_served(dispatched) {
-            assert!(index <= dispatched, "no read is served before its index is dispatched to the applier");
+            assert!(
+                index <= dispatched,
+                "no read is served before its index is dispatched to the applier"
+            );
             for read in reads {
-                let Origin::Local(ticket) = read.origin else { unreachable!("peers read themselves") };
+                let Origin::Local(ticket) = read.origin else {
+                    unreachable!("peers read themselves")
+                };
                 self.metrics.reads_served += 1;
                 self.effects.push(Effect::Read { ticket, index, time_ms: read.time_ms });
             }
         }
     }
 
-    /// A node that was removed or has a full disk receives no entries, so reads that need some fail now instead of timing out.
+    /// A node that was removed or has a full disk receives no entries, so reads that need some fail
+    /// now instead of timing out.
     pub(crate) fn reject_starved_reads(&mut self) {
         if self.reads.len(false) == 0 {
             return;

@@ -9,7 +9,8 @@ use crate::pending::Origin;
 
 /// Pending reads, from local callers and, on the leader, from peers.
 ///
-/// A read is confirmed only by a request sent after it arrived. Request numbers are never reused, even across restarts, so a late response cannot confirm a newer read.
+/// A read is confirmed only by a request sent after it arrived. Request numbers are never reused,
+/// even across restarts, so a late response cannot confirm a newer read.
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
     /// Reads not yet covered by a read index request.
@@ -29,7 +30,8 @@ pub(crate) struct Reads {
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct Read {
     pub(crate) origin: Origin,
-    /// The tick at which the read times out. `u64::MAX` for a read of a peer, which has its own timeout.
+    /// The tick at which the read times out. `u64::MAX` for a read of a peer, which has its own
+    /// timeout.
     pub(crate) deadline: u64,
     /// The read's time on the log's clock, in milliseconds. 0 until the leader confirms it.
     pub(crate) time_ms: u64,
@@ -79,9 +81,11 @@ impl Reads {
         self.requests.insert(number, ReadIndexRequest { leader, resend_at, reads });
     }
 
-    /// Completes a request. With a read index and time in `confirmed`, its local reads wait for the applier; with `None`, for a new request.
+    /// Completes a request. With a read index and time in `confirmed`, its local reads wait for the
+    /// applier; with `None`, for a new request.
     ///
-    /// Returns the peers that need a response, and the number of reads (0 if the request had already completed).
+    /// Returns the peers that need a response, and the number of reads (0 if the request had
+    /// already completed).
     pub(crate) fn end(
         &mut self,
         number: u64,
@@ -123,7 +127,8 @@ impl Reads {
 
     /// Takes the reads whose index is above `last` and, if `leaderless`, those without an index.
     pub(crate) fn take_starved(&mut self, last: Index, leaderless: bool) -> Vec<Read> {
-        let mut removed: Vec<Read> = self.confirmed.split_off(&last.next()).into_values().flatten().collect();
+        let mut removed: Vec<Read> =
+            self.confirmed.split_off(&last.next()).into_values().flatten().collect();
         if leaderless {
             removed.append(&mut self.waiting);
         }

@@ -1,4 +1,5 @@
-//! The session table's encoding in snapshots. Numbers are little-endian `u64`s. Each length prefix is checked against its limit before anything is allocated.
+//! The session table's encoding in snapshots. Numbers are little-endian `u64`s. Each length prefix
+//! is checked against its limit before anything is allocated.
 
 use std::io::{self, Read, Write};
 
@@ -8,8 +9,8 @@ use crate::request::PrincipalId;
 use crate::session::table::{CachedReply, ReplyRecord, Session, SessionLimits, Sessions};
 use crate::wire::command::MAX_KEY_BYTES;
 
-/// Writes the session tables in this order: the counter `uses`, the open sessions, the ids of closed sessions, `keys_since_ms`, and the
-/// request keys of each principal.
+/// Writes the session tables in this order: the counter `uses`, the open sessions, the ids of
+/// closed sessions, `keys_since_ms`, and the request keys of each principal.
 pub(crate) fn write(tables: &Sessions, out: &mut dyn Write) -> io::Result<()> {
     write_number(out, tables.uses)?;
     write_number(out, tables.sessions.len() as u64)?;
@@ -41,7 +42,10 @@ pub(crate) fn write(tables: &Sessions, out: &mut dyn Write) -> io::Result<()> {
         for (uptime_ms, key) in share.by_age.iter() {
             write_number(out, *uptime_ms)?;
             write_bytes(out, key)?;
-            write_record(out, tables.keys.get(key).expect("each key in the order of age is in the table"))?;
+            write_record(
+                out,
+                tables.keys.get(key).expect("each key in the order of age is in the table"),
+            )?;
         }
     }
     Ok(())
@@ -131,7 +135,8 @@ fn write_bytes(out: &mut dyn Write, bytes: &[u8]) -> io::Result<()> {
     out.write_all(bytes)
 }
 
-/// Reads a length and that many bytes. Memory grows with the bytes that arrive, not with the announced length.
+/// Reads a length and that many bytes. Memory grows with the bytes that arrive, not with the
+/// announced length.
 fn read_bytes(source: &mut dyn Read, max_bytes: usize) -> io::Result<Bytes> {
     let len = read_len(source, max_bytes)?;
     let mut bytes = Vec::with_capacity(len.min(MAX_PREALLOCATION_BYTES));
@@ -153,7 +158,8 @@ fn invalid(what: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
-/// The maximum initial capacity of the buffer in `read_bytes`, so that a corrupt length field cannot cause a large allocation.
+/// The maximum initial capacity of the buffer in `read_bytes`, so that a corrupt length field
+/// cannot cause a large allocation.
 const MAX_PREALLOCATION_BYTES: usize = 4 << 10;
 /// The longest reply, in bytes. A longer one would not fit a frame.
 const MAX_REPLY_BYTES: usize = 1 << 30;

@@ -1,5 +1,6 @@
-//! The node's own session (thesis 6.3). If a caller gives no request id, the node generates one from this session. The node can then retry the
-//! proposal after any failure, and the command is applied at most once.
+//! The node's own session (thesis 6.3). If a caller gives no request id, the node generates one
+//! from this session. The node can then retry the proposal after any failure, and the command is
+//! applied at most once.
 
 use std::collections::VecDeque;
 
@@ -8,7 +9,8 @@ use crate::error::ProposeError;
 use crate::hash::mix;
 use crate::request::{CommandEnvelope, CommandKind, RequestId};
 
-/// Proposals use the session only after `OpenSession` is applied, so `SessionUnknown` always means that it expired.
+/// Proposals use the session only after `OpenSession` is applied, so `SessionUnknown` always means
+/// that it expired.
 #[derive(Debug)]
 pub(crate) struct NodeSession {
     pub(crate) id: u128,
@@ -32,7 +34,8 @@ impl NodeSession {
         NodeSession { id, state: SessionState::Closed, lowest: 1, completed: VecDeque::new() }
     }
 
-    /// Returns the command that opens the session, or `None` if the session is already open or being opened.
+    /// Returns the command that opens the session, or `None` if the session is already open or
+    /// being opened.
     pub(crate) fn open(&mut self) -> Option<CommandEnvelope> {
         if self.state != SessionState::Closed {
             return None;
@@ -46,7 +49,8 @@ impl NodeSession {
         })
     }
 
-    /// Handles the outcome of `OpenSession`. If the id belongs to an expired session, switches to a new one.
+    /// Handles the outcome of `OpenSession`. If the id belongs to an expired session, switches to a
+    /// new one.
     pub(crate) fn on_opened(&mut self, outcome: &ProposeResult) {
         assert!(self.state == SessionState::Opening, "a session is opened once at a time");
         self.state = if outcome.is_ok() { SessionState::Open } else { SessionState::Closed };
@@ -58,7 +62,8 @@ impl NodeSession {
     /// Allocates the next request id as (session, sequence, acknowledged), if the session is open.
     pub(crate) fn next_request(&mut self) -> Option<(u128, u64, u64)> {
         if self.completed.len() >= MAX_SPAN_LEN {
-            // One stuck request blocks the acknowledgement of all later replies. Switch sessions before the cluster starts evicting them.
+            // One stuck request blocks the acknowledgement of all later replies. Switch sessions
+            // before the cluster starts evicting them.
             self.replace();
         }
         if self.state != SessionState::Open {
@@ -76,7 +81,8 @@ impl NodeSession {
         if session != self.id {
             return;
         }
-        let Some(offset) = sequence.checked_sub(self.lowest).and_then(|offset| usize::try_from(offset).ok())
+        let Some(offset) =
+            sequence.checked_sub(self.lowest).and_then(|offset| usize::try_from(offset).ok())
         else {
             return;
         };
@@ -89,14 +95,18 @@ impl NodeSession {
         }
     }
 
-    /// Switches to a new session id, because the cluster has closed the old session or `MAX_SPAN_LEN` is reached. Pending requests keep their ids.
+    /// Switches to a new session id, because the cluster has closed the old session or
+    /// `MAX_SPAN_LEN` is reached. Pending requests keep their ids.
     pub(crate) fn replace(&mut self) {
-        #[expect(clippy::cast_possible_truncation, reason = "the two halves of the id are taken on purpose")]
+        #[expect(
+            clippy::cast_possible_truncation,
+            reason = "the two halves of the id are taken on purpose"
+        )]
         let (low, high) = (self.id as u64, (self.id >> 64) as u64);
         *self = NodeSession::new(u128::from(mix(high, low)) << 64 | u128::from(mix(low, high)));
     }
 }
 
-/// The maximum number of unacknowledged requests in the node's own session. At this limit, the node switches to a new session. The value is half of
-/// the default `max_session_replies_len`.
+/// The maximum number of unacknowledged requests in the node's own session. At this limit, the node
+/// switches to a new session. The value is half of the default `max_session_replies_len`.
 const MAX_SPAN_LEN: usize = 131_072;

@@ -1,6 +1,9 @@
-//! The replicated cache of replies (thesis 6.3). Only committed entries change it, so it is the same on every node.
+//! The replicated cache of replies (thesis 6.3). Only committed entries change it, so it is the
+//! same on every node.
 //!
-//! A *session* numbers its requests and acknowledges replies, which frees them. A *key* serves clients without a session. Both tables are bounded. A request whose reply may have been evicted fails with `RequestIdExpired` and is never applied, since it could be a retry.
+//! A *session* numbers its requests and acknowledges replies, which frees them. A *key* serves
+//! clients without a session. Both tables are bounded. A request whose reply may have been evicted
+//! fails with `RequestIdExpired` and is never applied, since it could be a retry.
 //!
 //! A principal that overflows a table evicts its own entries; see `fair_share`.
 
@@ -14,27 +17,38 @@ use crate::request::{PrincipalId, RequestId};
 use crate::session::fair_share::{Usage, victim};
 use crate::shared_map::{SharedMap, SharedQueue};
 
-/// Size limits of the session and key tables. They decide what is evicted, so they must be the same on all nodes.
+/// Size limits of the session and key tables. They decide what is evicted, so they must be the same
+/// on all nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SessionLimits {
-    /// The most open sessions. Above this limit, a principal above its fair share loses its least recently used session.
+    /// The most open sessions. Above this limit, a principal above its fair share loses its least
+    /// recently used session.
     pub max_sessions_len: usize,
-    /// How many ids of closed sessions are remembered, to prevent their reopening. Above this limit, the principal with the most ids loses its oldest.
+    /// How many ids of closed sessions are remembered, to prevent their reopening. Above this
+    /// limit, the principal with the most ids loses its oldest.
     ///
-    /// Choose this limit so large that an id is dropped only after all requests of its session have arrived. A larger
-    /// [`SessionLimits::max_sessions_len`] also helps, because sessions are then closed later.
+    /// Choose this limit so large that an id is dropped only after all requests of its session have
+    /// arrived. A larger [`SessionLimits::max_sessions_len`] also helps, because sessions are then
+    /// closed later.
     pub max_closed_sessions_len: usize,
-    /// The most unacknowledged replies of one session. Above this limit, the reply with the lowest sequence is evicted.
+    /// The most unacknowledged replies of one session. Above this limit, the reply with the lowest
+    /// sequence is evicted.
     pub max_session_replies_len: usize,
-    /// The most bytes of replies of one session, overhead included. Above this limit, the replies with the lowest sequences are evicted.
+    /// The most bytes of replies of one session, overhead included. Above this limit, the replies
+    /// with the lowest sequences are evicted.
     pub max_session_bytes: usize,
-    /// The most reply bytes across all sessions. Above this limit, the largest session of the largest principal is trimmed, so a client that never acknowledges loses its own replies first.
+    /// The most reply bytes across all sessions. Above this limit, the largest session of the
+    /// largest principal is trimmed, so a client that never acknowledges loses its own replies
+    /// first.
     pub max_sessions_bytes: usize,
-    /// The most request keys that are kept. Above this limit, a principal above its fair share loses its oldest key.
+    /// The most request keys that are kept. Above this limit, a principal above its fair share
+    /// loses its oldest key.
     pub max_keys_len: usize,
-    /// The maximum total size of the stored request keys and their replies, in bytes, including overhead. It is shared like `max_keys_len`.
+    /// The maximum total size of the stored request keys and their replies, in bytes, including
+    /// overhead. It is shared like `max_keys_len`.
     pub max_keys_bytes: usize,
-    /// The most principals with request keys. Above this limit, the principal that has been idle longest loses all its keys.
+    /// The most principals with request keys. Above this limit, the principal that has been idle
+    /// longest loses all its keys.
     pub max_principals_len: usize,
 }
 
@@ -58,7 +72,8 @@ impl Default for SessionLimits {
 pub enum CachedReply {
     /// The encoded reply.
     Reply(Arc<[u8]>),
-    /// The command failed to decode or was skipped. The error message may differ between releases, so it is not stored.
+    /// The command failed to decode or was skipped. The error message may differ between releases,
+    /// so it is not stored.
     Malformed,
 }
 
@@ -67,13 +82,17 @@ pub enum CachedReply {
 pub struct Sessions {
     pub(crate) limits: SessionLimits,
     pub(crate) sessions: BTreeMap<u128, Session>,
-    /// The ids of each principal's open sessions, by `Session::last_use`. Invariant: no inner map is empty.
+    /// The ids of each principal's open sessions, by `Session::last_use`. Invariant: no inner map
+    /// is empty.
     by_use: BTreeMap<PrincipalId, BTreeMap<u64, u128>>,
-    /// A counter that orders the sessions by their last use. It equals `Session::last_use` of the most recently used session.
+    /// A counter that orders the sessions by their last use. It equals `Session::last_use` of the
+    /// most recently used session.
     pub(crate) uses: u64,
-    /// The ids of each principal's closed sessions, the oldest first. None of them is opened again: its requests may have been applied.
+    /// The ids of each principal's closed sessions, the oldest first. None of them is opened again:
+    /// its requests may have been applied.
     pub(crate) closed: BTreeMap<PrincipalId, SharedQueue<u128>>,
-    /// The ids of closed sessions as a set, for fast lookup. Invariant: holds each id of `closed` once, and no open session.
+    /// The ids of closed sessions as a set, for fast lookup. Invariant: holds each id of `closed`
+    /// once, and no open session.
     closed_ids: SharedMap<u128, ()>,
     /// The total size of the stored replies of all sessions, in bytes.
     bytes: usize,
@@ -105,7 +124,8 @@ pub(crate) struct Session {
     pub(crate) last_use: u64,
     /// The cluster uptime at which the session was last used.
     pub(crate) last_use_ms: u64,
-    /// The replies up to and including this sequence are no longer stored: the client has acknowledged them, or they were evicted.
+    /// The replies up to and including this sequence are no longer stored: the client has
+    /// acknowledged them, or they were evicted.
     pub(crate) floor: u64,
     /// The replies by sequence. Invariant: all are above `floor`.
     pub(crate) replies: SharedMap<u64, ReplyRecord>,
@@ -115,7 +135,8 @@ pub(crate) struct Session {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ReplyRecord {
-    /// The hash of the command, to detect a request id that is reused for a different command. 0 if a node generated the id.
+    /// The hash of the command, to detect a request id that is reused for a different command. 0 if
+    /// a node generated the id.
     pub(crate) command_hash: u64,
     pub(crate) cached: CachedReply,
 }
@@ -126,20 +147,26 @@ impl Sessions {
         assert!(limits.max_sessions_len > 0, "the session in use is always kept");
         assert!(limits.max_session_replies_len > 0, "a session keeps at least one reply");
         assert!(limits.max_keys_len > 0, "the table holds at least one key");
-        assert!(limits.max_principals_len > 0, "the table holds the keys of at least one principal");
+        assert!(
+            limits.max_principals_len > 0,
+            "the table holds the keys of at least one principal"
+        );
         Sessions { limits, ..Sessions::default() }
     }
 
-    /// Opens a session. If it is open already, this counts as a use of it. Returns false if a session with this id was closed before: if it
-    /// were opened again, copies of its old requests would be applied again.
+    /// Opens a session. If it is open already, this counts as a use of it. Returns false if a
+    /// session with this id was closed before: if it were opened again, copies of its old requests
+    /// would be applied again.
     #[must_use = "the client must learn that its session has expired"]
     pub fn open(&mut self, id: u128, principal: PrincipalId, uptime_ms: u64) -> bool {
         if self.closed_ids.contains_key(&id) {
             return false;
         }
         self.uses += 1;
-        let session =
-            self.sessions.entry(id).or_insert_with(|| Session::new(principal, (self.uses, uptime_ms), 0));
+        let session = self
+            .sessions
+            .entry(id)
+            .or_insert_with(|| Session::new(principal, (self.uses, uptime_ms), 0));
         let by_use = self.by_use.entry(session.principal).or_default();
         by_use.remove(&session.last_use);
         (session.last_use, session.last_use_ms) = (self.uses, uptime_ms);
@@ -148,7 +175,10 @@ impl Sessions {
             self.close_one(uptime_ms);
         }
         assert!(self.sessions.contains_key(&id), "the session in use is always kept");
-        assert!(self.sessions.len() <= self.limits.max_sessions_len, "the number of sessions is bounded");
+        assert!(
+            self.sessions.len() <= self.limits.max_sessions_len,
+            "the number of sessions is bounded"
+        );
         true
     }
 
@@ -168,19 +198,24 @@ impl Sessions {
         if by_use.is_empty() {
             self.by_use.remove(&principal);
         }
-        let closed = self.sessions.remove(&id).expect("each session in the order of use is in the table");
+        let closed =
+            self.sessions.remove(&id).expect("each session in the order of use is in the table");
         assert!(closed.last_use == last_use, "the order of use is that of the sessions");
         self.bytes -= closed.bytes;
         self.remember_closed(id, principal);
     }
 
-    /// Looks up a request as its entry is applied, and frees the replies it acknowledges. Returns the cached reply for a retry. On `Ok(None)`, apply the command and [`record`](Sessions::record) its reply.
+    /// Looks up a request as its entry is applied, and frees the replies it acknowledges. Returns
+    /// the cached reply for a retry. On `Ok(None)`, apply the command and
+    /// [`record`](Sessions::record) its reply.
     ///
-    /// `uptime_ms` is the entry's, and `age_ms` is the time since a keyed request's first attempt. Both are durations, so client and cluster clocks need not agree.
+    /// `uptime_ms` is the entry's, and `age_ms` is the time since a keyed request's first attempt.
+    /// Both are durations, so client and cluster clocks need not agree.
     ///
     /// # Errors
     ///
-    /// Returns `RequestIdExpired`, `IdempotencyConflict` or `SessionUnknown`. The command must not be applied.
+    /// Returns `RequestIdExpired`, `IdempotencyConflict` or `SessionUnknown`. The command must not
+    /// be applied.
     pub fn look_up(
         &mut self,
         request: &RequestId,
@@ -204,11 +239,15 @@ impl Sessions {
                 }
                 // A client cannot acknowledge the request that it is still sending.
                 let floor = (*acknowledged).min(sequence.saturating_sub(1));
-                while session.replies.first_key_value().is_some_and(|(lowest, _)| *lowest <= floor) {
+                while session.replies.first_key_value().is_some_and(|(lowest, _)| *lowest <= floor)
+                {
                     self.bytes -= session.evict_lowest();
                 }
                 session.floor = session.floor.max(floor);
-                assert!(session.bytes <= self.bytes, "a session's bytes are part of all sessions' bytes");
+                assert!(
+                    session.bytes <= self.bytes,
+                    "a session's bytes are part of all sessions' bytes"
+                );
                 match session.replies.get(sequence) {
                     Some(record) => record.replay(command_hash),
                     None if *sequence <= session.floor => Err(ProposeError::RequestIdExpired),
@@ -225,12 +264,15 @@ impl Sessions {
         }
     }
 
-    /// Whether an unknown key may have been evicted: true if the principal has lost a key logged at or after the earliest possible first attempt, `uptime_ms - age_ms - KEY_DELAY_MS`.
+    /// Whether an unknown key may have been evicted: true if the principal has lost a key logged at
+    /// or after the earliest possible first attempt, `uptime_ms - age_ms - KEY_DELAY_MS`.
     ///
-    /// The estimate errs on the early side, because cluster uptime never runs faster than real time.
+    /// The estimate errs on the early side, because cluster uptime never runs faster than real
+    /// time.
     fn may_have_evicted(&self, principal: PrincipalId, uptime_ms: u64, age_ms: u64) -> bool {
         let first_ms = uptime_ms.saturating_sub(age_ms).saturating_sub(KEY_DELAY_MS);
-        first_ms < self.key_shares.get(&principal).map_or(self.keys_since_ms, |share| share.since_ms)
+        first_ms
+            < self.key_shares.get(&principal).map_or(self.keys_since_ms, |share| share.since_ms)
     }
 
     /// Caches the reply to a request that was applied for the first time.
@@ -250,7 +292,10 @@ impl Sessions {
         match request {
             RequestId::Session { session: id, sequence, .. } => {
                 let session = self.sessions.get_mut(id).expect("the session was found before");
-                assert!(*sequence > session.floor, "a request at or below the floor is never applied");
+                assert!(
+                    *sequence > session.floor,
+                    "a request at or below the floor is never applied"
+                );
                 let len = record.len();
                 session.bytes += len;
                 self.bytes += len;
@@ -280,25 +325,30 @@ impl Sessions {
     fn trim_keys(&mut self, current: PrincipalId, uptime_ms: u64) {
         if self.key_shares.len() > self.limits.max_principals_len {
             let others = self.key_shares.iter().filter(|(principal, _)| **principal != current);
-            let idle = others
-                .min_by_key(|(_, share)| share.by_age.back().map_or(share.since_ms, |(at_ms, _)| *at_ms));
+            let idle = others.min_by_key(|(_, share)| {
+                share.by_age.back().map_or(share.since_ms, |(at_ms, _)| *at_ms)
+            });
             let idle = *idle.expect("there are at least two principals").0;
             while self.evict_key(idle) {}
             let share = self.key_shares.remove(&idle).expect("it was found above");
             self.keys_since_ms = self.keys_since_ms.max(share.since_ms);
         }
         loop {
-            let (limit, size): (usize, fn(&KeyShare) -> usize) = if self.keys.len() > self.limits.max_keys_len
-            {
-                (self.limits.max_keys_len, |share| share.by_age.len())
-            } else if self.keys_bytes > self.limits.max_keys_bytes && self.keys.len() > 1 {
-                (self.limits.max_keys_bytes, |share| share.bytes)
-            } else {
-                return;
-            };
+            let (limit, size): (usize, fn(&KeyShare) -> usize) =
+                if self.keys.len() > self.limits.max_keys_len {
+                    (self.limits.max_keys_len, |share| share.by_age.len())
+                } else if self.keys_bytes > self.limits.max_keys_bytes && self.keys.len() > 1 {
+                    (self.limits.max_keys_bytes, |share| share.bytes)
+                } else {
+                    return;
+                };
             let usages = self.key_shares.iter().filter_map(|(principal, share)| {
                 let (at_ms, _) = share.by_age.front()?;
-                Some(Usage { principal: *principal, size: size(share), oldest: (*at_ms, principal.0) })
+                Some(Usage {
+                    principal: *principal,
+                    size: size(share),
+                    oldest: (*at_ms, principal.0),
+                })
             });
             let principal = victim(usages, self.key_shares.len(), limit, uptime_ms);
             let is_evicted = principal.is_some_and(|principal| self.evict_key(principal));
@@ -308,7 +358,8 @@ impl Sessions {
 
     /// Evicts the oldest key of a principal. Returns false if it has none.
     fn evict_key(&mut self, principal: PrincipalId) -> bool {
-        let share = self.key_shares.get_mut(&principal).expect("only principals with a share lose keys");
+        let share =
+            self.key_shares.get_mut(&principal).expect("only principals with a share lose keys");
         let Some((uptime_ms, key)) = share.by_age.pop_front() else { return false };
         let record = self.keys.remove(&key).expect("each key in the order of age is in the table");
         let bytes = record.len_with(&key);
@@ -318,8 +369,9 @@ impl Sessions {
         true
     }
 
-    /// Evicts replies of the largest session of the largest principal, lowest sequence first, until a sixteenth of its bytes is freed. In the session
-    /// `current`, the reply with the highest sequence is never evicted. Returns false if there is nothing to evict.
+    /// Evicts replies of the largest session of the largest principal, lowest sequence first, until
+    /// a sixteenth of its bytes is freed. In the session `current`, the reply with the highest
+    /// sequence is never evicted. Returns false if there is nothing to evict.
     fn shrink_largest(&mut self, current: u128) -> bool {
         let spared = |id: u128, session: &Session| {
             let last = session.replies.last_key_value().filter(|_| id == current);
@@ -364,10 +416,12 @@ impl Sessions {
         (self.sessions.len(), self.keys.len())
     }
 
-    /// Restores a session from a snapshot. Returns false if the session is inconsistent or a duplicate.
+    /// Restores a session from a snapshot. Returns false if the session is inconsistent or a
+    /// duplicate.
     pub(crate) fn restore_session(&mut self, id: u128, mut session: Session) -> bool {
         session.bytes = session.replies.iter().map(|(_, record)| record.len()).sum();
-        let above = session.replies.first_key_value().is_none_or(|(lowest, _)| *lowest > session.floor);
+        let above =
+            session.replies.first_key_value().is_none_or(|(lowest, _)| *lowest > session.floor);
         self.bytes += session.bytes;
         let by_use = self.by_use.entry(session.principal).or_default();
         let fresh = session.last_use <= self.uses && by_use.insert(session.last_use, id).is_none();
@@ -378,10 +432,13 @@ impl Sessions {
     pub(crate) fn key_share(&mut self, principal: PrincipalId) -> &mut KeyShare {
         // The principal may have had a share before, which was dropped with its keys.
         let since_ms = self.keys_since_ms;
-        self.key_shares.entry(principal).or_insert_with(|| KeyShare { since_ms, ..KeyShare::default() })
+        self.key_shares
+            .entry(principal)
+            .or_insert_with(|| KeyShare { since_ms, ..KeyShare::default() })
     }
 
-    /// Adds a key with its cached reply. Returns false if the key exists already, or is older than the last key of its principal.
+    /// Adds a key with its cached reply. Returns false if the key exists already, or is older than
+    /// the last key of its principal.
     pub(crate) fn add_key(
         &mut self,
         principal: PrincipalId,
@@ -401,7 +458,11 @@ impl Sessions {
 
 impl Session {
     /// A session without replies.
-    pub(crate) fn new(principal: PrincipalId, (last_use, last_use_ms): (u64, u64), floor: u64) -> Session {
+    pub(crate) fn new(
+        principal: PrincipalId,
+        (last_use, last_use_ms): (u64, u64),
+        floor: u64,
+    ) -> Session {
         Session { principal, last_use, last_use_ms, floor, replies: SharedMap::default(), bytes: 0 }
     }
 
@@ -424,7 +485,8 @@ impl ReplyRecord {
         }
     }
 
-    /// The memory charged for this record. Without the overhead, a million empty replies would be free.
+    /// The memory charged for this record. Without the overhead, a million empty replies would be
+    /// free.
     fn len(&self) -> usize {
         let reply = if let CachedReply::Reply(reply) = &self.cached { reply.len() } else { 0 };
         RECORD_OVERHEAD_BYTES + reply
@@ -438,8 +500,10 @@ impl ReplyRecord {
 
 /// The estimated cost of a record beyond its reply: table entry, hash and allocation.
 const RECORD_OVERHEAD_BYTES: usize = 96;
-/// The assumed maximum delay between a client sending a request and the leader appending it, in milliseconds. It allows for slow networks, paused
-/// nodes and the search for a leader. A client that does not set `age_ms` can safely retry a request with a key for this long.
+/// The assumed maximum delay between a client sending a request and the leader appending it, in
+/// milliseconds. It allows for slow networks, paused nodes and the search for a leader. A client
+/// that does not set `age_ms` can safely retry a request with a key for this long.
 pub const KEY_DELAY_MS: u64 = 30_000;
-/// When all sessions together exceed their byte limit, the largest session loses `1 / SHRINK_SHARE` of its bytes at a time.
+/// When all sessions together exceed their byte limit, the largest session loses `1 / SHRINK_SHARE`
+/// of its bytes at a time.
 const SHRINK_SHARE: usize = 16;

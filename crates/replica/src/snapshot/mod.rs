@@ -34,11 +34,13 @@ impl Replica {
             return;
         }
         let keep = self.snapshot_server.pinned();
-        // If the disk is full, compact even the entries that a slow peer still needs. That peer can fetch the snapshot instead.
+        // If the disk is full, compact even the entries that a slow peer still needs. That peer can
+        // fetch the snapshot instead.
         let full = self.raft.is_paused();
         let slowest = if full { Some(Index(u64::MAX)) } else { self.raft.slowest_peer() };
         let pinned = keep.iter().map(|last| last.index).min();
-        let Some(through) = self.snapshot_policy.compaction_index(&self.config, slowest, pinned) else {
+        let Some(through) = self.snapshot_policy.compaction_index(&self.config, slowest, pinned)
+        else {
             return;
         };
         assert!(through <= self.raft.snapshot().index, "the log is removed only up to a snapshot");
@@ -53,12 +55,14 @@ impl Replica {
         }
     }
 
-    /// Drives snapshot transfers: requests chunks, tells the leader if another node supplies them, and reads the chunks that peers have requested.
+    /// Drives snapshot transfers: requests chunks, tells the leader if another node supplies them,
+    /// and reads the chunks that peers have requested.
     pub(crate) fn drive_transfers(&mut self) {
         if let Some(fetch) = &self.fetcher.fetch {
             let (source, last) = (fetch.source, fetch.last);
             if !fetch.complete && !self.raft.needs_snapshot(last) {
-                // The log has meanwhile received the entries that the snapshot covers, so the snapshot is not needed.
+                // The log has meanwhile received the entries that the snapshot covers, so the
+                // snapshot is not needed.
                 return self.discard_snapshot();
             }
             for chunk in self.fetcher.wanted(&self.config) {
@@ -79,7 +83,8 @@ impl Replica {
         }
     }
 
-    /// Sends a snapshot chunk to the peer that requested it. If the chunk is missing or damaged, sends `SnapshotGone` instead.
+    /// Sends a snapshot chunk to the peer that requested it. If the chunk is missing or damaged,
+    /// sends `SnapshotGone` instead.
     pub(crate) fn on_chunk_read(&mut self, to: NodeId, last: EntryId, found: Chunk) {
         self.snapshot_policy.wanted |= found == Chunk::Damaged;
         if let Chunk::Found { name, chunk, bytes } = found {
@@ -108,13 +113,15 @@ impl Replica {
         }
     }
 
-    /// Ends the transfer and deletes its chunks, because this node does not need the snapshot any more.
+    /// Ends the transfer and deletes its chunks, because this node does not need the snapshot any
+    /// more.
     pub(crate) fn discard_snapshot(&mut self) {
         self.fetcher.fetch = None;
         self.effects.push(Effect::DiscardSnapshot);
     }
 
-    /// Raft is installing a received snapshot. The entries it covers will not be applied here, so their proposals are retried.
+    /// Raft is installing a received snapshot. The entries it covers will not be applied here, so
+    /// their proposals are retried.
     pub(crate) fn on_installing(&mut self, last: EntryId) {
         if self.apply.installing == Some(last.index) {
             // Raft is retrying an installation that failed on a full disk.
@@ -126,10 +133,14 @@ impl Replica {
         self.retry_truncated(Index(0));
     }
 
-    /// Tells the applier to restore the state from a received snapshot, once its installation is durable.
+    /// Tells the applier to restore the state from a received snapshot, once its installation is
+    /// durable.
     pub(crate) fn restore(&mut self) {
         let Some(last) = self.apply.take_restore(self.now.monotonic_us) else { return };
-        assert!(self.raft.snapshot().index == last, "the newest snapshot is the one that was installed");
+        assert!(
+            self.raft.snapshot().index == last,
+            "the newest snapshot is the one that was installed"
+        );
         self.fetcher.fetch = None;
         self.effects.push(Effect::Restore { last: self.raft.snapshot() });
     }

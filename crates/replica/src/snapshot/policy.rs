@@ -1,7 +1,8 @@
 //! When this node takes a snapshot, and how far it compacts the log afterwards.
 //!
-//! A snapshot is due when the log since the last one is as long as that snapshot. So writing snapshots costs about as much as writing the log,
-//! for a state of any size, and after a restart the node applies at most about as many bytes of log as it reads from the snapshot.
+//! A snapshot is due when the log since the last one is as long as that snapshot. So writing
+//! snapshots costs about as much as writing the log, for a state of any size, and after a restart
+//! the node applies at most about as many bytes of log as it reads from the snapshot.
 
 use std::collections::VecDeque;
 
@@ -11,14 +12,16 @@ use quorate_raft::types::{EntryId, Index};
 
 use crate::config::ReplicaConfig;
 
-/// Decides when to take a snapshot and how far to compact the log. Tracks the recent snapshots and the growth of the log since the newest one.
+/// Decides when to take a snapshot and how far to compact the log. Tracks the recent snapshots and
+/// the growth of the log since the newest one.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotPolicy {
     /// A snapshot is being written. The next one waits for its end.
     in_progress: bool,
     /// No snapshot is taken before this tick, because the last attempt failed.
     not_before: u64,
-    /// Forces a snapshot even if the log has grown little: for example, the newest snapshot is damaged, or a peer needs a newer snapshot.
+    /// Forces a snapshot even if the log has grown little: for example, the newest snapshot is
+    /// damaged, or a peer needs a newer snapshot.
     pub(crate) wanted: bool,
     /// The size of the newest snapshot.
     snapshot_bytes: u64,
@@ -34,7 +37,8 @@ pub(crate) struct SnapshotPolicy {
 impl SnapshotPolicy {
     pub(crate) fn on_dispatched(&mut self, entries: &[Entry]) {
         self.entries += entries.len() as u64;
-        self.dispatched_bytes += entries.iter().map(|entry| entry.encoded_len() as u64).sum::<u64>();
+        self.dispatched_bytes +=
+            entries.iter().map(|entry| entry.encoded_len() as u64).sum::<u64>();
     }
 
     pub(crate) fn is_due(&self, config: &ReplicaConfig, tick: u64) -> bool {
@@ -43,7 +47,8 @@ impl SnapshotPolicy {
         }
         let bytes = self.dispatched_bytes - self.taken_bytes;
         let by_bytes = bytes >= config.min_snapshot_log_bytes.max(self.snapshot_bytes);
-        let by_entries = self.entries >= config.min_snapshot_entries && bytes >= self.snapshot_bytes / 4;
+        let by_entries =
+            self.entries >= config.min_snapshot_entries && bytes >= self.snapshot_bytes / 4;
         self.wanted || by_bytes || by_entries
     }
 
@@ -76,12 +81,14 @@ impl SnapshotPolicy {
         self.not_before = not_before;
     }
 
-    /// The disk is full. Requests a snapshot if there are new entries, so that the log can be compacted further.
+    /// The disk is full. Requests a snapshot if there are new entries, so that the log can be
+    /// compacted further.
     pub(crate) fn on_full(&mut self) {
         self.wanted |= self.entries > 0;
     }
 
-    /// A snapshot of a peer has replaced the state. Restarts the count of entries and bytes for the next snapshot.
+    /// A snapshot of a peer has replaced the state. Restarts the count of entries and bytes for the
+    /// next snapshot.
     pub(crate) fn on_installed(&mut self, last: EntryId) {
         self.taken_bytes = self.dispatched_bytes;
         self.entries = 0;
@@ -91,11 +98,13 @@ impl SnapshotPolicy {
 
     /// Returns the index up to which the log may be compacted.
     ///
-    /// Of the entries between the last two snapshots, the leader keeps those that its slowest peer lacks. So a peer that is a little behind needs no
-    /// snapshot. A follower keeps all entries between the last two snapshots, because it may become the leader.
+    /// Of the entries between the last two snapshots, the leader keeps those that its slowest peer
+    /// lacks. So a peer that is a little behind needs no snapshot. A follower keeps all entries
+    /// between the last two snapshots, because it may become the leader.
     ///
-    /// `pinned` is the oldest snapshot that a peer is fetching. The entries after it are kept too, unless they exceed `max_snapshot_pin_log_bytes`.
-    /// Without these entries, the peer would need another snapshot after each transfer and might never catch up.
+    /// `pinned` is the oldest snapshot that a peer is fetching. The entries after it are kept too,
+    /// unless they exceed `max_snapshot_pin_log_bytes`. Without these entries, the peer would need
+    /// another snapshot after each transfer and might never catch up.
     pub(crate) fn compaction_index(
         &self,
         config: &ReplicaConfig,
@@ -104,15 +113,18 @@ impl SnapshotPolicy {
     ) -> Option<Index> {
         let (newest, _) = self.history.back()?;
         let before = self.history.iter().rev().nth(1).map_or(Index(0), |(last, _)| last.index);
-        let compaction_index = slowest.map_or(before, |slowest| slowest.clamp(before, newest.index));
+        let compaction_index =
+            slowest.map_or(before, |slowest| slowest.clamp(before, newest.index));
         let pinned = pinned.filter(|pinned| {
             let snapshot = self.history.iter().rev().find(|(last, _)| last.index <= *pinned);
-            snapshot
-                .is_some_and(|(_, bytes)| self.dispatched_bytes - bytes <= config.max_snapshot_pin_log_bytes)
+            snapshot.is_some_and(|(_, bytes)| {
+                self.dispatched_bytes - bytes <= config.max_snapshot_pin_log_bytes
+            })
         });
         Some(compaction_index.min(pinned.unwrap_or(compaction_index)))
     }
 }
 
-/// The number of recent snapshots that `SnapshotPolicy` tracks. If a peer fetches an older snapshot, log compaction keeps no entries for that peer.
+/// The number of recent snapshots that `SnapshotPolicy` tracks. If a peer fetches an older
+/// snapshot, log compaction keeps no entries for that peer.
 const MAX_HISTORY_LEN: usize = 64;

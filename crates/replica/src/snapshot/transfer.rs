@@ -1,6 +1,9 @@
 //! Both ends of a snapshot transfer (ADR 14).
 //!
-//! The fetching node requests a window of chunks at a time, so it sets the pace and never receives more than it can store. The serving node keeps the snapshot, and the log after it, while requests keep arriving. It need not be the leader, so a leader change does not interrupt a transfer.
+//! The fetching node requests a window of chunks at a time, so it sets the pace and never receives
+//! more than it can store. The serving node keeps the snapshot, and the log after it, while
+//! requests keep arriving. It need not be the leader, so a leader change does not interrupt a
+//! transfer.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -32,7 +35,8 @@ pub(crate) struct SnapshotFetch {
     received: u64,
     /// Requested chunks that arrived ahead of an earlier one.
     out_of_order: BTreeMap<u64, Bytes>,
-    /// The next chunk to request, at most `snapshot_window_len` past `stored`. A timeout rewinds it to the first missing chunk.
+    /// The next chunk to request, at most `snapshot_window_len` past `stored`. A timeout rewinds it
+    /// to the first missing chunk.
     requested: u64,
     /// When the retry timer was last restarted.
     progress_tick: u64,
@@ -43,7 +47,8 @@ pub(crate) struct SnapshotFetch {
 }
 
 impl SnapshotFetcher {
-    /// Starts fetching an offered snapshot, and returns whether it did. A transfer in progress is never replaced, or frequent snapshots could restart it forever (known bug T26).
+    /// Starts fetching an offered snapshot, and returns whether it did. A transfer in progress is
+    /// never replaced, or frequent snapshots could restart it forever (known bug T26).
     pub(crate) fn on_offer(&mut self, source: NodeId, last: EntryId, tick: u64) -> bool {
         if self.fetch.is_some() || tick < self.not_before {
             return false;
@@ -67,16 +72,20 @@ impl SnapshotFetcher {
     /// Returns the numbers of the snapshot chunks to request now, and marks them as requested.
     pub(crate) fn wanted(&mut self, config: &ReplicaConfig) -> Vec<u64> {
         let Some(fetch) = &mut self.fetch else { return Vec::new() };
-        // Request only chunk 0 until it is stored: the total number of chunks is unknown before that.
-        let through =
-            fetch.known.map_or(1, |(_, chunks)| chunks.min(fetch.stored + config.snapshot_window_len));
-        let wanted =
-            (fetch.requested..through).filter(|chunk| !fetch.out_of_order.contains_key(chunk)).collect();
+        // Request only chunk 0 until it is stored: the total number of chunks is unknown before
+        // that.
+        let through = fetch
+            .known
+            .map_or(1, |(_, chunks)| chunks.min(fetch.stored + config.snapshot_window_len));
+        let wanted = (fetch.requested..through)
+            .filter(|chunk| !fetch.out_of_order.contains_key(chunk))
+            .collect();
         fetch.requested = fetch.requested.max(through);
         wanted
     }
 
-    /// Handles a received snapshot chunk. Returns the consecutive chunks that can be stored now. A chunk that was not requested is dropped.
+    /// Handles a received snapshot chunk. Returns the consecutive chunks that can be stored now. A
+    /// chunk that was not requested is dropped.
     pub(crate) fn on_chunk(
         &mut self,
         from: NodeId,
@@ -106,8 +115,9 @@ impl SnapshotFetcher {
         next
     }
 
-    /// Records that all chunks of snapshot `name` before chunk `next` are on disk; some may be left from an interrupted transfer. Returns the running
-    /// transfer, or `None` if this node is not fetching that snapshot.
+    /// Records that all chunks of snapshot `name` before chunk `next` are on disk; some may be left
+    /// from an interrupted transfer. Returns the running transfer, or `None` if this node is not
+    /// fetching that snapshot.
     pub(crate) fn on_stored(
         &mut self,
         name: SnapshotId,
@@ -116,7 +126,9 @@ impl SnapshotFetcher {
         tick: u64,
     ) -> Option<&mut SnapshotFetch> {
         let is_this = |fetch: &&mut SnapshotFetch| {
-            !fetch.complete && fetch.last == name.last && fetch.known.is_none_or(|(known, _)| known == name)
+            !fetch.complete
+                && fetch.last == name.last
+                && fetch.known.is_none_or(|(known, _)| known == name)
         };
         let fetch = self.fetch.as_mut().filter(is_this)?;
         fetch.known = Some((name, chunks));
@@ -130,13 +142,15 @@ impl SnapshotFetcher {
         Some(fetch)
     }
 
-    /// Ends an unfinished download of the snapshot `last` from node `from`, because that node no longer has the snapshot.
+    /// Ends an unfinished download of the snapshot `last` from node `from`, because that node no
+    /// longer has the snapshot.
     pub(crate) fn on_gone(&mut self, from: NodeId, last: EntryId) {
         self.fetch.take_if(|fetch| fetch.source == from && fetch.last == last && !fetch.complete);
     }
 
-    /// After `snapshot_retry_ticks` without progress, marks the missing snapshot chunks to be requested again. After `MAX_RETRIES` failed retries,
-    /// ends the transfer, so that another node can offer a snapshot. The stored chunks are kept.
+    /// After `snapshot_retry_ticks` without progress, marks the missing snapshot chunks to be
+    /// requested again. After `MAX_RETRIES` failed retries, ends the transfer, so that another node
+    /// can offer a snapshot. The stored chunks are kept.
     pub(crate) fn on_tick(&mut self, config: &ReplicaConfig, tick: u64) {
         let Some(fetch) = &mut self.fetch else { return };
         if fetch.complete || tick < fetch.progress_tick + config.snapshot_retry_ticks {
@@ -158,16 +172,20 @@ impl SnapshotFetcher {
     }
 }
 
-/// The sending side of snapshot transfers. It queues the requests of peers for snapshot chunks, and limits the send rate.
+/// The sending side of snapshot transfers. It queues the requests of peers for snapshot chunks, and
+/// limits the send rate.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotServer {
-    /// The requests of peers for snapshot chunks, oldest first. Invariant: the queue holds at most `max_snapshot_requests_len` requests.
+    /// The requests of peers for snapshot chunks, oldest first. Invariant: the queue holds at most
+    /// `max_snapshot_requests_len` requests.
     requests: VecDeque<ChunkRequest>,
     /// The number of snapshot chunks that are being read from disk.
     reading: usize,
-    /// How many bytes the rate limit allows to be sent now. Negative after a chunk that was larger than the remaining credit.
+    /// How many bytes the rate limit allows to be sent now. Negative after a chunk that was larger
+    /// than the remaining credit.
     credit_bytes: i64,
-    /// For each peer: the snapshot that it is fetching (from any node), and the tick of its last message about that snapshot.
+    /// For each peer: the snapshot that it is fetching (from any node), and the tick of its last
+    /// message about that snapshot.
     pins: BTreeMap<NodeId, (EntryId, u64)>,
 }
 
@@ -180,12 +198,13 @@ pub(crate) struct ChunkRequest {
 }
 
 impl SnapshotServer {
-    /// Queues a peer's request for a snapshot chunk. If too many requests are queued, the request is dropped, and the peer repeats it later.
+    /// Queues a peer's request for a snapshot chunk. If too many requests are queued, the request
+    /// is dropped, and the peer repeats it later.
     pub(crate) fn on_request(&mut self, request: ChunkRequest, config: &ReplicaConfig, tick: u64) {
         self.on_fetching(request.to, request.last, tick);
         let of_peer = self.requests.iter().filter(|other| other.to == request.to).count();
-        let has_capacity =
-            self.requests.len() < config.max_snapshot_requests_len && of_peer < MAX_REQUESTS_PER_PEER;
+        let has_capacity = self.requests.len() < config.max_snapshot_requests_len
+            && of_peer < MAX_REQUESTS_PER_PEER;
         if has_capacity && !self.requests.contains(&request) {
             self.requests.push_back(request);
         }
@@ -196,7 +215,8 @@ impl SnapshotServer {
         self.pins.insert(peer, (last, tick));
     }
 
-    /// Refills the byte credit of the rate limit. Unpins the snapshots that no peer has asked about for `snapshot_pin_ticks`.
+    /// Refills the byte credit of the rate limit. Unpins the snapshots that no peer has asked about
+    /// for `snapshot_pin_ticks`.
     pub(crate) fn on_tick(&mut self, elapsed: u64, config: &ReplicaConfig, tick: u64) {
         let more = config.snapshot_send_bytes_per_tick.saturating_mul(elapsed);
         let more = i64::try_from(more).unwrap_or(i64::MAX);
@@ -206,8 +226,8 @@ impl SnapshotServer {
         self.pins.retain(|_, (_, at)| *at + config.snapshot_pin_ticks > tick);
     }
 
-    /// Takes the oldest request for a snapshot chunk from the queue. Returns `None` if the queue is empty, if the limit on the send rate is reached,
-    /// or if too many disk reads are running.
+    /// Takes the oldest request for a snapshot chunk from the queue. Returns `None` if the queue is
+    /// empty, if the limit on the send rate is reached, or if too many disk reads are running.
     pub(crate) fn next(&mut self) -> Option<ChunkRequest> {
         if self.credit_bytes <= 0 || self.reading >= MAX_READS {
             return None;
@@ -220,10 +240,12 @@ impl SnapshotServer {
     /// Records that a snapshot chunk was read from disk, and charges its `bytes` to the rate limit.
     pub(crate) fn on_read(&mut self, bytes: usize) {
         self.reading = self.reading.checked_sub(1).expect("only requested chunks are read");
-        self.credit_bytes = self.credit_bytes.saturating_sub(i64::try_from(bytes).unwrap_or(i64::MAX));
+        self.credit_bytes =
+            self.credit_bytes.saturating_sub(i64::try_from(bytes).unwrap_or(i64::MAX));
     }
 
-    /// Whether requests for snapshot chunks are waiting because this node has reached its send rate limit.
+    /// Whether requests for snapshot chunks are waiting because this node has reached its send rate
+    /// limit.
     pub(crate) fn waits_for_credit(&self) -> bool {
         !self.requests.is_empty() && self.credit_bytes <= 0
     }
@@ -234,9 +256,11 @@ impl SnapshotServer {
     }
 }
 
-/// A node ends a snapshot download after this many retries without progress. It can then fetch a snapshot from another node.
+/// A node ends a snapshot download after this many retries without progress. It can then fetch a
+/// snapshot from another node.
 const MAX_RETRIES: u64 = 3;
 /// Keeps one peer from filling the shared queue.
 const MAX_REQUESTS_PER_PEER: usize = 32;
-/// The maximum number of snapshot chunks that are read from disk at the same time. Each chunk stays in memory until it is sent.
+/// The maximum number of snapshot chunks that are read from disk at the same time. Each chunk stays
+/// in memory until it is sent.
 const MAX_READS: usize = 4;

@@ -1,4 +1,6 @@
-//! Tracing on the leader: which nodes have persisted a proposal's entry, and when it commits. With a trace context, recording outlives the response, since the slowest node usually acknowledges later.
+//! Tracing on the leader: which nodes have persisted a proposal's entry, and when it commits. With
+//! a trace context, recording outlives the response, since the slowest node usually acknowledges
+//! later.
 
 use quorate_raft::status::Status;
 use quorate_raft::types::{EntryId, NodeId};
@@ -8,17 +10,20 @@ use crate::propose::pending::Stage;
 use crate::replica::Replica;
 use crate::trace::{LeaderTrace, StepKind, Trace};
 
-/// A committed proposal with a trace context. The leader reports it when all nodes have acknowledged its entry.
+/// A committed proposal with a trace context. The leader reports it when all nodes have
+/// acknowledged its entry.
 #[derive(Debug)]
 pub(crate) struct CommittedTrace {
     pub(crate) entry: EntryId,
-    /// The tick at which the leader reports the trace even if some followers have not acknowledged the entry.
+    /// The tick at which the leader reports the trace even if some followers have not acknowledged
+    /// the entry.
     pub(crate) until_tick: u64,
     pub(crate) traced: LeaderTrace,
 }
 
 impl Replica {
-    /// Adds the new acknowledgements and commits to the traces of proposals, and reports the finished traces to the runtime.
+    /// Adds the new acknowledgements and commits to the traces of proposals, and reports the
+    /// finished traces to the runtime.
     pub(crate) fn update_traces(&mut self) {
         if self.traced.is_empty() && self.committed_traces.is_empty() {
             return;
@@ -59,13 +64,18 @@ impl Replica {
     }
 }
 
-/// Adds steps to `trace`: one for each node that has persisted `entry`, and one if `entry` is committed.
+/// Adds steps to `trace`: one for each node that has persisted `entry`, and one if `entry` is
+/// committed.
 fn add_progress(trace: &mut Trace, entry: EntryId, status: &Status, now_us: u64) {
     let mut acknowledged = |by: NodeId| trace.add_once(now_us, StepKind::Acknowledged { by });
     if status.persisted >= entry.index {
         acknowledged(status.node);
     }
-    status.peers.iter().filter(|peer| peer.matched >= entry.index).for_each(|peer| acknowledged(peer.node));
+    status
+        .peers
+        .iter()
+        .filter(|peer| peer.matched >= entry.index)
+        .for_each(|peer| acknowledged(peer.node));
     if status.commit >= entry.index {
         trace.add_once(now_us, StepKind::Committed);
     }

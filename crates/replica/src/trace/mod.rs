@@ -27,7 +27,11 @@ impl Trace {
 
     /// Records a step at monotonic time `now_us`.
     pub fn add(&mut self, now_us: u64, kind: StepKind) {
-        self.steps.push(Step { node: self.node, at_us: now_us.saturating_sub(self.started_us), kind });
+        self.steps.push(Step {
+            node: self.node,
+            at_us: now_us.saturating_sub(self.started_us),
+            kind,
+        });
     }
 
     /// Records a step, unless the trace already has it.
@@ -44,19 +48,22 @@ impl Trace {
     }
 }
 
-/// The leader's trace of a proposal with a W3C trace context. It continues after the response, until all peers have stored the entry or a timeout expires.
+/// The leader's trace of a proposal with a W3C trace context. It continues after the response,
+/// until all peers have stored the entry or a timeout expires.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaderTrace {
     /// The W3C trace context (`traceparent`).
     pub traceparent: String,
     /// The W3C baggage.
     pub baggage: Option<String>,
-    /// The progress of the proposal, as the leader recorded it: steps such as "appended" and "committed".
+    /// The progress of the proposal, as the leader recorded it: steps such as "appended" and
+    /// "committed".
     pub trace: Trace,
 }
 
 impl LeaderTrace {
-    /// Combines `trace` with the trace context of the encoded `command`. `None` if the command has no trace context.
+    /// Combines `trace` with the trace context of the encoded `command`. `None` if the command has
+    /// no trace context.
     pub(crate) fn of(trace: &Trace, command: &bytes::Bytes) -> Option<LeaderTrace> {
         let envelope = CommandEnvelope::decode(command).ok()?;
         let (traceparent, baggage) = (envelope.trace?, envelope.baggage);

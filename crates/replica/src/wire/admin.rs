@@ -114,7 +114,9 @@ impl Wire for AdminRequest {
     fn take(from: &mut Reader) -> Result<AdminRequest, DecodeError> {
         let RequestProto { action, max_level } = decode(from.take()?)?;
         let change = match action.ok_or_else(|| DecodeError::new("unknown admin request"))? {
-            ActionProto::Transfer(to) => return Ok(AdminRequest::Transfer { to: optional_node_id(to)? }),
+            ActionProto::Transfer(to) => {
+                return Ok(AdminRequest::Transfer { to: optional_node_id(to)? });
+            }
             ActionProto::Add(AddProto { node, address, voter, replaces }) => Change::Add {
                 node: optional_node_id(node)?,
                 address,
@@ -158,7 +160,9 @@ impl Wire for AdminResult {
                 return Err(DecodeError::new(format!("unknown admin result code {}", proto.code)));
             }
             ResultCode::Ok => return Ok(Ok(optional_node)),
-            ResultCode::NoLeader => return Ok(Err(ClusterError::NoLeader { leader: optional_node })),
+            ResultCode::NoLeader => {
+                return Ok(Err(ClusterError::NoLeader { leader: optional_node }));
+            }
             ResultCode::Removed => return Ok(Err(ClusterError::Removed)),
             ResultCode::Overloaded => return Ok(Err(ClusterError::Overloaded)),
             ResultCode::TimedOut => return Ok(Err(ClusterError::TimedOut)),
@@ -168,7 +172,9 @@ impl Wire for AdminResult {
             ResultCode::LeaderNotReady => AdminRefusal::LeaderNotReady,
             ResultCode::ChangeInProgress => AdminRefusal::ChangeInProgress,
             ResultCode::InvalidId => AdminRefusal::InvalidId,
-            ResultCode::IdUsed => AdminRefusal::IdUsed { node: node()?, next: node_id(proto.next_id)? },
+            ResultCode::IdUsed => {
+                AdminRefusal::IdUsed { node: node()?, next: node_id(proto.next_id)? }
+            }
             ResultCode::AlreadyMember => AdminRefusal::AlreadyMember(node()?),
             ResultCode::AddressUsed => AdminRefusal::AddressUsed { by: node()? },
             ResultCode::InvalidAddress => AdminRefusal::InvalidAddress,
@@ -178,9 +184,10 @@ impl Wire for AdminResult {
             ResultCode::NoQuorum => AdminRefusal::NoQuorum {
                 silent: proto.silent.into_iter().map(node_id).collect::<Result<_, _>>()?,
             },
-            ResultCode::LevelTooLow => {
-                AdminRefusal::LevelTooLow { level: level(proto.level)?, max_level: level(proto.max_level)? }
-            }
+            ResultCode::LevelTooLow => AdminRefusal::LevelTooLow {
+                level: level(proto.level)?,
+                max_level: level(proto.max_level)?,
+            },
             ResultCode::NotVoter => AdminRefusal::NotVoter(node()?),
             ResultCode::TransferInProgress => AdminRefusal::TransferInProgress { to: node()? },
             ResultCode::NoSuccessor => AdminRefusal::NoSuccessor,

@@ -40,7 +40,11 @@ pub fn decode(kind: u8, body: Bytes) -> Result<PeerMessage, DecodeError> {
         6 => PeerMessage::StatusRequest { ticket: from.take()? },
         7 => PeerMessage::StatusResponse { ticket: from.take()?, status: from.rest() },
         8 => PeerMessage::SnapshotChunkRequest { last: from.take()?, chunk: from.take()? },
-        9 => PeerMessage::SnapshotChunk { name: from.take()?, chunk: from.take()?, bytes: from.rest() },
+        9 => PeerMessage::SnapshotChunk {
+            name: from.take()?,
+            chunk: from.take()?,
+            bytes: from.rest(),
+        },
         10 => PeerMessage::SnapshotGone { last: from.take()? },
         11 => PeerMessage::SnapshotFetching { last: from.take()? },
         12 => PeerMessage::StateChecksums { checksums: from.take()? },
@@ -59,16 +63,23 @@ impl PeerMessage {
                 out
             }
             PeerMessage::Forward { proposals } => {
-                let bytes = proposals.iter().map(|(_, command, _)| command.len() + FORWARD_OVERHEAD_BYTES);
+                let bytes =
+                    proposals.iter().map(|(_, command, _)| command.len() + FORWARD_OVERHEAD_BYTES);
                 out.0.reserve(bytes.sum());
                 out.variant(2).put(proposals)
             }
             PeerMessage::ForwardResponses { responses } => out.variant(3).put(responses),
             PeerMessage::ForwardRead { ticket } => out.variant(4).put(ticket),
-            PeerMessage::AdminRequest { ticket, request } => out.variant(5).put(ticket).put(request),
+            PeerMessage::AdminRequest { ticket, request } => {
+                out.variant(5).put(ticket).put(request)
+            }
             PeerMessage::StatusRequest { ticket } => out.variant(6).put(ticket),
-            PeerMessage::StatusResponse { ticket, status } => out.variant(7).put(ticket).rest(status),
-            PeerMessage::SnapshotChunkRequest { last, chunk } => out.variant(8).put(last).put(chunk),
+            PeerMessage::StatusResponse { ticket, status } => {
+                out.variant(7).put(ticket).rest(status)
+            }
+            PeerMessage::SnapshotChunkRequest { last, chunk } => {
+                out.variant(8).put(last).put(chunk)
+            }
             PeerMessage::SnapshotChunk { name, chunk, bytes } => {
                 out.variant(9).put(name).put(chunk).rest(bytes)
             }
@@ -81,7 +92,8 @@ impl PeerMessage {
 }
 
 impl ProposeError {
-    /// The error's number on the wire and in the state hash. Numbers never change and are never reused.
+    /// The error's number on the wire and in the state hash. Numbers never change and are never
+    /// reused.
     pub(crate) fn number(&self) -> u8 {
         let mut out = Writer(BytesMut::new());
         self.put(&mut out);

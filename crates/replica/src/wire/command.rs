@@ -7,9 +7,10 @@
 //! |  u8    |  u8    |        u8   u16 LE         |     |  u8    |                        |
 //! +--------+--------+----------------------------+- - -+--------+------------------------+
 //! ```
-//! All fields are optional. Tags are in ascending order. A binary skips fields with an unknown tag, so a newer release can add fields that an older release
-//! may ignore. A field that an older release must not ignore needs a new version: then every node of the older release rejects the command. The
-//! body is the last part. After decoding, it shares the memory of the received bytes.
+//! All fields are optional. Tags are in ascending order. A binary skips fields with an unknown tag,
+//! so a newer release can add fields that an older release may ignore. A field that an older
+//! release must not ignore needs a new version: then every node of the older release rejects the
+//! command. The body is the last part. After decoding, it shares the memory of the received bytes.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -17,25 +18,32 @@ use crate::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use crate::state_machine::DecodeError;
 
 impl CommandEnvelope {
-    /// Checks the limits of all fields but the body. The limit for the body is `ReplicaConfig::max_command_bytes`.
+    /// Checks the limits of all fields but the body. The limit for the body is
+    /// `ReplicaConfig::max_command_bytes`.
     ///
     /// # Errors
-    /// If a field is longer than its limit, or a request key is empty. Such a command is never sent or logged.
+    /// If a field is longer than its limit, or a request key is empty. Such a command is never sent
+    /// or logged.
     pub fn check(&self) -> Result<(), DecodeError> {
         let len = |text: &Option<String>| text.as_ref().map_or(0, String::len);
-        let key = if let Some(RequestId::Key(key)) = &self.request_id { Some(key.len()) } else { None };
+        let key =
+            if let Some(RequestId::Key(key)) = &self.request_id { Some(key.len()) } else { None };
         if key == Some(0) {
             return Err(DecodeError::new("empty request key"));
         }
         let fields = [
             ("request key", key.unwrap_or(0), MAX_KEY_BYTES),
             ("actor", len(&self.actor), MAX_ACTOR_BYTES),
-            ("trace context with its baggage", len(&self.trace) + len(&self.baggage), MAX_TRACE_BYTES),
+            (
+                "trace context with its baggage",
+                len(&self.trace) + len(&self.baggage),
+                MAX_TRACE_BYTES,
+            ),
         ];
         match fields.iter().find(|(_, bytes, max_bytes)| bytes > max_bytes) {
-            Some((what, bytes, max_bytes)) => {
-                Err(DecodeError::new(format!("the {what} is {bytes} bytes, the limit is {max_bytes}")))
-            }
+            Some((what, bytes, max_bytes)) => Err(DecodeError::new(format!(
+                "the {what} is {bytes} bytes, the limit is {max_bytes}"
+            ))),
             None => Ok(()),
         }
     }
@@ -48,7 +56,8 @@ impl CommandEnvelope {
         self.encode_in(&mut BytesMut::new())
     }
 
-    /// Encodes the envelope into the free capacity of the empty buffer `out`. The result shares that memory, and `out` is empty again.
+    /// Encodes the envelope into the free capacity of the empty buffer `out`. The result shares
+    /// that memory, and `out` is empty again.
     pub(crate) fn encode_in(&self, out: &mut BytesMut) -> Result<Bytes, DecodeError> {
         self.check()?;
         let texts = [&self.actor, &self.trace, &self.baggage].into_iter().flatten();
@@ -113,8 +122,8 @@ impl CommandEnvelope {
             }
             tag_before = tag;
             let field = after.split_first_chunk();
-            let field =
-                field.and_then(|(len, after)| after.split_at_checked(u16::from_le_bytes(*len).into()));
+            let field = field
+                .and_then(|(len, after)| after.split_at_checked(u16::from_le_bytes(*len).into()));
             let value;
             (value, rest) = field.ok_or_else(|| DecodeError::new("truncated field"))?;
             envelope.take_field(tag, value)?;
@@ -137,7 +146,9 @@ impl CommandEnvelope {
                 let session = u128::from(high) << 64 | u128::from(low);
                 self.request_id = Some(RequestId::Session { session, sequence, acknowledged });
             }
-            TAG_KEY if self.request_id.is_some() => return Err(DecodeError::new("two request ids")),
+            TAG_KEY if self.request_id.is_some() => {
+                return Err(DecodeError::new("two request ids"));
+            }
             TAG_KEY => self.request_id = Some(RequestId::Key(Bytes::copy_from_slice(value))),
             TAG_ACTOR => self.actor = text()?,
             TAG_TRACE => self.trace = text()?,
@@ -150,7 +161,8 @@ impl CommandEnvelope {
             }
             TAG_PRINCIPAL => {
                 let value = value.try_into();
-                let value = value.map_err(|_| DecodeError::new("the principal field must be 8 bytes"))?;
+                let value =
+                    value.map_err(|_| DecodeError::new("the principal field must be 8 bytes"))?;
                 self.principal = PrincipalId(u64::from_le_bytes(value));
             }
             _ => {}
@@ -186,11 +198,13 @@ const TAG_PRINCIPAL: u8 = 8;
 const SESSION_BYTES: usize = 32;
 /// The longest request key, in bytes.
 pub const MAX_KEY_BYTES: usize = 64;
-/// The maximum length of the envelope's `actor` field (the name of the proposal's sender), in bytes.
+/// The maximum length of the envelope's `actor` field (the name of the proposal's sender), in
+/// bytes.
 pub const MAX_ACTOR_BYTES: usize = 256;
 /// The longest trace context with its baggage, in bytes.
 pub const MAX_TRACE_BYTES: usize = 1024;
 /// The most bytes that an envelope adds to its body.
 pub const MAX_ENVELOPE_BYTES: usize = MAX_FIXED_BYTES + MAX_ACTOR_BYTES + MAX_TRACE_BYTES;
-/// The most bytes that an envelope adds to its body, not counting the texts of actor, trace context and baggage.
+/// The most bytes that an envelope adds to its body, not counting the texts of actor, trace context
+/// and baggage.
 const MAX_FIXED_BYTES: usize = 2 + 8 * 3 + 2 * 8 + SESSION_BYTES + MAX_KEY_BYTES + 1;

@@ -1,4 +1,5 @@
-//! The fixed-layout encoding. Numbers are little-endian `u64`s. Strings, lists and byte strings have a length prefix; options and enums start with a one-byte tag.
+//! The fixed-layout encoding. Numbers are little-endian `u64`s. Strings, lists and byte strings
+//! have a length prefix; options and enums start with a one-byte tag.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
@@ -56,8 +57,9 @@ impl Reader {
     }
 }
 
-/// Implements [`Wire`] from one table, so that the encoder and the decoder cannot disagree (ADR 35). Fields are encoded in the order of the
-/// table. The compiler rejects a table that lacks a field or a variant.
+/// Implements [`Wire`] from one table, so that the encoder and the decoder cannot disagree (ADR
+/// 35). Fields are encoded in the order of the table. The compiler rejects a table that lacks a
+/// field or a variant.
 macro_rules! wire {
     (enum $type:ident { $($number:literal => $variant:ident $({ $($field:ident),* })? $(($value:ident))?,)* }) => {
         impl Wire for $type {
@@ -150,7 +152,8 @@ impl Wire for String {
     }
 
     fn take(from: &mut Reader) -> Result<String, DecodeError> {
-        String::from_utf8(from.take::<Bytes>()?.into()).map_err(|_| DecodeError::new("invalid UTF-8"))
+        String::from_utf8(from.take::<Bytes>()?.into())
+            .map_err(|_| DecodeError::new("invalid UTF-8"))
     }
 }
 
@@ -183,7 +186,8 @@ impl<T: Wire> Wire for Vec<T> {
 
     fn take(from: &mut Reader) -> Result<Vec<T>, DecodeError> {
         let len: usize = from.take()?;
-        // Do not trust `len` for the allocation. An encoded item takes at least eight bytes, so the remaining bytes bound the number of items.
+        // Do not trust `len` for the allocation. An encoded item takes at least eight bytes, so the
+        // remaining bytes bound the number of items.
         let mut items = Vec::with_capacity(len.min(from.0.len() / 8));
         for _ in 0..len {
             items.push(from.take()?);

@@ -15,9 +15,11 @@ use crate::input::Ticket;
 pub enum PeerMessage {
     /// A Raft message.
     Raft(Envelope),
-    /// To the leader: append these commands. Each has a request id, so it is harmless to send one twice.
+    /// To the leader: append these commands. Each has a request id, so it is harmless to send one
+    /// twice.
     Forward {
-        /// For each proposal: the sender's ticket, the encoded command envelope, and whether the caller wants a trace of the proposal's steps.
+        /// For each proposal: the sender's ticket, the encoded command envelope, and whether the
+        /// caller wants a trace of the proposal's steps.
         proposals: Vec<(Ticket, Bytes, bool)>,
     },
     /// From the leader: responses to forwarded proposals, reads and admin requests.
@@ -63,7 +65,8 @@ pub enum PeerMessage {
         /// The last entry of the snapshot.
         last: EntryId,
     },
-    /// To the leader: the sender fetches this snapshot from another node, and the leader should keep the log entries after the snapshot.
+    /// To the leader: the sender fetches this snapshot from another node, and the leader should
+    /// keep the log entries after the snapshot.
     SnapshotFetching {
         /// The last entry of the snapshot.
         last: EntryId,
@@ -73,7 +76,8 @@ pub enum PeerMessage {
         /// Sorted by index.
         checksums: Vec<StateChecksum>,
     },
-    /// Tells a newly connected peer the addresses of all members. The runtime processes this message; the replica ignores it.
+    /// Tells a newly connected peer the addresses of all members. The runtime processes this
+    /// message; the replica ignores it.
     MemberAddresses {
         /// The members with their addresses.
         members: Vec<(NodeId, String)>,
@@ -108,12 +112,14 @@ pub enum ForwardResponse {
     ReadIndex {
         /// The index that the read must see.
         index: Index,
-        /// The timestamp that the leader would give to a new entry now, in milliseconds since the Unix epoch.
+        /// The timestamp that the leader would give to a new entry now, in milliseconds since the
+        /// Unix epoch.
         time_ms: u64,
     },
     /// The result of an admin request.
     Admin(AdminResult),
-    /// The node is not the leader, or lost leadership after appending the proposal. Retry at the next leader with the same request id.
+    /// The node is not the leader, or lost leadership after appending the proposal. Retry at the
+    /// next leader with the same request id.
     NotLeader,
     /// The leader is overloaded, so the request was not accepted.
     Overloaded,

@@ -1,4 +1,5 @@
-//! Validates messages from peers (ADR 23). The replica drops an invalid message, and the runtime closes the connection it came on. `quorate_raft` validates Raft's own messages.
+//! Validates messages from peers (ADR 23). The replica drops an invalid message, and the runtime
+//! closes the connection it came on. `quorate_raft` validates Raft's own messages.
 
 use quorate_raft::types::NodeId;
 
@@ -10,7 +11,11 @@ use crate::wire::PeerMessage;
 
 impl Replica {
     /// Returns why no correct peer would send this message, or `None` if it is valid.
-    pub(crate) fn validate_message(&self, from: NodeId, message: &PeerMessage) -> Option<&'static str> {
+    pub(crate) fn validate_message(
+        &self,
+        from: NodeId,
+        message: &PeerMessage,
+    ) -> Option<&'static str> {
         match message {
             PeerMessage::Raft(envelope) => {
                 let fits = envelope.from == from && envelope.to == self.raft.node();
@@ -20,7 +25,8 @@ impl Replica {
                 let is_valid = |envelope: CommandEnvelope| {
                     envelope.request_id.is_some() && envelope.check_caller().is_ok()
                 };
-                let mut commands = proposals.iter().map(|(_, command, _)| CommandEnvelope::decode(command));
+                let mut commands =
+                    proposals.iter().map(|(_, command, _)| CommandEnvelope::decode(command));
                 let all = commands.all(|envelope| envelope.is_ok_and(is_valid));
                 (!all).then_some("a forwarded command is invalid or not allowed for callers")
             }
@@ -49,7 +55,9 @@ impl CommandEnvelope {
         match self.kind {
             CommandKind::RaiseLevel => invalid("only leaders may raise the feature level"),
             CommandKind::Wake => invalid("only leaders may wake the state machine"),
-            CommandKind::OpenSession if !opens => invalid("a session is opened with its id and sequence 0"),
+            CommandKind::OpenSession if !opens => {
+                invalid("a session is opened with its id and sequence 0")
+            }
             CommandKind::OpenSession | CommandKind::User => Ok(()),
         }
     }

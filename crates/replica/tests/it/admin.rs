@@ -8,14 +8,17 @@ use quorate_replica::admin::{AdminRequest, AdminResult, ClusterError};
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::wire::{ForwardResponse, PeerMessage};
 
-use crate::support::single_node::{ME, PEER, SingleNode, heartbeat, heartbeat_response, raft, respond};
+use crate::support::single_node::{
+    ME, PEER, SingleNode, heartbeat, heartbeat_response, raft, respond,
+};
 
 fn ask(ticket: u64, to: Option<u64>) -> Input {
     let request = AdminRequest::Transfer { to: to.map(NodeId::new) };
     Input::Admin { ticket: Ticket(ticket), request }
 }
 
-/// Drains the sent messages, and returns the receiver and the ticket of each `AdminRequest` among them.
+/// Drains the sent messages, and returns the receiver and the ticket of each `AdminRequest` among
+/// them.
 fn requests(driver: &mut SingleNode) -> Vec<(NodeId, Ticket)> {
     let mut found = Vec::new();
     for (to, message) in std::mem::take(&mut driver.sent) {
@@ -30,7 +33,8 @@ fn reply(from: NodeId, ticket: Ticket, result: AdminResult) -> Input {
     respond(from, ticket, ForwardResponse::Admin(result))
 }
 
-/// Returns node 1 as the leader of a three-node cluster in term 1. Node 2 has acknowledged all of the leader's entries.
+/// Returns node 1 as the leader of a three-node cluster in term 1. Node 2 has acknowledged all of
+/// the leader's entries.
 fn leader_of_three() -> SingleNode {
     let mut driver = SingleNode::new(3, |config| config.proposal_timeout_ticks = 2_000);
     driver.turn(vec![Input::Campaign]);
@@ -65,8 +69,9 @@ fn a_request_rejected_by_a_former_leader_goes_to_the_next_one() {
     assert_eq!(again, [(NodeId::new(3), sent[0].1)]);
 }
 
-/// An admin request without a response is not sent again, because the leader might carry it out twice. It times out with an unknown outcome. A request that
-/// was never sent fails with `NoLeader`.
+/// An admin request without a response is not sent again, because the leader might carry it out
+/// twice. It times out with an unknown outcome. A request that was never sent fails with
+/// `NoLeader`.
 #[test]
 fn a_timeout_has_an_unknown_outcome_only_if_the_request_was_sent() {
     let mut driver = SingleNode::follower(|_| {});
@@ -82,8 +87,9 @@ fn a_timeout_has_an_unknown_outcome_only_if_the_request_was_sent() {
     assert_eq!(alone.admin_responses, [(Ticket(1), Err(ClusterError::NoLeader { leader: None }))]);
 }
 
-/// A node may know its leader before the connection to the leader is open. If a request could not be sent for that reason, the node sends it later.
-/// After the request has been sent, the node does not repeat it.
+/// A node may know its leader before the connection to the leader is open. If a request could not
+/// be sent for that reason, the node sends it later. After the request has been sent, the node does
+/// not repeat it.
 #[test]
 fn an_unsent_request_is_retried() {
     let mut driver = SingleNode::follower(|_| {});
@@ -109,14 +115,18 @@ fn a_request_that_times_out_unsent_was_not_applied() {
     driver.turn(vec![ask(1, None)]);
     let mut ticks = 0;
     while driver.admin_responses.is_empty() {
-        let unsent = requests(&mut driver).into_iter().map(|(_, ticket)| Input::AdminUnsent { ticket });
+        let unsent =
+            requests(&mut driver).into_iter().map(|(_, ticket)| Input::AdminUnsent { ticket });
         let unsent = unsent.collect();
         driver.turn(unsent);
         driver.tick(1);
         ticks += 1;
         assert!(ticks <= 1_000, "it is given up");
     }
-    assert_eq!(driver.admin_responses, [(Ticket(1), Err(ClusterError::NoLeader { leader: Some(PEER) }))]);
+    assert_eq!(
+        driver.admin_responses,
+        [(Ticket(1), Err(ClusterError::NoLeader { leader: Some(PEER) }))]
+    );
 }
 
 #[test]
@@ -155,8 +165,8 @@ fn a_refusal_carries_the_leaders_reason() {
     assert_eq!(driver.admin_responses.last(), Some(&(Ticket(3), given_up)));
 }
 
-/// A peer forwards a request for a leadership transfer, and gets the response. A follower responds that it is not the leader. A leader responds with the
-/// result of the request.
+/// A peer forwards a request for a leadership transfer, and gets the response. A follower responds
+/// that it is not the leader. A leader responds with the result of the request.
 #[test]
 fn the_leader_responds_to_a_forwarded_request() {
     let from = NodeId::new(3);
@@ -180,7 +190,8 @@ fn pending_admin_requests_are_bounded() {
     assert_eq!(driver.admin_responses, [(Ticket(65), Err(ClusterError::Overloaded))]);
 }
 
-/// A change of the members at the leader: it waits until the leader can start it, and completes when it is committed.
+/// A change of the members at the leader: it waits until the leader can start it, and completes
+/// when it is committed.
 #[test]
 fn a_membership_change_completes_when_it_commits() {
     let mut driver = SingleNode::leader(|_| {});
@@ -194,14 +205,22 @@ fn a_membership_change_completes_when_it_commits() {
     assert_eq!(driver.admin_responses.last(), Some(&(Ticket(2), Err(refused))));
 }
 
-/// A membership change waits while an earlier change is in progress. If it is still waiting at its timeout, it is refused.
+/// A membership change waits while an earlier change is in progress. If it is still waiting at its
+/// timeout, it is refused.
 #[test]
 fn a_membership_change_waits_for_the_previous_one() {
     let mut driver = leader_of_three();
     for ticket in 1..=2 {
-        let change =
-            Change::Add { node: None, address: format!("n{ticket}:1"), voter: false, replaces: None };
-        driver.turn(vec![Input::Admin { ticket: Ticket(ticket), request: AdminRequest::Change(change) }]);
+        let change = Change::Add {
+            node: None,
+            address: format!("n{ticket}:1"),
+            voter: false,
+            replaces: None,
+        };
+        driver.turn(vec![Input::Admin {
+            ticket: Ticket(ticket),
+            request: AdminRequest::Change(change),
+        }]);
     }
     driver.turn(vec![raft(PEER, 1, Message::AppendResponse { matched: Index(3) })]);
     assert_eq!(driver.admin_responses, [(Ticket(1), Ok(Some(NodeId::new(4))))]);
@@ -210,9 +229,16 @@ fn a_membership_change_waits_for_the_previous_one() {
     let second = (Ticket(2), Ok(Some(NodeId::new(5))));
     assert_eq!(driver.admin_responses.last(), Some(&second));
     for ticket in 3..=4 {
-        let change =
-            Change::Add { node: None, address: format!("n{ticket}:1"), voter: false, replaces: None };
-        driver.turn(vec![Input::Admin { ticket: Ticket(ticket), request: AdminRequest::Change(change) }]);
+        let change = Change::Add {
+            node: None,
+            address: format!("n{ticket}:1"),
+            voter: false,
+            replaces: None,
+        };
+        driver.turn(vec![Input::Admin {
+            ticket: Ticket(ticket),
+            request: AdminRequest::Change(change),
+        }]);
     }
     for _ in 0..20 {
         driver.turn(vec![raft(PEER, 1, heartbeat_response(1, 0))]);
@@ -236,12 +262,14 @@ fn a_membership_change_has_an_unknown_outcome_if_leadership_is_lost() {
     assert_eq!(driver.admin_responses, [(Ticket(1), Err(ClusterError::TimedOut))]);
 }
 
-/// A node that does not understand the feature level would stop as soon as it has caught up. The leader refuses it before it becomes a member.
+/// A node that does not understand the feature level would stop as soon as it has caught up. The
+/// leader refuses it before it becomes a member.
 #[test]
 fn the_leader_rejects_a_joining_node_with_a_low_feature_level() {
     let mut driver = SingleNode::leader(|_| {});
     let join = |ticket, max_level| {
-        let change = Change::Add { node: None, address: "n2:1".into(), voter: false, replaces: None };
+        let change =
+            Change::Add { node: None, address: "n2:1".into(), voter: false, replaces: None };
         Input::Admin { ticket: Ticket(ticket), request: AdminRequest::Join { change, max_level } }
     };
     let level = driver.replica.status().level;

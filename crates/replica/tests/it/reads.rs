@@ -23,7 +23,8 @@ fn a_read_waits_until_its_index_is_dispatched_to_the_applier() {
     assert_eq!(driver.reads, [(Ticket(9), Ok(through))]);
 }
 
-/// Reads get the current time even if no entry is appended. An application needs this to see that a deadline in its state has passed.
+/// Reads get the current time even if no entry is appended. An application needs this to see that a
+/// deadline in its state has passed.
 #[test]
 fn the_time_of_a_read_passes_while_the_log_is_idle() {
     let mut driver = SingleNode::leader(|_| {});
@@ -36,7 +37,8 @@ fn the_time_of_a_read_passes_while_the_log_is_idle() {
     assert_eq!(driver.batches.len(), 0, "nothing was appended");
 }
 
-/// A follower ignores a read index for an outdated read request, or that comes from a node that it did not ask. Known bug R40.
+/// A follower ignores a read index for an outdated read request, or that comes from a node that it
+/// did not ask. Known bug R40.
 #[test]
 fn only_the_response_to_a_pending_request_serves_a_read() {
     let mut driver = SingleNode::follower(|_| {});
@@ -53,7 +55,8 @@ fn only_the_response_to_a_pending_request_serves_a_read() {
     driver.turn(vec![Input::Read { ticket: Ticket(1) }, Input::Read { ticket: Ticket(2) }]);
     let (to, first) = question(&mut driver);
     assert_eq!(to, PEER);
-    // After a restart, request numbers begin at a different value, so they never match those of earlier read requests.
+    // After a restart, request numbers begin at a different value, so they never match those of
+    // earlier read requests.
     let mut restarted = SingleNode::follower(|config| config.session = u128::from(u64::MAX) << 3);
     restarted.turn(vec![Input::Read { ticket: Ticket(1) }]);
     assert_ne!(question(&mut restarted).1, first);
@@ -68,13 +71,18 @@ fn only_the_response_to_a_pending_request_serves_a_read() {
     assert_eq!(driver.reads, [(Ticket(1), Ok(Index(0))), (Ticket(2), Ok(Index(0)))]);
 }
 
-/// After a transfer, the old leader refuses read requests. The new leader is asked as soon as it is known, without a pause.
+/// After a transfer, the old leader refuses read requests. The new leader is asked as soon as it is
+/// known, without a pause.
 #[test]
 fn a_read_that_an_old_leader_refused_goes_to_the_next_one_at_once() {
     let mut driver = SingleNode::follower(|_| {});
     let questions = |driver: &mut SingleNode| -> Vec<(NodeId, Ticket)> {
         let question = |(to, message)| {
-            if let PeerMessage::ForwardRead { ticket } = message { Some((to, ticket)) } else { None }
+            if let PeerMessage::ForwardRead { ticket } = message {
+                Some((to, ticket))
+            } else {
+                None
+            }
         };
         driver.sent.drain(..).filter_map(question).collect()
     };

@@ -1,5 +1,5 @@
-//! The tables of sessions and keys, tested through the applier: requests are applied once, the tables are bounded, and they depend on the log
-//! alone.
+//! The tables of sessions and keys, tested through the applier: requests are applied once, the
+//! tables are bounded, and they depend on the log alone.
 
 use bytes::Bytes;
 use quorate_raft::entry::{Entry, Membership, Payload};
@@ -25,7 +25,8 @@ pub(crate) struct Script {
 #[derive(Clone, Debug)]
 pub(crate) enum CallKind {
     Open(u128),
-    /// Adds an amount to the state machine's sum, as a request in a session. Fields: session, sequence, acknowledged sequence, amount.
+    /// Adds an amount to the state machine's sum, as a request in a session. Fields: session,
+    /// sequence, acknowledged sequence, amount.
     Add(u128, u64, u64, u64),
     /// Adds an amount to the state machine's sum, as a request with a key. Fields: key, amount.
     Key(&'static str, u64),
@@ -39,7 +40,10 @@ use CallKind::{Add, Again, Bad, Key, Open};
 
 impl Script {
     pub(crate) fn new(limits: SessionLimits) -> Script {
-        Script { applier: Applier::new(Tally::default(), Level::FIRST, limits), principal: PrincipalId(0) }
+        Script {
+            applier: Applier::new(Tally::default(), Level::FIRST, limits),
+            principal: PrincipalId(0),
+        }
     }
 
     fn by(&mut self, principal: u64) -> &mut Script {
@@ -51,8 +55,12 @@ impl Script {
     fn restart(&mut self, limits: &SessionLimits) {
         let (index, at_ms) = (self.applier.applied().index.next(), self.applier.read_time_ms(0));
         let members = Entry::bootstrap(Membership::from_voters([NodeId::new(1)]));
-        let entry =
-            Entry { id: EntryId { term: Term(1), index }, timestamp_ms: at_ms, uptime_ms: at_ms, ..members };
+        let entry = Entry {
+            id: EntryId { term: Term(1), index },
+            timestamp_ms: at_ms,
+            uptime_ms: at_ms,
+            ..members
+        };
         self.applier.apply(ApplyBatch { entries: vec![entry], waiters: vec![] });
         let ((meta, write), mut written) = (self.applier.snapshot(Term(1)), Vec::new());
         write(&mut written).unwrap();
@@ -65,7 +73,9 @@ impl Script {
     /// Sends `count` requests with new keys. Returns how many were applied.
     fn flood(&mut self, at_ms: u64, count: u64) -> usize {
         let first = self.applier.applied().index.0;
-        (first..first + count).filter(|key| self.ask(at_ms, &Key(key.to_string().leak(), 0)).is_ok()).count()
+        (first..first + count)
+            .filter(|key| self.ask(at_ms, &Key(key.to_string().leak(), 0)).is_ok())
+            .count()
     }
 
     /// Applies one command whose entry has `at_ms` as both its uptime and its timestamp.
@@ -74,11 +84,20 @@ impl Script {
     }
 
     /// Applies one command at uptime `uptime_ms`, when the wall clock shows `timestamp_ms`.
-    pub(crate) fn ask_by(&mut self, timestamp_ms: u64, uptime_ms: u64, ask: &CallKind) -> ProposeResult {
+    pub(crate) fn ask_by(
+        &mut self,
+        timestamp_ms: u64,
+        uptime_ms: u64,
+        ask: &CallKind,
+    ) -> ProposeResult {
         let command = match ask {
             Open(session) => CommandEnvelope {
                 kind: CommandKind::OpenSession,
-                request_id: Some(RequestId::Session { session: *session, sequence: 0, acknowledged: 0 }),
+                request_id: Some(RequestId::Session {
+                    session: *session,
+                    sequence: 0,
+                    acknowledged: 0,
+                }),
                 ..CommandEnvelope::default()
             },
             Add(session, sequence, acknowledged, amount) => {
@@ -90,7 +109,9 @@ impl Script {
                 envelope(Some(id), *amount)
             }
             Key(key, amount) => keyed(key, *amount),
-            Again(key, amount, age_ms) => CommandEnvelope { age_ms: *age_ms, ..keyed(key, *amount) },
+            Again(key, amount, age_ms) => {
+                CommandEnvelope { age_ms: *age_ms, ..keyed(key, *amount) }
+            }
             Bad(session, sequence) => CommandEnvelope {
                 request_id: Some(RequestId::Session {
                     session: *session,
@@ -116,7 +137,8 @@ impl Script {
         applied.responses.remove(0).outcome
     }
 
-    /// Runs `script`, whose steps are (time, command, expected response). At the end, the applied amounts must add up to `sum`.
+    /// Runs `script`, whose steps are (time, command, expected response). At the end, the applied
+    /// amounts must add up to `sum`.
     fn check(limits: SessionLimits, sum: u64, script: &[(u64, CallKind, ProposeResult)]) -> Script {
         let mut run = Script::new(limits);
         for (step, (at_ms, ask, expected)) in script.iter().enumerate() {
@@ -139,7 +161,8 @@ fn opened() -> ProposeResult {
     Ok(Bytes::new())
 }
 
-/// If the log contains the same request twice, the request is applied once, and both copies get the first response (known bugs R67 and R69).
+/// If the log contains the same request twice, the request is applied once, and both copies get the
+/// first response (known bugs R67 and R69).
 #[test]
 fn a_retry_gets_the_cached_reply_and_changes_nothing() {
     Script::check(
@@ -183,7 +206,8 @@ fn acknowledged_requests_expire_and_are_never_reapplied() {
             (0, Add(1, 1, 0, 1), ok(1)),
             (0, Add(1, 2, 1, 1), ok(2)),
             (0, Add(1, 1, 0, 1), Err(ProposeError::RequestIdExpired)),
-            // The acknowledged sequence never decreases, and a request cannot acknowledge its own sequence or a later one.
+            // The acknowledged sequence never decreases, and a request cannot acknowledge its own
+            // sequence or a later one.
             (0, Add(1, 2, 99, 1), ok(2)),
             (0, Add(1, 3, 99, 1), ok(3)),
             (0, Add(1, 3, 0, 1), ok(3)),
@@ -234,7 +258,11 @@ fn an_undecodable_command_is_rejected_the_same_way_on_retry() {
             (0, Bad(1, 1), malformed.clone()),
             (0, Bad(1, 1), malformed),
             (0, Add(1, 1, 0, 5), Err(ProposeError::IdempotencyConflict)),
-            (0, Add(1, 0, 0, 5), Err(ProposeError::Malformed("session sequence numbers start at 1".into()))),
+            (
+                0,
+                Add(1, 0, 0, 5),
+                Err(ProposeError::Malformed("session sequence numbers start at 1".into())),
+            ),
         ],
     );
 }
@@ -260,11 +288,15 @@ fn the_least_recently_used_session_is_evicted() {
     );
 }
 
-/// A client opens its session again after the cluster has closed it, and repeats its requests. They must not be applied again.
+/// A client opens its session again after the cluster has closed it, and repeats its requests. They
+/// must not be applied again.
 #[test]
 fn an_evicted_session_cannot_be_reopened() {
-    let limits =
-        SessionLimits { max_sessions_len: 1, max_closed_sessions_len: 2, ..SessionLimits::default() };
+    let limits = SessionLimits {
+        max_sessions_len: 1,
+        max_closed_sessions_len: 2,
+        ..SessionLimits::default()
+    };
     let forgotten = || Err(ProposeError::RequestIdExpired);
     Script::check(
         limits,
@@ -279,7 +311,8 @@ fn an_evicted_session_cannot_be_reopened() {
             (0, Open(3), opened()),
             (0, Open(1), forgotten()),
             (0, Open(2), forgotten()),
-            // The list of closed session ids is full, so the oldest id (session 1) is dropped, and that session can be opened again.
+            // The list of closed session ids is full, so the oldest id (session 1) is dropped, and
+            // that session can be opened again.
             (0, Open(4), opened()),
             (0, Open(2), forgotten()),
             (0, Open(3), forgotten()),
@@ -307,12 +340,16 @@ fn a_full_session_evicts_its_lowest_sequence() {
     );
 }
 
-/// If a client never acknowledges its replies, they are evicted at the byte limits. The replies of other clients are kept. Known bug Q04.
+/// If a client never acknowledges its replies, they are evicted at the byte limits. The replies of
+/// other clients are kept. Known bug Q04.
 #[test]
 fn replies_are_bounded_in_bytes_in_each_session_and_in_all() {
     let one = 104;
-    let limits =
-        SessionLimits { max_session_bytes: 3 * one, max_sessions_bytes: 4 * one, ..SessionLimits::default() };
+    let limits = SessionLimits {
+        max_session_bytes: 3 * one,
+        max_sessions_bytes: 4 * one,
+        ..SessionLimits::default()
+    };
     Script::check(
         limits,
         8,
@@ -324,14 +361,15 @@ fn replies_are_bounded_in_bytes_in_each_session_and_in_all() {
             (0, Add(2, 1, 0, 1), ok(2)),
             (0, Add(2, 2, 0, 1), ok(3)),
             (0, Add(2, 3, 0, 1), ok(4)),
-            // The next two commands exceed the byte limit of one session, then that of all sessions. Each time, session 2 loses a reply.
+            // The next two commands exceed the byte limit of one session, then that of all
+            // sessions. Each time, session 2 loses a reply.
             (0, Add(2, 4, 0, 1), ok(5)),
             (0, Add(3, 1, 0, 1), ok(6)),
             (0, Add(1, 1, 0, 1), ok(1)),
             (0, Add(2, 2, 0, 1), Err(ProposeError::RequestIdExpired)),
             (0, Add(2, 4, 0, 1), ok(5)),
-            // With the next command, the stored replies exceed their total byte limit, so an old reply is evicted. Repeat the command to check that
-            // its own reply was kept.
+            // With the next command, the stored replies exceed their total byte limit, so an old
+            // reply is evicted. Repeat the command to check that its own reply was kept.
             (0, Add(3, 2, 0, 1), ok(7)),
             (0, Add(3, 2, 0, 1), ok(7)),
             (0, Add(2, 5, 4, 1), ok(8)),
@@ -339,7 +377,8 @@ fn replies_are_bounded_in_bytes_in_each_session_and_in_all() {
     );
 }
 
-/// If a client retries a request after its stored response was evicted, the request is not applied again. Known bug Q02.
+/// If a client retries a request after its stored response was evicted, the request is not applied
+/// again. Known bug Q02.
 #[test]
 fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() {
     let one = 106;
@@ -358,13 +397,15 @@ fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() 
                 (start + 20, Key("c", 1), ok(3)),
                 (start + 20, Key("b", 1), ok(2)),
                 (start + 20, Key("a", 1), forgotten()),
-                // The new key "d" is refused, because it could be a retry of an evicted key. A request may be delayed by up to `KEY_DELAY_MS`, and an
-                // evicted key ("a") was logged exactly that long ago.
+                // The new key "d" is refused, because it could be a retry of an evicted key. A
+                // request may be delayed by up to `KEY_DELAY_MS`, and an evicted key ("a") was
+                // logged exactly that long ago.
                 (start + KEY_DELAY_MS, Key("d", 1), forgotten()),
                 (start + KEY_DELAY_MS, Key("c", 1), ok(3)),
                 (start + KEY_DELAY_MS + 1, Key("d", 1), ok(4)),
-                // An unknown key is accepted only if its first attempt was certainly sent after the newest evicted key ("b") was logged. The next two
-                // requests test this boundary: the first is refused, and the second, 1 ms later, is accepted.
+                // An unknown key is accepted only if its first attempt was certainly sent after the
+                // newest evicted key ("b") was logged. The next two requests test this boundary:
+                // the first is refused, and the second, 1 ms later, is accepted.
                 (start + KEY_DELAY_MS + 15, Again("e", 1, 5), forgotten()),
                 (start + KEY_DELAY_MS + 16, Again("e", 1, 5), ok(5)),
                 (start + KEY_DELAY_MS + 16, Again("d", 1, 99), ok(4)),
@@ -373,7 +414,8 @@ fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() 
     }
 }
 
-/// The age of request keys is measured by the monotonic cluster uptime. Wall-clock timestamps may jump by years or stand still. Known bug Q06.
+/// The age of request keys is measured by the monotonic cluster uptime. Wall-clock timestamps may
+/// jump by years or stand still. Known bug Q06.
 #[test]
 fn wall_clock_jumps_do_not_affect_key_eviction() {
     let year_ms = 365 * 24 * 60 * 60 * 1_000;
@@ -382,12 +424,16 @@ fn wall_clock_jumps_do_not_affect_key_eviction() {
     assert_eq!(run.ask_by(1, 1, &Key("a", 1)), ok(1));
     assert_eq!(run.ask_by(year_ms, 3_000, &Again("a", 1, 2_999)), ok(1), "a jump forgets nothing");
     for (key, at_ms) in [("b", 10_000), ("c", 50_000), ("d", 90_000), ("e", 130_000)] {
-        assert!(run.ask_by(year_ms, at_ms, &Key(key, 1)).is_ok(), "{key}: log time stands still, keys go on");
+        assert!(
+            run.ask_by(year_ms, at_ms, &Key(key, 1)).is_ok(),
+            "{key}: log time stands still, keys go on"
+        );
     }
     assert_eq!(run.applier.state().sum, 5);
 }
 
-/// A snapshot includes the session tables, so a repeated request gets its original response after a restore.
+/// A snapshot includes the session tables, so a repeated request gets its original response after a
+/// restore.
 #[test]
 fn the_tables_are_part_of_the_snapshot() {
     let limits = SessionLimits { max_sessions_len: 3, max_keys_len: 2, ..SessionLimits::default() };
@@ -412,7 +458,9 @@ fn the_tables_are_part_of_the_snapshot() {
     }
     let mut written = Vec::new();
     let (meta, write) = run.applier.snapshot(Term(3));
-    assert!((meta.last, meta.term, meta.membership_index) == (run.applier.applied(), Term(3), Index(1)));
+    assert!(
+        (meta.last, meta.term, meta.membership_index) == (run.applier.applied(), Term(3), Index(1))
+    );
     write(&mut written).unwrap();
     let restore = |bytes: &[u8]| {
         let mut applier = Applier::new(Tally::default(), Level::FIRST, limits.clone());
@@ -448,7 +496,8 @@ fn the_tables_are_part_of_the_snapshot() {
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// Regression test: one principal overflowed the table of keys, and the first attempts of all others were rejected as expired.
+/// Regression test: one principal overflowed the table of keys, and the first attempts of all
+/// others were rejected as expired.
 #[test]
 fn a_principal_that_floods_the_table_of_keys_harms_only_itself() {
     for limits in [
@@ -466,8 +515,16 @@ fn a_principal_that_floods_the_table_of_keys_harms_only_itself() {
             Err(ProposeError::RequestIdExpired),
             "exactly once"
         );
-        assert_eq!(run.by(1).ask(2 * HOUR_MS, &Again("old", 1, HOUR_MS)), ok(1), "within its reserve");
-        assert_eq!(run.by(2).ask(2 * HOUR_MS, &Again("late", 1, HOUR_MS)), ok(3), "it has lost no key");
+        assert_eq!(
+            run.by(1).ask(2 * HOUR_MS, &Again("old", 1, HOUR_MS)),
+            ok(1),
+            "within its reserve"
+        );
+        assert_eq!(
+            run.by(2).ask(2 * HOUR_MS, &Again("late", 1, HOUR_MS)),
+            ok(3),
+            "it has lost no key"
+        );
         assert_eq!(run.by(4).ask(2 * HOUR_MS, &Key("first", 1)), ok(4), "a new principal");
     }
 }
@@ -476,7 +533,8 @@ fn a_principal_that_floods_the_table_of_keys_harms_only_itself() {
 fn idle_principals_keep_only_their_reserve_of_keys() {
     let mut run = Script::new(SessionLimits { max_keys_len: 160, ..SessionLimits::default() });
     (1..=3).for_each(|principal| assert_eq!(run.by(principal).flood(HOUR_MS, 50), 50));
-    // Each of the four principals has a reserve of 10 keys. The last request is applied, and evicts a key of its own principal.
+    // Each of the four principals has a reserve of 10 keys. The last request is applied, and evicts
+    // a key of its own principal.
     assert_eq!(run.by(4).flood(2 * HOUR_MS, 200), 160 - 3 * 10 + 1);
 }
 
@@ -491,7 +549,11 @@ fn a_principal_that_has_lost_its_share_gets_no_request_applied_twice() {
     let retry = Again("a", 1, 2 * HOUR_MS);
     assert_eq!(run.by(1).ask(3 * HOUR_MS, &retry), Err(ProposeError::RequestIdExpired));
     assert_eq!(run.ask(3 * HOUR_MS, &Key("d", 1)), ok(4));
-    assert_eq!(run.ask(3 * HOUR_MS, &retry), Err(ProposeError::RequestIdExpired), "also with a new share");
+    assert_eq!(
+        run.ask(3 * HOUR_MS, &retry),
+        Err(ProposeError::RequestIdExpired),
+        "also with a new share"
+    );
 }
 
 #[test]
@@ -503,7 +565,8 @@ fn a_principal_that_floods_the_table_of_sessions_harms_only_itself() {
         ..SessionLimits::default()
     };
     let mut run = Script::new(limits.clone());
-    // Principal 1 fills the table alone, which closes its session 0. Session 10 is its newest, and the largest of all sessions.
+    // Principal 1 fills the table alone, which closes its session 0. Session 10 is its newest, and
+    // the largest of all sessions.
     (0..=10).for_each(|session| assert_eq!(run.by(1).ask(0, &Open(session)), opened()));
     (1..=3).for_each(|sequence| assert_eq!(run.ask(0, &Add(10, sequence, 0, 1)), ok(sequence)));
     (100..200).for_each(|session| assert_eq!(run.by(2).ask(0, &Open(session)), opened()));
@@ -511,6 +574,14 @@ fn a_principal_that_floods_the_table_of_sessions_harms_only_itself() {
         (1..=2).for_each(|sequence| assert_eq!(run.ask(0, &Add(session, sequence, 0, 0)), ok(3)));
     }
     run.restart(&limits);
-    assert_eq!(run.by(1).ask(0, &Add(10, 1, 0, 1)), ok(1), "the session is open and has its replies");
-    assert_eq!(run.ask(0, &Open(4)), Err(ProposeError::RequestIdExpired), "its closed sessions stay closed");
+    assert_eq!(
+        run.by(1).ask(0, &Add(10, 1, 0, 1)),
+        ok(1),
+        "the session is open and has its replies"
+    );
+    assert_eq!(
+        run.ask(0, &Open(4)),
+        Err(ProposeError::RequestIdExpired),
+        "its closed sessions stay closed"
+    );
 }

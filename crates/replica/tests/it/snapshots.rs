@@ -1,5 +1,5 @@
-//! Snapshots at one replica: when one is taken, how much of the log is kept, how one is fetched and supplied, and what happens to waiting callers
-//! when one is installed.
+//! Snapshots at one replica: when one is taken, how much of the log is kept, how one is fetched and
+//! supplied, and what happens to waiting callers when one is installed.
 
 use std::sync::Arc;
 
@@ -33,7 +33,8 @@ fn propose_some(driver: &mut SingleNode, first: u64, count: u64) {
     }
 }
 
-/// Returns, as text, the snapshot-related effects that the replica has produced since the last call.
+/// Returns, as text, the snapshot-related effects that the replica has produced since the last
+/// call.
 fn asked(driver: &mut SingleNode) -> Vec<String> {
     driver.snapshots.drain(..).map(|effect| format!("{effect:?}")).collect()
 }
@@ -42,13 +43,18 @@ fn taken(driver: &SingleNode, bytes: u64) -> Input {
     Input::SnapshotTaken { name: SnapshotId { last: driver.applier.applied(), bytes, checksum: 0 } }
 }
 
-/// Only one snapshot is written at a time; a snapshot that becomes due meanwhile is taken later. The larger the last snapshot is, the more the log
-/// must grow before the next snapshot. Known bugs R53, T63.
+/// Only one snapshot is written at a time; a snapshot that becomes due meanwhile is taken later.
+/// The larger the last snapshot is, the more the log must grow before the next snapshot. Known bugs
+/// R53, T63.
 #[test]
 fn a_snapshot_is_due_in_proportion_to_the_last_one_and_one_at_a_time() {
     let mut driver = SingleNode::leader(often);
     propose_some(&mut driver, 1, 20);
-    assert_eq!(asked(&mut driver), ["TakeSnapshot { term: t1 }"], "one, although much more has come since");
+    assert_eq!(
+        asked(&mut driver),
+        ["TakeSnapshot { term: t1 }"],
+        "one, although much more has come since"
+    );
     let size = 3_000;
     let done = taken(&driver, size);
     driver.turn(vec![done]);
@@ -79,7 +85,8 @@ fn a_snapshot_is_due_in_proportion_to_the_last_one_and_one_at_a_time() {
     assert!((20..60).contains(&count), "as much log as the snapshot is long: {count} commands");
 }
 
-/// The log between the last two snapshots is kept for peers that are a little behind. If a peer fetches a snapshot, all entries after it are kept.
+/// The log between the last two snapshots is kept for peers that are a little behind. If a peer
+/// fetches a snapshot, all entries after it are kept.
 #[test]
 fn compaction_keeps_entries_for_the_slowest_peer_back_to_the_previous_snapshot() {
     let mut driver = SingleNode::leader_of(3, often);
@@ -98,7 +105,8 @@ fn compaction_keeps_entries_for_the_slowest_peer_back_to_the_previous_snapshot()
             let matched = driver.replica.raft().last().index;
             driver.turn(vec![raft(PEER, 1, Message::AppendResponse { matched })]);
             driver.apply();
-            let due = driver.snapshots.iter().any(|effect| matches!(effect, Effect::TakeSnapshot { .. }));
+            let due =
+                driver.snapshots.iter().any(|effect| matches!(effect, Effect::TakeSnapshot { .. }));
             if due && lasts.len() as u64 == round {
                 driver.apply();
                 lasts.push(driver.applier.applied().index.0);
@@ -149,7 +157,8 @@ pub(crate) fn stored(last: EntryId, next: u64, chunks: u64) -> Input {
     Input::ChunkStored { name: name(last), next, chunks, meta: whole }
 }
 
-/// Drains the node's sent messages, and returns its requests for snapshot chunks as (peer, chunk number).
+/// Drains the node's sent messages, and returns its requests for snapshot chunks as (peer, chunk
+/// number).
 fn wanted(driver: &mut SingleNode) -> Vec<(u64, u64)> {
     let asks = driver.sent.drain(..).filter_map(|(to, message)| match message {
         PeerMessage::SnapshotChunkRequest { chunk, .. } => Some((to.get(), chunk)),
@@ -158,7 +167,8 @@ fn wanted(driver: &mut SingleNode) -> Vec<(u64, u64)> {
     asks.collect()
 }
 
-/// Drains the node's snapshot effects, and returns the numbers of the snapshot chunks that the node asked the runtime to store.
+/// Drains the node's snapshot effects, and returns the numbers of the snapshot chunks that the node
+/// asked the runtime to store.
 fn kept(driver: &mut SingleNode) -> Vec<u64> {
     let kept = driver.snapshots.drain(..).filter_map(|effect| match effect {
         Effect::StoreChunk { chunk, .. } => Some(chunk),
@@ -167,8 +177,9 @@ fn kept(driver: &mut SingleNode) -> Vec<u64> {
     kept.collect()
 }
 
-/// Neither the offer of a newer snapshot nor a leader change interrupts a snapshot transfer. Only lost chunks are requested again, and at most
-/// `snapshot_window_len` chunks are in memory. After the installation, the node continues from the snapshot's last index. Known bugs T26, R51, R52.
+/// Neither the offer of a newer snapshot nor a leader change interrupts a snapshot transfer. Only
+/// lost chunks are requested again, and at most `snapshot_window_len` chunks are in memory. After
+/// the installation, the node continues from the snapshot's last index. Known bugs T26, R51, R52.
 #[test]
 fn a_fetch_runs_to_completion_and_replaces_the_log() {
     let mut driver = SingleNode::follower(often);
@@ -196,12 +207,15 @@ fn a_fetch_runs_to_completion_and_replaces_the_log() {
     driver.turn(vec![chunk(PEER, last, 1), stored(last, 4, 6)]);
     assert_eq!((kept(&mut driver), wanted(&mut driver)), (vec![1, 2, 3], vec![(2, 4), (2, 5)]));
     driver.turn(vec![offer(OTHER, 2, EntryId::new(2, 90)), propose(7, None, 3, false)]);
-    assert_eq!(wanted(&mut driver), [], "another node leads now; the old one still has the snapshot");
+    assert_eq!(
+        wanted(&mut driver),
+        [],
+        "another node leads now; the old one still has the snapshot"
+    );
     let tells_leader = |driver: &SingleNode| {
-        driver
-            .sent
-            .iter()
-            .any(|(to, message)| *to == OTHER && matches!(message, PeerMessage::SnapshotFetching { .. }))
+        driver.sent.iter().any(|(to, message)| {
+            *to == OTHER && matches!(message, PeerMessage::SnapshotFetching { .. })
+        })
     };
     driver.tick(10);
     assert!(tells_leader(&driver), "so that it keeps the log after it");
@@ -227,8 +241,8 @@ fn a_fetch_runs_to_completion_and_replaces_the_log() {
     assert_eq!(wanted(&mut driver), [(3, 0)], "only then another one");
 }
 
-/// A follower aborts a snapshot transfer if the sending node does not respond, or responds that the snapshot no longer exists. The follower can then
-/// start a new transfer.
+/// A follower aborts a snapshot transfer if the sending node does not respond, or responds that the
+/// snapshot no longer exists. The follower can then start a new transfer.
 #[test]
 fn a_fetch_is_abandoned_if_the_source_is_silent_or_lacks_the_snapshot() {
     let mut driver = SingleNode::follower(often);
@@ -255,8 +269,8 @@ fn a_fetch_is_abandoned_if_the_source_is_silent_or_lacks_the_snapshot() {
     );
 }
 
-/// Tests a node that sends a snapshot to a peer. The node limits the snapshot bytes per tick and the number of queued requests for chunks. If it
-/// finds a damaged chunk, it takes a new snapshot.
+/// Tests a node that sends a snapshot to a peer. The node limits the snapshot bytes per tick and
+/// the number of queued requests for chunks. If it finds a damaged chunk, it takes a new snapshot.
 #[test]
 fn peers_are_served_at_a_bounded_rate() {
     let mut driver = SingleNode::leader_of(3, |config| {
@@ -266,8 +280,10 @@ fn peers_are_served_at_a_bounded_rate() {
         config.max_snapshot_requests_len = 5;
     });
     let last = EntryId::new(1, 2);
-    let ask =
-        |chunk| Input::Received { from: PEER, message: PeerMessage::SnapshotChunkRequest { last, chunk } };
+    let ask = |chunk| Input::Received {
+        from: PEER,
+        message: PeerMessage::SnapshotChunkRequest { last, chunk },
+    };
     driver.turn((0..20).map(ask).collect());
     assert_eq!(asked(&mut driver), Vec::<String>::new(), "no tick, no credit");
     let (mut chunks, mut ticks) = (Vec::new(), 0);
@@ -283,9 +299,13 @@ fn peers_are_served_at_a_bounded_rate() {
             })
             .collect();
         assert!(reads.len() <= 4, "so many are in memory at most");
-        let found = |chunk| Chunk::Found { name: name(last), chunk, bytes: Bytes::from(vec![0; 5_000]) };
+        let found =
+            |chunk| Chunk::Found { name: name(last), chunk, bytes: Bytes::from(vec![0; 5_000]) };
         driver.turn(
-            reads.iter().map(|chunk| Input::ChunkRead { to: PEER, last, found: found(*chunk) }).collect(),
+            reads
+                .iter()
+                .map(|chunk| Input::ChunkRead { to: PEER, last, found: found(*chunk) })
+                .collect(),
         );
         chunks.extend(reads.iter().map(|chunk| (*chunk, ticks)));
     }
@@ -300,5 +320,7 @@ fn peers_are_served_at_a_bounded_rate() {
     asked(&mut driver);
     driver.turn(vec![Input::ChunkRead { to: PEER, last, found: Chunk::Damaged }]);
     assert_eq!(asked(&mut driver), ["TakeSnapshot { term: t1 }"]);
-    assert!(driver.sent.iter().any(|(_, message)| matches!(message, PeerMessage::SnapshotGone { .. })));
+    assert!(
+        driver.sent.iter().any(|(_, message)| matches!(message, PeerMessage::SnapshotGone { .. }))
+    );
 }

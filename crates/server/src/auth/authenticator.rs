@@ -73,8 +73,9 @@ impl Authenticator {
     ) -> Result<Caller> {
         if let Some(token) = bearer_token(headers)? {
             let (token, table) = (Hash::of(&[token]), self.principals().await?);
-            let (name, principal) =
-                table.by_token(token).ok_or_else(|| unauthenticated("the token is invalid or revoked"))?;
+            let (name, principal) = table
+                .by_token(token)
+                .ok_or_else(|| unauthenticated("the token is invalid or revoked"))?;
             return Ok(Caller::new(name, principal.grants.clone(), Some(token)));
         }
         let certificate = certificate
@@ -87,7 +88,9 @@ impl Authenticator {
             }
             Holder::Client(name) => match self.principals().await {
                 Ok(table) => Caller::new(name, self.certificate_grants(&table, name), None),
-                Err(error) => Caller { lookup_error: Some(error), ..Caller::new(name, Vec::new(), None) },
+                Err(error) => {
+                    Caller { lookup_error: Some(error), ..Caller::new(name, Vec::new(), None) }
+                }
             },
         })
     }
@@ -96,7 +99,9 @@ impl Authenticator {
     pub(crate) async fn principals(&self) -> Result<Principals, ReadError> {
         let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX).max(1);
         let confirmed_ms = self.confirmed_ms.load(Ordering::Acquire);
-        if confirmed_ms == 0 || Duration::from_millis(now_ms.saturating_sub(confirmed_ms)) >= MAX_TABLE_AGE {
+        if confirmed_ms == 0
+            || Duration::from_millis(now_ms.saturating_sub(confirmed_ms)) >= MAX_TABLE_AGE
+        {
             let confirm = async {
                 let _permit = self.confirmations.acquire().await;
                 self.node.read(|_| ()).await
@@ -122,7 +127,9 @@ impl Authenticator {
     /// Checks that `table` gives `caller` the roles that it authenticated with.
     pub(crate) fn check_unchanged(&self, table: &Principals, caller: &Caller) -> Result<()> {
         let is_unchanged = match caller.token {
-            Some(token) => table.by_token(token).is_some_and(|(_, found)| found.grants == caller.grants),
+            Some(token) => {
+                table.by_token(token).is_some_and(|(_, found)| found.grants == caller.grants)
+            }
             // A caller whose roles could not be looked up has none to lose.
             None if caller.lookup_error.is_some() || !self.is_in_table(caller) => true,
             None => self.certificate_grants(table, &caller.name) == caller.grants,
@@ -218,7 +225,8 @@ mod tests {
     /// not open the cluster to every client.
     #[test]
     fn an_empty_token_is_refused() {
-        for (header, is_accepted) in [("Bearer x", true), ("Bearer ", false), ("Bearer   ", false)] {
+        for (header, is_accepted) in [("Bearer x", true), ("Bearer ", false), ("Bearer   ", false)]
+        {
             let request = Request::builder().header("authorization", header).body(()).unwrap();
             assert_eq!(super::bearer_token(request.headers()).is_ok(), is_accepted, "`{header}`");
         }

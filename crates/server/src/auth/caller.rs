@@ -47,8 +47,10 @@ impl Caller {
         let actor = format!("{} for {user}", self.name);
         if actor.len() > MAX_ACTOR_BYTES {
             let (len, max_len) = (user.len(), MAX_ACTOR_BYTES - (actor.len() - user.len()));
-            let detail =
-                format!("Quorate-Actor is {len} bytes long; the limit for {} is {max_len}", self.name);
+            let detail = format!(
+                "Quorate-Actor is {len} bytes long; the limit for {} is {max_len}",
+                self.name
+            );
             return Err(ApiError::invalid_argument(detail, "use a shorter name"));
         }
         Ok(actor)

@@ -9,12 +9,15 @@ use super::{ConfigError, MemberSettings, Origin, ServerConfig};
 
 impl ServerConfig {
     /// Returns the address that other nodes should connect to, given the address that the peer
-    /// listener is `bound` to. Returns `None` if `bound` is a wildcard and `advertise.peer` is unset.
+    /// listener is `bound` to. Returns `None` if `bound` is a wildcard and `advertise.peer` is
+    /// unset.
     pub fn advertised_peer(&self, bound: SocketAddr) -> Option<String> {
         // A host name in `listen.peer` is advertised unresolved, because its IP address may change.
         let is_name = self.listen.peer.parse::<SocketAddr>().is_err();
-        let name =
-            host_and_port(&self.listen.peer).ok().filter(|_| is_name).map(|(host, _)| format!("{host}:0"));
+        let name = host_and_port(&self.listen.peer)
+            .ok()
+            .filter(|_| is_name)
+            .map(|(host, _)| format!("{host}:0"));
         advertised(self.advertise.peer.as_deref().or(name.as_deref()), bound)
     }
 
@@ -26,14 +29,15 @@ impl ServerConfig {
 
     /// Returns this node's id if it has joined an existing cluster, and stores it in `node.id`.
     ///
-    /// The id comes from [`join_as`](Self::join_as) or from the data directory, so a node can restart
-    /// without `cluster.join`.
+    /// The id comes from [`join_as`](Self::join_as) or from the data directory, so a node can
+    /// restart without `cluster.join`.
     ///
     /// # Errors
     /// Fails if the data directory cannot be read.
     pub fn joined(&mut self) -> Result<Option<u64>, quorate::StartError> {
         if self.joined.is_none() && self.cluster.members.is_empty() {
-            // Without `cluster.members`, the node either joined a cluster or bootstrapped one alone.
+            // Without `cluster.members`, the node either joined a cluster or bootstrapped one
+            // alone.
             let identity = quorate::NodeIdentity::read(&self.node.data_dir)?;
             self.joined = identity
                 .filter(|identity| {
@@ -109,12 +113,13 @@ impl ServerConfig {
 /// Splits an advertised address. The host is not resolved, because it may resolve only elsewhere.
 pub(crate) fn host_and_port(address: &str) -> Result<(&str, u16), String> {
     let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
-    let is_wildcard =
-        |host: &str| host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
+    let is_wildcard = |host: &str| {
+        host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())
+    };
     match parts {
-        Some((host, _)) if is_wildcard(host) => {
-            Err(format!("other hosts cannot connect to {address}; use this host's name or IP address"))
-        }
+        Some((host, _)) if is_wildcard(host) => Err(format!(
+            "other hosts cannot connect to {address}; use this host's name or IP address"
+        )),
         Some((host, port)) if !host.is_empty() => Ok((host, port)),
         Some(_) | None => Err(format!("invalid address {address:?}; expected host:port")),
     }

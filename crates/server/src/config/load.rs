@@ -63,7 +63,8 @@ impl ServerConfig {
             sources.add_file(path);
         }
         for (name, value) in environment.into_iter().collect::<BTreeMap<_, _>>() {
-            if let Some((section, key)) = name.strip_prefix("QUORATE_").and_then(|rest| rest.split_once("__"))
+            if let Some((section, key)) =
+                name.strip_prefix("QUORATE_").and_then(|rest| rest.split_once("__"))
             {
                 let key = format!("{section}.{key}").to_ascii_lowercase();
                 sources.add_override(&key, &value, &name, Origin::Environment(name.clone()));
@@ -105,7 +106,9 @@ impl Sources {
             let (line, column) = line_and_column(&text, offset);
             match result {
                 Ok(key) => drop(self.origins.insert(key, Origin::File(path.to_owned(), line))),
-                Err(error) => self.errors.push(error.at(format!("{}:{line}:{column}", path.display()))),
+                Err(error) => {
+                    self.errors.push(error.at(format!("{}:{line}:{column}", path.display())))
+                }
             }
         }
         self.builder = self.builder.clone().add_source(File::from_str(&text, FileFormat::Toml));
@@ -114,8 +117,9 @@ impl Sources {
     fn add_override(&mut self, key: &str, value: &str, location: &str, origin: Origin) {
         let added = check_key(key).and_then(|()| {
             let alone = ConfigBuilder::<DefaultState>::default().set_override(key, value);
-            let added =
-                alone.and_then(deserialize).and_then(|_| self.builder.clone().set_override(key, value));
+            let added = alone
+                .and_then(deserialize)
+                .and_then(|_| self.builder.clone().set_override(key, value));
             added.map_err(|error| InvalidSetting::new(key, message_without_key(&error)))
         });
         match added {
@@ -145,8 +149,8 @@ fn message_without_key(error: &config::ConfigError) -> String {
 /// Returns the key of each valid setting in `text` and an error for each invalid one, with their
 /// byte offsets.
 ///
-/// This uses `toml`'s deserializer, which is strict about types. `config` 0.15 would turn `id = 1.6`
-/// into 2 and `id = true` into 1 (`Value::into_uint`).
+/// This uses `toml`'s deserializer, which is strict about types. `config` 0.15 would turn
+/// `id = 1.6` into 2 and `id = true` into 1 (`Value::into_uint`).
 fn check_file(text: &str) -> Vec<(usize, Result<String, InvalidSetting>)> {
     let offset = |error: &toml::de::Error| error.span().map_or(0, |span| span.start);
     let document = match DeTable::parse(text) {
@@ -156,7 +160,8 @@ fn check_file(text: &str) -> Vec<(usize, Result<String, InvalidSetting>)> {
     let mut results = Vec::new();
     for (section, content) in &document {
         let DeValue::Table(settings) = content.get_ref() else {
-            let message = format!("unknown key `{section}`; settings belong in a section, such as [listen]");
+            let message =
+                format!("unknown key `{section}`; settings belong in a section, such as [listen]");
             results.push((section.span().start, Err(InvalidSetting::other(message))));
             continue;
         };
@@ -167,7 +172,8 @@ fn check_file(text: &str) -> Vec<(usize, Result<String, InvalidSetting>)> {
                 continue;
             }
             let alone = DeValue::Table(DeTable::from_iter([(name.clone(), value.clone())]));
-            let alone = DeTable::from_iter([(section.clone(), Spanned::new(content.span(), alone))]);
+            let alone =
+                DeTable::from_iter([(section.clone(), Spanned::new(content.span(), alone))]);
             let alone = toml::Deserializer::from(Spanned::new(content.span(), alone));
             results.push(match ServerConfig::deserialize(alone) {
                 Ok(_) => (name.span().start, Ok(key)),

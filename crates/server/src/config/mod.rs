@@ -30,8 +30,8 @@ pub use self::load::{Origin, Override};
 pub use self::reference::EffectiveSetting;
 pub use self::sections::{
     AccessSettings, AdvertiseSettings, ClusterSettings, LimitSettings, ListenSettings, LogFormat,
-    LogSettings, MemberSettings, NodeSettings, ReadSettings, TimeoutSettings, TlsSettings, TraceSettings,
-    WebhookSettings,
+    LogSettings, MemberSettings, NodeSettings, ReadSettings, TimeoutSettings, TlsSettings,
+    TraceSettings, WebhookSettings,
 };
 pub(crate) use self::validate::parse_log_filter;
 

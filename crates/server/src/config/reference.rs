@@ -24,7 +24,8 @@ pub struct EffectiveSetting {
 
 /// The key and the schema of every setting, sorted by key.
 static SETTINGS: LazyLock<Vec<(String, Value)>> = LazyLock::new(|| {
-    let generator = SchemaSettings::default().with(|schema| schema.inline_subschemas = true).into_generator();
+    let generator =
+        SchemaSettings::default().with(|schema| schema.inline_subschemas = true).into_generator();
     let root = generator.into_root_schema_for::<ServerConfig>().to_value();
     let properties = |schema: &Value| schema["properties"].as_object().cloned().unwrap_or_default();
     let mut settings = Vec::new();
@@ -79,9 +80,16 @@ pub(super) fn check_key(key: &str) -> Result<(), InvalidSetting> {
 }
 
 /// Returns the candidate that `word` is most likely a misspelling of.
-pub(super) fn closest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    let scored = candidates.into_iter().map(|known| (strsim::damerau_levenshtein(word, known), known));
-    scored.min().filter(|(distance, _)| *distance <= word.len().div_ceil(3).min(4)).map(|(_, known)| known)
+pub(super) fn closest<'a>(
+    word: &str,
+    candidates: impl IntoIterator<Item = &'a str>,
+) -> Option<&'a str> {
+    let scored =
+        candidates.into_iter().map(|known| (strsim::damerau_levenshtein(word, known), known));
+    scored
+        .min()
+        .filter(|(distance, _)| *distance <= word.len().div_ceil(3).min(4))
+        .map(|(_, known)| known)
 }
 
 #[cfg(test)]
@@ -98,7 +106,8 @@ mod tests {
             let kind = schema["title"].as_str().or(schema["type"].as_str()).unwrap_or("string");
             let is_shown = !setting.value.trim_matches('*').is_empty();
             let default = if is_shown { format!("`{}`", setting.value) } else { String::new() };
-            table += &format!("| `{}` | {kind} | {default} | {} |\n", setting.key, setting.description);
+            table +=
+                &format!("| `{}` | {kind} | {default} | {} |\n", setting.key, setting.description);
         }
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/settings.md");
         let page = std::fs::read_to_string(path).unwrap();

@@ -28,7 +28,11 @@ pub struct NodeSettings {
 
 impl Default for NodeSettings {
     fn default() -> Self {
-        Self { id: 1, data_dir: "./quorate-data".into(), priority: quorate::Config::default().priority }
+        Self {
+            id: 1,
+            data_dir: "./quorate-data".into(),
+            priority: quorate::Config::default().priority,
+        }
     }
 }
 
@@ -148,8 +152,8 @@ pub struct LimitSettings {
     /// Maximum size of a request body. Larger requests get status 413.
     #[serde(with = "Size")]
     pub max_body_bytes: usize,
-    /// Memory for requests in progress and responses that clients have not read yet. When it is used
-    /// up, requests get status 429.
+    /// Memory for requests in progress and responses that clients have not read yet. When it is
+    /// used up, requests get status 429.
     #[serde(with = "Size")]
     pub max_http_bytes: usize,
     /// Maximum number of requests in progress. One client can use at most half.

@@ -46,8 +46,10 @@ impl ServerConfig {
         self.validate_limits(&mut errors);
         errors.check("log.level", parse_log_filter(&self.log.level));
         if let Some(endpoint) = &self.traces.endpoint {
-            let is_http = Url::parse(endpoint).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
-            let message = format!("invalid URL `{endpoint}`; expected http://HOST:PORT or https://HOST:PORT");
+            let is_http =
+                Url::parse(endpoint).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
+            let message =
+                format!("invalid URL `{endpoint}`; expected http://HOST:PORT or https://HOST:PORT");
             errors.require(is_http, "traces.endpoint", message);
         }
         ConfigError::unless_empty(errors.0)
@@ -68,7 +70,11 @@ impl ServerConfig {
             let (id, peer, earlier) = (member.id, &member.peer, &members[..position]);
             errors.require(id != 0, KEY, ZERO_ID);
             errors.require(is_in_range(id), KEY, ID_TOO_LARGE);
-            errors.require(earlier.iter().all(|m| m.id != id), KEY, format!("node {id} is listed twice"));
+            errors.require(
+                earlier.iter().all(|m| m.id != id),
+                KEY,
+                format!("node {id} is listed twice"),
+            );
             errors.require(
                 earlier.iter().all(|m| m.peer != *peer),
                 KEY,
@@ -89,7 +95,11 @@ impl ServerConfig {
     fn validate_addresses(&self, errors: &mut Errors) {
         let member = self.own_member();
         for (key, address, is_listed) in [
-            ("advertise.api", &self.advertise.api, member.is_some_and(|member| member.api.is_some())),
+            (
+                "advertise.api",
+                &self.advertise.api,
+                member.is_some_and(|member| member.api.is_some()),
+            ),
             ("advertise.peer", &self.advertise.peer, member.is_some()),
         ] {
             let Some(address) = address else { continue };
@@ -105,10 +115,13 @@ impl ServerConfig {
     }
 
     fn check_listen_address(&self, address: &str) -> Result<(), String> {
-        let mut resolved = address
-            .to_socket_addrs()
-            .map_err(|error| format!("cannot listen on {address:?} ({error}); expected host:port"))?;
-        if self.tls.certs.is_some() || self.listen.insecure || resolved.all(|a| a.ip().is_loopback()) {
+        let mut resolved = address.to_socket_addrs().map_err(|error| {
+            format!("cannot listen on {address:?} ({error}); expected host:port")
+        })?;
+        if self.tls.certs.is_some()
+            || self.listen.insecure
+            || resolved.all(|a| a.ip().is_loopback())
+        {
             return Ok(());
         }
         Err(format!(
@@ -138,7 +151,8 @@ impl ServerConfig {
         ] {
             errors.require(!is_zero, key, "must be at least 1");
         }
-        // One connection gets about a third of `max_http_bytes`, and the largest body must fit in that.
+        // One connection gets about a third of `max_http_bytes`, and the largest body must fit in
+        // that.
         errors.require(
             limits.max_http_bytes / 4 >= limits.max_body_bytes,
             "limits.max_http_bytes",
@@ -172,7 +186,8 @@ pub(crate) fn parse_log_filter(filter: &str) -> Result<Targets, String> {
     for directive in &directives {
         let level = directive.rsplit('=').next().unwrap_or_default().to_ascii_lowercase();
         if !LEVELS.contains(&level.as_str()) {
-            let hint = closest(&level, LEVELS).map(|similar| format!("; did you mean `{similar}`?"));
+            let hint =
+                closest(&level, LEVELS).map(|similar| format!("; did you mean `{similar}`?"));
             return Err(format!(
                 "invalid level `{level}`; expected {}, or a filter such as quorate=debug,info{}",
                 LEVELS.join(", "),

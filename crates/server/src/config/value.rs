@@ -22,12 +22,16 @@ use super::{ConfigError, MemberSettings};
 pub(super) struct Size;
 
 impl Size {
-    pub(super) fn deserialize<'de, D: Deserializer<'de>, T: TryFrom<u64>>(input: D) -> Result<T, D::Error> {
+    pub(super) fn deserialize<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
+        input: D,
+    ) -> Result<T, D::Error> {
         let bytes = ByteSize::deserialize(input).ok().map(|size| size.as_u64());
         // bytesize saturates on overflow.
         let bytes = bytes.filter(|bytes| (1..u64::MAX).contains(bytes));
         bytes.and_then(|bytes| T::try_from(bytes).ok()).ok_or_else(|| {
-            Error::custom("invalid size; expected a positive number of bytes, such as 65536, 64KiB or 2MiB")
+            Error::custom(
+                "invalid size; expected a positive number of bytes, such as 65536, 64KiB or 2MiB",
+            )
         })
     }
 
@@ -49,11 +53,15 @@ pub(super) struct Time;
 
 impl Time {
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Duration, D::Error> {
-        humantime_serde::deserialize(input)
-            .map_err(|_| Error::custom("invalid duration; expected a number and a unit, such as 500ms or 2s"))
+        humantime_serde::deserialize(input).map_err(|_| {
+            Error::custom("invalid duration; expected a number and a unit, such as 500ms or 2s")
+        })
     }
 
-    pub(super) fn serialize<S: Serializer>(duration: &Duration, output: S) -> Result<S::Ok, S::Error> {
+    pub(super) fn serialize<S: Serializer>(
+        duration: &Duration,
+        output: S,
+    ) -> Result<S::Ok, S::Error> {
         humantime_serde::serialize(duration, output)
     }
 }
@@ -69,7 +77,10 @@ impl Optional {
         Ok((!text.is_empty()).then(|| text.into()))
     }
 
-    pub(super) fn serialize<S: Serializer>(value: &impl Serialize, output: S) -> Result<S::Ok, S::Error> {
+    pub(super) fn serialize<S: Serializer>(
+        value: &impl Serialize,
+        output: S,
+    ) -> Result<S::Ok, S::Error> {
         value.serialize(output)
     }
 }
@@ -103,7 +114,10 @@ impl List {
         input.deserialize_any(ListVisitor(PhantomData))
     }
 
-    pub(super) fn serialize<S: Serializer>(items: &[impl ToString], output: S) -> Result<S::Ok, S::Error> {
+    pub(super) fn serialize<S: Serializer>(
+        items: &[impl ToString],
+        output: S,
+    ) -> Result<S::Ok, S::Error> {
         output.serialize_str(&items.iter().map(ToString::to_string).collect::<Vec<_>>().join(","))
     }
 }
@@ -145,7 +159,9 @@ macro_rules! describe {
 describe!(Size => "size", Time => "duration", Optional => "string", List => "list", Mode => "string");
 
 /// Reads an enum by name. Unlike the `config` crate's own error, serde's lists the valid names.
-pub(super) fn variant<'de, D: Deserializer<'de>, T: DeserializeOwned>(input: D) -> Result<T, D::Error> {
+pub(super) fn variant<'de, D: Deserializer<'de>, T: DeserializeOwned>(
+    input: D,
+) -> Result<T, D::Error> {
     T::deserialize(String::deserialize(input)?.into_deserializer())
 }
 
@@ -155,7 +171,10 @@ pub(super) fn mask<S: Serializer>(_secret: &str, output: S) -> Result<S::Ok, S::
     output.serialize_str(MASK)
 }
 
-pub(super) fn mask_if_set<S: Serializer>(secret: &Option<String>, output: S) -> Result<S::Ok, S::Error> {
+pub(super) fn mask_if_set<S: Serializer>(
+    secret: &Option<String>,
+    output: S,
+) -> Result<S::Ok, S::Error> {
     secret.as_ref().map(|_| MASK).serialize(output)
 }
 
@@ -166,11 +185,15 @@ impl FromStr for MemberSettings {
     fn from_str(text: &str) -> Result<Self, ConfigError> {
         let parse = || {
             let (id, addresses) = text.split_once('=')?;
-            let (peer, api) = addresses.split_once('/').map_or((addresses, None), |(p, a)| (p, Some(a)));
-            let member = Self { id: id.parse().ok()?, peer: peer.to_owned(), api: api.map(str::to_owned) };
+            let (peer, api) =
+                addresses.split_once('/').map_or((addresses, None), |(p, a)| (p, Some(a)));
+            let member =
+                Self { id: id.parse().ok()?, peer: peer.to_owned(), api: api.map(str::to_owned) };
             (!peer.is_empty() && api != Some("")).then_some(member)
         };
-        parse().ok_or_else(|| ConfigError::other(format!("invalid member `{text}`; expected ID=PEER[/API]")))
+        parse().ok_or_else(|| {
+            ConfigError::other(format!("invalid member `{text}`; expected ID=PEER[/API]"))
+        })
     }
 }
 

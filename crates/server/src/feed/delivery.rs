@@ -1,7 +1,8 @@
 //! Delivers events to webhooks.
 //!
-//! The leader posts the events in order and stores its progress in the replicated state about once a
-//! second. After a leader change a webhook may therefore get some events twice, but it misses none.
+//! The leader posts the events in order and stores its progress in the replicated state about once
+//! a second. After a leader change a webhook may therefore get some events twice, but it misses
+//! none.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +19,9 @@ use quorate::NodeStatus;
 use quorate_api::feed::LogPosition;
 use quorate_api::problem::ProblemCode;
 use quorate_client::{Breaker, BreakerPolicy, Jitter, RetryPolicy};
-use quorate_machine::{Command, FeedEvent, MAX_WEBHOOK_ERROR_BYTES, Registry, Webhook, WebhookChange};
+use quorate_machine::{
+    Command, FeedEvent, MAX_WEBHOOK_ERROR_BYTES, Registry, Webhook, WebhookChange,
+};
 use quorate_tls::ClientTls;
 use ring::hmac;
 use tokio::task::JoinSet;
@@ -56,30 +59,43 @@ struct Delivery {
 }
 
 impl WebhookSender {
-    pub(crate) fn new(feed: Arc<Feed>, metrics: Arc<WebhookMetrics>, settings: &WebhookSettings) -> Self {
+    pub(crate) fn new(
+        feed: Arc<Feed>,
+        metrics: Arc<WebhookMetrics>,
+        settings: &WebhookSettings,
+    ) -> Self {
         let tls = ClientTls::public(&settings.roots).unwrap_or_else(|error| {
             tracing::debug!(%error, "cannot load webhooks.roots, so HTTPS webhooks will fail");
             ClientTls::default()
         });
-        let connector =
-            HttpsConnectorBuilder::new().with_tls_config(tls.config()).https_or_http().enable_http1();
+        let connector = HttpsConnectorBuilder::new()
+            .with_tls_config(tls.config())
+            .https_or_http()
+            .enable_http1();
         let client = Client::builder(TokioExecutor::new()).build(connector.build());
-        let secret =
-            settings.secret.as_ref().map(|secret| hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()));
+        let secret = settings
+            .secret
+            .as_ref()
+            .map(|secret| hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()));
         WebhookSender { feed, metrics, client, secret }
     }
 
-    /// Keeps one delivery task running for each active webhook while this node is the leader. Dropping
-    /// the future aborts them.
+    /// Keeps one delivery task running for each active webhook while this node is the leader.
+    /// Dropping the future aborts them.
     pub(crate) async fn run(self) {
         let (sender, mut tasks) = (Arc::new(self), JoinSet::new());
         let mut running = BTreeMap::<String, (u64, CancellationToken)>::new();
         loop {
             let node = &sender.feed.node;
-            let webhooks =
-                node.read_stale(Registry::webhooks).await.map(|read| read.value).unwrap_or_default();
-            let (is_leader, feed_id) = (node.inspect(NodeStatus::is_leader), sender.feed.id().await);
-            let is_active = |webhook: &Webhook| is_leader && !webhook.is_paused && webhook.cluster == feed_id;
+            let webhooks = node
+                .read_stale(Registry::webhooks)
+                .await
+                .map(|read| read.value)
+                .unwrap_or_default();
+            let (is_leader, feed_id) =
+                (node.inspect(NodeStatus::is_leader), sender.feed.id().await);
+            let is_active =
+                |webhook: &Webhook| is_leader && !webhook.is_paused && webhook.cluster == feed_id;
             running.retain(|name, (generation, cancel)| {
                 let is_current = webhooks
                     .get(name)
@@ -141,13 +157,16 @@ impl Delivery {
         }
     }
 
-    /// Sends one event until the receiver accepts it. The events up to `progress` have been delivered.
+    /// Sends one event until the receiver accepts it. The events up to `progress` have been
+    /// delivered.
     async fn send_with_retry(&self, event: &FeedEvent, progress: LogPosition) {
-        let Ok(Ok(body)) = self.sender.feed.decode(event).map(|event| serde_json::to_vec(&event)) else {
+        let Ok(Ok(body)) = self.sender.feed.decode(event).map(|event| serde_json::to_vec(&event))
+        else {
             return;
         };
         let (body, start) = (Bytes::from(body), Instant::now());
-        let (mut breaker, mut jitter, mut last_error) = (Breaker::new(BREAKER), Jitter::from_entropy(), None);
+        let (mut breaker, mut jitter, mut last_error) =
+            (Breaker::new(BREAKER), Jitter::from_entropy(), None);
         for failures in 1.. {
             let result = self.send(event.place(), body.clone()).await;
             self.sender.metrics.count_attempt(&result);
@@ -172,11 +191,14 @@ impl Delivery {
             .header("quorate-event", self.sender.feed.position(place).to_string());
         if let Some(secret) = &self.sender.secret {
             let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-            let signature = hmac::sign(secret, &[now_s.to_string().as_bytes(), b".", &body].concat());
-            request = request.header("quorate-signature", format!("t={now_s},v1={}", hex::encode(signature)));
+            let signature =
+                hmac::sign(secret, &[now_s.to_string().as_bytes(), b".", &body].concat());
+            request = request
+                .header("quorate-signature", format!("t={now_s},v1={}", hex::encode(signature)));
         }
         let request = request.body(Full::new(body)).map_err(|error| error.to_string())?;
-        let response = tokio::time::timeout(REQUEST_TIMEOUT, self.sender.client.request(request)).await;
+        let response =
+            tokio::time::timeout(REQUEST_TIMEOUT, self.sender.client.request(request)).await;
         let response = response.map_err(|_| format!("no response within {REQUEST_TIMEOUT:?}"))?;
         let response = response.map_err(|error| root_cause(&error))?;
         match (
@@ -184,9 +206,9 @@ impl Delivery {
             response.headers().get(header::LOCATION).and_then(|value| value.to_str().ok()),
         ) {
             (status, _) if status.is_success() => Ok(()),
-            (status, Some(location)) => {
-                Err(format!("the receiver responded {status}; redirects to {location} are not followed"))
-            }
+            (status, Some(location)) => Err(format!(
+                "the receiver responded {status}; redirects to {location} are not followed"
+            )),
             (status, None) => Err(format!("the receiver responded {status}")),
         }
     }
@@ -195,15 +217,25 @@ impl Delivery {
     async fn report(&self, place: LogPosition, mut error: Option<String>) {
         if let Some(error) = &mut error {
             error.truncate(
-                (0..=MAX_WEBHOOK_ERROR_BYTES).rfind(|end| error.is_char_boundary(*end)).unwrap_or(0),
+                (0..=MAX_WEBHOOK_ERROR_BYTES)
+                    .rfind(|end| error.is_char_boundary(*end))
+                    .unwrap_or(0),
             );
         }
         let change = WebhookChange::Report { generation: self.webhook.generation, place, error };
-        let _ = self.sender.feed.node.propose(Command::Webhook { name: self.name.clone(), change }).await;
+        let _ = self
+            .sender
+            .feed
+            .node
+            .propose(Command::Webhook { name: self.name.clone(), change })
+            .await;
     }
 }
 
 /// The outer errors say only that the request failed.
 fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
-    std::iter::successors(Some(error), |error| (*error).source()).last().unwrap_or(error).to_string()
+    std::iter::successors(Some(error), |error| (*error).source())
+        .last()
+        .unwrap_or(error)
+        .to_string()
 }

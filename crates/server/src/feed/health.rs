@@ -18,7 +18,8 @@ use quorate_machine::{Registry, Webhook};
 use super::Feed;
 
 impl Feed {
-    /// The webhooks in this node's state. Needs no leader. `None` if the node does not respond in time.
+    /// The webhooks in this node's state. Needs no leader. `None` if the node does not respond in
+    /// time.
     pub(crate) async fn webhooks(&self, timeout: Duration) -> Option<Vec<WebhookStatus>> {
         let read = async {
             let feed_id = self.id().await;
@@ -50,7 +51,9 @@ pub(crate) fn webhook_statuses(registry: &Registry, feed_id: u32) -> Vec<Webhook
 /// The webhooks that should get events and do not.
 pub(crate) fn failing_webhooks(webhooks: Vec<WebhookStatus>) -> Vec<FailingWebhook> {
     let failing = webhooks.into_iter().filter(is_failing);
-    failing.map(|WebhookStatus { name, state, lag, .. }| FailingWebhook { name, state, lag }).collect()
+    failing
+        .map(|WebhookStatus { name, state, lag, .. }| FailingWebhook { name, state, lag })
+        .collect()
 }
 
 fn is_failing(webhook: &WebhookStatus) -> bool {
@@ -61,7 +64,8 @@ fn is_failing(webhook: &WebhookStatus) -> bool {
     }
 }
 
-/// The webhook metrics. The gauges are built from a list, so that a deleted webhook leaves no series behind.
+/// The webhook metrics. The gauges are built from a list, so that a deleted webhook leaves no
+/// series behind.
 #[derive(Debug, Default)]
 pub(crate) struct WebhookMetrics {
     webhooks: Mutex<Vec<WebhookStatus>>,
@@ -106,8 +110,12 @@ impl Collector for WebhookMetrics {
             }
         }
         let help = "attempts of this node to deliver an event to a webhook, by outcome";
-        let mut family =
-            encoder.encode_descriptor("quorate_webhook_attempts", help, None, MetricType::Counter)?;
+        let mut family = encoder.encode_descriptor(
+            "quorate_webhook_attempts",
+            help,
+            None,
+            MetricType::Counter,
+        )?;
         for (outcome, count) in [("delivered", &self.delivered), ("failed", &self.failed)] {
             let counter = ConstCounter::new(count.load(Ordering::Relaxed));
             counter.encode(family.encode_family(&[("outcome", outcome)])?)?;

@@ -66,9 +66,11 @@ impl Hub {
         let subscriber = Subscriber { filter: filter.clone(), is_confirmed: false, sender };
         let mut subscribers = self.subscribers();
         match (&filter.machine, &filter.id) {
-            (Some(machine), Some(id)) => {
-                subscribers.by_instance.entry((machine.clone(), id.clone())).or_default().push(subscriber)
-            }
+            (Some(machine), Some(id)) => subscribers
+                .by_instance
+                .entry((machine.clone(), id.clone()))
+                .or_default()
+                .push(subscriber),
             _ => subscribers.others.push(subscriber),
         }
         if !std::mem::replace(&mut subscribers.is_running, true) {
@@ -86,8 +88,8 @@ impl Hub {
 impl Subscribers {
     fn distribute(&mut self, page: &FeedPage) {
         for subscriber in self.by_instance.values_mut().flatten().chain(&mut self.others) {
-            subscriber.is_confirmed =
-                subscriber.is_confirmed || subscriber.sender.try_send(Notification::Subscribed).is_ok();
+            subscriber.is_confirmed = subscriber.is_confirmed
+                || subscriber.sender.try_send(Notification::Subscribed).is_ok();
         }
         for event in &page.events {
             let keep = |subscriber: &Subscriber| {
@@ -142,7 +144,8 @@ async fn run(hub: Arc<Hub>, node: Node<Registry>) {
                 last_cleanup = Instant::now();
             }
             subscribers.distribute(&page);
-            subscribers.is_running = !subscribers.by_instance.is_empty() || !subscribers.others.is_empty();
+            subscribers.is_running =
+                !subscribers.by_instance.is_empty() || !subscribers.others.is_empty();
             if !subscribers.is_running {
                 return;
             }

@@ -43,21 +43,24 @@ impl Feed {
         Reader::new(Arc::clone(self), filter, place)
     }
 
-    /// The number that is part of every position and changes when a backup is restored. It is 0 until
-    /// the feed has started.
+    /// The number that is part of every position and changes when a backup is restored. It is 0
+    /// until the feed has started.
     pub(crate) async fn id(&self) -> u32 {
         if let Some(id) = self.id.get() {
             return *id;
         }
         let created_ms =
             self.node.read_stale(Registry::feed_created_ms).await.ok().and_then(|read| read.value);
-        let (Some(created_ms), Some(cluster)) = (created_ms, self.node.cluster_id()) else { return 0 };
+        let (Some(created_ms), Some(cluster)) = (created_ms, self.node.cluster_id()) else {
+            return 0;
+        };
         *self.id.get_or_init(|| feed_id(&cluster.to_string(), created_ms))
     }
 
     /// Validates a position from a client. Without one, returns the current end of the feed.
     pub(crate) async fn resolve(&self, from: Option<Position>) -> Result<LogPosition> {
-        let read_bounds = || self.node.read(|registry| registry.feed_start().zip(registry.feed_end()));
+        let read_bounds =
+            || self.node.read(|registry| registry.feed_start().zip(registry.feed_end()));
         let (start, end) = match read_bounds().await? {
             Some(bounds) => bounds,
             None => {
@@ -93,22 +96,25 @@ impl Feed {
     }
 }
 
-/// Parses the data of a stored record. The actor, request id and data of a signed proposal come from
-/// its signed text. Both were validated before they were stored.
+/// Parses the data of a stored record. The actor, request id and data of a signed proposal come
+/// from its signed text. Both were validated before they were stored.
 pub(crate) fn decode_record(record: HistoryRecord<impl AsRef<str>>) -> Result<HistoryRecord> {
-    let mut record =
-        record.try_map_data(|text| serde_json::from_str(text.as_ref())).map_err(ApiError::internal)?;
+    let mut record = record
+        .try_map_data(|text| serde_json::from_str(text.as_ref()))
+        .map_err(ApiError::internal)?;
     if let Some(proof) = &record.signed {
         let text: SignedText = serde_json::from_str(&proof.text).map_err(ApiError::internal)?;
-        (record.actor, record.request_id, record.data) = (Some(text.by), Some(text.key), text.proposal.data);
+        (record.actor, record.request_id, record.data) =
+            (Some(text.by), Some(text.key), text.proposal.data);
     }
     Ok(record)
 }
 
-/// A progress report for generation 0 of a webhook. Real generations are log indices, which start at
-/// 1, so the state machine ignores it.
+/// A progress report for generation 0 of a webhook. Real generations are log indices, which start
+/// at 1, so the state machine ignores it.
 fn no_op_command() -> Command {
-    let change = WebhookChange::Report { generation: 0, place: LogPosition::default(), error: None };
+    let change =
+        WebhookChange::Report { generation: 0, place: LogPosition::default(), error: None };
     Command::Webhook { name: "none".to_owned(), change }
 }
 
@@ -141,7 +147,8 @@ mod tests {
         let (url, filter) = ("http://webhook.invalid/".to_owned(), EventFilter::default());
         let change = WebhookChange::Set { url, filter, is_paused: true, cluster: 0, place: None };
         node.propose(Command::Webhook { name: "none".to_owned(), change }).await.unwrap();
-        let webhook = async || node.read(|registry| registry.webhooks().get("none").cloned()).await.unwrap();
+        let webhook =
+            async || node.read(|registry| registry.webhooks().get("none").cloned()).await.unwrap();
         let before = webhook().await.expect("the webhook was added");
         node.propose(super::no_op_command()).await.unwrap();
         assert_eq!(webhook().await, Some(before));
@@ -156,8 +163,11 @@ mod tests {
         .await;
         let (node, feed) = (&server.service.node, &server.service.feed);
         let mut reader = feed.reader(EventFilter::default(), feed.resolve(None).await.unwrap());
-        let create =
-            |id: u64| Command::Create { machine: "lifecycle".into(), id: id.to_string(), context: None };
+        let create = |id: u64| Command::Create {
+            machine: "lifecycle".into(),
+            id: id.to_string(),
+            context: None,
+        };
         node.propose(create(0)).await.unwrap();
         assert!(reader.next().await.is_ok());
         // Let the reader catch up and switch to the hub.

@@ -1,8 +1,8 @@
 //! Follows the feed from a position.
 //!
 //! A reader first catches up by reading from the state machine, and then gets new events from the
-//! hub, so readers that are up to date put no load on the state machine. One that is too slow for the
-//! hub goes back to catching up.
+//! hub, so readers that are up to date put no load on the state machine. One that is too slow for
+//! the hub goes back to catching up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,8 +56,11 @@ impl Reader {
                 State::Unsubscribed => {
                     let mut live = self.feed.hub.subscribe(&self.feed.node, &self.filter);
                     if let Some(Notification::Subscribed) = live.recv().await {
-                        self.state =
-                            State::CatchingUp { events: Vec::new().into_iter(), through: self.place, live };
+                        self.state = State::CatchingUp {
+                            events: Vec::new().into_iter(),
+                            through: self.place,
+                            live,
+                        };
                     } else {
                         // The hub has ended. Subscribing again restarts it, unless this read fails.
                         read_page(&self.feed, self.place, &self.filter).await?;
@@ -105,9 +108,14 @@ impl Reader {
 async fn read_page(feed: &Feed, after: LogPosition, filter: &EventFilter) -> Result<FeedPage> {
     loop {
         let filter = filter.clone();
-        match feed.node.read_stale(move |registry| registry.feed_after(after, &filter, PAGE_LEN)).await {
+        match feed
+            .node
+            .read_stale(move |registry| registry.feed_after(after, &filter, PAGE_LEN))
+            .await
+        {
             Ok(read) => return Ok(read.value?),
-            // Retry: an empty page would look as if the reader had caught up, and it would skip events.
+            // Retry: an empty page would look as if the reader had caught up, and it would skip
+            // events.
             Err(ReadError::Overloaded) => tokio::time::sleep(OVERLOAD_BACKOFF).await,
             Err(_) => return Err(ApiError::stopping()),
         }

@@ -1,5 +1,5 @@
-//! The methods of `quorate.v1.Quorate`. Each converts its request, calls [`Service`] and converts the
-//! result.
+//! The methods of `quorate.v1.Quorate`. Each converts its request, calls [`Service`] and converts
+//! the result.
 
 use std::sync::Arc;
 
@@ -27,7 +27,8 @@ use super::{error_trailers, proto as pb};
 use crate::error::{ApiError, Result};
 use crate::middleware::{Interruptible, single_header};
 use crate::service::{
-    BatchLine, InstanceFilter, Page, Read, RequestContext, Service, Subscription, TakeOptions, parse_position,
+    BatchLine, InstanceFilter, Page, Read, RequestContext, Service, Subscription, TakeOptions,
+    parse_position,
 };
 
 pub(super) struct GrpcApi(pub(super) Service);
@@ -40,30 +41,45 @@ impl Quorate for GrpcApi {
     async fn create(&self, request: Request<pb::CreateRequest>) -> Reply<pb::Outcome> {
         let (context, message) = split(request)?;
         let context = context.with_options(message.timeout, None)?;
-        let request = CreateInstance { id: message.id, context: parse_object("context", message.context)? };
+        let request =
+            CreateInstance { id: message.id, context: parse_object("context", message.context)? };
         reply(self.0.create_instance(&context, message.machine, request).await?)
     }
 
     async fn propose(&self, request: Request<pb::ProposeRequest>) -> Reply<pb::Outcome> {
         let (context, message) = split(request)?;
-        let pb::ProposeRequest { machine, id, event, to, force, data, expect, explain, timeout } = message;
+        let pb::ProposeRequest { machine, id, event, to, force, data, expect, explain, timeout } =
+            message;
         let context = context.with_options(timeout, None)?;
-        let request =
-            Propose { event, to, force, data: parse_object("data", data)?, expect: expect.map(Into::into) };
+        let request = Propose {
+            event,
+            to,
+            force,
+            data: parse_object("data", data)?,
+            expect: expect.map(Into::into),
+        };
         reply(self.0.propose(&context, machine, id, request, explain.unwrap_or_default()).await?)
     }
 
     async fn propose_signed(&self, request: Request<pb::SignedRequest>) -> Reply<pb::Outcome> {
-        let signature =
-            single_header(request.metadata().as_ref(), QUORATE_SIGNATURE)?.unwrap_or_default().to_owned();
+        let signature = single_header(request.metadata().as_ref(), QUORATE_SIGNATURE)?
+            .unwrap_or_default()
+            .to_owned();
         let (context, pb::SignedRequest { machine, id, text, timeout }) = split(request)?;
         let context = context.with_options(timeout, None)?;
-        reply(self.0.propose_signed(&context, machine, id, text.as_bytes(), &signature, false).await?)
+        reply(
+            self.0
+                .propose_signed(&context, machine, id, text.as_bytes(), &signature, false)
+                .await?,
+        )
     }
 
     type ProposeAllStream = Stream<pb::Outcome>;
 
-    async fn propose_all(&self, request: Request<Streaming<pb::Line>>) -> Reply<Self::ProposeAllStream> {
+    async fn propose_all(
+        &self,
+        request: Request<Streaming<pb::Line>>,
+    ) -> Reply<Self::ProposeAllStream> {
         let (context, messages) = split(request)?;
         let (connection, mut number) = (Arc::clone(&context.connection), 0);
         let lines = messages.map_ok(move |line| {
@@ -87,8 +103,10 @@ impl Quorate for GrpcApi {
     }
 
     async fn take(&self, request: Request<pb::TakeRequest>) -> Reply<pb::Outcome> {
-        let (context, pb::TakeRequest { machine, state, event, r#where, data, wait, after, timeout }) =
-            split(request)?;
+        let (
+            context,
+            pb::TakeRequest { machine, state, event, r#where, data, wait, after, timeout },
+        ) = split(request)?;
         let context = context.with_options(timeout, None)?;
         let request = Take { state, event, condition: r#where, data: parse_object("data", data)? };
         reply(self.0.take(&context, machine, request, TakeOptions { wait, after }).await?)
@@ -136,14 +154,18 @@ impl Quorate for GrpcApi {
 
     async fn watch(&self, request: Request<pb::WatchRequest>) -> Reply<Self::WatchStream> {
         let (context, pb::WatchRequest { machine, id, state, from }) = split(request)?;
-        stream_reply(self.0.watch(context, EventFilter { machine, id, state }, from.as_deref()).await?)
+        stream_reply(
+            self.0.watch(context, EventFilter { machine, id, state }, from.as_deref()).await?,
+        )
     }
 
     async fn define(&self, request: Request<pb::DefineRequest>) -> Reply<pb::Defined> {
         let (context, message) = split(request)?;
         let context = context.with_options(message.timeout, None)?;
         reply(
-            self.0.define_machine(&context, message.machine, message.definition.into(), Format::Json).await?,
+            self.0
+                .define_machine(&context, message.machine, message.definition.into(), Format::Json)
+                .await?,
         )
     }
 
@@ -158,17 +180,27 @@ impl Quorate for GrpcApi {
         let context = context.with_options(message.timeout, message.consistency)?;
         read_reply(
             self.0
-                .list_machines(&context, Page { limit: message.limit.map(i64::from), cursor: message.cursor })
+                .list_machines(
+                    &context,
+                    Page { limit: message.limit.map(i64::from), cursor: message.cursor },
+                )
                 .await?,
         )
     }
 
     async fn delete_machine(&self, request: Request<pb::MachineRequest>) -> Reply<pb::Outcome> {
         let (context, message) = split(request)?;
-        reply(self.0.delete_machine(&context.with_options(message.timeout, None)?, message.machine).await?)
+        reply(
+            self.0
+                .delete_machine(&context.with_options(message.timeout, None)?, message.machine)
+                .await?,
+        )
     }
 
-    async fn plan_migration(&self, request: Request<pb::MachineRequest>) -> Reply<pb::MigrationPlan> {
+    async fn plan_migration(
+        &self,
+        request: Request<pb::MachineRequest>,
+    ) -> Reply<pb::MigrationPlan> {
         let (context, message) = split(request)?;
         let context = context.with_options(message.timeout, message.consistency)?;
         read_reply(self.0.plan_migration(&context, message.machine).await?)
@@ -178,7 +210,11 @@ impl Quorate for GrpcApi {
         let (context, message) = split(request)?;
         reply(
             self.0
-                .migrate(&context.with_options(message.timeout, None)?, message.machine, message.cursor)
+                .migrate(
+                    &context.with_options(message.timeout, None)?,
+                    message.machine,
+                    message.cursor,
+                )
                 .await?,
         )
     }
@@ -196,33 +232,54 @@ impl Quorate for GrpcApi {
     }
 
     async fn get_cluster(&self, request: Request<pb::Empty>) -> Reply<pb::Cluster> {
-        // Do not pass the call's deadline: waiting that long for a dead member would make the call fail.
+        // Do not pass the call's deadline: waiting that long for a dead member would make the call
+        // fail.
         reply(self.0.get_cluster(&split(request)?.0, None).await?)
     }
 
     async fn add_member(&self, request: Request<pb::AddMemberRequest>) -> Reply<pb::Member> {
-        let (context, pb::AddMemberRequest { peer, id, voter, replaces, timeout }) = split(request)?;
+        let (context, pb::AddMemberRequest { peer, id, voter, replaces, timeout }) =
+            split(request)?;
         let voter = voter.unwrap_or(true);
-        let request =
-            AddMember { id, peer, voter, replaces, max_feature_level: None, max_engine_level: None };
+        let request = AddMember {
+            id,
+            peer,
+            voter,
+            replaces,
+            max_feature_level: None,
+            max_engine_level: None,
+        };
         let added = self.0.add_member(&context.with_options(timeout, None)?, request).await?;
         reply(pb::Member { id: added.id, cluster: Some(added.cluster) })
     }
 
     async fn promote_member(&self, request: Request<pb::MemberRequest>) -> Reply<pb::Member> {
         let (context, message) = split(request)?;
-        reply(self.0.promote_member(&context.with_options(message.timeout, None)?, message.node).await?)
+        reply(
+            self.0
+                .promote_member(&context.with_options(message.timeout, None)?, message.node)
+                .await?,
+        )
     }
 
     async fn remove_member(&self, request: Request<pb::MemberRequest>) -> Reply<pb::Member> {
         let (context, message) = split(request)?;
-        reply(self.0.remove_member(&context.with_options(message.timeout, None)?, message.node).await?)
+        reply(
+            self.0
+                .remove_member(&context.with_options(message.timeout, None)?, message.node)
+                .await?,
+        )
     }
 
-    async fn transfer_leadership(&self, request: Request<pb::TransferRequest>) -> Reply<pb::Leader> {
+    async fn transfer_leadership(
+        &self,
+        request: Request<pb::TransferRequest>,
+    ) -> Reply<pb::Leader> {
         let (context, pb::TransferRequest { to, timeout }) = split(request)?;
-        let transferred =
-            self.0.transfer_leadership(&context.with_options(timeout, None)?, Transfer { to }).await?;
+        let transferred = self
+            .0
+            .transfer_leadership(&context.with_options(timeout, None)?, Transfer { to })
+            .await?;
         reply(pb::Leader { leader: transferred.leader })
     }
 
@@ -271,10 +328,15 @@ impl Quorate for GrpcApi {
 
     async fn set_webhook(&self, request: Request<pb::WebhookRequest>) -> Reply<pb::Changed> {
         let (context, pb::WebhookRequest { name, url, filter, paused, from }) = split(request)?;
-        let filter = filter.map(|pb::Filter { machine, id, state }| EventFilter { machine, id, state });
+        let filter =
+            filter.map(|pb::Filter { machine, id, state }| EventFilter { machine, id, state });
         let from = from.as_deref().map(parse_position).transpose()?;
-        let request =
-            SetWebhook { url, filter: filter.unwrap_or_default(), paused: paused.unwrap_or_default(), from };
+        let request = SetWebhook {
+            url,
+            filter: filter.unwrap_or_default(),
+            paused: paused.unwrap_or_default(),
+            from,
+        };
         reply(self.0.set_webhook(&context, name, request).await?)
     }
 
@@ -292,7 +354,11 @@ fn split<T>(request: Request<T>) -> Result<(RequestContext, T)> {
 
 impl RequestContext {
     /// Applies the fields `timeout` and `consistency` of a request message.
-    fn with_options(mut self, timeout: Option<String>, consistency: Option<String>) -> Result<Self> {
+    fn with_options(
+        mut self,
+        timeout: Option<String>,
+        consistency: Option<String>,
+    ) -> Result<Self> {
         timeout.map(|text| self.set_timeout(&text)).transpose()?;
         self.consistency = consistency.map_or(Ok(self.consistency), |text| text.parse())?;
         Ok(self)
@@ -304,10 +370,16 @@ fn reply<T>(value: impl Into<T>) -> Reply<T> {
 }
 
 fn read_reply<T>(read: Read<impl Into<T>>) -> Reply<T> {
-    Ok(Response::from_parts(MetadataMap::from_headers(read.headers), read.value.into(), Extensions::new()))
+    Ok(Response::from_parts(
+        MetadataMap::from_headers(read.headers),
+        read.value.into(),
+        Extensions::new(),
+    ))
 }
 
-fn stream_reply<T: 'static, U: Into<T> + 'static>(subscription: Subscription<U>) -> Reply<Stream<T>> {
+fn stream_reply<T: 'static, U: Into<T> + 'static>(
+    subscription: Subscription<U>,
+) -> Reply<Stream<T>> {
     let mut response = Response::new(subscription.items.map_ok(Into::into).err_into().boxed());
     response
         .extensions_mut()

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use quorate_api::access::{PrincipalChanged, PrincipalList, PrincipalRow};
-use quorate_api::batch::{LineResult, LineResponse, Mutation};
+use quorate_api::batch::{LineResponse, LineResult, Mutation};
 use quorate_api::cluster::{
     ClusterStatus, FailingWebhook, Member, MemberChanged, MemberFailed, NodeConfig, SettingValue,
     StateChecksum,
@@ -17,7 +17,9 @@ use quorate_api::feed::{Event, EventFilter};
 use quorate_api::history::{HistoryKind, HistoryPage, HistoryRecord};
 use quorate_api::instance::{Count, Instance, InstanceSummary, ListPage};
 use quorate_api::migration::{MigrationBatch, MigrationFailure, MigrationPlan, MigrationRow};
-use quorate_api::outcome::{ProposalResponse, Committed, Created, ExplainStep, Ignored, Outcome, Rejection, StepKind};
+use quorate_api::outcome::{
+    Committed, Created, ExplainStep, Ignored, Outcome, ProposalResponse, Rejection, StepKind,
+};
 use quorate_api::proposal::Expect;
 use quorate_api::signed::Proof;
 use quorate_api::take::{Deleted, DeletedMachine, Deletion, TakeOutcome, Taken};
@@ -31,13 +33,19 @@ use crate::error::Result;
 use crate::service::{WatchItem, parse_json};
 
 /// Parses a field that holds a JSON object as text.
-pub(super) fn parse_object(field: &str, text: Option<String>) -> Result<Option<Map<String, Value>>> {
+pub(super) fn parse_object(
+    field: &str,
+    text: Option<String>,
+) -> Result<Option<Map<String, Value>>> {
     text.map(|text| parse_json(field, text.as_bytes())).transpose()
 }
 
 /// The name that a unit variant has in JSON.
 pub(super) fn name_of(variant: &impl Serialize) -> String {
-    serde_json::to_value(variant).ok().and_then(|name| name.as_str().map(str::to_owned)).unwrap_or_default()
+    serde_json::to_value(variant)
+        .ok()
+        .and_then(|name| name.as_str().map(str::to_owned))
+        .unwrap_or_default()
 }
 
 fn json_text(object: Map<String, Value>) -> String {
@@ -59,7 +67,17 @@ impl From<pb::Expect> for Expect {
 pub(super) fn parse_line(line: pb::Line) -> Result<Mutation> {
     let pb::Line { machine, id, event, to, context, data, expect, key, request } = line;
     let (context, data) = (parse_object("context", context)?, parse_object("data", data)?);
-    Ok(Mutation { machine, id, event, to, context, data, expect: expect.map(Into::into), key, request })
+    Ok(Mutation {
+        machine,
+        id,
+        event,
+        to,
+        context,
+        data,
+        expect: expect.map(Into::into),
+        key,
+        request,
+    })
 }
 
 // Outcomes
@@ -76,14 +94,16 @@ fn outcome(name: &str, index: u64, term: u64) -> pb::Outcome {
 impl From<Outcome> for pb::Outcome {
     fn from(value: Outcome) -> Self {
         match value {
-            Outcome::Created(Created { machine, id, version, state, revision, index, term }) => pb::Outcome {
-                machine: Some(machine),
-                id: Some(id),
-                state: Some(state),
-                revision: Some(revision),
-                version: Some(version),
-                ..outcome("created", index, term)
-            },
+            Outcome::Created(Created { machine, id, version, state, revision, index, term }) => {
+                pb::Outcome {
+                    machine: Some(machine),
+                    id: Some(id),
+                    state: Some(state),
+                    revision: Some(revision),
+                    version: Some(version),
+                    ..outcome("created", index, term)
+                }
+            }
             Outcome::Committed(Committed { event, from, to, revision, version, index, term }) => {
                 pb::Outcome {
                     event: Some(event),
@@ -94,20 +114,24 @@ impl From<Outcome> for pb::Outcome {
                     ..outcome("committed", index, term)
                 }
             }
-            Outcome::Ignored(Ignored { event, state, revision, version, index, term }) => pb::Outcome {
-                event: Some(event),
-                state: Some(state),
-                revision: Some(revision),
-                version: Some(version),
-                ..outcome("ignored", index, term)
-            },
+            Outcome::Ignored(Ignored { event, state, revision, version, index, term }) => {
+                pb::Outcome {
+                    event: Some(event),
+                    state: Some(state),
+                    revision: Some(revision),
+                    version: Some(version),
+                    ..outcome("ignored", index, term)
+                }
+            }
             Outcome::Rejected(rejection) => rejection.into(),
         }
     }
 }
 
 impl From<Rejection> for pb::Outcome {
-    fn from(Rejection { code, detail, state, allowed, revision, version, index, term }: Rejection) -> Self {
+    fn from(
+        Rejection { code, detail, state, allowed, revision, version, index, term }: Rejection,
+    ) -> Self {
         pb::Outcome {
             outcome: Some("rejected".to_owned()),
             code: Some(code.as_str().to_owned()),
@@ -131,10 +155,13 @@ impl From<ProposalResponse> for pb::Outcome {
 
 impl From<ExplainStep> for pb::Step {
     fn from(ExplainStep { node, at_us, step }: ExplainStep) -> Self {
-        let named = |name: &str| pb::Step { node, at_us, step: name.to_owned(), ..pb::Step::default() };
+        let named =
+            |name: &str| pb::Step { node, at_us, step: name.to_owned(), ..pb::Step::default() };
         match step {
             StepKind::Accepted => named("accepted"),
-            StepKind::Forwarded { leader } => pb::Step { leader: Some(leader), ..named("forwarded") },
+            StepKind::Forwarded { leader } => {
+                pb::Step { leader: Some(leader), ..named("forwarded") }
+            }
             StepKind::Appended { index, term } => {
                 pb::Step { index: Some(index), term: Some(term), ..named("appended") }
             }
@@ -169,7 +196,9 @@ impl From<TransactionOutcome> for pb::Outcome {
                 steps: convert_all(steps),
                 ..pb::Outcome::default()
             },
-            TransactionOutcome::Rejected { step, rejection } => pb::Outcome { step, ..rejection.into() },
+            TransactionOutcome::Rejected { step, rejection } => {
+                pb::Outcome { step, ..rejection.into() }
+            }
         }
     }
 }
@@ -184,9 +213,11 @@ impl From<TakeOutcome> for pb::Outcome {
                 context: Some(json_text(context)),
                 ..Outcome::Committed(committed).into()
             },
-            TakeOutcome::None { after } => {
-                pb::Outcome { outcome: Some("none".to_owned()), after: Some(after), ..pb::Outcome::default() }
-            }
+            TakeOutcome::None { after } => pb::Outcome {
+                outcome: Some("none".to_owned()),
+                after: Some(after),
+                ..pb::Outcome::default()
+            },
             TakeOutcome::Rejected(rejection) => rejection.into(),
         }
     }
@@ -195,13 +226,15 @@ impl From<TakeOutcome> for pb::Outcome {
 impl From<Deletion> for pb::Outcome {
     fn from(value: Deletion) -> Self {
         match value {
-            Deletion::Deleted(Deleted { machine, id, state, revision, index, term }) => pb::Outcome {
-                machine: Some(machine),
-                id: Some(id),
-                state: Some(state),
-                revision: Some(revision),
-                ..outcome("deleted", index, term)
-            },
+            Deletion::Deleted(Deleted { machine, id, state, revision, index, term }) => {
+                pb::Outcome {
+                    machine: Some(machine),
+                    id: Some(id),
+                    state: Some(state),
+                    revision: Some(revision),
+                    ..outcome("deleted", index, term)
+                }
+            }
             Deletion::Rejected(rejection) => rejection.into(),
         }
     }
@@ -287,10 +320,23 @@ impl From<HistoryPage> for pb::HistoryPage {
 
 impl From<HistoryRecord> for pb::Record {
     fn from(record: HistoryRecord) -> Self {
-        let HistoryRecord { what, revision, version, index, term, time_ms, actor, request_id, data, signed } =
-            record;
-        let signed =
-            signed.map(|Proof { text, signature, public_key }| pb::Proof { text, signature, public_key });
+        let HistoryRecord {
+            what,
+            revision,
+            version,
+            index,
+            term,
+            time_ms,
+            actor,
+            request_id,
+            data,
+            signed,
+        } = record;
+        let signed = signed.map(|Proof { text, signature, public_key }| pb::Proof {
+            text,
+            signature,
+            public_key,
+        });
         let data = data.map(json_text);
         let common = pb::Record {
             revision,
@@ -304,7 +350,12 @@ impl From<HistoryRecord> for pb::Record {
             signed,
             ..pb::Record::default()
         };
-        let record = |outcome: &str, from, to| pb::Record { outcome: outcome.to_owned(), from, to, ..common };
+        let record = |outcome: &str, from, to| pb::Record {
+            outcome: outcome.to_owned(),
+            from,
+            to,
+            ..common
+        };
         match what {
             HistoryKind::Created { to } => record("created", None, Some(to)),
             HistoryKind::Committed { event, from, to } => {
@@ -371,9 +422,10 @@ impl From<Event> for pb::Event {
 impl From<WatchItem> for pb::WatchResponse {
     fn from(item: WatchItem) -> Self {
         match item {
-            WatchItem::Event(event) => {
-                pb::WatchResponse { position: event.position.to_string(), event: Some((*event).into()) }
-            }
+            WatchItem::Event(event) => pb::WatchResponse {
+                position: event.position.to_string(),
+                event: Some((*event).into()),
+            },
             WatchItem::Heartbeat(position) => {
                 pb::WatchResponse { position: position.to_string(), event: None }
             }
@@ -385,7 +437,8 @@ impl From<WebhookList> for pb::WebhookList {
     fn from(WebhookList { webhooks }: WebhookList) -> Self {
         let row = |WebhookStatus { name, url, filter, state, position, lag, error }| {
             let filter = Some(filter).filter(|filter| *filter != EventFilter::default());
-            let filter = filter.map(|EventFilter { machine, id, state }| pb::Filter { machine, id, state });
+            let filter =
+                filter.map(|EventFilter { machine, id, state }| pb::Filter { machine, id, state });
             pb::webhook_list::Row {
                 name,
                 url,
@@ -412,14 +465,15 @@ impl From<DefinitionApplied> for pb::Defined {
     fn from(
         DefinitionApplied { machine, version, hash, created, index, term, warnings }: DefinitionApplied,
     ) -> Self {
-        let warning = |DefinitionError { line, column, path, message, hint, rendered }| pb::DefinitionError {
-            line: Some(line),
-            column: Some(column),
-            path,
-            message,
-            hint,
-            rendered,
-        };
+        let warning =
+            |DefinitionError { line, column, path, message, hint, rendered }| pb::DefinitionError {
+                line: Some(line),
+                column: Some(column),
+                path,
+                message,
+                hint,
+                rendered,
+            };
         pb::Defined {
             machine,
             version,
@@ -440,8 +494,24 @@ impl From<MachineDefinition> for pb::Machine {
 
 impl From<MachineList> for pb::MachineList {
     fn from(MachineList { machines, cursor }: MachineList) -> Self {
-        let row = |MachineSummary { machine, version, versions, hash, instances, built_in, description }| {
-            pb::machine_list::Row { machine, version, versions, hash, instances, built_in, description }
+        let row = |MachineSummary {
+                       machine,
+                       version,
+                       versions,
+                       hash,
+                       instances,
+                       built_in,
+                       description,
+                   }| {
+            pb::machine_list::Row {
+                machine,
+                version,
+                versions,
+                hash,
+                instances,
+                built_in,
+                description,
+            }
         };
         pb::MachineList { machines: machines.into_iter().map(row).collect(), cursor }
     }
@@ -461,7 +531,9 @@ impl From<MigrationPlan> for pb::MigrationPlan {
 }
 
 impl From<MigrationBatch> for pb::Migrated {
-    fn from(MigrationBatch { version, moved, failed, failure, cursor, index, term }: MigrationBatch) -> Self {
+    fn from(
+        MigrationBatch { version, moved, failed, failure, cursor, index, term }: MigrationBatch,
+    ) -> Self {
         let failure = failure.map(|MigrationFailure { id, rejection }| pb::migrated::Failure {
             id,
             code: rejection.code.as_str().to_owned(),
@@ -553,7 +625,8 @@ impl From<Member> for pb::cluster::Node {
             lag,
             clock_skew_ms,
             divergences,
-            checksum: checksum.map(|StateChecksum { index, value }| pb::cluster::Checksum { index, value }),
+            checksum: checksum
+                .map(|StateChecksum { index, value }| pb::cluster::Checksum { index, value }),
             unreachable: convert_all(unreachable),
             certificate_expires_in_s,
             ca_expires_in_s,
@@ -581,8 +654,12 @@ impl From<MemberChanged> for pb::Member {
 
 impl From<NodeConfig> for pb::Config {
     fn from(NodeConfig { node, settings }: NodeConfig) -> Self {
-        let setting =
-            |SettingValue { key, value, origin, about }| pb::config::Setting { key, value, origin, about };
+        let setting = |SettingValue { key, value, origin, about }| pb::config::Setting {
+            key,
+            value,
+            origin,
+            about,
+        };
         pb::Config { node, settings: settings.into_iter().map(setting).collect() }
     }
 }

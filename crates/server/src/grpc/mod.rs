@@ -27,12 +27,19 @@ pub(crate) use self::status::{error_trailers, find_api_error};
 use crate::service::Service;
 
 /// The messages and the client of the gRPC service `quorate.v1.Quorate`.
-#[allow(missing_docs, clippy::all, clippy::pedantic, clippy::restriction, reason = "generated code")]
+#[allow(
+    missing_docs,
+    clippy::all,
+    clippy::pedantic,
+    clippy::restriction,
+    reason = "generated code"
+)]
 pub mod proto {
     tonic::include_proto!("quorate.v1");
 
     /// The encoded `FileDescriptorSet` of `quorate.proto`.
-    pub const FILE_DESCRIPTOR_SET: &[u8] = tonic::include_file_descriptor_set!("quorate_descriptor");
+    pub const FILE_DESCRIPTOR_SET: &[u8] =
+        tonic::include_file_descriptor_set!("quorate_descriptor");
 }
 
 /// The descriptors of all services on this port.
@@ -65,8 +72,9 @@ impl GrpcMethod {
 /// The methods of all services.
 pub(crate) fn methods() -> &'static [GrpcMethod] {
     static METHODS: LazyLock<Vec<GrpcMethod>> = LazyLock::new(|| {
-        let sets = DESCRIPTORS
-            .map(|bytes| FileDescriptorSet::decode(bytes).expect("a generated descriptor is valid"));
+        let sets = DESCRIPTORS.map(|bytes| {
+            FileDescriptorSet::decode(bytes).expect("a generated descriptor is valid")
+        });
         let mut methods = Vec::new();
         for file in sets.iter().flat_map(|set| &set.file) {
             for service in &file.service {
@@ -89,8 +97,11 @@ pub(crate) fn methods() -> &'static [GrpcMethod] {
 /// Routes each method separately, so that the middleware can tell them apart.
 pub(crate) async fn router(service: Service) -> Router {
     // The middleware enforces the size limit.
-    let api = route(QuorateServer::new(api::GrpcApi(service.clone())).max_decoding_message_size(usize::MAX));
-    let (health, reflection) = (route(standard::health(&service).await), route(standard::reflection()));
+    let api = route(
+        QuorateServer::new(api::GrpcApi(service.clone())).max_decoding_message_size(usize::MAX),
+    );
+    let (health, reflection) =
+        (route(standard::health(&service).await), route(standard::reflection()));
     methods().iter().fold(Router::new(), |router, method| {
         let standard = if method.is_health_check() {
             Some(&health)
@@ -100,9 +111,10 @@ pub(crate) async fn router(service: Service) -> Router {
         let target = match standard {
             Some(target) if method.is_server_streaming => {
                 let state = (service.clone(), method);
-                target
-                    .clone()
-                    .route_layer(axum::middleware::from_fn_with_state(state, standard::guard_stream))
+                target.clone().route_layer(axum::middleware::from_fn_with_state(
+                    state,
+                    standard::guard_stream,
+                ))
             }
             Some(target) => target.clone(),
             None => api.clone(),
@@ -123,5 +135,7 @@ where
 }
 
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
-    headers.get(header::CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+    headers
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }

@@ -21,7 +21,8 @@ use crate::service::{RequestContext, Service};
 /// The node is serving while it is a member and knows a leader.
 pub(super) async fn health(service: &Service) -> HealthServer<impl Health + use<>> {
     let is_serving = |status: &NodeStatus| status.leader.is_some() && !status.removed;
-    let ((reporter, server), node) = (tonic_health::server::health_reporter(), service.node.clone());
+    let ((reporter, server), node) =
+        (tonic_health::server::health_reporter(), service.node.clone());
     let mut serving = node.inspect(is_serving);
     report(&reporter, serving).await;
     service.spawn(async move {
@@ -46,7 +47,8 @@ pub(super) fn reflection() -> ServerReflectionServer<impl ServerReflection> {
         .into_iter()
         .fold(builder, |builder, set| builder.register_encoded_file_descriptor_set(set));
     // grpcurl can decode the details of an error only if reflection describes them.
-    let builder = builder.register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET);
+    let builder =
+        builder.register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET);
     builder.build_v1().expect("a generated descriptor is valid")
 }
 

@@ -41,8 +41,10 @@ impl From<ApiError> for Status {
             _ => Code::Internal,
         };
         let errors = problem.errors.iter().take(MAX_ERRORS_IN_MESSAGE);
-        let errors: String = errors.map(|error| format!("; {}: {}", error.path, error.message)).collect();
-        let message = truncate(format!("{}{errors}; {}", problem.detail, problem.hint), MAX_MESSAGE_BYTES);
+        let errors: String =
+            errors.map(|error| format!("; {}: {}", error.path, error.message)).collect();
+        let message =
+            truncate(format!("{}{errors}; {}", problem.detail, problem.hint), MAX_MESSAGE_BYTES);
 
         let (reason, applied) = (name_of(&problem.code), name_of(&problem.applied));
         let info = HashMap::from([("applied".to_owned(), applied.clone())]);
@@ -65,7 +67,8 @@ fn add_violations(details: &mut ErrorDetails, errors: &[DefinitionError]) {
     let mut bytes = 0;
     for (index, error) in errors.iter().enumerate() {
         let hint = error.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
-        let description = format!("line {}, column {}: {}{hint}", error.line, error.column, error.message);
+        let description =
+            format!("line {}, column {}: {}{hint}", error.line, error.column, error.message);
         let [field, description] =
             [error.path.clone(), description].map(|text| truncate(text, MAX_VIOLATION_BYTES));
         bytes += field.len() + description.len() + VIOLATION_OVERHEAD_BYTES;
@@ -94,5 +97,6 @@ pub(crate) fn error_trailers(error: ApiError) -> Result<Frame<Bytes>, axum::Erro
 
 /// Finds the [`ApiError`] from which a status, or an error that wraps it, was made.
 pub(crate) fn find_api_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a ApiError> {
-    std::iter::successors(Some(error), |error| (*error).source()).find_map(|error| error.downcast_ref())
+    std::iter::successors(Some(error), |error| (*error).source())
+        .find_map(|error| error.downcast_ref())
 }

@@ -40,7 +40,8 @@ struct BackupFile(Vec<u8>);
 )]
 async fn backup(State(service): State<Service>, context: RequestContext) -> Result<Response> {
     let (size, chunks) = service.backup(&context).await?;
-    let mut response = response::streamed("application/octet-stream", Body::from_stream(chunks.items));
+    let mut response =
+        response::streamed("application/octet-stream", Body::from_stream(chunks.items));
     response.headers_mut().insert(header::CONTENT_LENGTH, size.into());
     // The body has no place for a reason, so an interrupt breaks it off.
     let last_frame = |reason| Err(axum::Error::new(reason));
@@ -53,7 +54,10 @@ async fn backup(State(service): State<Service>, context: RequestContext) -> Resu
     get, path = "/v1/config", tag = "node",
     responses((status = 200, description = "All settings, with secrets masked.", body = NodeConfig)),
 )]
-async fn get_config(State(service): State<Service>, context: RequestContext) -> Result<Json<NodeConfig>> {
+async fn get_config(
+    State(service): State<Service>,
+    context: RequestContext,
+) -> Result<Json<NodeConfig>> {
     service.get_config(&context).map(Json)
 }
 

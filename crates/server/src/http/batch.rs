@@ -1,9 +1,9 @@
 //! `POST /v1/proposals`: a batch with one JSON object per line.
 //!
-//! The server reads the whole request before it responds. HTTP/1.1 does not promise full duplex, and
-//! proxies built on Go's `net/http` (Caddy 2.11, Traefik 3.7) discard part of the request body once
-//! the response has begun. With chunked encoding the server cannot detect that, so `?stream=true` is
-//! only for direct connections.
+//! The server reads the whole request before it responds. HTTP/1.1 does not promise full duplex,
+//! and proxies built on Go's `net/http` (Caddy 2.11, Traefik 3.7) discard part of the request body
+//! once the response has begun. With chunked encoding the server cannot detect that, so
+//! `?stream=true` is only for direct connections.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -47,8 +47,8 @@ pub(super) fn routes() -> OpenApiRouter<Service> {
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct BatchParams {
-    /// Process lines as they arrive instead of reading the whole request first. Not available through
-    /// a proxy.
+    /// Process lines as they arrive instead of reading the whole request first. Not available
+    /// through a proxy.
     #[serde(default, deserialize_with = "flag")]
     stream: bool,
 }
@@ -63,8 +63,8 @@ enum BatchResponseLine {
 
 /// Send many creations and proposals
 ///
-/// The request has one JSON object per line. The response has one line for each, in order, and then an
-/// end line. The status is 200 even if the batch is cut short, so check the end line.
+/// The request has one JSON object per line. The response has one line for each, in order, and then
+/// an end line. The status is 200 even if the batch is cut short, so check the end line.
 #[utoipa::path(
     post, path = "/v1/proposals", tag = "proposals",
     params(
@@ -103,17 +103,17 @@ async fn propose_batch(
         }
     } else if let Some(name) = PROXY_HEADERS.into_iter().find(|name| headers.contains_key(*name)) {
         return Err(ApiError::invalid_argument(
-            format!("the request has the header {name}, and a proxy can lose lines of a streamed batch"),
+            format!(
+                "the request has the header {name}, and a proxy can lose lines of a streamed batch"
+            ),
             "omit `stream`, connect to a node directly, or use the gRPC method ProposeAll",
         ));
     }
 
     let lines = LineReader::new(source, connection, service.limits.max_body_bytes);
-    let lines =
-        stream::try_unfold(
-            lines,
-            |mut lines| async move { Ok(lines.next().await?.map(|line| (line, lines))) },
-        );
+    let lines = stream::try_unfold(lines, |mut lines| async move {
+        Ok(lines.next().await?.map(|line| (line, lines)))
+    });
     Ok(response::streamed(NDJSON, Body::from_stream(encode(batch.run(lines)))))
 }
 
@@ -130,7 +130,10 @@ fn encode(
             Ok(None) => None,
             Err(error) => Some(error.into_problem()),
         };
-        Some((BatchResponseLine::End(BatchEnd { complete: error.is_none(), responses: count, error }), None))
+        Some((
+            BatchResponseLine::End(BatchEnd { complete: error.is_none(), responses: count, error }),
+            None,
+        ))
     });
     lines.ready_chunks(MAX_FRAME_LINES).map(|lines| {
         let mut frame = Vec::new();
@@ -181,7 +184,8 @@ impl Source {
     async fn receive_in_time(&mut self) -> Result<Option<Bytes>> {
         let timeout = self.timeout;
         let received = tokio::time::timeout(timeout, self.receive()).await;
-        received.map_err(|_| ApiError::request_timeout(format!("no data arrived for {timeout:?}")))?
+        received
+            .map_err(|_| ApiError::request_timeout(format!("no data arrived for {timeout:?}")))?
     }
 
     async fn receive(&mut self) -> Result<Option<Bytes>> {
@@ -198,10 +202,14 @@ impl Drop for Source {
     /// Closing a socket with unread data resets the connection, and the client could lose the
     /// response that says why its batch has ended.
     fn drop(&mut self) {
-        if let (Some(mut body), Ok(runtime)) = (self.body.take(), tokio::runtime::Handle::try_current()) {
+        if let (Some(mut body), Ok(runtime)) =
+            (self.body.take(), tokio::runtime::Handle::try_current())
+        {
             runtime.spawn(async move {
-                let _ = tokio::time::timeout(LINGER, async { while let Some(Ok(_)) = body.next().await {} })
-                    .await;
+                let _ = tokio::time::timeout(LINGER, async {
+                    while let Some(Ok(_)) = body.next().await {}
+                })
+                .await;
             });
         }
     }
@@ -241,7 +249,9 @@ impl LineReader {
     /// Returns the next line that is not blank, or `None` at the end of a complete request.
     async fn next(&mut self) -> Result<Option<BatchLine>> {
         loop {
-            if let Some(offset) = self.pending[self.scanned..].iter().position(|byte| *byte == b'\n') {
+            if let Some(offset) =
+                self.pending[self.scanned..].iter().position(|byte| *byte == b'\n')
+            {
                 let line = self.pending.split_to(std::mem::take(&mut self.scanned) + offset + 1);
                 if std::mem::take(&mut self.is_discarding) {
                     continue;

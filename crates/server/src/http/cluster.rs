@@ -1,7 +1,9 @@
 //! `/v1/cluster`: status, membership and leadership.
 
 use axum::extract::State;
-use quorate_api::cluster::{AddMember, ClusterStatus, LeaderIs, MemberAdded, MemberChanged, Transfer};
+use quorate_api::cluster::{
+    AddMember, ClusterStatus, LeaderIs, MemberAdded, MemberChanged, Transfer,
+};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
@@ -33,7 +35,10 @@ struct NodePath {
     get, path = "/v1/cluster", tag = "cluster", params(Timeout),
     responses((status = 200, description = "The status. Nodes that did not respond are in `failed`.", body = ClusterStatus)),
 )]
-async fn get_cluster(State(service): State<Service>, context: RequestContext) -> Result<Json<ClusterStatus>> {
+async fn get_cluster(
+    State(service): State<Service>,
+    context: RequestContext,
+) -> Result<Json<ClusterStatus>> {
     service.get_cluster(&context, context.timeout).await.map(Json)
 }
 
@@ -47,7 +52,10 @@ async fn transfer_leadership(
     context: RequestContext,
     request: Option<Json<Transfer>>,
 ) -> Result<Json<LeaderIs>> {
-    service.transfer_leadership(&context, request.map(|json| json.0).unwrap_or_default()).await.map(Json)
+    service
+        .transfer_leadership(&context, request.map(|json| json.0).unwrap_or_default())
+        .await
+        .map(Json)
 }
 
 /// Add a node

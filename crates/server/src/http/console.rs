@@ -1,5 +1,5 @@
-//! `/ui/`: the web console. Its files contain no secrets and are public; the page calls the API with
-//! the credentials of its user.
+//! `/ui/`: the web console. Its files contain no secrets and are public; the page calls the API
+//! with the credentials of its user.
 
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Redirect, Response};
@@ -46,8 +46,8 @@ async fn get_console_file(Path(file): Path<String>) -> Response {
     console_file(&file)
 }
 
-/// Returns the HTTP response for a file of the web console, such as `index.html`, or a 404 response if
-/// there is no such file.
+/// Returns the HTTP response for a file of the web console, such as `index.html`, or a 404 response
+/// if there is no such file.
 pub fn console_file(name: &str) -> Response {
     const SCRIPT: &str = "text/javascript; charset=utf-8";
     let (media_type, text) = match name {

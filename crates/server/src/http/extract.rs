@@ -29,12 +29,13 @@ impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Path<T>
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self> {
-        let path = axum::extract::Path::from_request_parts(parts, state).await.map_err(|rejection| {
-            ApiError::invalid_argument(
-                rejection.body_text(),
-                "percent-encode ids as UTF-8; node ids are numbers",
-            )
-        })?;
+        let path =
+            axum::extract::Path::from_request_parts(parts, state).await.map_err(|rejection| {
+                ApiError::invalid_argument(
+                    rejection.body_text(),
+                    "percent-encode ids as UTF-8; node ids are numbers",
+                )
+            })?;
         Ok(Path(path.0))
     }
 }
@@ -47,7 +48,8 @@ impl<S: Sync, T: DeserializeOwned> FromRequestParts<S> for Query<T> {
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self> {
         let query = axum::extract::Query::try_from_uri(&parts.uri).map_err(|rejection| {
-            let cause = rejection.source().map_or_else(|| rejection.body_text(), ToString::to_string);
+            let cause =
+                rejection.source().map_or_else(|| rejection.body_text(), ToString::to_string);
             let name = cause.split(':').next().unwrap_or_default();
             ApiError::invalid_argument(
                 format!("invalid parameter {cause}"),
@@ -89,7 +91,10 @@ impl<S: Sync> FromRequest<S> for RawBody {
     type Rejection = ApiError;
 
     async fn from_request(request: Request, _: &S) -> Result<Self> {
-        axum::body::to_bytes(request.into_body(), usize::MAX).await.map(RawBody).map_err(ApiError::internal)
+        axum::body::to_bytes(request.into_body(), usize::MAX)
+            .await
+            .map(RawBody)
+            .map_err(ApiError::internal)
     }
 }
 
@@ -155,7 +160,8 @@ impl From<PageParams> for Page {
     }
 }
 
-/// Parameters that the middleware reads into the [`RequestContext`]. These types only document them.
+/// Parameters that the middleware reads into the [`RequestContext`]. These types only document
+/// them.
 #[expect(dead_code, reason = "the fields are never read")]
 pub(super) mod common {
     use utoipa::IntoParams;
@@ -170,7 +176,8 @@ pub(super) mod common {
     #[derive(IntoParams)]
     #[into_params(parameter_in = Query)]
     pub(in crate::http) struct ReadParams {
-        /// `linearizable` (the default), or `stale` to read this node's state without asking the leader.
+        /// `linearizable` (the default), or `stale` to read this node's state without asking the
+        /// leader.
         consistency: Option<String>,
         /// How long to wait, such as `2s` or `500ms`.
         timeout: Option<String>,

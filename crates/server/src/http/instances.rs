@@ -72,10 +72,19 @@ async fn list_instances(
 ) -> Result<Read<ListPage>> {
     let FilterParams { state, older_than, condition, label: None } = filter else {
         let detail = format!("version {} cannot filter by `label`", env!("CARGO_PKG_VERSION"));
-        return Err(ApiError::new(ProblemCode::NotSupported, detail, "filter with `where` instead"));
+        return Err(ApiError::new(
+            ProblemCode::NotSupported,
+            detail,
+            "filter with `where` instead",
+        ));
     };
     service
-        .list_instances(&context, path.machine, InstanceFilter { state, older_than, condition }, page.into())
+        .list_instances(
+            &context,
+            path.machine,
+            InstanceFilter { state, older_than, condition },
+            page.into(),
+        )
         .await
 }
 
@@ -108,7 +117,8 @@ async fn get_instance(
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct DeleteParams {
-    /// Delete the instance even if its state is not final. Requires the operator role and a `reason`.
+    /// Delete the instance even if its state is not final. Requires the operator role and a
+    /// `reason`.
     #[serde(default, deserialize_with = "flag")]
     force: bool,
     /// Why the deletion is forced. It is recorded in the audit log.

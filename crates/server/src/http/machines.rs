@@ -126,7 +126,8 @@ async fn draw_machine(
 ) -> Result<Response> {
     let format = diagram.format.unwrap_or_default();
     let read = service.draw_machine(&context, path.machine, query.version, format).await?;
-    let media_type = if format == DiagramFormat::Svg { "image/svg+xml" } else { "text/plain; charset=utf-8" };
+    let media_type =
+        if format == DiagramFormat::Svg { "image/svg+xml" } else { "text/plain; charset=utf-8" };
     Ok((read.headers, [(header::CONTENT_TYPE, media_type)], read.value).into_response())
 }
 

@@ -1,8 +1,8 @@
-//! The HTTP interface. There is one module for each resource; the annotation on each handler defines
-//! both its route and its OpenAPI operation.
+//! The HTTP interface. There is one module for each resource; the annotation on each handler
+//! defines both its route and its OpenAPI operation.
 //!
-//! The middleware reads the OpenAPI document too: it refuses query parameters that an operation does
-//! not list, and requires credentials unless the operation has `security(())`.
+//! The middleware reads the OpenAPI document too: it refuses query parameters that an operation
+//! does not list, and requires credentials unless the operation has `security(())`.
 //!
 //! - `extract`: extractors and shared parameters
 //! - `response`: how results and errors are encoded
@@ -61,12 +61,14 @@ fn routes() -> OpenApiRouter<Service> {
 
 async fn not_found(method: Method, uri: Uri, headers: axum::http::HeaderMap) -> Result<Response> {
     if crate::grpc::is_grpc(&headers) {
-        return Ok(tonic::Status::unimplemented(format!("unknown method {}", uri.path())).into_http());
+        return Ok(
+            tonic::Status::unimplemented(format!("unknown method {}", uri.path())).into_http()
+        );
     }
     let detail = format!("there is no route {method} {}", uri.path());
     let paths = openapi::operations().map(|(_, path, _)| path);
-    let suggestion =
-        quorate_machine::did_you_mean(uri.path(), paths).map(|path| format!("did you mean {path}? "));
+    let suggestion = quorate_machine::did_you_mean(uri.path(), paths)
+        .map(|path| format!("did you mean {path}? "));
     let hint = format!("{}`GET /` lists all routes", suggestion.unwrap_or_default());
     Err(ApiError::new(ProblemCode::UnknownRoute, detail, hint).with_hint_code(HintCode::ListRoutes))
 }
@@ -74,5 +76,9 @@ async fn not_found(method: Method, uri: Uri, headers: axum::http::HeaderMap) -> 
 /// axum adds the `Allow` header.
 async fn method_not_allowed(method: Method, uri: Uri) -> ApiError {
     let detail = format!("{} does not support {method}", uri.path());
-    ApiError::new(ProblemCode::MethodNotAllowed, detail, "the Allow header lists the supported methods")
+    ApiError::new(
+        ProblemCode::MethodNotAllowed,
+        detail,
+        "the Allow header lists the supported methods",
+    )
 }

@@ -29,13 +29,15 @@ use crate::service::{RequestContext, Service};
 struct Base;
 
 /// The document as the annotations define it.
-static ANNOTATED: LazyLock<utoipa::openapi::OpenApi> =
-    LazyLock::new(|| OpenApiRouter::with_openapi(Base::openapi()).merge(super::routes()).into_openapi());
+static ANNOTATED: LazyLock<utoipa::openapi::OpenApi> = LazyLock::new(|| {
+    OpenApiRouter::with_openapi(Base::openapi()).merge(super::routes()).into_openapi()
+});
 
 /// The document as it is served.
 static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
     let mut document = json!(&*ANNOTATED);
-    document["components"]["securitySchemes"] = json!({ "token": { "type": "http", "scheme": "bearer" } });
+    document["components"]["securitySchemes"] =
+        json!({ "token": { "type": "http", "scheme": "bearer" } });
     flatten_schemas(&mut document["components"]["schemas"]);
     for (method, path, operation) in operations() {
         add_common_responses(
@@ -70,7 +72,10 @@ struct IndexEntry {
 
 /// List all routes
 #[utoipa::path(get, path = "/", tag = "node", responses((status = 200, description = "The routes.", body = Index)))]
-async fn list_routes(State(service): State<Service>, context: RequestContext) -> Result<Json<Index>> {
+async fn list_routes(
+    State(service): State<Service>,
+    context: RequestContext,
+) -> Result<Json<Index>> {
     service.authorize(&context, Role::Reader)?;
     let routes = operations().map(|(method, path, operation)| IndexEntry {
         method: method.to_string(),
@@ -78,7 +83,12 @@ async fn list_routes(State(service): State<Service>, context: RequestContext) ->
         summary: operation.summary.as_deref().unwrap_or_default(),
     });
     let node = service.node.inspect(|status| status.node.get());
-    Ok(Json(Index { name: "quorate", version: env!("CARGO_PKG_VERSION"), node, routes: routes.collect() }))
+    Ok(Json(Index {
+        name: "quorate",
+        version: env!("CARGO_PKG_VERSION"),
+        node,
+        routes: routes.collect(),
+    }))
 }
 
 /// Get the OpenAPI document
@@ -113,7 +123,11 @@ pub(crate) fn parameters(operation: &Operation) -> impl Iterator<Item = &Paramet
 }
 
 pub(crate) fn request_media_types(operation: &Operation) -> impl Iterator<Item = &str> {
-    operation.request_body.iter().filter_map(inline).flat_map(|body| body.content.keys().map(String::as_str))
+    operation
+        .request_body
+        .iter()
+        .filter_map(inline)
+        .flat_map(|body| body.content.keys().map(String::as_str))
 }
 
 fn inline<T>(item: &RefOr<T>) -> Option<&T> {
@@ -148,8 +162,8 @@ pub(super) struct Rejections;
 
 impl IntoResponses for Rejections {
     fn responses() -> BTreeMap<String, RefOr<utoipa::openapi::Response>> {
-        // Errors share these statuses. Code generators pick one media type per status, so each media
-        // type lists both schemas.
+        // Errors share these statuses. Code generators pick one media type per status, so each
+        // media type lists both schemas.
         let schema = utoipa::openapi::OneOfBuilder::new()
             .item(Ref::from_schema_name("Rejected"))
             .item(Ref::from_schema_name("Problem"));
@@ -175,8 +189,7 @@ impl IntoResponses for Rejections {
 
 /// Adds the error response and the response headers that come from shared code.
 fn add_common_responses(method: &Method, operation: &Operation, target: &mut Value) {
-    let header =
-        |kind: &str, description: &str| json!({ "schema": { "type": kind }, "description": description });
+    let header = |kind: &str, description: &str| json!({ "schema": { "type": kind }, "description": description });
     let mut headers = serde_json::Map::new();
     if method != Method::GET {
         headers.insert(
@@ -187,14 +200,25 @@ fn add_common_responses(method: &Method, operation: &Operation, target: &mut Val
     if parameters(operation).any(|parameter| parameter.name == "consistency") {
         for (name, kind, description) in [
             ("Quorate-Applied", "string", "Stale reads: the last applied entry, as `term:index`."),
-            ("Quorate-Applied-Ms", "integer", "Stale reads: the Unix time of that entry in milliseconds."),
-            ("Quorate-Contact-Ms", "integer", "Stale reads: the milliseconds since contact with the leader."),
+            (
+                "Quorate-Applied-Ms",
+                "integer",
+                "Stale reads: the Unix time of that entry in milliseconds.",
+            ),
+            (
+                "Quorate-Contact-Ms",
+                "integer",
+                "Stale reads: the milliseconds since contact with the leader.",
+            ),
         ] {
             headers.insert(name.into(), header(kind, description));
         }
     }
-    for status in
-        operation.responses.responses.keys().filter(|status| status.starts_with('2') && !headers.is_empty())
+    for status in operation
+        .responses
+        .responses
+        .keys()
+        .filter(|status| status.starts_with('2') && !headers.is_empty())
     {
         target["responses"][status]["headers"] = headers.clone().into();
     }
@@ -255,7 +279,10 @@ fn variants(schema: &Value, schemas: &Value) -> Vec<Value> {
         return variants(&schemas[name], schemas);
     }
     if let Some(alternatives) = schema["oneOf"].as_array() {
-        return alternatives.iter().flat_map(|alternative| variants(alternative, schemas)).collect();
+        return alternatives
+            .iter()
+            .flat_map(|alternative| variants(alternative, schemas))
+            .collect();
     }
     let Some(parts) = schema["allOf"].as_array() else { return vec![schema.clone()] };
     let empty = json!({ "type": "object", "properties": {}, "required": [] });
@@ -272,7 +299,8 @@ fn merge(mut object: Value, addition: &Value) -> Value {
     for (name, property) in addition["properties"].as_object().into_iter().flatten() {
         object["properties"][name] = property.clone();
     }
-    if let (Some(required), Some(more)) = (object["required"].as_array_mut(), addition["required"].as_array())
+    if let (Some(required), Some(more)) =
+        (object["required"].as_array_mut(), addition["required"].as_array())
     {
         required.extend_from_slice(more);
     }

@@ -24,7 +24,10 @@ pub(super) fn routes() -> OpenApiRouter<Service> {
     get, path = "/v1/access", tag = "access",
     responses((status = 200, description = "The caller.", body = Access)),
 )]
-async fn get_access(State(service): State<Service>, context: RequestContext) -> Result<Json<Access>> {
+async fn get_access(
+    State(service): State<Service>,
+    context: RequestContext,
+) -> Result<Json<Access>> {
     service.get_access(&context).map(Json)
 }
 

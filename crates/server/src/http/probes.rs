@@ -40,7 +40,10 @@ impl ProbeParams {
     get, path = "/livez", tag = "probes", security(()), params(ProbeParams),
     responses((status = 200, description = "The node is running.", body = Health)),
 )]
-async fn livez(State(service): State<Service>, Query(query): Query<ProbeParams>) -> Result<Json<Health>> {
+async fn livez(
+    State(service): State<Service>,
+    Query(query): Query<ProbeParams>,
+) -> Result<Json<Health>> {
     Ok(query.respond(service.liveness(&query.exclude).await?))
 }
 
@@ -51,6 +54,9 @@ async fn livez(State(service): State<Service>, Query(query): Query<ProbeParams>)
     get, path = "/readyz", tag = "probes", security(()), params(ProbeParams),
     responses((status = 200, description = "The node can serve requests.", body = Health)),
 )]
-async fn readyz(State(service): State<Service>, Query(query): Query<ProbeParams>) -> Result<Json<Health>> {
+async fn readyz(
+    State(service): State<Service>,
+    Query(query): Query<ProbeParams>,
+) -> Result<Json<Health>> {
     Ok(query.respond(service.readiness(&query.exclude).await?))
 }

@@ -14,7 +14,9 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::extract::common::{Timeout, WriteHeaders};
-use super::extract::{InstancePath, Json, MachinePath, Path, Query, RawBody, flag, require_media_type};
+use super::extract::{
+    InstancePath, Json, MachinePath, Path, Query, RawBody, flag, require_media_type,
+};
 use super::openapi::Rejections;
 use super::response;
 use crate::error::Result;
@@ -64,7 +66,15 @@ async fn propose(
         Some(signature) => {
             require_media_type(request.headers(), "application/json")?;
             let RawBody(text) = RawBody::from_request(request, &()).await?;
-            Box::pin(service.propose_signed(&context, machine, id, &text, &signature, query.explain)).await?
+            Box::pin(service.propose_signed(
+                &context,
+                machine,
+                id,
+                &text,
+                &signature,
+                query.explain,
+            ))
+            .await?
         }
     };
     Ok(response::outcome(proposed.outcome.status_codes(), &proposed))

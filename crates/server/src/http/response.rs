@@ -30,7 +30,9 @@ impl IntoResponse for ApiError {
         let mut response = encode(status, problem::MEDIA_TYPE, &self.0);
         let headers = response.headers_mut();
         match status {
-            401 => drop(headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))),
+            401 => {
+                drop(headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer")))
+            }
             429 | 503 => drop(headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"))),
             _ => {}
         }

@@ -44,8 +44,8 @@ struct WatchParams {
 
 /// Watch changes
 ///
-/// Streams server-sent events. An unnamed event is a change. The event `position` is a heartbeat with
-/// the data `{"position": …}`. The event `end` is the last one, and its data is a Problem.
+/// Streams server-sent events. An unnamed event is a change. The event `position` is a heartbeat
+/// with the data `{"position": …}`. The event `end` is the last one, and its data is a Problem.
 #[utoipa::path(
     get, path = "/v1/watch", tag = "feed",
     params(
@@ -61,20 +61,27 @@ async fn watch(
     headers: HeaderMap,
 ) -> Result<Response> {
     let WatchParams { machine, id, state, from } = query;
-    let from = single_header(&headers, "last-event-id")?.filter(|id| !id.is_empty()).or(from.as_deref());
+    let from =
+        single_header(&headers, "last-event-id")?.filter(|id| !id.is_empty()).or(from.as_deref());
     let subscription = service.watch(context, EventFilter { machine, id, state }, from).await?;
     let events = subscription.items.enumerate().map(|(index, item)| {
-        let event = if index == 0 { sse::Event::default().retry(RETRY_DELAY) } else { sse::Event::default() };
+        let event = if index == 0 {
+            sse::Event::default().retry(RETRY_DELAY)
+        } else {
+            sse::Event::default()
+        };
         match item {
             Ok(WatchItem::Event(change)) => event.id(change.position.to_string()).json_data(change),
             // Some parsers ignore the id of an event without data, and others report it as empty.
-            Ok(WatchItem::Heartbeat(position)) => {
-                event.event("position").id(position.to_string()).json_data(json!({ "position": position }))
-            }
+            Ok(WatchItem::Heartbeat(position)) => event
+                .event("position")
+                .id(position.to_string())
+                .json_data(json!({ "position": position })),
             Err(error) => event.event("end").json_data(error.into_problem()),
         }
     });
-    let mut response = response::streamed("text/event-stream", Sse::new(events).into_response().into_body());
+    let mut response =
+        response::streamed("text/event-stream", Sse::new(events).into_response().into_body());
     response
         .extensions_mut()
         .insert(Interruptible { interrupt: subscription.interrupt, last_frame: end_event });

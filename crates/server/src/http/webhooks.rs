@@ -11,7 +11,9 @@ use crate::error::Result;
 use crate::service::{Read, RequestContext, Service};
 
 pub(super) fn routes() -> OpenApiRouter<Service> {
-    OpenApiRouter::default().routes(routes!(list_webhooks)).routes(routes!(set_webhook, delete_webhook))
+    OpenApiRouter::default()
+        .routes(routes!(list_webhooks))
+        .routes(routes!(set_webhook, delete_webhook))
 }
 
 /// List webhooks with their progress and errors
@@ -19,7 +21,10 @@ pub(super) fn routes() -> OpenApiRouter<Service> {
     get, path = "/v1/webhooks", tag = "feed", params(ReadParams),
     responses((status = 200, description = "All webhooks.", body = WebhookList)),
 )]
-async fn list_webhooks(State(service): State<Service>, context: RequestContext) -> Result<Read<WebhookList>> {
+async fn list_webhooks(
+    State(service): State<Service>,
+    context: RequestContext,
+) -> Result<Read<WebhookList>> {
     service.list_webhooks(&context).await
 }
 

@@ -26,7 +26,8 @@ const MAX_SMALL_BODY_BYTES: usize = 4 << 10;
 const MAX_UNCHECKED_DELAY: Duration = Duration::from_millis(100);
 /// The size of the encode and decode buffers that tonic keeps for an open stream.
 const GRPC_STREAM_BUFFER_BYTES: usize = 16 << 10;
-/// A compression flag and a big-endian `u32` length ("Length-Prefixed-Message" in gRPC over HTTP/2).
+/// A compression flag and a big-endian `u32` length ("Length-Prefixed-Message" in gRPC over
+/// HTTP/2).
 const GRPC_PREFIX_BYTES: usize = 5;
 
 pub(super) async fn read(request: Request, next: Next) -> Result<Response> {
@@ -37,7 +38,8 @@ pub(super) async fn read(request: Request, next: Next) -> Result<Response> {
     else {
         return Err(ApiError::internal("no request context"));
     };
-    let is_small = route.is_public || matches!(route.kind, RouteKind::Grpc(method) if method.is_reflection());
+    let is_small =
+        route.is_public || matches!(route.kind, RouteKind::Grpc(method) if method.is_reflection());
     let max_bytes = if is_small { MAX_SMALL_BODY_BYTES } else { service.limits.max_body_bytes };
     let mut reservation = context.connection.reserve();
 
@@ -50,12 +52,18 @@ pub(super) async fn read(request: Request, next: Next) -> Result<Response> {
                 return Err(body_too_large(max_bytes));
             }
             // Only bytes that have arrived are charged, never the announced length.
-            let bytes = buffer(&service, context, body, |chunk| match reservation.bytes() + chunk.len() {
-                len if len > max_bytes => Err(body_too_large(max_bytes)),
-                len => reservation.grow_to(len).then_some(()).ok_or_else(ApiError::out_of_memory),
-            });
+            let bytes =
+                buffer(&service, context, body, |chunk| match reservation.bytes() + chunk.len() {
+                    len if len > max_bytes => Err(body_too_large(max_bytes)),
+                    len => {
+                        reservation.grow_to(len).then_some(()).ok_or_else(ApiError::out_of_memory)
+                    }
+                });
             let bytes = bytes.await?;
-            if expected == HttpBody::None && !route.is_read && !matches!(&*bytes, b"" | b"{}" | b"null") {
+            if expected == HttpBody::None
+                && !route.is_read
+                && !matches!(&*bytes, b"" | b"{}" | b"null")
+            {
                 let hint = "pass the options as query parameters; see /openapi.json";
                 return Err(ApiError::invalid_argument("this route takes no request body", hint));
             }
@@ -69,7 +77,10 @@ pub(super) async fn read(request: Request, next: Next) -> Result<Response> {
             let (body, _scanner) = if method.is_client_streaming {
                 (scan_stream(body, scanner, service.timeouts.body), None)
             } else {
-                (buffer(&service, context, body, |chunk| scanner.scan(chunk)).await?.into(), Some(scanner))
+                (
+                    buffer(&service, context, body, |chunk| scanner.scan(chunk)).await?.into(),
+                    Some(scanner),
+                )
             };
             let response = next.run(Request::from_parts(head, body)).await;
             Ok(if method.is_server_streaming {
@@ -100,7 +111,8 @@ async fn buffer(
         }
         Ok(Bytes::from(bytes))
     };
-    let bytes = tokio::time::timeout(timeout, read).await.unwrap_or_else(|_| Err(timed_out(timeout)))?;
+    let bytes =
+        tokio::time::timeout(timeout, read).await.unwrap_or_else(|_| Err(timed_out(timeout)))?;
     // A client could delay its body on purpose, to act after its roles were revoked.
     if let Some(caller) = &context.caller
         && start.elapsed() > MAX_UNCHECKED_DELAY
@@ -113,12 +125,15 @@ async fn buffer(
 
 /// Applies the limits to each message of a client stream. The client may pause between messages.
 fn scan_stream(body: Body, scanner: MessageScanner, timeout: Duration) -> Body {
-    let chunks =
-        stream::try_unfold((body.into_data_stream(), scanner), move |(mut chunks, mut scanner)| async move {
+    let chunks = stream::try_unfold(
+        (body.into_data_stream(), scanner),
+        move |(mut chunks, mut scanner)| async move {
             let chunk = if scanner.is_within_message() {
                 // Only waiting counts: the server itself may have stopped reading in mid-message.
                 let start = Instant::now();
-                let chunk = tokio::time::timeout(timeout.saturating_sub(scanner.waited), chunks.next()).await;
+                let chunk =
+                    tokio::time::timeout(timeout.saturating_sub(scanner.waited), chunks.next())
+                        .await;
                 scanner.waited += start.elapsed();
                 chunk.map_err(|_| timed_out(timeout))?
             } else {
@@ -129,7 +144,8 @@ fn scan_stream(body: Body, scanner: MessageScanner, timeout: Duration) -> Body {
             };
             scanner.scan(&chunk)?;
             Ok::<_, ApiError>(Some((chunk, (chunks, scanner))))
-        });
+        },
+    );
     Body::from_stream(chunks.map_err(Status::from))
 }
 
@@ -200,7 +216,8 @@ impl MessageScanner {
             ));
         }
         if len > self.max_bytes {
-            let detail = format!("the message is {len} bytes long; the limit is {}", self.max_bytes);
+            let detail =
+                format!("the message is {len} bytes long; the limit is {}", self.max_bytes);
             return Err(ApiError::new(ProblemCode::TooLarge, detail, "send smaller messages"));
         }
         self.missing = len;
@@ -229,7 +246,8 @@ mod tests {
     fn a_length_prefix_is_found_wherever_the_chunks_are_split() {
         let bytes = [&[0, 0, 0, 0, 3, 9, 9, 9][..], &[0; 5], &[0, 0, 0, 0, 4]].concat();
         let connection = Arc::new(Connection::new(Quota::new(0), Access::Open));
-        let method = crate::grpc::methods().iter().find(|method| method.is_client_streaming).unwrap();
+        let method =
+            crate::grpc::methods().iter().find(|method| method.is_client_streaming).unwrap();
         for split in 0..bytes.len() {
             let mut scanner = MessageScanner::new(method, 3, connection.reserve());
             assert!(scanner.scan(&bytes[..split]).is_ok(), "split at {split}");

@@ -42,11 +42,17 @@ fn check_csrf(route: &Route, request: &Request) -> Result<()> {
         RouteKind::Grpc(_) if grpc::is_grpc(headers) => return Ok(()),
         RouteKind::Grpc(_) => "`Content-Type: application/grpc`",
         // DELETE always needs a preflight.
-        RouteKind::Http { .. } if route.is_read || request.method() == Method::DELETE => return Ok(()),
+        RouteKind::Http { .. } if route.is_read || request.method() == Method::DELETE => {
+            return Ok(());
+        }
         RouteKind::Http { .. } => match media_type(headers).as_deref() {
-            Some("application/json" | "application/toml" | "text/x-toml" | http::NDJSON) => return Ok(()),
+            Some("application/json" | "application/toml" | "text/x-toml" | http::NDJSON) => {
+                return Ok(());
+            }
             // Generated clients send no Content-Type without a body. Browsers always send Origin.
-            None if request.body().is_end_stream() && !headers.contains_key(header::ORIGIN) => return Ok(()),
+            None if request.body().is_end_stream() && !headers.contains_key(header::ORIGIN) => {
+                return Ok(());
+            }
             _ => {
                 "`Content-Type: application/json` (`application/toml` for a TOML definition, \
                  `application/x-ndjson` for a batch)"
@@ -55,8 +61,9 @@ fn check_csrf(route: &Route, request: &Request) -> Result<()> {
     };
     Err(ApiError::new(
         ProblemCode::UnsupportedMediaType,
-        media_type(headers)
-            .map_or("missing Content-Type".to_owned(), |sent| format!("unsupported Content-Type {sent:?}")),
+        media_type(headers).map_or("missing Content-Type".to_owned(), |sent| {
+            format!("unsupported Content-Type {sent:?}")
+        }),
         format!("send {expected}"),
     ))
 }
@@ -75,9 +82,11 @@ impl AllowedHosts {
     /// Collects `localhost` and all names in the settings.
     pub(crate) fn new(config: &ServerConfig) -> Self {
         let members = config.cluster.members.iter();
-        let members = members.flat_map(|member| [Some(&member.peer), member.api.as_ref()]).flatten();
+        let members =
+            members.flat_map(|member| [Some(&member.peer), member.api.as_ref()]).flatten();
         let advertised = [&config.advertise.api, &config.advertise.peer].into_iter().flatten();
-        let addresses = members.chain(advertised).chain([&config.listen.api]).chain(&config.listen.hosts);
+        let addresses =
+            members.chain(advertised).chain([&config.listen.api]).chain(&config.listen.hosts);
         AllowedHosts(Arc::new(
             addresses.map(|address| host_of(address)).chain(["localhost".to_owned()]).collect(),
         ))
@@ -132,7 +141,9 @@ mod tests {
         config.advertise.api = Some("Node-1.internal:7480".to_owned());
         let hosts = AllowedHosts::new(&config);
         let is_allowed = |uri: &str, host: &str| {
-            hosts.check(&Request::get(uri).header("host", host).body(Body::empty()).unwrap()).is_ok()
+            hosts
+                .check(&Request::get(uri).header("host", host).body(Body::empty()).unwrap())
+                .is_ok()
         };
         for host in [
             "127.0.0.1:7480",

@@ -69,11 +69,18 @@ pub(super) async fn charge(
 /// Estimates the memory used by the URI and the headers of a request.
 pub(crate) fn head_bytes(request: &Request) -> usize {
     let headers = request.headers().iter();
-    let headers = headers.map(|(name, value)| name.as_str().len() + value.len() + HEADER_OVERHEAD_BYTES);
-    request.uri().path_and_query().map_or(0, |target| target.as_str().len()) + headers.sum::<usize>()
+    let headers =
+        headers.map(|(name, value)| name.as_str().len() + value.len() + HEADER_OVERHEAD_BYTES);
+    request.uri().path_and_query().map_or(0, |target| target.as_str().len())
+        + headers.sum::<usize>()
 }
 
-fn meter_stream(route: &Route, mut response: Response, exchange: Exchange, timeout: Duration) -> Response {
+fn meter_stream(
+    route: &Route,
+    mut response: Response,
+    exchange: Exchange,
+    timeout: Duration,
+) -> Response {
     let is_unary = matches!(route.kind, RouteKind::Grpc(method) if !method.is_server_streaming);
     let abort = match response.extensions_mut().remove::<Interruptible>() {
         Some(Interruptible { interrupt, last_frame }) => Some(Abort {
@@ -88,7 +95,9 @@ fn meter_stream(route: &Route, mut response: Response, exchange: Exchange, timeo
         }),
         None => None,
     };
-    response.map(|body| Body::new(MeteredBody { inner: Some(body), exchange, timeout, is_unary, abort }))
+    response.map(|body| {
+        Body::new(MeteredBody { inner: Some(body), exchange, timeout, is_unary, abort })
+    })
 }
 
 /// A body whose frames count against the budget, and have a deadline, until they are written.
@@ -139,7 +148,8 @@ impl HttpBody for MeteredBody {
         let mut exchange = self.exchange.connection().begin();
         match frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()).map(Bytes::len) {
             Some(len) => {
-                if !exchange.grow(len) && self.abort.as_ref().is_some_and(|abort| len > abort.min_frame_bytes)
+                if !exchange.grow(len)
+                    && self.abort.as_ref().is_some_and(|abort| len > abort.min_frame_bytes)
                 {
                     frame = self.abort_with(ApiError::out_of_memory());
                 }

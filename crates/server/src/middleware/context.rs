@@ -11,7 +11,8 @@ use axum::middleware::Next;
 use axum::response::Response;
 use quorate::NodeStatus;
 use quorate_api::header::{
-    IDEMPOTENCY_KEY, MAX_ACTOR_BYTES, QUORATE_ACTOR, QUORATE_AGE_MS, QUORATE_IS_LEADER, QUORATE_REQUEST,
+    IDEMPOTENCY_KEY, MAX_ACTOR_BYTES, QUORATE_ACTOR, QUORATE_AGE_MS, QUORATE_IS_LEADER,
+    QUORATE_REQUEST,
 };
 use quorate_api::problem::ProblemCode;
 
@@ -22,13 +23,19 @@ use crate::net::connection::{Access, Connection};
 use crate::net::quota::ClientId;
 use crate::service::{RequestContext, Service, WriteMetadata, parse_request_id};
 
-pub(super) async fn attach(State(service): State<Service>, request: Request, next: Next) -> Result<Response> {
+pub(super) async fn attach(
+    State(service): State<Service>,
+    request: Request,
+    next: Next,
+) -> Result<Response> {
     let route = Route::of(&request);
     let (mut head, body) = request.into_parts();
     let connection: Arc<Connection> =
         head.extensions.remove().ok_or_else(|| ApiError::internal("no connection"))?;
-    let caller = if route.is_public { None } else { authenticate(&service, &connection, &head).await? };
-    let mut context = RequestContext::new(connection, caller, head.method.clone(), head.uri.clone());
+    let caller =
+        if route.is_public { None } else { authenticate(&service, &connection, &head).await? };
+    let mut context =
+        RequestContext::new(connection, caller, head.method.clone(), head.uri.clone());
 
     let permit = service.requests.acquire(context.client.clone(), 1);
     // Probes share their quota with all anonymous clients, which must not make the node look dead.
@@ -65,10 +72,14 @@ pub(super) async fn attach(State(service): State<Service>, request: Request, nex
 }
 
 /// Returns `None` if the server has no certificates, and therefore no authentication.
-async fn authenticate(service: &Service, connection: &Connection, head: &Parts) -> Result<Option<Caller>> {
+async fn authenticate(
+    service: &Service,
+    connection: &Connection,
+    head: &Parts,
+) -> Result<Option<Caller>> {
     let Access::Authenticated(certificate) = &connection.access else { return Ok(None) };
-    let caller =
-        service.auth.authenticate(certificate.as_ref(), &head.headers).await.inspect_err(|error| {
+    let caller = service.auth.authenticate(certificate.as_ref(), &head.headers).await.inspect_err(
+        |error| {
             if error.code() == ProblemCode::Unauthenticated {
                 let (method, path) = (head.method.as_str(), head.uri.path());
                 service.audit.record(&AuditEntry {
@@ -79,7 +90,8 @@ async fn authenticate(service: &Service, connection: &Connection, head: &Parts) 
                     allowed: false,
                 });
             }
-        })?;
+        },
+    )?;
     connection.identify(ClientId::Principal(Arc::clone(&caller.name)));
     Ok(Some(caller))
 }
@@ -98,7 +110,10 @@ fn read_query(query: &str, known: &[&str], context: &mut RequestContext) -> Resu
             return Err(ApiError::invalid_argument(format!("unknown parameter `{name}`"), hint));
         }
         if seen.contains(&name) {
-            return Err(ApiError::invalid_argument(format!("duplicate parameter `{name}`"), "send it once"));
+            return Err(ApiError::invalid_argument(
+                format!("duplicate parameter `{name}`"),
+                "send it once",
+            ));
         }
         match name.as_ref() {
             "timeout" => context.set_timeout(&value)?,
@@ -126,8 +141,10 @@ fn parse_grpc_timeout(text: &str) -> Option<Duration> {
 }
 
 fn write_metadata(headers: &HeaderMap) -> Result<WriteMetadata> {
-    let request_id =
-        parse_request_id(single_header(headers, IDEMPOTENCY_KEY)?, single_header(headers, QUORATE_REQUEST)?)?;
+    let request_id = parse_request_id(
+        single_header(headers, IDEMPOTENCY_KEY)?,
+        single_header(headers, QUORATE_REQUEST)?,
+    )?;
     let age = single_header(headers, QUORATE_AGE_MS)?.map(|text| {
         text.parse().map(Duration::from_millis).map_err(|_| {
             let hint = "send the number of milliseconds since the first attempt";

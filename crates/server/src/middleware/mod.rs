@@ -67,7 +67,10 @@ mod tests {
         assert_eq!(response.status(), 500);
         let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
         let text = String::from_utf8_lossy(&body);
-        assert!(text.contains(r#""code":"internal""#) && text.contains(r#""applied":"unknown""#), "{text}");
+        assert!(
+            text.contains(r#""code":"internal""#) && text.contains(r#""applied":"unknown""#),
+            "{text}"
+        );
         assert!(!text.contains("secret"), "{text}");
     }
 }

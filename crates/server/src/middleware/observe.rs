@@ -14,7 +14,11 @@ use crate::grpc;
 use crate::service::Service;
 use crate::telemetry::{ProposalContext, record_status, request_span};
 
-pub(super) async fn observe(State(service): State<Service>, mut request: Request, next: Next) -> Response {
+pub(super) async fn observe(
+    State(service): State<Service>,
+    mut request: Request,
+    next: Next,
+) -> Response {
     let start = Instant::now();
     let (route, method) = (Route::find(&request), request.method().clone());
     let is_grpc = grpc::is_grpc(request.headers());
@@ -33,7 +37,8 @@ pub(super) async fn observe(State(service): State<Service>, mut request: Request
             response = Status::from(error).into_http();
         }
         // gRPC always responds with 200, so record the HTTP status of the same error.
-        let error = response.extensions().get::<Status>().and_then(|status| grpc::find_api_error(status));
+        let error =
+            response.extensions().get::<Status>().and_then(|status| grpc::find_api_error(status));
         status = error.map_or(status, |error| error.0.status_codes().status);
     }
     span.in_scope(|| service.telemetry.count_request(&method, route.path, status, start.elapsed()));

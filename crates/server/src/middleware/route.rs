@@ -54,12 +54,14 @@ struct PathRoutes {
 }
 
 static ROUTES: LazyLock<HashMap<&'static str, PathRoutes>> = LazyLock::new(|| {
-    let http = openapi::operations().map(|(method, path, operation)| (method, Route::http(path, operation)));
+    let http = openapi::operations()
+        .map(|(method, path, operation)| (method, Route::http(path, operation)));
     let grpc = grpc::methods().iter().map(|method| (Method::POST, Route::grpc(method)));
     let mut routes = HashMap::new();
     for (method, mut route) in http.chain(grpc) {
         route.is_read |= method == Method::GET;
-        let empty = PathRoutes { by_method: Vec::new(), other_methods: Route::unmatched(route.path) };
+        let empty =
+            PathRoutes { by_method: Vec::new(), other_methods: Route::unmatched(route.path) };
         routes.entry(route.path).or_insert(empty).by_method.push((method, route));
     }
     routes
@@ -71,7 +73,9 @@ impl Route {
     /// Looks up the route that the router has matched.
     pub(super) fn find(request: &Request) -> &'static Route {
         let path = request.extensions().get::<MatchedPath>();
-        let Some(routes) = path.and_then(|path| ROUTES.get(path.as_str())) else { return &UNMATCHED };
+        let Some(routes) = path.and_then(|path| ROUTES.get(path.as_str())) else {
+            return &UNMATCHED;
+        };
         let method = if request.method() == Method::HEAD { &Method::GET } else { request.method() };
         let found = routes.by_method.iter().find(|(candidate, _)| candidate == method);
         found.map_or(&routes.other_methods, |(_, route)| route)

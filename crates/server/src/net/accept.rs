@@ -1,7 +1,7 @@
 //! The accept loop and the lifetime of a connection. HTTP/1.1 and HTTP/2 share one port.
 //!
-//! `axum::serve` is not enough here: connections need TLS with client certificates, a limit on their
-//! number, and deadlines for clients that stop reading.
+//! `axum::serve` is not enough here: connections need TLS with client certificates, a limit on
+//! their number, and deadlines for clients that stop reading.
 
 use std::io;
 use std::pin::pin;
@@ -43,7 +43,8 @@ const STREAM_WINDOW_BYTES: u32 = 128 << 10;
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// During shutdown, how long a client may take to read the end of a stream or to close its connection.
+/// During shutdown, how long a client may take to read the end of a stream or to close its
+/// connection.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 /// Beyond this many refusals in progress, connections are closed without a response.
 const MAX_REFUSALS: usize = 64;
@@ -90,24 +91,35 @@ impl Acceptor {
     }
 
     /// Accepts connections until the server shuts down. `tasks` tracks the task of each connection.
-    pub(crate) async fn run(self, listener: TcpListener, max_connections: usize, tasks: TaskTracker) {
+    pub(crate) async fn run(
+        self,
+        listener: TcpListener,
+        max_connections: usize,
+        tasks: TaskTracker,
+    ) {
         let (this, limit) = (Arc::new(self), ConnectionLimit::new(max_connections));
         let refusals = Arc::new(Semaphore::new(MAX_REFUSALS));
         for number in 0.. {
-            let (stream, address) = match this.service.stopping.run_until_cancelled(listener.accept()).await {
-                Some(Ok(accepted)) => accepted,
-                Some(Err(error)) => {
-                    tracing::warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_BACKOFF).await;
-                    continue;
-                }
-                None => return,
-            };
+            let (stream, address) =
+                match this.service.stopping.run_until_cancelled(listener.accept()).await {
+                    Some(Ok(accepted)) => accepted,
+                    Some(Err(error)) => {
+                        tracing::warn!(%error, "cannot accept a connection");
+                        tokio::time::sleep(ACCEPT_BACKOFF).await;
+                        continue;
+                    }
+                    None => return,
+                };
             if let Some(slot) = limit.admit(number, address.ip()).await {
                 let this = Arc::clone(&this);
                 tasks.spawn(async move {
                     let occupant = &slot.occupant;
-                    if occupant.evicted.run_until_cancelled(this.handle(stream, occupant)).await.is_none() {
+                    if occupant
+                        .evicted
+                        .run_until_cancelled(this.handle(stream, occupant))
+                        .await
+                        .is_none()
+                    {
                         this.service.telemetry.connections_evicted.inc();
                     }
                     drop(slot);
@@ -121,7 +133,8 @@ impl Acceptor {
             {
                 tasks.spawn(async move {
                     let hint = "retry later, or use fewer connections";
-                    let problem = Problem::new(ProblemCode::Overloaded, "too many connections", hint);
+                    let problem =
+                        Problem::new(ProblemCode::Overloaded, "too many connections", hint);
                     let _ = timeout(
                         REFUSAL_TIMEOUT,
                         refuse(stream, "503 Service Unavailable\r\nretry-after: 1", &problem),
@@ -135,7 +148,8 @@ impl Acceptor {
 
     async fn handle(&self, stream: TcpStream, occupant: &Occupant) {
         let Some((stream, access)) = self.handshake(stream).await else { return };
-        let connection = Arc::new(Connection::new(Arc::clone(&self.service.memory), access.clone()));
+        let connection =
+            Arc::new(Connection::new(Arc::clone(&self.service.memory), access.clone()));
         if let Access::Authenticated(Some(certificate)) = &access {
             connection.identify(ClientId::Principal(match &certificate.holder {
                 Holder::Node(id) => format!("node {id}").into(),
@@ -158,7 +172,8 @@ impl Acceptor {
             let mut first = [0];
             if stream.peek(&mut first).await? > 0 && first != [TLS_HANDSHAKE] {
                 let hint = "use https:// instead of http://, and pass the CA certificate";
-                let problem = Problem::new(ProblemCode::InvalidArgument, "this node requires TLS", hint);
+                let problem =
+                    Problem::new(ProblemCode::InvalidArgument, "this node requires TLS", hint);
                 refuse(stream, "400 Bad Request", &problem).await?;
                 return Err(io::ErrorKind::InvalidData.into());
             }
@@ -170,8 +185,9 @@ impl Acceptor {
             .run_until_cancelled(timeout(self.service.timeouts.header, handshake))
             .await?
             .ok()?;
-        let (stream, certificate) =
-            result.inspect_err(|error| tracing::debug!(%error, "TLS handshake with a client failed")).ok()?;
+        let (stream, certificate) = result
+            .inspect_err(|error| tracing::debug!(%error, "TLS handshake with a client failed"))
+            .ok()?;
         Some((stream, Access::Authenticated(certificate)))
     }
 
@@ -186,15 +202,17 @@ impl Acceptor {
 
     async fn serve(&self, stream: Stream, connection: Arc<Connection>, occupant: &Occupant) {
         let service = service_fn(|request: hyper::Request<Incoming>| {
-            // Without credentials, a complete request is all that tells a client from a silent socket.
+            // Without credentials, a complete request is all that tells a client from a silent
+            // socket.
             if matches!(connection.access, Access::Open) {
                 connection.identify(occupant.source.clone());
             }
             let mut request = request.map(Body::new);
-            let arrival =
-                connection.on_arrival(&self.unauthenticated, || STREAM_BYTES + head_bytes(&request));
+            let arrival = connection
+                .on_arrival(&self.unauthenticated, || STREAM_BYTES + head_bytes(&request));
             request.extensions_mut().insert(Arc::clone(&connection));
-            let admitted = arrival.map(|guard| (guard, request)).inspect_err(|_| occupant.evicted.cancel());
+            let admitted =
+                arrival.map(|guard| (guard, request)).inspect_err(|_| occupant.evicted.cancel());
             let router = self.router.clone();
             async move {
                 // The error resets the stream; the connection is about to be closed.
@@ -207,8 +225,8 @@ impl Acceptor {
         let mut driver = pin!(self.protocol.serve_connection(TokioIo::new(stream), service));
         // A child token, because polling the parent would take a lock that all connections share.
         let mut stopping = pin!(self.service.stopping.child_token().cancelled_owned());
-        // One timer per connection is cheaper than one per request. Incomplete request heads and HTTP/2
-        // pings do not count as activity.
+        // One timer per connection is cheaper than one per request. Incomplete request heads and
+        // HTTP/2 pings do not count as activity.
         let timeouts = &self.service.timeouts;
         let mut checks = interval(timeouts.header.min(timeouts.response) / 4 + MIN_CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -1,9 +1,9 @@
 //! The memory and the open requests of one connection.
 //!
-//! Received request bytes and unread response bytes count against a budget. Each connection has a few
-//! KiB of private memory, so a small request always succeeds. Anything more comes from the client's share
-//! of a [`Quota`], and a connection must leave as much free as it holds, so that it cannot starve the
-//! other connections of its client.
+//! Received request bytes and unread response bytes count against a budget. Each connection has a
+//! few KiB of private memory, so a small request always succeeds. Anything more comes from the
+//! client's share of a [`Quota`], and a connection must leave as much free as it holds, so that it
+//! cannot starve the other connections of its client.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -115,16 +115,19 @@ impl Connection {
         Connection { budget, access, state: Mutex::new(state) }
     }
 
-    /// Records who uses this connection. The connection and its further memory count against that client's share.
+    /// Records who uses this connection. The connection and its further memory count against that
+    /// client's share.
     pub(crate) fn identify(&self, client: ClientId) {
         let mut state = self.state();
         (state.client, state.unauthenticated_bytes) = (client, None);
     }
 
-    /// Charges a new request of `bytes` to `quota` if the client has not authenticated yet. One request at a time is free.
+    /// Charges a new request of `bytes` to `quota` if the client has not authenticated yet. One
+    /// request at a time is free.
     ///
-    /// Call this before the request gets a task. An HTTP/2 client can open hundreds of streams with a few bytes each, and header compression
-    /// expands them. They would pile up faster than their tasks could refuse them.
+    /// Call this before the request gets a task. An HTTP/2 client can open hundreds of streams with
+    /// a few bytes each, and header compression expands them. They would pile up faster than their
+    /// tasks could refuse them.
     pub(crate) fn on_arrival(
         self: &Arc<Self>,
         quota: &Arc<Quota>,
@@ -188,7 +191,8 @@ impl Connection {
     /// The connection is idle if no request has been open for `max_idle`.
     pub(crate) fn activity(&self, max_idle: Duration) -> Activity {
         let (state, now) = (self.state(), Instant::now());
-        if state.open.values().flatten().any(|data| now.duration_since(data.since) >= data.timeout) {
+        if state.open.values().flatten().any(|data| now.duration_since(data.since) >= data.timeout)
+        {
             Activity::Stalled
         } else if state.open.is_empty() && now.duration_since(state.idle_since) >= max_idle {
             Activity::Idle
@@ -209,8 +213,9 @@ impl Reservation {
         let mut state = self.connection.state();
         let private = bytes.min(PRIVATE_BYTES - state.private);
         if private < bytes {
-            let permit =
-                self.shared.get_or_insert_with(|| self.connection.budget.permit(state.client.clone()));
+            let permit = self
+                .shared
+                .get_or_insert_with(|| self.connection.budget.permit(state.client.clone()));
             if !permit.grow(bytes - private, state.shared) {
                 return false;
             }
@@ -226,7 +231,8 @@ impl Reservation {
         self.private + self.shared.as_ref().map_or(0, Permit::amount)
     }
 
-    /// Grows the reservation to at least `bytes` in total. Returns false if the memory budget does not allow it.
+    /// Grows the reservation to at least `bytes` in total. Returns false if the memory budget does
+    /// not allow it.
     #[must_use]
     pub(crate) fn grow_to(&mut self, bytes: usize) -> bool {
         self.grow(bytes.saturating_sub(self.bytes()))
@@ -305,7 +311,8 @@ mod tests {
 
     use super::{Access, Activity, ClientId, Connection, PRIVATE_BYTES, Quota};
 
-    /// Regression test: a few connections used up the shared memory budget, so writes on all other connections failed (Q12).
+    /// Regression test: a few connections used up the shared memory budget, so writes on all other
+    /// connections failed (Q12).
     #[test]
     fn a_small_request_gets_memory_whatever_others_hold() {
         let budget = Quota::new(1 << 20);
@@ -340,7 +347,8 @@ mod tests {
             if reversed {
                 reservation.reverse();
             }
-            let is_free = |bytes| budget.acquire(ClientId::Principal("other".into()), bytes).is_some();
+            let is_free =
+                |bytes| budget.acquire(ClientId::Principal("other".into()), bytes).is_some();
             assert!(is_free((1 << 20) - 7_020) && !is_free((1 << 20) - 7_019));
             reservation.into_iter().for_each(drop);
             assert!(is_free(1 << 20));
@@ -353,7 +361,8 @@ mod tests {
         assert_eq!(connection.activity(Duration::ZERO), Activity::Idle);
         let exchange = connection.begin();
         assert_eq!(connection.activity(Duration::ZERO), Activity::Active);
-        let response = exchange.track_response(Bytes::from_static(b"response"), Duration::from_secs(3_600));
+        let response =
+            exchange.track_response(Bytes::from_static(b"response"), Duration::from_secs(3_600));
         assert_eq!(connection.activity(Duration::ZERO), Activity::Active);
         drop(response);
         assert_eq!(connection.activity(Duration::ZERO), Activity::Idle);

@@ -1,6 +1,7 @@
 //! Limits the number of client connections, and chooses which one to evict at the limit.
 //!
-//! A node stops if it cannot open its next log segment, so clients must never use up the file descriptors of the process.
+//! A node stops if it cannot open its next log segment, so clients must never use up the file
+//! descriptors of the process.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -42,7 +43,8 @@ pub(crate) struct Slot {
     _permit: OwnedSemaphorePermit,
 }
 
-/// The connections of one client, oldest first. Each has its number and, if it is idle, the time since when.
+/// The connections of one client, oldest first. Each has its number and, if it is idle, the time
+/// since when.
 type Group = Vec<(u64, Option<Instant>)>;
 
 impl ConnectionLimit {
@@ -51,8 +53,8 @@ impl ConnectionLimit {
         Arc::new(ConnectionLimit { capacity, permits, open: Mutex::default() })
     }
 
-    /// Admits the `number`th connection, which comes from `address`. At the limit, evicts another connection and waits until it is closed. Returns
-    /// `None` if none may be evicted.
+    /// Admits the `number`th connection, which comes from `address`. At the limit, evicts another
+    /// connection and waits until it is closed. Returns `None` if none may be evicted.
     pub(crate) async fn admit(self: &Arc<Self>, number: u64, address: IpAddr) -> Option<Slot> {
         let source = ClientId::from_address(address);
         let permit = match Arc::clone(&self.permits).try_acquire_owned() {
@@ -62,8 +64,11 @@ impl ConnectionLimit {
                 Arc::clone(&self.permits).acquire_owned().await.ok()?
             }
         };
-        let occupant =
-            Arc::new(Occupant { source, connection: OnceLock::new(), evicted: CancellationToken::new() });
+        let occupant = Arc::new(Occupant {
+            source,
+            connection: OnceLock::new(),
+            evicted: CancellationToken::new(),
+        });
         self.open().insert(number, Arc::clone(&occupant));
         Some(Slot { limit: Arc::clone(self), number, occupant, _permit: permit })
     }
@@ -77,11 +82,14 @@ impl ConnectionLimit {
         let (mut anonymous, mut known) = (HashMap::<_, Group>::new(), HashMap::<_, Group>::new());
         for (number, occupant) in open.iter() {
             let connection = occupant.connection.get();
-            let group = match connection.map_or(ClientId::Anonymous, |connection| connection.client()) {
-                ClientId::Anonymous => anonymous.entry(occupant.source.clone()),
-                client @ (ClientId::Address(_) | ClientId::Principal(_)) => known.entry(client),
-            };
-            group.or_default().push((*number, connection.and_then(|connection| connection.idle_since())));
+            let group =
+                match connection.map_or(ClientId::Anonymous, |connection| connection.client()) {
+                    ClientId::Anonymous => anonymous.entry(occupant.source.clone()),
+                    client @ (ClientId::Address(_) | ClientId::Principal(_)) => known.entry(client),
+                };
+            group
+                .or_default()
+                .push((*number, connection.and_then(|connection| connection.idle_since())));
         }
         let victim = choose_victim(self.capacity, &anonymous, &known, newcomer)?;
         open.get(&victim).map(|occupant| occupant.evicted.cancel())
@@ -98,17 +106,19 @@ impl Drop for Slot {
     }
 }
 
-/// Chooses the connection to close. `anonymous` has the connections that have not authenticated (without TLS: that have sent no request), by address.
+/// Chooses the connection to close. `anonymous` has the connections that have not authenticated
+/// (without TLS: that have sent no request), by address.
 ///
-/// Every connection starts anonymous, so these keep an eighth of the capacity: otherwise newcomers would evict each other during their handshakes.
-/// Beyond that share they evict only each other.
+/// Every connection starts anonymous, so these keep an eighth of the capacity: otherwise newcomers
+/// would evict each other during their handshakes. Beyond that share they evict only each other.
 fn choose_victim(
     capacity: usize,
     anonymous: &HashMap<ClientId, Group>,
     known: &HashMap<ClientId, Group>,
     newcomer: &ClientId,
 ) -> Option<u64> {
-    let busiest_address = anonymous.values().max_by_key(|group| (group.len(), std::cmp::Reverse(group[0].0)));
+    let busiest_address =
+        anonymous.values().max_by_key(|group| (group.len(), std::cmp::Reverse(group[0].0)));
     let oldest_anonymous = busiest_address.map(|group| group[0].0);
     if anonymous.values().map(Vec::len).sum::<usize>() >= capacity.div_ceil(8) {
         return oldest_anonymous;
@@ -124,14 +134,16 @@ fn choose_victim(
     idle.map(|(_, number)| number).or_else(newest_of_greedy).or(oldest_anonymous)
 }
 
-/// Raises the soft limit on open files to the hard limit. Returns how many client connections fit beside the reserve, at most `wanted`.
+/// Raises the soft limit on open files to the hard limit. Returns how many client connections fit
+/// beside the reserve, at most `wanted`.
 pub(crate) fn connection_capacity(wanted: usize) -> Result<usize, ConfigError> {
     let limit = rlimit::increase_nofile_limit(u64::MAX).or_else(|error| {
         tracing::warn!(%error, "cannot raise the limit on open files");
         rlimit::Resource::NOFILE.get_soft()
     });
-    let limit =
-        limit.map_err(|error| ConfigError::other(format!("cannot read the limit on open files: {error}")))?;
+    let limit = limit.map_err(|error| {
+        ConfigError::other(format!("cannot read the limit on open files: {error}"))
+    })?;
     let available = usize::try_from(limit).unwrap_or(usize::MAX).saturating_sub(RESERVED_FILES);
     let needed = RESERVED_FILES.saturating_add(wanted);
     if available == 0 {
@@ -148,8 +160,9 @@ pub(crate) fn connection_capacity(wanted: usize) -> Result<usize, ConfigError> {
     Ok(available.min(wanted))
 }
 
-/// The file descriptors that client connections leave free: 193 for the peer port, 100 for webhooks, 65 for connections that are being refused, and
-/// the rest for outgoing peer connections, the log, snapshots and the runtime.
+/// The file descriptors that client connections leave free: 193 for the peer port, 100 for
+/// webhooks, 65 for connections that are being refused, and the rest for outgoing peer connections,
+/// the log, snapshots and the runtime.
 const RESERVED_FILES: usize = 512;
 
 #[cfg(test)]

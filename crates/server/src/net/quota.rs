@@ -10,7 +10,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// The unit among which resources are shared.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum ClientId {
-    /// Everybody who has not authenticated. They count as one client, however many addresses they have.
+    /// Everybody who has not authenticated. They count as one client, however many addresses they
+    /// have.
     Anonymous,
     /// A source address, on a server without TLS.
     Address(IpAddr),
@@ -18,8 +19,9 @@ pub(crate) enum ClientId {
     Principal(Arc<str>),
 }
 
-/// A limited resource. A client gets more of it only if at least as much as the client already holds stays free. So one client gets about half, a
-/// second one half of the rest, and so on. Nothing is set aside for idle clients, and a newcomer finds capacity without any preemption.
+/// A limited resource. A client gets more of it only if at least as much as the client already
+/// holds stays free. So one client gets about half, a second one half of the rest, and so on.
+/// Nothing is set aside for idle clients, and a newcomer finds capacity without any preemption.
 #[derive(Debug)]
 pub(crate) struct Quota {
     capacity: usize,
@@ -41,8 +43,8 @@ pub(crate) struct Permit {
     amount: usize,
 }
 
-/// A semaphore that serves waiting clients in turn, however many requests each of them has queued. One
-/// client gets at most half of the permits.
+/// A semaphore that serves waiting clients in turn, however many requests each of them has queued.
+/// One client gets at most half of the permits.
 #[derive(Debug)]
 pub(crate) struct FairSemaphore {
     shared: Arc<Semaphore>,
@@ -58,7 +60,8 @@ pub(crate) struct FairPermit {
 }
 
 impl ClientId {
-    /// The client at `address`. An IPv6 host usually controls a whole /64, so that counts as one address.
+    /// The client at `address`. An IPv6 host usually controls a whole /64, so that counts as one
+    /// address.
     pub(crate) fn from_address(address: IpAddr) -> ClientId {
         ClientId::Address(match address.to_canonical() {
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
@@ -102,7 +105,8 @@ impl Permit {
         }
         let mut usage = self.quota.usage();
         let held = usage.by_client.get(&self.client).copied().unwrap_or(0);
-        if held.saturating_add(headroom).saturating_add(amount) > self.quota.capacity - usage.total {
+        if held.saturating_add(headroom).saturating_add(amount) > self.quota.capacity - usage.total
+        {
             return false;
         }
         usage.total += amount;
@@ -132,7 +136,11 @@ impl Drop for Permit {
 impl FairSemaphore {
     pub(crate) fn new(permits: usize) -> Self {
         let shared = Arc::new(Semaphore::new(permits));
-        FairSemaphore { shared, permits_per_client: permits.div_ceil(2), by_client: Mutex::default() }
+        FairSemaphore {
+            shared,
+            permits_per_client: permits.div_ceil(2),
+            by_client: Mutex::default(),
+        }
     }
 
     pub(crate) async fn acquire(&self, client: ClientId) -> FairPermit {
@@ -140,12 +148,15 @@ impl FairSemaphore {
             let mut by_client = self.by_client.lock().unwrap_or_else(PoisonError::into_inner);
             by_client.retain(|_, semaphore| semaphore.strong_count() > 0);
             let entry = by_client.entry(client).or_default();
-            let own = entry.upgrade().unwrap_or_else(|| Arc::new(Semaphore::new(self.permits_per_client)));
+            let own = entry
+                .upgrade()
+                .unwrap_or_else(|| Arc::new(Semaphore::new(self.permits_per_client)));
             *entry = Arc::downgrade(&own);
             own
         };
         let own = own.acquire_owned().await.expect("the semaphore is never closed");
-        let shared = Arc::clone(&self.shared).acquire_owned().await.expect("the semaphore is never closed");
+        let shared =
+            Arc::clone(&self.shared).acquire_owned().await.expect("the semaphore is never closed");
         FairPermit { _permits: [shared, own] }
     }
 }
@@ -170,7 +181,8 @@ mod tests {
     #[test]
     fn each_greedy_client_gets_half_of_what_is_left() {
         let quota = Quota::new(64);
-        let take_all = |name| std::iter::from_fn(|| quota.acquire(client(name), 1)).collect::<Vec<_>>();
+        let take_all =
+            |name| std::iter::from_fn(|| quota.acquire(client(name), 1)).collect::<Vec<_>>();
         let permits = ["ann", "bob", "cy"].map(take_all);
         assert_eq!(permits.each_ref().map(Vec::len), [32, 16, 8]);
         drop(permits);

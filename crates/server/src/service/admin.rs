@@ -19,9 +19,12 @@ use crate::telemetry::{self, SetLogLevelError};
 const METRICS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Service {
-    /// Takes a backup that covers every write acknowledged before the call. Returns its size in bytes
-    /// and its chunks, at most two of which are in memory at a time.
-    pub(crate) async fn backup(&self, context: &RequestContext) -> Result<(u64, Subscription<Bytes>)> {
+    /// Takes a backup that covers every write acknowledged before the call. Returns its size in
+    /// bytes and its chunks, at most two of which are in memory at a time.
+    pub(crate) async fn backup(
+        &self,
+        context: &RequestContext,
+    ) -> Result<(u64, Subscription<Bytes>)> {
         self.authorize(context, Role::Operator)?;
         let interrupt = self.register_interrupt(context)?;
         let backup = interrupt.guard(self.node.backup()).await??;
@@ -62,7 +65,11 @@ impl Service {
     }
 
     /// Changes the log filter of this process until it restarts.
-    pub(crate) fn set_log_level(&self, context: &RequestContext, request: &LogLevel) -> Result<LogLevelSet> {
+    pub(crate) fn set_log_level(
+        &self,
+        context: &RequestContext,
+        request: &LogLevel,
+    ) -> Result<LogLevelSet> {
         self.authorize_operator(context, &request.level)?;
         telemetry::set_log_level(&request.level).map_err(|error| match error {
             SetLogLevelError::Invalid(_) => {
@@ -79,8 +86,10 @@ impl Service {
     pub(crate) async fn metrics(&self, context: &RequestContext) -> Result<String> {
         self.authorize_diagnosis(context)?;
         let sizes = self.node.read_stale(|registry| (registry.instances(), registry.bytes()));
-        let (sizes, webhooks) =
-            tokio::join!(tokio::time::timeout(METRICS_TIMEOUT, sizes), self.feed.webhooks(METRICS_TIMEOUT));
+        let (sizes, webhooks) = tokio::join!(
+            tokio::time::timeout(METRICS_TIMEOUT, sizes),
+            self.feed.webhooks(METRICS_TIMEOUT)
+        );
         if let Some(webhooks) = webhooks {
             self.telemetry.webhooks.update(webhooks);
         }
@@ -95,7 +104,9 @@ impl Service {
 
 /// Sends the chunks of `backup` until it ends, a read fails, or the client disconnects.
 async fn send_backup(mut backup: Backup, sender: &mpsc::Sender<Bytes>) {
-    while let Ok((Some(chunk), rest)) = tokio::task::spawn_blocking(move || (backup.next(), backup)).await {
+    while let Ok((Some(chunk), rest)) =
+        tokio::task::spawn_blocking(move || (backup.next(), backup)).await
+    {
         let chunk = chunk.inspect_err(|error| {
             tracing::error!(%error, "cannot read the snapshot for a backup; the node will take a new one");
         });

@@ -1,5 +1,5 @@
-//! Batches: many independent proposals and creations (*lines*) in one request, with one response for
-//! each, in order.
+//! Batches: many independent proposals and creations (*lines*) in one request, with one response
+//! for each, in order.
 //!
 //! Lines go to the node without waiting for each other, so that they share disk writes. Only lines
 //! for the same instance wait, in that instance's *lane*; this keeps them in order even across a
@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures_util::{Stream, StreamExt, stream};
 use quorate::ProposeError;
 use quorate_api::access::Role;
-use quorate_api::batch::{LineResult, LineResponse, Mutation};
+use quorate_api::batch::{LineResponse, LineResult, Mutation};
 use quorate_api::outcome::{Outcome, Rejection};
 use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_machine::Command;
@@ -108,8 +108,8 @@ impl Service {
 impl Batch {
     /// Proposes the lines of `input` and returns their responses.
     ///
-    /// The output ends without an error only if `input` did and every line has a response. Otherwise
-    /// its last item is the error, and no line without a response was proposed.
+    /// The output ends without an error only if `input` did and every line has a response.
+    /// Otherwise its last item is the error, and no line without a response was proposed.
     pub(crate) fn run<E: From<ApiError> + Send + 'static>(
         self,
         input: impl Stream<Item = Result<BatchLine, E>> + Send + 'static,
@@ -130,7 +130,10 @@ impl Batch {
                     Ok(outcome) => LineResult::Outcome(outcome),
                     Err(error) => LineResult::Problem(error.into_problem()),
                 };
-                Ok(Some((LineResponse { line: slot.number, result }, (batch, slots, reader, cutoff))))
+                Ok(Some((
+                    LineResponse { line: slot.number, result },
+                    (batch, slots, reader, cutoff),
+                )))
             },
         )
     }
@@ -145,8 +148,8 @@ impl Batch {
             // Validate the whole group first, so that its proposals reach the node together.
             let arrived = Instant::now();
             let validate = |BatchLine { number, mutation, reservation }| {
-                let line =
-                    mutation.and_then(|mutation| self.validate(mutation, reservation.bytes(), arrived));
+                let line = mutation
+                    .and_then(|mutation| self.validate(mutation, reservation.bytes(), arrived));
                 (number, line, reservation)
             };
             let group: Vec<_> = group.into_iter().map(|line| line.map(validate)).collect();
@@ -179,7 +182,8 @@ impl Batch {
             return Ok(Err(rejection));
         }
         let mut options = self.options.clone();
-        (options.request_id, options.bytes) = (request_id.map(|id| self.context.scope_request_id(id)), bytes);
+        (options.request_id, options.bytes) =
+            (request_id.map(|id| self.context.scope_request_id(id)), bytes);
         Ok(Ok((lane, ValidLine { command, options, arrived })))
     }
 

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant, SystemTime};
 use quorate::{ClusterError, Level, NewMember, NodeId, NodeStatus, PeerStatus, ProposeError};
 use quorate_api::access::Role;
 use quorate_api::cluster::{
-    AddMember, ClusterStatus, LeaderIs, Member, MemberAdded, MemberChanged, MemberFailed, StateChecksum,
-    Transfer,
+    AddMember, ClusterStatus, LeaderIs, Member, MemberAdded, MemberChanged, MemberFailed,
+    StateChecksum, Transfer,
 };
 use quorate_api::problem::{HintCode, ProblemCode, WasApplied};
 
@@ -22,7 +22,8 @@ const DEFAULT_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Service {
-    /// Collects the status of every member, waiting at most `timeout` for those that do not respond.
+    /// Collects the status of every member, waiting at most `timeout` for those that do not
+    /// respond.
     pub(crate) async fn get_cluster(
         &self,
         context: &RequestContext,
@@ -38,11 +39,12 @@ impl Service {
             tokio::join!(self.node.cluster_status(timeout), self.feed.webhooks(timeout));
         let statuses = || reports.iter().filter_map(|report| report.status.as_ref().ok());
         let commit = statuses().map(|status| status.commit_index).max().unwrap_or(0);
-        let newest =
-            statuses().max_by_key(|status| (status.leader.is_some(), status.term, status.last_index));
+        let newest = statuses()
+            .max_by_key(|status| (status.leader.is_some(), status.term, status.last_index));
         let leader = newest.and_then(|status| status.leader);
-        let leader_links =
-            statuses().find(|status| Some(status.node) == leader).map_or(&[][..], |status| &status.peers);
+        let leader_links = statuses()
+            .find(|status| Some(status.node) == leader)
+            .map_or(&[][..], |status| &status.peers);
 
         let own = self.node.status();
         let mut cluster = ClusterStatus {
@@ -59,9 +61,15 @@ impl Service {
                 (report.node, Some(report.address.clone()).filter(|address| !address.is_empty()));
             match &report.status {
                 Ok(status) => {
-                    let clock_skew_ms =
-                        leader_links.iter().find(|link| link.node == id).and_then(|link| link.clock_skew_ms);
-                    cluster.members.push(Member { peer, clock_skew_ms, ..self.member(status, commit) });
+                    let clock_skew_ms = leader_links
+                        .iter()
+                        .find(|link| link.node == id)
+                        .and_then(|link| link.clock_skew_ms);
+                    cluster.members.push(Member {
+                        peer,
+                        clock_skew_ms,
+                        ..self.member(status, commit)
+                    });
                 }
                 Err(error) => cluster.failed.push(MemberFailed {
                     id: id.get(),
@@ -111,20 +119,30 @@ impl Service {
         let mut member = if voter { NewMember::voter(peer) } else { NewMember::learner(peer) };
         member.id = id.map(node_id).transpose()?;
         member.replaces = replaces.map(node_id).transpose()?;
-        member.max_level = max_feature_level
-            .map(|machine| Level { engine: level(max_engine_level.unwrap_or(1)), machine: level(machine) });
+        member.max_level = max_feature_level.map(|machine| Level {
+            engine: level(max_engine_level.unwrap_or(1)),
+            machine: level(machine),
+        });
         let id = self.ask_leader(context, self.node.add_member(member)).await?;
         Ok(MemberAdded { id: id.get(), cluster: self.cluster_id()? })
     }
 
     /// Makes a learner a voter once it has caught up.
-    pub(crate) async fn promote_member(&self, context: &RequestContext, id: u64) -> Result<MemberChanged> {
+    pub(crate) async fn promote_member(
+        &self,
+        context: &RequestContext,
+        id: u64,
+    ) -> Result<MemberChanged> {
         self.authorize_operator(context, &id.to_string())?;
         self.ask_leader(context, self.node.promote_member(node_id(id)?)).await?;
         Ok(MemberChanged { id })
     }
 
-    pub(crate) async fn remove_member(&self, context: &RequestContext, id: u64) -> Result<MemberChanged> {
+    pub(crate) async fn remove_member(
+        &self,
+        context: &RequestContext,
+        id: u64,
+    ) -> Result<MemberChanged> {
         self.authorize_operator(context, &id.to_string())?;
         self.ask_leader(context, self.node.remove_member(node_id(id)?)).await?;
         Ok(MemberChanged { id })
@@ -152,7 +170,9 @@ impl Service {
             // The request itself may have removed this node, and then its response is on the way.
             // Without a leader, only the node knows whether it has sent the request, and it says so
             // when its own timeout expires.
-            Err(reason) if matches!(reason.code(), ProblemCode::Removed | ProblemCode::NoLeader) => {
+            Err(reason)
+                if matches!(reason.code(), ProblemCode::Removed | ProblemCode::NoLeader) =>
+            {
                 request.await
             }
             Err(reason) => return Err(reason.with_applied(WasApplied::Unknown)),
@@ -208,7 +228,10 @@ impl Service {
     }
 
     fn configured_api(&self, id: NodeId) -> Option<String> {
-        self.members.iter().find(|member| member.id == id.get()).and_then(|member| member.api.clone())
+        self.members
+            .iter()
+            .find(|member| member.id == id.get())
+            .and_then(|member| member.api.clone())
     }
 }
 
@@ -226,8 +249,9 @@ fn failed_link(link: &PeerStatus) -> Option<MemberFailed> {
 
 /// Negative if `time` has passed.
 fn seconds_until(time: SystemTime) -> i64 {
-    let seconds =
-        |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
+    let seconds = |time: SystemTime| {
+        time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()
+    };
     seconds(time).wrapping_sub(seconds(SystemTime::now())).cast_signed()
 }
 

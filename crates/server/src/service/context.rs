@@ -52,7 +52,12 @@ pub(crate) struct WriteMetadata {
 }
 
 impl RequestContext {
-    pub(crate) fn new(connection: Arc<Connection>, caller: Option<Caller>, method: Method, uri: Uri) -> Self {
+    pub(crate) fn new(
+        connection: Arc<Connection>,
+        caller: Option<Caller>,
+        method: Method,
+        uri: Uri,
+    ) -> Self {
         let client = match &caller {
             Some(caller) => ClientId::Principal(Arc::clone(&caller.name)),
             None => connection.client(),
@@ -79,7 +84,8 @@ impl RequestContext {
 
     /// Lowers the timeout to at most `limit`.
     pub(crate) fn limit_timeout(&mut self, limit: Option<Duration>) {
-        self.timeout = limit.map(|limit| limit.min(self.timeout.unwrap_or(MAX_TIMEOUT))).or(self.timeout);
+        self.timeout =
+            limit.map(|limit| limit.min(self.timeout.unwrap_or(MAX_TIMEOUT))).or(self.timeout);
     }
 
     pub(super) fn has_role(&self, role: Role, machine: &str) -> bool {
@@ -109,7 +115,11 @@ impl Service {
     }
 
     /// Requires the operator role. `resource` names the target in the audit log.
-    pub(super) fn authorize_operator(&self, context: &RequestContext, resource: &str) -> Result<()> {
+    pub(super) fn authorize_operator(
+        &self,
+        context: &RequestContext,
+        resource: &str,
+    ) -> Result<()> {
         self.check_role(context, Role::Operator, None, Some(resource))
     }
 
@@ -136,7 +146,13 @@ impl Service {
         let allowed = caller.has_role(role, machine);
         if !allowed || role >= Role::Definer {
             let (method, path) = (context.method.as_str(), context.uri.path());
-            self.audit.record(&AuditEntry { principal: Some(&caller.name), method, path, resource, allowed });
+            self.audit.record(&AuditEntry {
+                principal: Some(&caller.name),
+                method,
+                path,
+                resource,
+                allowed,
+            });
         }
         if allowed { Ok(()) } else { Err(missing_role(caller, role, machine)) }
     }
@@ -163,15 +179,19 @@ pub(crate) fn parse_request_id(
         (None, None) => Ok(None),
         (Some(key), None) => {
             check_key(key).map_err(|error| {
-                ApiError::invalid_argument(format!("invalid Idempotency-Key: {error}"), "use a random UUID")
+                ApiError::invalid_argument(
+                    format!("invalid Idempotency-Key: {error}"),
+                    "use a random UUID",
+                )
             })?;
             Ok(Some(RequestId::Key(Bytes::copy_from_slice(key.as_bytes()))))
         }
         (None, Some(text)) => {
-            let SessionRequest { session, sequence, acknowledged } = text.parse().map_err(|error| {
-                let hint = "use <session as 32 hex digits>:<sequence>[:<acknowledged>]";
-                ApiError::invalid_argument(format!("invalid Quorate-Request: {error}"), hint)
-            })?;
+            let SessionRequest { session, sequence, acknowledged } =
+                text.parse().map_err(|error| {
+                    let hint = "use <session as 32 hex digits>:<sequence>[:<acknowledged>]";
+                    ApiError::invalid_argument(format!("invalid Quorate-Request: {error}"), hint)
+                })?;
             Ok(Some(RequestId::Session { session, sequence, acknowledged }))
         }
         (Some(_), Some(_)) => Err(ApiError::invalid_argument(
@@ -214,7 +234,9 @@ pub(crate) fn parse_json<T: DeserializeOwned>(subject: &str, bytes: &[u8]) -> Re
 
 #[cfg(test)]
 mod tests {
-    use super::{Arc, Connection, Duration, MAX_TIMEOUT, Method, RequestContext, Uri, parse_duration};
+    use super::{
+        Arc, Connection, Duration, MAX_TIMEOUT, Method, RequestContext, Uri, parse_duration,
+    };
     use crate::net::connection::Access;
     use crate::net::quota::Quota;
 

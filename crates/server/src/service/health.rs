@@ -54,7 +54,10 @@ impl Service {
             unless(&[FindingCode::Bootstrapping], leader),
             applied,
             unless(&[FindingCode::DiskFull], disk),
-            unless(&[FindingCode::Damaged, FindingCode::Rejoining], pass("damage", "no data needs repair")),
+            unless(
+                &[FindingCode::Damaged, FindingCode::Rejoining],
+                pass("damage", "no data needs repair"),
+            ),
         ];
         report(checks, exclude)
     }
@@ -66,7 +69,9 @@ impl Service {
         match tokio::time::timeout(CHECK_TIMEOUT, next_status).await {
             Ok(Ok(_)) => pass("loop", "the event loop is running"),
             Ok(Err(_)) => fail("loop", "the node has stopped"),
-            Err(_) => fail("loop", format!("the event loop did not respond within {CHECK_TIMEOUT:?}")),
+            Err(_) => {
+                fail("loop", format!("the event loop did not respond within {CHECK_TIMEOUT:?}"))
+            }
         }
     }
 
@@ -89,9 +94,13 @@ impl Service {
 
 fn report(mut checks: Vec<HealthCheck>, exclude: &str) -> Result<Health> {
     let names: Vec<&str> = checks.iter().map(|check| check.name.as_str()).collect();
-    if let Some(unknown) = exclude.split(',').find(|name| !name.is_empty() && !names.contains(name)) {
+    if let Some(unknown) = exclude.split(',').find(|name| !name.is_empty() && !names.contains(name))
+    {
         let detail = format!("invalid value {unknown:?} for the parameter exclude");
-        return Err(ApiError::invalid_argument(detail, format!("the checks are: {}", names.join(", "))));
+        return Err(ApiError::invalid_argument(
+            detail,
+            format!("the checks are: {}", names.join(", ")),
+        ));
     }
     checks.retain(|check| exclude.split(',').all(|name| name != check.name));
     if checks.iter().all(|check| check.ok) {

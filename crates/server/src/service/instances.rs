@@ -33,10 +33,14 @@ impl Service {
     ) -> Result<Outcome> {
         self.authorize_machine(context, Role::Proposer, &machine)?;
         let options = context.write_options()?;
-        let id = request.id.map_or_else(|| generate_id(&machine, options.request_id.as_ref()), Ok)?;
+        let id =
+            request.id.map_or_else(|| generate_id(&machine, options.request_id.as_ref()), Ok)?;
         let fields = request.context.filter(|fields| !fields.is_empty());
-        let command =
-            Command::Create { machine, id, context: fields.map(|fields| Value::Object(fields).to_string()) };
+        let command = Command::Create {
+            machine,
+            id,
+            context: fields.map(|fields| Value::Object(fields).to_string()),
+        };
         self.record_outcome(self.execute(options, command).await?)
     }
 
@@ -92,17 +96,31 @@ impl Service {
         self.authorize_machine(context, Role::Reader, &machine)?;
         let limit = page_len(limit)?;
         // Decode the records here, so that the thread that applies commands does not have to.
-        self.scan(context, move |registry, _| registry.history(&machine, &id, from, limit)).await?.try_map(
-            |page| {
-                let HistoryPage { machine, id, records, oldest_revision, rejections_forgotten, next } = page;
+        self.scan(context, move |registry, _| registry.history(&machine, &id, from, limit))
+            .await?
+            .try_map(|page| {
+                let HistoryPage {
+                    machine,
+                    id,
+                    records,
+                    oldest_revision,
+                    rejections_forgotten,
+                    next,
+                } = page;
                 let records = records.into_iter().map(decode_record).collect::<Result<_>>()?;
-                Ok(HistoryPage { machine, id, records, oldest_revision, rejections_forgotten, next })
-            },
-        )
+                Ok(HistoryPage {
+                    machine,
+                    id,
+                    records,
+                    oldest_revision,
+                    rejections_forgotten,
+                    next,
+                })
+            })
     }
 
-    /// Deletes an instance with its history. With a `force_reason`, an operator may delete an instance
-    /// that is not in a final state.
+    /// Deletes an instance with its history. With a `force_reason`, an operator may delete an
+    /// instance that is not in a final state.
     pub(crate) async fn delete_instance(
         &self,
         context: &RequestContext,
@@ -115,12 +133,15 @@ impl Service {
             self.authorize_force(context, &machine, reason)?;
         }
         let command = Command::Delete { machine, id, force: force_reason.is_some() };
-        let deleted =
-            match self.execute(context.write_options()?, command).await?.map(|proposed| proposed.reply) {
-                Ok(Reply::Deleted(deleted)) => deleted,
-                Ok(_) => return Err(ApiError::unexpected_reply()),
-                Err(rejection) => return Ok(Deletion::Rejected(rejection)),
-            };
+        let deleted = match self
+            .execute(context.write_options()?, command)
+            .await?
+            .map(|proposed| proposed.reply)
+        {
+            Ok(Reply::Deleted(deleted)) => deleted,
+            Ok(_) => return Err(ApiError::unexpected_reply()),
+            Err(rejection) => return Ok(Deletion::Rejected(rejection)),
+        };
         if let Some(reason) = force_reason {
             let (machine, id, state) = (&deleted.machine, &deleted.id, &deleted.state);
             let by = context.caller.as_ref().map(|caller| &*caller.name);
@@ -145,16 +166,21 @@ impl Service {
     }
 }
 
-/// Generates an instance id. It is derived from the request id if there is one, because a retry must
-/// propose the same command.
+/// Generates an instance id. It is derived from the request id if there is one, because a retry
+/// must propose the same command.
 fn generate_id(machine: &str, request_id: Option<&RequestId>) -> Result<String> {
     let mut bytes = [0; 16];
     match request_id {
         None => getrandom::fill(&mut bytes).map_err(ApiError::internal)?,
         Some(RequestId::Key(key)) => bytes = Hash::of(&[machine.as_bytes(), &[0, 0], key]).first(),
         Some(RequestId::Session { session, sequence, .. }) => {
-            bytes = Hash::of(&[machine.as_bytes(), &[0, 1], &session.to_be_bytes(), &sequence.to_be_bytes()])
-                .first();
+            bytes = Hash::of(&[
+                machine.as_bytes(),
+                &[0, 1],
+                &session.to_be_bytes(),
+                &sequence.to_be_bytes(),
+            ])
+            .first();
         }
     }
     Ok(hex::encode(bytes))

@@ -28,7 +28,8 @@ use crate::auth::Caller;
 use crate::error::{ApiError, Result};
 use crate::net::quota::Permit;
 
-/// How long requests outlive the last confirmation by a leader. An ordinary election is much shorter.
+/// How long requests outlive the last confirmation by a leader. An ordinary election is much
+/// shorter.
 const MAX_UNCONFIRMED: Duration = Duration::from_secs(5);
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
 /// A slower confirmation is restarted, so that a lost one does not use up [`MAX_UNCONFIRMED`].
@@ -75,7 +76,11 @@ impl Service {
             reason: OnceLock::new(),
             _permit: permit,
         });
-        self.interrupts.0.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(&registration));
+        self.interrupts
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(Arc::downgrade(&registration));
         Ok(Interrupt(registration))
     }
 }
@@ -118,7 +123,9 @@ impl Interrupts {
     /// The requests that are registered and not yet interrupted.
     fn active(&self) -> Vec<Interrupt> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|request| request.upgrade().is_some_and(|request| !request.fired.is_cancelled()));
+        all.retain(|request| {
+            request.upgrade().is_some_and(|request| !request.fired.is_cancelled())
+        });
         all.iter().filter_map(Weak::upgrade).map(Interrupt).collect()
     }
 }
@@ -176,11 +183,14 @@ fn expire(service: &Service, confirmed: Instant) {
     }
 }
 
-/// Interrupts the requests whose callers have different roles in `table`, which was current at `as_of`.
+/// Interrupts the requests whose callers have different roles in `table`, which was current at
+/// `as_of`.
 fn check_callers(service: &Service, table: &Principals, previous: &Principals, as_of: Instant) {
     let has_changed = table != previous;
     // The table may lack the principal of a newer request.
-    for request in service.interrupts.active().into_iter().filter(|request| request.0.since <= as_of) {
+    for request in
+        service.interrupts.active().into_iter().filter(|request| request.0.since <= as_of)
+    {
         let was_checked = request.0.is_checked.swap(true, Ordering::Relaxed);
         if (has_changed || !was_checked)
             && let Some(caller) = &request.0.caller

@@ -69,7 +69,15 @@ impl Service {
         };
         let created = was_created(&defined)?;
         let Defined { machine, version, hash, index, term, .. } = defined;
-        Ok(DefinitionApplied { machine, version, hash: hash.to_string(), created, index, term, warnings })
+        Ok(DefinitionApplied {
+            machine,
+            version,
+            hash: hash.to_string(),
+            created,
+            index,
+            term,
+            warnings,
+        })
     }
 
     /// Lists the machines that the caller may read.
@@ -97,8 +105,9 @@ impl Service {
         version: Option<u64>,
     ) -> Result<Read<MachineDefinition>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
-        self.read(context, move |registry, _| registry.definition(&machine, version)).await?.try_map(
-            |definition| {
+        self.read(context, move |registry, _| registry.definition(&machine, version))
+            .await?
+            .try_map(|definition| {
                 Ok(MachineDefinition {
                     machine: definition.name().to_owned(),
                     version: definition.version(),
@@ -106,8 +115,7 @@ impl Service {
                     definition: serde_json::from_str(definition.canonical_json())
                         .map_err(ApiError::internal)?,
                 })
-            },
-        )
+            })
     }
 
     /// Deletes a machine that has no instances.
@@ -117,8 +125,9 @@ impl Service {
         machine: String,
     ) -> Result<Deletion<DeletedMachine>> {
         self.authorize_machine(context, Role::Definer, &machine)?;
-        let result =
-            self.execute(context.write_options()?, Command::Drop { machine: machine.clone() }).await?;
+        let result = self
+            .execute(context.write_options()?, Command::Drop { machine: machine.clone() })
+            .await?;
         match result.map(|proposed| proposed.reply) {
             Ok(Reply::Dropped { index, term }) => {
                 Ok(Deletion::Deleted(DeletedMachine { machine, index, term }))
@@ -179,20 +188,35 @@ impl Service {
         if let Reply::Rejected(rejected) = reply {
             let rejection = self.describe(rejected).await;
             if rejection.code != RejectionCode::MachineNotFound {
-                return Err(ApiError::refused(rejection.detail, "check the machine and the cursor"));
+                return Err(ApiError::refused(
+                    rejection.detail,
+                    "check the machine and the cursor",
+                ));
             }
             let hint = "`GET /v1/machines` lists all machines";
             let error = ApiError::new(ProblemCode::MachineNotFound, rejection.detail, hint);
             return Err(error.with_hint_code(HintCode::ListMachines));
         }
-        let Reply::Migrated(Migrated { version, moved, failed, failure, next, index, term }) = reply else {
+        let Reply::Migrated(Migrated { version, moved, failed, failure, next, index, term }) =
+            reply
+        else {
             return Err(ApiError::unexpected_reply());
         };
         let failure = match failure {
-            Some((id, rejected)) => Some(MigrationFailure { id, rejection: self.describe(rejected).await }),
+            Some((id, rejected)) => {
+                Some(MigrationFailure { id, rejection: self.describe(rejected).await })
+            }
             None => None,
         };
-        Ok(MigrationBatch { version, moved, failed, failure, cursor: encode_cursor(next), index, term })
+        Ok(MigrationBatch {
+            version,
+            moved,
+            failed,
+            failure,
+            cursor: encode_cursor(next),
+            index,
+            term,
+        })
     }
 }
 
@@ -223,7 +247,10 @@ fn was_created(defined: &Defined) -> Result<bool> {
             format!(
                 "version {version} of machine {machine:?} already exists with different content (hash {hash})"
             ),
-            format!("versions are immutable: set the version to {} or higher", version.saturating_add(1)),
+            format!(
+                "versions are immutable: set the version to {} or higher",
+                version.saturating_add(1)
+            ),
         ),
         DefineOutcome::NotNewer { latest } => (
             ProblemCode::VersionConflict,
@@ -234,7 +261,9 @@ fn was_created(defined: &Defined) -> Result<bool> {
         ),
         DefineOutcome::UnknownOldState { state, version } => (
             ProblemCode::InvalidDefinition,
-            format!("`migrate.states` renames {state:?}, which is not a state of version {version}"),
+            format!(
+                "`migrate.states` renames {state:?}, which is not a state of version {version}"
+            ),
             format!("`quorate machine show {machine} --version {version}` shows its states"),
         ),
         DefineOutcome::LimitReached { max_definitions } => (
@@ -244,7 +273,9 @@ fn was_created(defined: &Defined) -> Result<bool> {
         ),
         DefineOutcome::Full { max_bytes } => (
             ProblemCode::LimitReached,
-            format!("instances and definitions have reached their memory limit of {max_bytes} bytes"),
+            format!(
+                "instances and definitions have reached their memory limit of {max_bytes} bytes"
+            ),
             "delete instances in final states; `retain` does this automatically".to_owned(),
         ),
         DefineOutcome::HashMismatch { .. } | DefineOutcome::Invalid => (

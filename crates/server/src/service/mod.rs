@@ -103,14 +103,19 @@ pub(crate) struct Subscription<T> {
 }
 
 impl Service {
-    /// Creates the service and starts its background task, which runs until `stopping` is cancelled.
+    /// Creates the service and starts its background task, which runs until `stopping` is
+    /// cancelled.
     pub(crate) fn start(
         node: Node<Registry>,
         principals: tokio::sync::watch::Receiver<Principals>,
         config: &ServerConfig,
     ) -> Service {
         let service = Service(Arc::new(ServiceState {
-            auth: Authenticator::new(node.clone(), principals.clone(), config.access.operators.clone()),
+            auth: Authenticator::new(
+                node.clone(),
+                principals.clone(),
+                config.access.operators.clone(),
+            ),
             audit: AuditLog::default(),
             feed: Feed::new(node.clone()),
             telemetry: Arc::new(Telemetry::new(&node)),

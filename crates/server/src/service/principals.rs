@@ -1,9 +1,13 @@
 //! Managing principals: their tokens, roles and signing keys.
 
-use quorate_api::access::{Access, AddPrincipal, Grant, PrincipalChanged, PrincipalList, PrincipalRow, Role};
+use quorate_api::access::{
+    Access, AddPrincipal, Grant, PrincipalChanged, PrincipalList, PrincipalRow, Role,
+};
 use quorate_api::problem::ProblemCode;
 use quorate_api::signed::{AddKey, from_hex};
-use quorate_machine::{AccessChange, Command, Hash, Principal, PublicKey, Reply, Requester, TableOutcome};
+use quorate_machine::{
+    AccessChange, Command, Hash, Principal, PublicKey, Reply, Requester, TableOutcome,
+};
 
 use super::{Read, RequestContext, Service};
 use crate::error::{ApiError, Result};
@@ -13,13 +17,18 @@ impl Service {
     pub(crate) fn get_access(&self, context: &RequestContext) -> Result<Access> {
         self.authorize_diagnosis(context)?;
         Ok(match &context.caller {
-            Some(caller) => Access { name: Some(caller.name.to_string()), roles: role_names(&caller.grants) },
+            Some(caller) => {
+                Access { name: Some(caller.name.to_string()), roles: role_names(&caller.grants) }
+            }
             None => Access { name: None, roles: role_names(&[Grant::operator()]) },
         })
     }
 
     /// Lists the principals, without their tokens or the hashes of those.
-    pub(crate) async fn list_principals(&self, context: &RequestContext) -> Result<Read<PrincipalList>> {
+    pub(crate) async fn list_principals(
+        &self,
+        context: &RequestContext,
+    ) -> Result<Read<PrincipalList>> {
         self.authorize(context, Role::Operator)?;
         Ok(self.read(context, |registry, _| Ok(registry.principals())).await?.map(|table| {
             let rows = table.iter().map(|(name, principal)| PrincipalRow {
@@ -51,13 +60,19 @@ impl Service {
                 "choose another name, or remove this one from access.operators on all nodes",
             ));
         }
-        let grants = request.roles.iter().map(|role| role.parse::<Grant>()).collect::<Result<_, _>>();
+        let grants =
+            request.roles.iter().map(|role| role.parse::<Grant>()).collect::<Result<_, _>>();
         let grants = grants.map_err(|error| {
-            ApiError::invalid_argument(error.to_string(), "use ROLE or ROLE:PREFIX, such as reader:order")
+            ApiError::invalid_argument(
+                error.to_string(),
+                "use ROLE or ROLE:PREFIX, such as reader:order",
+            )
         })?;
         let token = request.token_sha256.as_deref().map(parse_token_hash).transpose()?;
-        let change =
-            AccessChange::Add { name: name.clone(), principal: Principal { token, grants, key: None } };
+        let change = AccessChange::Add {
+            name: name.clone(),
+            principal: Principal { token, grants, key: None },
+        };
         self.change_principal(context, name, change).await
     }
 
@@ -158,8 +173,11 @@ fn role_names(grants: &[Grant]) -> Vec<String> {
 }
 
 fn first_operator_hint(context: &RequestContext) -> String {
-    let name =
-        context.caller.as_ref().filter(|caller| !caller.is_node()).map_or("NAME", |caller| &caller.name);
+    let name = context
+        .caller
+        .as_ref()
+        .filter(|caller| !caller.is_node())
+        .map_or("NAME", |caller| &caller.name);
     format!(
         "make yourself an operator first: run `quorate token create {name} --role operator --certificate`, or set \
          access.operators"

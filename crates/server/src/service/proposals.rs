@@ -5,7 +5,7 @@ use quorate_api::access::Role;
 use quorate_api::batch::Mutation;
 use quorate_api::cluster::{OpenSession, SessionOpened};
 use quorate_api::header::{format_session, parse_session};
-use quorate_api::outcome::{self, ProposalResponse, ExplainStep};
+use quorate_api::outcome::{self, ExplainStep, ProposalResponse};
 use quorate_api::problem::ProblemCode;
 use quorate_api::proposal::Propose;
 use quorate_api::signed::{SignedText, from_hex};
@@ -64,7 +64,9 @@ impl Service {
         })?;
         let signed = SignedProposal { text: String::from_utf8_lossy(text).into_owned(), signature };
         let statement = signed.parse().map_err(|error| match error {
-            CheckError::Malformed { .. } => ApiError::invalid_argument(error.to_string(), SIGNING_HINT),
+            CheckError::Malformed { .. } => {
+                ApiError::invalid_argument(error.to_string(), SIGNING_HINT)
+            }
             CheckError::TooLarge { .. } => {
                 ApiError::new(ProblemCode::TooLarge, error.to_string(), "send less data")
             }
@@ -72,7 +74,10 @@ impl Service {
 
         let forbidden = |detail| ApiError::forbidden(detail, SIGNING_HINT);
         if (&fields.machine, &fields.id) != (&machine, &id) {
-            return Err(forbidden(format!("the proposal was signed for {}/{}", fields.machine, fields.id)));
+            return Err(forbidden(format!(
+                "the proposal was signed for {}/{}",
+                fields.machine, fields.id
+            )));
         }
         if let Some(caller) = context.caller.as_ref().filter(|caller| *caller.name != fields.by) {
             return Err(forbidden(format!(
@@ -97,7 +102,8 @@ impl Service {
     ) -> Result<ProposalResponse> {
         options.explain = explain;
         let mut result = self.execute(options, command).await?;
-        let steps = result.as_mut().ok().and_then(|proposed| proposed.steps.take()).filter(|_| explain);
+        let steps =
+            result.as_mut().ok().and_then(|proposed| proposed.steps.take()).filter(|_| explain);
         let explain = steps.map(|steps| steps.iter().map(explain_step).collect());
         Ok(ProposalResponse { outcome: self.record_outcome(result)?, explain })
     }
@@ -111,12 +117,15 @@ impl Service {
         self.authorize(context, Role::Proposer)?;
         let steps = request.steps.into_iter().map(|step| self.mutation_command(context, step));
         let command = Command::Transact(steps.collect::<Result<_>>()?);
-        let transacted =
-            match self.execute(context.write_options()?, command).await?.map(|proposed| proposed.reply) {
-                Ok(Reply::Transacted(transacted)) => transacted,
-                Ok(_) => return Err(ApiError::unexpected_reply()),
-                Err(rejection) => return Ok(TransactionOutcome::Rejected { step: None, rejection }),
-            };
+        let transacted = match self
+            .execute(context.write_options()?, command)
+            .await?
+            .map(|proposed| proposed.reply)
+        {
+            Ok(Reply::Transacted(transacted)) => transacted,
+            Ok(_) => return Err(ApiError::unexpected_reply()),
+            Err(rejection) => return Ok(TransactionOutcome::Rejected { step: None, rejection }),
+        };
         let mut steps = Vec::with_capacity(transacted.replies.len());
         for reply in transacted.replies {
             if let Reply::Rejected(rejected) = reply {
@@ -129,8 +138,13 @@ impl Service {
     }
 
     /// Authorizes one step of a transaction or one line of a batch, and converts it to a command.
-    pub(super) fn mutation_command(&self, context: &RequestContext, mutation: Mutation) -> Result<Command> {
-        let Mutation { machine, id, event, to, context: fields, data, expect, key, request } = mutation;
+    pub(super) fn mutation_command(
+        &self,
+        context: &RequestContext,
+        mutation: Mutation,
+    ) -> Result<Command> {
+        let Mutation { machine, id, event, to, context: fields, data, expect, key, request } =
+            mutation;
         self.authorize_machine(context, Role::Proposer, &machine)?;
         if key.is_some() || request.is_some() {
             let hint = "set one request id for the whole transaction";
@@ -138,8 +152,7 @@ impl Service {
         }
         if event.is_none() && to.is_none() {
             if data.is_some() || expect.is_some() {
-                let detail =
-                    "without `event` or `to` this creates an instance, which takes no `data` or `expect`";
+                let detail = "without `event` or `to` this creates an instance, which takes no `data` or `expect`";
                 return Err(ApiError::invalid_argument(
                     detail,
                     "use `context` to set the fields of a new instance",
@@ -174,10 +187,14 @@ impl Service {
             )
         })?;
         let open = match &context.caller {
-            Some(caller) => self.node.open_session_for(caller.scope_session(session), caller.principal_id()),
+            Some(caller) => {
+                self.node.open_session_for(caller.scope_session(session), caller.principal_id())
+            }
             None => self.node.open_session_for(session, Default::default()),
         };
-        super::read::with_timeout(context.timeout, open).await.unwrap_or(Err(ProposeError::TimedOut))?;
+        super::read::with_timeout(context.timeout, open)
+            .await
+            .unwrap_or(Err(ProposeError::TimedOut))?;
         Ok(SessionOpened { id: format_session(session) })
     }
 }

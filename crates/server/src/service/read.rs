@@ -64,8 +64,8 @@ pub(crate) struct Page {
 }
 
 impl Service {
-    /// Runs `query` on the state, with the consistency and the timeout of the request. The query also
-    /// gets the current time in milliseconds since the Unix epoch.
+    /// Runs `query` on the state, with the consistency and the timeout of the request. The query
+    /// also gets the current time in milliseconds since the Unix epoch.
     pub(super) async fn read<T: Send + 'static>(
         &self,
         context: &RequestContext,
@@ -89,18 +89,24 @@ impl Service {
             let headers = [
                 (QUORATE_APPLIED, Some(stale.applied.to_string())),
                 (QUORATE_APPLIED_MS, Some(stale.timestamp_ms.to_string())),
-                (QUORATE_CONTACT_MS, stale.last_contact.map(|elapsed| elapsed.as_millis().to_string())),
+                (
+                    QUORATE_CONTACT_MS,
+                    stale.last_contact.map(|elapsed| elapsed.as_millis().to_string()),
+                ),
             ];
             let header = |(name, value): (_, Option<String>)| {
                 Some((HeaderName::from_static(name), HeaderValue::try_from(value?).ok()?))
             };
-            Ok(Read { value: stale.value?, headers: headers.into_iter().filter_map(header).collect() })
+            Ok(Read {
+                value: stale.value?,
+                headers: headers.into_iter().filter_map(header).collect(),
+            })
         };
         with_timeout(context.timeout, read).await.unwrap_or_else(|| Err(ReadError::TimedOut.into()))
     }
 
-    /// Like [`Service::read`], for an expensive query. Only a few of these run at a time, so that they
-    /// cannot starve writes and small reads.
+    /// Like [`Service::read`], for an expensive query. Only a few of these run at a time, so that
+    /// they cannot starve writes and small reads.
     pub(super) async fn scan<T: Send + 'static>(
         &self,
         context: &RequestContext,
@@ -133,7 +139,9 @@ pub(super) fn page_len(limit: Option<i64>) -> Result<usize> {
     usize::try_from(limit).ok().filter(|_| (1..=MAX_PAGE_LEN).contains(&limit)).ok_or_else(|| {
         ApiError::invalid_argument(
             format!("invalid value {limit} for the parameter limit"),
-            format!("use a number from 1 to {MAX_PAGE_LEN}; each response says how to get the next page"),
+            format!(
+                "use a number from 1 to {MAX_PAGE_LEN}; each response says how to get the next page"
+            ),
         )
     })
 }
@@ -147,18 +155,23 @@ pub(super) fn decode_cursor(cursor: Option<String>) -> Result<Option<String>> {
     let Some(cursor) = cursor else { return Ok(None) };
     let after = hex::decode(&cursor).ok().and_then(|bytes| String::from_utf8(bytes).ok());
     after.filter(|after| !after.is_empty()).map(Some).ok_or_else(|| {
-        let hint = "pass the `cursor` of the previous page unchanged, or omit it for the first page";
+        let hint =
+            "pass the `cursor` of the previous page unchanged, or omit it for the first page";
         ApiError::invalid_argument(format!("invalid cursor {cursor:?}"), hint)
     })
 }
 
 /// This node's wall clock, for reads that do not involve the leader.
 pub(super) fn now_ms() -> u64 {
-    u64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
+    u64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis())
+        .unwrap_or(u64::MAX)
 }
 
 /// Returns `None` if `future` takes longer than `timeout`.
-pub(super) async fn with_timeout<T>(timeout: Option<Duration>, future: impl Future<Output = T>) -> Option<T> {
+pub(super) async fn with_timeout<T>(
+    timeout: Option<Duration>,
+    future: impl Future<Output = T>,
+) -> Option<T> {
     match timeout {
         Some(timeout) => tokio::time::timeout(timeout, future).await.ok(),
         None => Some(future.await),

@@ -1,8 +1,8 @@
 //! `take`: gives a worker the oldest instance in a state, and optionally waits for one.
 //!
 //! One call may propose several times, because another worker can win the race for an instance.
-//! Each attempt has its own request id, derived from that of the call, so a retried call replays the
-//! same attempts and finds the instance that it may already have taken.
+//! Each attempt has its own request id, derived from that of the call, so a retried call replays
+//! the same attempts and finds the instance that it may already have taken.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -63,17 +63,18 @@ impl Service {
         let wait = wait.map(|text| parse_duration("wait", &text)).transpose()?;
         let deadline = Instant::now() + wait.unwrap_or_default().min(MAX_TIMEOUT);
         let Take { state, event, condition, data } = request;
-        let (data, roles) = (data.map(|data| Value::Object(data).to_string()), context.roles_for(&machine));
+        let (data, roles) =
+            (data.map(|data| Value::Object(data).to_string()), context.roles_for(&machine));
         let command = TakeCommand { machine, state, event, condition, data, roles };
         let options = context.write_options()?;
         let actor = options.actor.as_deref();
 
-        // A possible retry proposes at once instead of waiting: an earlier attempt may have taken an
-        // instance, and the cluster then returns the cached reply.
-        let may_be_retry =
-            options.request_id.is_some() && (after.is_none() || context.write.age != Some(Duration::ZERO));
-        // Replies up to this log index were cached for earlier calls. Reading it also makes this node
-        // catch up, so that it sees all existing instances.
+        // A possible retry proposes at once instead of waiting: an earlier attempt may have taken
+        // an instance, and the cluster then returns the cached reply.
+        let may_be_retry = options.request_id.is_some()
+            && (after.is_none() || context.write.age != Some(Duration::ZERO));
+        // Replies up to this log index were cached for earlier calls. Reading it also makes this
+        // node catch up, so that it sees all existing instances.
         let mut cached_through = match wait {
             _ if may_be_retry => None,
             Some(_) => Some(self.read_index().await?),
@@ -100,7 +101,9 @@ impl Service {
             let result = self.execute(options, Command::Take(command.clone())).await?;
             let index = match result.map(|proposed| proposed.reply) {
                 Ok(Reply::NoMatch { index, .. }) => index,
-                Ok(Reply::Taken(taken)) => return self.complete_taken(taken).await.map(TakeOutcome::Taken),
+                Ok(Reply::Taken(taken)) => {
+                    return self.complete_taken(taken).await.map(TakeOutcome::Taken);
+                }
                 Ok(_) => return Err(ApiError::unexpected_reply()),
                 Err(rejection) => return Ok(TakeOutcome::Rejected(rejection)),
             };
@@ -108,7 +111,9 @@ impl Service {
             match cached_through {
                 None => cached_through = Some(self.read_index().await?),
                 Some(cached_through) if index <= cached_through => {}
-                Some(_) if Instant::now() >= deadline => return Ok(TakeOutcome::None { after: attempt }),
+                Some(_) if Instant::now() >= deadline => {
+                    return Ok(TakeOutcome::None { after: attempt });
+                }
                 Some(_) => should_wait = true,
             }
         }
@@ -130,20 +135,24 @@ impl Service {
                 return;
             }
             tokio::time::sleep(MIN_POLL_INTERVAL).await;
-            let _ =
-                tokio::time::timeout(MAX_POLL_INTERVAL, self.node.wait(|status| status.applied_index > seen))
-                    .await;
+            let _ = tokio::time::timeout(
+                MAX_POLL_INTERVAL,
+                self.node.wait(|status| status.applied_index > seen),
+            )
+            .await;
         }
     }
 
     async fn has_match(&self, command: &TakeCommand, actor: Option<&str>) -> bool {
         let (command, actor) = (command.clone(), actor.map(str::to_owned));
-        let read =
-            self.node.read_stale(move |registry| registry.would_take(&command, actor.as_deref(), now_ms()));
+        let read = self
+            .node
+            .read_stale(move |registry| registry.would_take(&command, actor.as_deref(), now_ms()));
         read.await.is_ok_and(|read| read.value)
     }
 
-    /// Adds the instance's context, which must be read separately if it was too large for the reply.
+    /// Adds the instance's context, which must be read separately if it was too large for the
+    /// reply.
     async fn complete_taken(
         &self,
         TakenReply { machine, id, committed, context }: TakenReply,
@@ -152,7 +161,8 @@ impl Service {
             Some(text) => serde_json::from_str(&text).map_err(ApiError::internal),
             None => {
                 let (machine, id) = (machine.clone(), id.clone());
-                let instance = self.node.read(move |registry| registry.instance(&machine, &id)).await;
+                let instance =
+                    self.node.read(move |registry| registry.instance(&machine, &id)).await;
                 // The instance may have been deleted in the meantime.
                 instance
                     .map(|found| found.map(|instance| instance.context).unwrap_or_default())
@@ -168,7 +178,8 @@ impl Service {
     }
 }
 
-/// Derives the request id of an attempt. Reusing the id would return the cached "no instance" reply.
+/// Derives the request id of an attempt. Reusing the id would return the cached "no instance"
+/// reply.
 fn attempt_id(call_id: RequestId, attempt: u64) -> RequestId {
     if attempt == 0 {
         return call_id;
@@ -200,6 +211,9 @@ mod tests {
             "95d6b7920c5acf9a9b3032984a47488c4bc3d33cb4e9ce353a7a6a50ffd7ab06"
         );
         let session = RequestId::Session { session: 7, sequence: 3, acknowledged: 2 };
-        assert_eq!(second(session), "7b93acdbe7a5d2c53b708c8bebc32c06e15488d638cfcbb277c88decdba2a198");
+        assert_eq!(
+            second(session),
+            "7b93acdbe7a5d2c53b708c8bebc32c06e15488d638cfcbb277c88decdba2a198"
+        );
     }
 }

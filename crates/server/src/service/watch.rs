@@ -43,13 +43,15 @@ impl Service {
         let mut heartbeats = tokio::time::interval(HEARTBEAT_INTERVAL);
         heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         heartbeats.reset();
-        let watcher =
-            Watcher { service: self.clone(), context, reader: self.feed.reader(filter, start), heartbeats };
-        let rest =
-            stream::try_unfold(
-                watcher,
-                |mut watcher| async move { Ok(Some((watcher.next().await?, watcher))) },
-            );
+        let watcher = Watcher {
+            service: self.clone(),
+            context,
+            reader: self.feed.reader(filter, start),
+            heartbeats,
+        };
+        let rest = stream::try_unfold(watcher, |mut watcher| async move {
+            Ok(Some((watcher.next().await?, watcher)))
+        });
         let first = stream::iter([Ok(WatchItem::Heartbeat(self.feed.position(start)))]);
         Ok(Subscription { interrupt, items: first.chain(rest).boxed() })
     }

@@ -11,7 +11,10 @@ use crate::error::{ApiError, Result};
 use crate::feed::webhook_statuses;
 
 impl Service {
-    pub(crate) async fn list_webhooks(&self, context: &RequestContext) -> Result<Read<WebhookList>> {
+    pub(crate) async fn list_webhooks(
+        &self,
+        context: &RequestContext,
+    ) -> Result<Read<WebhookList>> {
         self.authorize(context, Role::Operator)?;
         let feed_id = self.feed.id().await;
         self.read(context, move |registry, _| {

@@ -84,7 +84,11 @@ impl Service {
     }
 
     /// Validates and proposes a command whose response has no place for a rejection.
-    pub(super) async fn execute_admin(&self, context: &RequestContext, command: Command) -> Result<Reply> {
+    pub(super) async fn execute_admin(
+        &self,
+        context: &RequestContext,
+        command: Command,
+    ) -> Result<Reply> {
         if let Some(rejection) = validate(&command)? {
             return Err(ApiError::new(ProblemCode::TooLarge, rejection.detail, "send less data"));
         }
@@ -105,12 +109,18 @@ impl Service {
     }
 
     /// Hands a validated command to the node.
-    pub(super) fn submit(&self, options: WriteOptions, command: Command) -> Result<Submitted, ProposeError> {
+    pub(super) fn submit(
+        &self,
+        options: WriteOptions,
+        command: Command,
+    ) -> Result<Submitted, ProposeError> {
         // The minimum charge makes this one quota also cover the node's limit on the count.
         let capacity = self.pending_proposals.capacity();
         let charge = options.bytes.clamp(capacity / MAX_PENDING_PROPOSALS, capacity);
-        let permit =
-            self.pending_proposals.acquire(options.client, charge).ok_or(ProposeError::Overloaded)?;
+        let permit = self
+            .pending_proposals
+            .acquire(options.client, charge)
+            .ok_or(ProposeError::Overloaded)?;
 
         let mut proposal = Proposal::new(command);
         proposal.request_id = options.request_id;
@@ -131,9 +141,12 @@ impl Service {
         &self,
         result: Result<Proposed<Reply>, ProposeError>,
     ) -> Result<Result<Proposed<Reply>, Rejection>> {
-        let rejection = |code, error: ProposeError| Ok(Err(Rejection::new(code, error.to_string())));
+        let rejection =
+            |code, error: ProposeError| Ok(Err(Rejection::new(code, error.to_string())));
         match result {
-            Ok(Proposed { reply: Reply::Rejected(rejected), .. }) => Ok(Err(self.describe(rejected).await)),
+            Ok(Proposed { reply: Reply::Rejected(rejected), .. }) => {
+                Ok(Err(self.describe(rejected).await))
+            }
             Ok(proposed) => Ok(Ok(proposed)),
             Err(error @ ProposeError::IdempotencyConflict) => {
                 rejection(RejectionCode::IdempotencyConflict, error)
@@ -166,7 +179,10 @@ impl Service {
     }
 
     /// Converts the result of a creation or a proposal, and counts it in the metrics.
-    pub(super) fn record_outcome(&self, result: Result<Proposed<Reply>, Rejection>) -> Result<Outcome> {
+    pub(super) fn record_outcome(
+        &self,
+        result: Result<Proposed<Reply>, Rejection>,
+    ) -> Result<Outcome> {
         let outcome = match result {
             Ok(proposed) => accepted_outcome(proposed.reply)?,
             Err(rejection) => Outcome::Rejected(rejection),
@@ -214,7 +230,8 @@ mod tests {
         let submit = |name: &str| {
             let mut options = server.context_of(name).write_options().unwrap();
             options.bytes = 1 << 20;
-            let command = Command::Create { machine: "lifecycle".into(), id: name.into(), context: None };
+            let command =
+                Command::Create { machine: "lifecycle".into(), id: name.into(), context: None };
             server.service.submit(options, command)
         };
         let _pending: Vec<_> = (0..32).map(|_| submit("ann").unwrap()).collect();

@@ -39,7 +39,8 @@ pub(super) struct Export {
 impl Export {
     /// Returns `None` if no collector is configured or export is disabled.
     pub(super) fn new(config: &ServerConfig) -> Result<Option<Export>, BoxError> {
-        let is = |name, value: &str| variable(name).is_some_and(|set| set.eq_ignore_ascii_case(value));
+        let is =
+            |name, value: &str| variable(name).is_some_and(|set| set.eq_ignore_ascii_case(value));
         if is("OTEL_SDK_DISABLED", "true") || is("OTEL_TRACES_EXPORTER", "none") {
             return Ok(None);
         }
@@ -50,7 +51,9 @@ impl Export {
         let Some(url) = url else { return Ok(None) };
 
         // The exporter would fall back to HTTP, and then fail obscurely against a gRPC port.
-        if let Some((name, protocol)) = exporter_variable("PROTOCOL").filter(|(_, p)| p != "http/protobuf") {
+        if let Some((name, protocol)) =
+            exporter_variable("PROTOCOL").filter(|(_, p)| p != "http/protobuf")
+        {
             return Err(format!(
                 "{name}={protocol} is not supported; use http/protobuf, usually on port 4318"
             )
@@ -66,7 +69,9 @@ impl Export {
         let (builder, samples_roots) = match config.traces.sample_one_in {
             0 if variable("OTEL_TRACES_SAMPLER").is_some() => (builder, true),
             0 => (builder.with_sampler(with_roots(Sampler::AlwaysOff)), false),
-            n => (builder.with_sampler(with_roots(Sampler::TraceIdRatioBased(1.0 / n as f64))), true),
+            n => {
+                (builder.with_sampler(with_roots(Sampler::TraceIdRatioBased(1.0 / n as f64))), true)
+            }
         };
         let provider = builder.build();
         Ok(Some(Export { tracer: provider.tracer("quorate"), provider, samples_roots }))
@@ -78,8 +83,13 @@ fn resource(node: u64) -> Resource {
         .with_service_name("quorate")
         .with_attribute(KeyValue::new("service.instance.id", format!("n{node}")))
         .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
-        .with_detectors(&[Box::new(TelemetryResourceDetector), Box::new(EnvResourceDetector::new())])
-        .with_attributes(variable("OTEL_SERVICE_NAME").map(|name| KeyValue::new("service.name", name)))
+        .with_detectors(&[
+            Box::new(TelemetryResourceDetector),
+            Box::new(EnvResourceDetector::new()),
+        ])
+        .with_attributes(
+            variable("OTEL_SERVICE_NAME").map(|name| KeyValue::new("service.name", name)),
+        )
         .build()
 }
 
@@ -107,7 +117,8 @@ fn otlp_exporter(url: &str) -> Result<opentelemetry_otlp::SpanExporter, BoxError
         (None, None) => {}
         _ => {
             return Err(
-                "set both OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE and OTEL_EXPORTER_OTLP_CLIENT_KEY".into()
+                "set both OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE and OTEL_EXPORTER_OTLP_CLIENT_KEY"
+                    .into(),
             );
         }
     }

@@ -18,7 +18,8 @@ pub(super) static FILTER: OnceLock<FilterHandle> = OnceLock::new();
 pub(super) fn layer(
     settings: &LogSettings,
 ) -> Result<(impl Layer<Registry> + use<>, FilterHandle), ConfigError> {
-    let filter = parse_log_filter(&settings.level).map_err(|error| ConfigError::new("log.level", error))?;
+    let filter =
+        parse_log_filter(&settings.level).map_err(|error| ConfigError::new("log.level", error))?;
     let (filter, handle) = reload::Layer::new(filter);
     let format = settings.format;
     let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
@@ -43,7 +44,8 @@ pub(crate) enum SetLogLevelError {
 pub(crate) fn set_log_level(level: &str) -> Result<LogLevelSet, SetLogLevelError> {
     let filter = parse_log_filter(level).map_err(SetLogLevelError::Invalid)?;
     let handle = FILTER.get().ok_or(SetLogLevelError::NotInstalled)?;
-    let before = handle.with_current(Targets::to_string).map_err(|_| SetLogLevelError::NotInstalled)?;
+    let before =
+        handle.with_current(Targets::to_string).map_err(|_| SetLogLevelError::NotInstalled)?;
     // Log first: the new filter may suppress this line.
     tracing::error!(target: "audit", level, before, "log level changed");
     handle.reload(filter).map_err(|_| SetLogLevelError::NotInstalled)?;
@@ -79,9 +81,9 @@ fn escape_except_colors(line: &str) -> String {
     let mut parts = line.split("\x1b[");
     let mut escaped = escape(parts.next().unwrap_or_default()).into_owned();
     for part in parts {
-        let is_color = part
-            .split_once('m')
-            .is_some_and(|(code, _)| code.bytes().all(|byte| byte.is_ascii_digit() || byte == b';'));
+        let is_color = part.split_once('m').is_some_and(|(code, _)| {
+            code.bytes().all(|byte| byte.is_ascii_digit() || byte == b';')
+        });
         escaped.push_str(if is_color { "\x1b[" } else { "\\u{1b}[" });
         escaped.push_str(&escape(part));
     }

@@ -20,8 +20,10 @@ use crate::feed::WebhookMetrics;
 pub(crate) const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Upper bounds of the latency buckets, in seconds.
-const DURATION_BUCKETS: [f64; 15] =
-    [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0];
+const DURATION_BUCKETS: [f64; 15] = [
+    0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
+    10.0,
+];
 
 /// Label values are `&'static str`, so clients cannot create an unbounded number of series.
 pub(crate) struct Telemetry {
@@ -78,9 +80,17 @@ impl Telemetry {
             Unit::Bytes,
             state_bytes.clone(),
         );
-        registry.register("spans_dropped", "Sampled spans that could not be exported", SPANS_DROPPED.clone());
+        registry.register(
+            "spans_dropped",
+            "Sampled spans that could not be exported",
+            SPANS_DROPPED.clone(),
+        );
         Telemetry {
-            requests: register(registry, "http_requests", "Completed requests, by method, route and status"),
+            requests: register(
+                registry,
+                "http_requests",
+                "Completed requests, by method, route and status",
+            ),
             outcomes: register(
                 registry,
                 "outcomes",
@@ -115,7 +125,9 @@ impl Telemetry {
     ) {
         let method = method_label(method);
         tracing::debug!(method, route, status, duration_us = duration.as_micros(), "request");
-        self.durations.get_or_create(&RouteLabels { method, route }).observe(duration.as_secs_f64());
+        self.durations
+            .get_or_create(&RouteLabels { method, route })
+            .observe(duration.as_secs_f64());
         self.requests.get_or_create(&RequestLabels { method, route, status }).inc();
     }
 

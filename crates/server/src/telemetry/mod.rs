@@ -72,7 +72,8 @@ pub fn init_telemetry(config: &ServerConfig) -> Result<TelemetryGuard, Telemetry
     let export = export.map_err(TelemetryError::Export)?;
     let spans = export.as_ref().map(|export| {
         // This filter is separate from the log level, so that logging never affects traces.
-        let server_spans = filter_fn(|span| span.is_span() && span.target().starts_with("quorate_server"));
+        let server_spans =
+            filter_fn(|span| span.is_span() && span.target().starts_with("quorate_server"));
         tracing_opentelemetry::layer()
             .with_tracer(export.tracer.clone())
             .with_location(false)
@@ -88,7 +89,8 @@ pub fn init_telemetry(config: &ServerConfig) -> Result<TelemetryGuard, Telemetry
 
 impl Drop for TelemetryGuard {
     fn drop(&mut self) {
-        if let Some(Err(error)) = self.0.take().map(|provider| provider.shutdown_with_timeout(FLUSH_TIMEOUT))
+        if let Some(Err(error)) =
+            self.0.take().map(|provider| provider.shutdown_with_timeout(FLUSH_TIMEOUT))
         {
             tracing::warn!(%error, "could not export the remaining spans");
         }

@@ -19,8 +19,8 @@ use tokio::sync::broadcast::error::RecvError;
 use super::baggage::Baggage;
 use super::export::{EXPORT, SPANS_DROPPED};
 
-/// Exports the traces from [`quorate::Node::traces`] until the node stops. Returns at once if export
-/// is off.
+/// Exports the traces from [`quorate::Node::traces`] until the node stops. Returns at once if
+/// export is off.
 pub(crate) async fn export_proposal_traces(mut traces: Receiver<ProposalTrace>) {
     let Some(export) = EXPORT.get() else { return };
     loop {
@@ -39,7 +39,9 @@ fn emit_spans(tracer: &SdkTracer, trace: ProposalTrace) {
     let ProposalTrace { traceparent, baggage, received, steps, .. } = trace;
     let headers = HashMap::from([(TRACEPARENT.to_owned(), traceparent)]);
     let request = TraceContextPropagator::new().extract_with_context(&Context::new(), &headers);
-    let Some(last) = steps.last().filter(|_| request.span().span_context().is_sampled()) else { return };
+    let Some(last) = steps.last().filter(|_| request.span().span_context().is_sampled()) else {
+        return;
+    };
     let leader = last.node;
 
     let time = |step: &Step| received + Duration::from_micros(step.at_us);
@@ -52,8 +54,9 @@ fn emit_spans(tracer: &SdkTracer, trace: ProposalTrace) {
     let appended = appended.unwrap_or(received);
     let applied = time_of(StepKind::Applied);
 
-    let mut span =
-        SpanBuilder::from_name("leader").with_start_time(received).start_with_context(tracer, &request);
+    let mut span = SpanBuilder::from_name("leader")
+        .with_start_time(received)
+        .start_with_context(tracer, &request);
     span.set_attributes(entry);
     span.set_attributes(baggage.map(Baggage).iter().flat_map(Baggage::attributes));
     let parent = request.with_span(span);

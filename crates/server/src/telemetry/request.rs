@@ -28,8 +28,8 @@ pub(crate) fn request_span(headers: &HeaderMap, method: &Method, route: &str) ->
     if !may_start_trace && !headers.contains_key(TRACEPARENT) {
         return Span::none();
     }
-    let mut parent =
-        TraceContextPropagator::new().extract_with_context(&Context::new(), &HeaderExtractor(headers));
+    let mut parent = TraceContextPropagator::new()
+        .extract_with_context(&Context::new(), &HeaderExtractor(headers));
     let caller = parent.span().span_context().clone();
     if !may_start_trace && !caller.is_valid() {
         return Span::none();
@@ -39,13 +39,15 @@ pub(crate) fn request_span(headers: &HeaderMap, method: &Method, route: &str) ->
     }
     let method = method_label(method);
     // At level `error`, the span is enabled at every log level.
-    let span = tracing::error_span!(parent: None, "request", otel.kind = "server", trace_id = Empty);
+    let span =
+        tracing::error_span!(parent: None, "request", otel.kind = "server", trace_id = Empty);
     if span.set_parent(parent).is_err() {
         // Export is off.
         span.record("trace_id", display(caller.trace_id()));
         return span;
     }
-    // These are set on the OpenTelemetry span, because `tracing` fields would repeat in every log line.
+    // These are set on the OpenTelemetry span, because `tracing` fields would repeat in every log
+    // line.
     let context = span.context();
     let exported = context.span();
     if exported.is_recording() {
@@ -79,7 +81,8 @@ impl ProposalContext {
         if span.is_disabled() {
             return None;
         }
-        let context = Some(span.context()).filter(|context| context.span().span_context().is_sampled())?;
+        let context =
+            Some(span.context()).filter(|context| context.span().span_context().is_sampled())?;
         let mut headers = HashMap::new();
         TraceContextPropagator::new().inject_context(&context, &mut headers);
         let baggage = context.get::<Baggage>().map(|baggage| baggage.0.clone());
@@ -120,7 +123,11 @@ mod tests {
     #[test]
     fn only_the_lowest_flag_bit_means_sampled() {
         for (flags, is_sampled) in [("-03", true), ("-ff", true), ("-00", false), ("-02", false)] {
-            assert_eq!(proposal_context(&SAMPLED.replace("-01", flags)).is_some(), is_sampled, "{flags}");
+            assert_eq!(
+                proposal_context(&SAMPLED.replace("-01", flags)).is_some(),
+                is_sampled,
+                "{flags}"
+            );
         }
     }
 

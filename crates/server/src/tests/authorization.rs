@@ -60,7 +60,8 @@ const OPERATIONS: &str = r#"
     operator PUT    /v1/webhooks/{name}                             SetWebhook         {"url":""}
     operator DELETE /v1/webhooks/{name}                             DeleteWebhook"#;
 
-const GRANTS: [&str; 7] = ["support", "reader:do", "definer:do", "reader", "proposer", "definer", "operator"];
+const GRANTS: [&str; 7] =
+    ["support", "reader:do", "definer:do", "reader", "proposer", "definer", "operator"];
 
 #[derive(Debug)]
 struct Operation {
@@ -94,7 +95,8 @@ impl Operation {
         machine: Option<&str>,
     ) -> Option<&'static str> {
         let request = |method: &str, uri: &str, media_type: &str, body: Vec<u8>| {
-            let request = Request::builder().method(method).uri(uri).header("content-type", media_type);
+            let request =
+                Request::builder().method(method).uri(uri).header("content-type", media_type);
             let request = authorization
                 .into_iter()
                 .fold(request, |request, value| request.header("authorization", value));
@@ -110,7 +112,10 @@ impl Operation {
             401 => Some("unauthenticated"),
             403 => {
                 let text = super::text_of(response).await;
-                assert!(text.contains(self.role.unwrap().name()), "the error names the role: {text}");
+                assert!(
+                    text.contains(self.role.unwrap().name()),
+                    "the error names the role: {text}"
+                );
                 Some("forbidden")
             }
             _ => None,
@@ -118,7 +123,9 @@ impl Operation {
         if let Some(rpc) = &self.rpc {
             // The machine is field 1 of every request that has one.
             let mut message = Vec::new();
-            machine.inspect(|name| prost::encoding::string::encode(1, &(*name).to_owned(), &mut message));
+            machine.inspect(|name| {
+                prost::encoding::string::encode(1, &(*name).to_owned(), &mut message)
+            });
             let body = [vec![0, 0, 0, 0, u8::try_from(message.len()).unwrap()], message].concat();
             let response = request("POST", rpc, "application/grpc", body).await;
             let code = response.headers().get("quorate-code").map(|code| code.to_str().unwrap());
@@ -139,8 +146,10 @@ fn the_table_lists_every_route_and_every_grpc_method() {
     let routes = http::openapi::operations().map(|(method, path, _)| format!("{method} {path}"));
     let listed = operations().map(|operation| format!("{} {}", operation.method, operation.path));
     assert_eq!(routes.collect::<BTreeSet<_>>(), listed.collect());
-    let methods =
-        grpc::methods().iter().map(|method| method.path.clone()).filter(|path| path.starts_with("/quorate."));
+    let methods = grpc::methods()
+        .iter()
+        .map(|method| method.path.clone())
+        .filter(|path| path.starts_with("/quorate."));
     assert_eq!(
         methods.collect::<BTreeSet<_>>(),
         operations().filter_map(|operation| operation.rpc).collect()
@@ -154,8 +163,11 @@ async fn each_operation_admits_exactly_the_roles_that_it_requires() {
         assert_eq!(server.send(method, path, &[], "").await.0, 401, "{method} {path}");
     }
     for operation in operations() {
-        let machines: &[_] =
-            if operation.path.contains("{machine}") { &[Some("door"), Some("job")] } else { &[None] };
+        let machines: &[_] = if operation.path.contains("{machine}") {
+            &[Some("door"), Some("job")]
+        } else {
+            &[None]
+        };
         for authorization in [None, Some("Bearer p99"), Some("Basic cDA6")] {
             let refusal = operation.refusal(&server, authorization, machines[0]).await;
             assert_eq!(
@@ -166,9 +178,11 @@ async fn each_operation_admits_exactly_the_roles_that_it_requires() {
         }
         for (number, grant) in GRANTS.iter().enumerate() {
             for &machine in machines {
-                let is_allowed =
-                    operation.role.is_none_or(|role| grant.parse::<Grant>().unwrap().allows(role, machine));
-                let refusal = operation.refusal(&server, Some(&format!("Bearer p{number}")), machine).await;
+                let is_allowed = operation
+                    .role
+                    .is_none_or(|role| grant.parse::<Grant>().unwrap().allows(role, machine));
+                let refusal =
+                    operation.refusal(&server, Some(&format!("Bearer p{number}")), machine).await;
                 assert_eq!(
                     refusal,
                     (!is_allowed).then_some("forbidden"),
@@ -187,23 +201,29 @@ async fn each_step_and_each_forced_change_is_authorized_separately() {
     let steps = format!(r#"{{"steps":[{own},{other}]}}"#);
     assert_eq!(server.send("POST", "/v1/transactions", &[token], &steps).await.0, 403);
     let headers = [token, ("content-type", "application/x-ndjson")];
-    let (_, text) = server.send("POST", "/v1/proposals", &headers, &format!("{own}\n{other}\n")).await;
+    let (_, text) =
+        server.send("POST", "/v1/proposals", &headers, &format!("{own}\n{other}\n")).await;
     assert!(
-        text.contains(r#""line":1,"outcome":"created""#) && text.contains(r#""line":2,"code":"forbidden""#),
+        text.contains(r#""line":1,"outcome":"created""#)
+            && text.contains(r#""line":2,"code":"forbidden""#),
         "{text}"
     );
 
     let instance = "/v1/machines/lifecycle/instances/a";
     let force = r#"{"to":"Stopped","force":"because"}"#;
     assert_eq!(server.send("POST", &format!("{instance}/proposals"), &[token], force).await.0, 403);
-    assert_eq!(server.send("DELETE", &format!("{instance}?force&reason=x"), &[token], "").await.0, 403);
+    assert_eq!(
+        server.send("DELETE", &format!("{instance}?force&reason=x"), &[token], "").await.0,
+        403
+    );
 }
 
 /// Regression test: in a cluster without an operator, this failed with "would lock you out".
 #[tokio::test]
 async fn revoking_the_key_of_an_unknown_principal_says_so() {
     let server = TestServer::start(&[]).await;
-    let error = server.service.revoke_key(&server.context_of("ann"), "bob".to_owned()).await.unwrap_err();
+    let error =
+        server.service.revoke_key(&server.context_of("ann"), "bob".to_owned()).await.unwrap_err();
     assert_eq!(error.to_string(), "there is no principal bob");
 }
 
@@ -211,7 +231,9 @@ async fn revoking_the_key_of_an_unknown_principal_says_so() {
 /// made every certificate an operator.
 #[tokio::test]
 async fn concurrent_revocations_leave_an_operator() {
-    for paths in [["/v1/principals/p1", "/v1/principals/p0"], ["/v1/principals/p0", "/v1/principals/p1"]] {
+    for paths in
+        [["/v1/principals/p1", "/v1/principals/p0"], ["/v1/principals/p0", "/v1/principals/p1"]]
+    {
         let server = TestServer::start(&["operator", "operator"]).await;
         let (first, second) = tokio::join!(
             server.send("DELETE", paths[0], &[("authorization", "Bearer p0")], ""),
@@ -235,7 +257,10 @@ async fn request_ids_and_actors_belong_to_the_principal() {
 
     let session = "6f1e8a60c2f94d0fb7a1d50ee4c1c9aa";
     let open = format!(r#"{{"id":"{session}"}}"#);
-    assert_eq!(server.send("POST", "/v1/sessions", &[one], &open).await, (200, format!("{open}\n")));
+    assert_eq!(
+        server.send("POST", "/v1/sessions", &[one], &open).await,
+        (200, format!("{open}\n"))
+    );
     let (propose, request) = (format!("{create}/a/proposals"), format!("{session}:1"));
     let (request, start) = (("quorate-request", request.as_str()), r#"{"event":"start"}"#);
     let (_, body) = server.send("POST", &propose, &[other, request], start).await;
@@ -244,7 +269,10 @@ async fn request_ids_and_actors_belong_to_the_principal() {
         server.send("POST", &propose, &[one, request, ("quorate-actor", "bob")], start).await;
     assert_eq!(status, 200, "{body}");
     let (_, history) = server.send("GET", &format!("{create}/a/history"), &[other], "").await;
-    assert!(history.contains(r#""actor":"p0""#) && history.contains(r#""actor":"p0 for bob""#), "{history}");
+    assert!(
+        history.contains(r#""actor":"p0""#) && history.contains(r#""actor":"p0 for bob""#),
+        "{history}"
+    );
 }
 
 #[tokio::test]

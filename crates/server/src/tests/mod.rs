@@ -51,10 +51,15 @@ impl TestServer {
         server
     }
 
-    async fn launch(mut config: ServerConfig, listeners: Listeners, registry: Registry) -> TestServer {
+    async fn launch(
+        mut config: ServerConfig,
+        listeners: Listeners,
+        registry: Registry,
+    ) -> TestServer {
         let directory = tempfile::tempdir().unwrap();
         config.node.data_dir = directory.path().to_owned();
-        (config.listen.api, config.listen.peer) = ("127.0.0.1:0".to_owned(), "127.0.0.1:0".to_owned());
+        (config.listen.api, config.listen.peer) =
+            ("127.0.0.1:0".to_owned(), "127.0.0.1:0".to_owned());
         config.limits.segment_bytes = 4 << 20;
         config.timeouts.proposal = Duration::from_secs(60);
         let running = server::start(config.clone(), listeners, registry).await.unwrap();
@@ -92,7 +97,13 @@ impl TestServer {
     }
 
     /// Sends a request, by default as JSON. Returns the status and the body.
-    async fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> (u16, String) {
+    async fn send(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &str,
+    ) -> (u16, String) {
         let mut request = Request::builder().method(method).uri(path);
         for (name, value) in headers {
             request = request.header(*name, *value);

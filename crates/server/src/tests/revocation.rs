@@ -45,12 +45,18 @@ async fn a_recently_confirmed_table_is_read_without_waiting_for_the_node() {
 }
 
 /// Sends a request as the operator `p0`, who is revoked between its head and its body.
-async fn send_while_revoked(method: &str, path: &str, media_type: &str, chunks: &[&'static str]) -> String {
+async fn send_while_revoked(
+    method: &str,
+    path: &str,
+    media_type: &str,
+    chunks: &[&'static str],
+) -> String {
     let server = TestServer::start(&["operator", "operator"]).await;
     let (sender, body) = mpsc::channel::<io::Result<&str>>(1);
     let request = Request::builder().method(method).uri(path).header("authorization", "Bearer p0");
-    let request =
-        request.header("content-type", media_type).body(Body::from_stream(ReceiverStream::new(body)));
+    let request = request
+        .header("content-type", media_type)
+        .body(Body::from_stream(ReceiverStream::new(body)));
     let client = async {
         // The channel holds one chunk, so the second send completes only once the server reads.
         sender.send(Ok("")).await.unwrap();
@@ -75,9 +81,24 @@ async fn send_while_revoked(method: &str, path: &str, media_type: &str, chunks: 
 async fn a_body_that_arrives_after_the_revocation_is_refused() {
     let line = concat!(r#"{"machine":"lifecycle","id":"a"}"#, "\n");
     let (principal, batch, grpc) = tokio::join!(
-        send_while_revoked("PUT", "/v1/principals/back", "application/json", &[r#"{"roles":["operator"]}"#]),
-        send_while_revoked("POST", "/v1/proposals", "application/x-ndjson", std::slice::from_ref(&line)),
-        send_while_revoked("POST", "/quorate.v1.Quorate/GetConfig", "application/grpc", &["\0\0\0\0\0"]),
+        send_while_revoked(
+            "PUT",
+            "/v1/principals/back",
+            "application/json",
+            &[r#"{"roles":["operator"]}"#]
+        ),
+        send_while_revoked(
+            "POST",
+            "/v1/proposals",
+            "application/x-ndjson",
+            std::slice::from_ref(&line)
+        ),
+        send_while_revoked(
+            "POST",
+            "/quorate.v1.Quorate/GetConfig",
+            "application/grpc",
+            &["\0\0\0\0\0"]
+        ),
     );
     assert!(principal.contains("p0 was revoked"), "{principal}");
     assert!(batch.contains("p0 was revoked") && !batch.contains("created"), "{batch}");
@@ -87,7 +108,9 @@ async fn a_body_that_arrives_after_the_revocation_is_refused() {
 #[tokio::test]
 async fn a_streamed_batch_proposes_no_line_after_the_revocation() {
     let lines = [concat!(r#"{"machine":"lifecycle","id":"a","event":"start"}"#, "\n"); 2];
-    let text = send_while_revoked("POST", "/v1/proposals?stream=true", "application/x-ndjson", &lines).await;
+    let text =
+        send_while_revoked("POST", "/v1/proposals?stream=true", "application/x-ndjson", &lines)
+            .await;
     let lines: Vec<_> = text.lines().skip(1).collect();
     assert!(matches!(lines[..], [end] if end.contains("p0 was revoked")), "{text}");
     assert!(lines[0].starts_with(r#"{"complete":false,"responses":0,"#), "{text}");
@@ -138,8 +161,12 @@ async fn a_node_without_a_leader_soon_accepts_no_token() {
     for (id, peer) in sockets {
         config.node.id = id;
         others.push(
-            TestServer::launch(config.clone(), Listeners { api: None, peer: Some(peer) }, Registry::new())
-                .await,
+            TestServer::launch(
+                config.clone(),
+                Listeners { api: None, peer: Some(peer) },
+                Registry::new(),
+            )
+            .await,
         );
     }
     let server = others.pop().unwrap();
@@ -168,7 +195,12 @@ async fn a_node_without_a_leader_soon_accepts_no_token() {
 
     // The error must be `no_leader`, so that the client retries and keeps its token.
     let caller = Caller::new("p0", vec![Grant::operator()], Some(Hash::of(&[b"p0"])));
-    assert_eq!(server.service.auth.recheck(&caller).await.unwrap_err().code(), ProblemCode::NoLeader);
-    let events = tokio::time::timeout(Duration::from_secs(60), text_of(watch)).await.expect("the watch ends");
+    assert_eq!(
+        server.service.auth.recheck(&caller).await.unwrap_err().code(),
+        ProblemCode::NoLeader
+    );
+    let events = tokio::time::timeout(Duration::from_secs(60), text_of(watch))
+        .await
+        .expect("the watch ends");
     assert!(events.contains(r#""code":"no_leader""#), "{events}");
 }

@@ -27,7 +27,8 @@ async fn only_a_proposal_signed_by_the_caller_is_accepted_and_retries_get_the_fi
     assert!(body.contains(&cluster), "{body}");
     let instances = "/v1/machines/lifecycle/instances";
     for id in ["a", "b"] {
-        let (status, _) = server.send("POST", instances, &operator, &format!(r#"{{"id":"{id}"}}"#)).await;
+        let (status, _) =
+            server.send("POST", instances, &operator, &format!(r#"{{"id":"{id}"}}"#)).await;
         assert_eq!(status, 201);
     }
     let good = SignedText {
@@ -40,13 +41,15 @@ async fn only_a_proposal_signed_by_the_caller_is_accepted_and_retries_get_the_fi
         key: "k".to_owned(),
         until_ms: u64::MAX,
     };
-    let propose =
-        async |name: &str, id: &str, (text, signature): &(String, String), more: &[(&str, &str)]| {
-            let token = token(name);
-            let headers =
-                [&[("authorization", token.as_str()), ("quorate-signature", signature)], more].concat();
-            server.send("POST", &format!("{instances}/{id}/proposals"), &headers, text).await
-        };
+    let propose = async |name: &str,
+                         id: &str,
+                         (text, signature): &(String, String),
+                         more: &[(&str, &str)]| {
+        let token = token(name);
+        let headers =
+            [&[("authorization", token.as_str()), ("quorate-signature", signature)], more].concat();
+        server.send("POST", &format!("{instances}/{id}/proposals"), &headers, text).await
+    };
     let with = |change: &dyn Fn(&mut SignedText), seed| {
         let mut text = good.clone();
         change(&mut text);
@@ -75,8 +78,9 @@ async fn only_a_proposal_signed_by_the_caller_is_accepted_and_retries_get_the_fi
     let (status, body) = propose("p0", "a", &signed, &[("quorate-actor", "bob")]).await;
     assert!(status == 400 && body.contains("not signed"), "{body}");
 
-    // An expired signed proposal is rejected. The expiry is checked in the state machine, and a retry of an applied proposal never reaches the
-    // state machine. So such a retry gets its stored reply even after the expiry.
+    // An expired signed proposal is rejected. The expiry is checked in the state machine, and a
+    // retry of an applied proposal never reaches the state machine. So such a retry gets its stored
+    // reply even after the expiry.
     let expired = with(&|text| (text.until_ms, text.key) = (1, "old".to_owned()), 1);
     let (status, body) = propose("p0", "a", &expired, &[]).await;
     assert!(status == 403 && body.contains("expired"), "{body}");

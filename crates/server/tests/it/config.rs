@@ -40,12 +40,16 @@ fn origin(config: &ServerConfig, key: &str) -> String {
 
 #[test]
 fn later_sources_override_earlier_ones_and_origins_are_recorded() {
-    let file = "[timeouts]\nelection = \"2s\"\nheartbeat = \"200ms\"\nproposal = \"4s\"\nread = \"4s\"\n";
+    let file =
+        "[timeouts]\nelection = \"2s\"\nheartbeat = \"200ms\"\nproposal = \"4s\"\nread = \"4s\"\n";
     let variables =
         [("QUORATE_TIMEOUTS__HEARTBEAT", "250ms"), ("QUORATE_TIMEOUTS__READ", "5s"), ("HOME", "/")];
     let config = check(file, &variables, &[("timeouts.read", "6s")]).unwrap();
     assert_eq!(origin(&config, "timeouts.election"), "2s from quorate.toml:2");
-    assert_eq!(origin(&config, "timeouts.heartbeat"), "250ms from environment QUORATE_TIMEOUTS__HEARTBEAT");
+    assert_eq!(
+        origin(&config, "timeouts.heartbeat"),
+        "250ms from environment QUORATE_TIMEOUTS__HEARTBEAT"
+    );
     assert_eq!(origin(&config, "timeouts.read"), "6s from flag --timeouts-read");
     assert_eq!(origin(&config, "timeouts.header"), "30s from default");
     assert_eq!(config.node_config().read_timeout, Duration::from_secs(6));
@@ -94,8 +98,9 @@ max_http_bytes = 100_000_001
 #[test]
 fn secrets_are_masked() {
     let dump = check("[webhooks]\nsecret = \"hunter2\"\n", &[], &[]).unwrap().dump();
-    let secrets =
-        dump.iter().filter(|line| ["token", "secret", "password"].iter().any(|word| line.key.contains(word)));
+    let secrets = dump
+        .iter()
+        .filter(|line| ["token", "secret", "password"].iter().any(|word| line.key.contains(word)));
     let values: Vec<_> = secrets.map(|line| (line.key, line.value.as_str())).collect();
     assert!(values.contains(&("cluster.token", "********")), "{values:?}");
     assert!(values.iter().all(|(_, value)| ["", "********"].contains(value)), "{values:?}");
@@ -103,8 +108,7 @@ fn secrets_are_masked() {
 
 #[test]
 fn every_error_is_reported_with_its_location_and_a_hint() {
-    let file =
-        "[listne]\napi = \"x\"\n[listen]\napu = \"127.0.0.1:1\"\n[timeouts]\nelection = \"soon\"\nread = 5\n";
+    let file = "[listne]\napi = \"x\"\n[listen]\napu = \"127.0.0.1:1\"\n[timeouts]\nelection = \"soon\"\nread = 5\n";
     let errors = check(file, &[("QUORATE_NODE__IDD", "1")], &[("node.id", "x")]).unwrap_err();
     let expected = [
         ("file:2:1: unknown key `listne.api`", "did you mean `listen.api`?"),
@@ -116,7 +120,10 @@ fn every_error_is_reported_with_its_location_and_a_hint() {
     ];
     assert_eq!(errors.len(), expected.len(), "{errors:#?}");
     for ((begin, hint), error) in expected.into_iter().zip(&errors) {
-        assert!(error.starts_with(begin) && error.contains(hint), "{begin} … {hint} in {errors:#?}");
+        assert!(
+            error.starts_with(begin) && error.contains(hint),
+            "{begin} … {hint} in {errors:#?}"
+        );
     }
 }
 
@@ -126,13 +133,15 @@ fn a_malformed_or_missing_file_is_reported() {
     assert!(errors[0].starts_with("file:1:"), "{errors:?}");
     let errors = check("id = 1\n", &[], &[]).unwrap_err();
     assert!(errors[0].starts_with("file:1:1: unknown key `id`"), "{errors:?}");
-    let missing = ServerConfig::load(Some("/nonexistent/quorate.toml".as_ref()), [], &[]).unwrap_err();
+    let missing =
+        ServerConfig::load(Some("/nonexistent/quorate.toml".as_ref()), [], &[]).unwrap_err();
     assert!(missing.to_string().contains("/nonexistent/quorate.toml"), "{missing}");
 }
 
 #[test]
 fn invalid_and_inconsistent_settings_are_rejected() {
-    let member = |id: u64, peer: &str| format!("[[cluster.members]]\nid = {id}\npeer = \"{peer}\"\n");
+    let member =
+        |id: u64, peer: &str| format!("[[cluster.members]]\nid = {id}\npeer = \"{peer}\"\n");
     for (file, word) in [
         (member(2, "127.0.0.1:1"), "node.id: this node (1) is not among cluster.members (2)"),
         (member(1, "127.0.0.1:1") + &member(1, "127.0.0.1:2"), "node 1 is listed twice"),
@@ -194,7 +203,10 @@ fn variables_replace_lists_clear_options_and_keep_numeric_strings() {
     assert_eq!(config.listen.hosts, ["x", "y"]);
     assert_eq!((config.advertise.api, config.cluster.token.as_str()), (None, "007"));
     let errors = check("", &[("QUORATE_LOG__FORMAT", "xml")], &[]).unwrap_err();
-    assert_eq!(errors, ["QUORATE_LOG__FORMAT: log.format: unknown variant `xml`, expected `text` or `json`"]);
+    assert_eq!(
+        errors,
+        ["QUORATE_LOG__FORMAT: log.format: unknown variant `xml`, expected `text` or `json`"]
+    );
 }
 
 #[test]

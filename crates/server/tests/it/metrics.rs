@@ -1,4 +1,5 @@
-//! Generates `docs/metrics.md` from `/metrics` and `deploy/alerts.yml`. Checks that the alerts and the dashboard use only existing metrics.
+//! Generates `docs/metrics.md` from `/metrics` and `deploy/alerts.yml`. Checks that the alerts and
+//! the dashboard use only existing metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -35,7 +36,9 @@ async fn metrics() -> BTreeMap<String, (String, String)> {
     let page = String::from_utf8(told.body.to_vec()).unwrap();
     let describes = |word: &str| {
         let lines = page.lines().filter_map(move |line| line.strip_prefix(word)?.split_once(' '));
-        lines.map(|(name, text)| (name.to_owned(), text.trim_end_matches('.').to_owned())).collect::<Vec<_>>()
+        lines
+            .map(|(name, text)| (name.to_owned(), text.trim_end_matches('.').to_owned()))
+            .collect::<Vec<_>>()
     };
     let types: BTreeMap<_, _> = describes("# TYPE ").into_iter().collect();
     let described = describes("# HELP ").into_iter().map(|(name, help)| {
@@ -46,7 +49,8 @@ async fn metrics() -> BTreeMap<String, (String, String)> {
     described.collect()
 }
 
-/// Parses the alerts: each line `key: "value"` below a line `- alert: NAME`. The quoted YAML values are read as JSON strings.
+/// Parses the alerts: each line `key: "value"` below a line `- alert: NAME`. The quoted YAML values
+/// are read as JSON strings.
 fn alerts(text: &str) -> Vec<(String, BTreeMap<String, String>)> {
     let mut alerts: Vec<(String, BTreeMap<String, String>)> = Vec::new();
     for line in text.lines().map(str::trim) {
@@ -78,12 +82,16 @@ async fn page_is_current_and_alerts_use_only_existing_metrics() {
     let read = |name: &str| std::fs::read_to_string(root.join(name)).unwrap();
     let (metrics, alerts) = (metrics().await, alerts(&read("deploy/alerts.yml")));
 
-    let mut page =
-        format!("{INTRO}\n## Alerts\n\n| Alert | StatusCodes | Cause | Action |\n|---|---|---|---|\n");
+    let mut page = format!(
+        "{INTRO}\n## Alerts\n\n| Alert | StatusCodes | Cause | Action |\n|---|---|---|---|\n"
+    );
     for (name, of) in &alerts {
-        writeln!(page, "| `{name}` | {} | {} | {} |", of["summary"], of["cause"], of["action"]).unwrap();
+        writeln!(page, "| `{name}` | {} | {} | {} |", of["summary"], of["cause"], of["action"])
+            .unwrap();
     }
-    page.push_str("\n## Metrics\n\nEach histogram is exposed as `_bucket`, `_sum` and `_count` series.\n\n");
+    page.push_str(
+        "\n## Metrics\n\nEach histogram is exposed as `_bucket`, `_sum` and `_count` series.\n\n",
+    );
     page.push_str("| Metric | Type | Description |\n|---|---|---|\n");
     for (name, (kind, help)) in &metrics {
         writeln!(page, "| `{name}` | {kind} | {help} |").unwrap();
@@ -96,14 +104,20 @@ async fn page_is_current_and_alerts_use_only_existing_metrics() {
         "docs/metrics.md is out of date: run this test with QUORATE_PAGE_UPDATE=1"
     );
 
-    let mut expressions_used: Vec<String> = alerts.iter().map(|(_, of)| of["expr"].clone()).collect();
-    expressions(&serde_json::from_str(&read("deploy/dashboard.json")).unwrap(), &mut expressions_used);
+    let mut expressions_used: Vec<String> =
+        alerts.iter().map(|(_, of)| of["expr"].clone()).collect();
+    expressions(
+        &serde_json::from_str(&read("deploy/dashboard.json")).unwrap(),
+        &mut expressions_used,
+    );
     assert!(expressions_used.len() > alerts.len() + 10, "the dashboard has lost its expressions");
-    let endings = |name: &String| ["_bucket", "_sum", "_count"].map(|ending| format!("{name}{ending}"));
+    let endings =
+        |name: &String| ["_bucket", "_sum", "_count"].map(|ending| format!("{name}{ending}"));
     let histograms = metrics.iter().filter(|(_, (kind, _))| kind == "histogram");
     let series: BTreeSet<String> = histograms.flat_map(|(name, _)| endings(name)).collect();
     for expression in &expressions_used {
-        let words = expression.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
+        let words =
+            expression.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
         let mut names = words.filter(|word| word.starts_with("quorate_")).peekable();
         assert!(names.peek().is_some(), "{expression} names no metric");
         for name in names {
@@ -114,8 +128,9 @@ async fn page_is_current_and_alerts_use_only_existing_metrics() {
     }
 }
 
-/// `promtool check metrics` lints names, units and suffixes. It reads the classic text format, in which a counter is described under its full name,
-/// so it gets the descriptions with one sample each rather than the OpenMetrics page.
+/// `promtool check metrics` lints names, units and suffixes. It reads the classic text format, in
+/// which a counter is described under its full name, so it gets the descriptions with one sample
+/// each rather than the OpenMetrics page.
 #[tokio::test]
 #[ignore = "needs promtool"]
 async fn metric_names_follow_the_prometheus_conventions() {
@@ -126,7 +141,8 @@ async fn metric_names_follow_the_prometheus_conventions() {
     }
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, page).unwrap();
-    let output = Command::new("promtool").args(["check", "metrics"]).stdin(file.reopen().unwrap()).output();
+    let output =
+        Command::new("promtool").args(["check", "metrics"]).stdin(file.reopen().unwrap()).output();
     let output = output.expect("promtool runs");
     assert!(output.status.success(), "{output:?}");
 }
@@ -137,7 +153,8 @@ async fn metric_names_follow_the_prometheus_conventions() {
 fn every_alert_fires_when_it_should() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy");
     let mut promtool = Command::new("promtool");
-    let output = promtool.args(["test", "rules", "alerts_test.yml"]).current_dir(directory).output();
+    let output =
+        promtool.args(["test", "rules", "alerts_test.yml"]).current_dir(directory).output();
     let output = output.expect("promtool runs");
     assert!(output.status.success(), "{output:?}");
 }

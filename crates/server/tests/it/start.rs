@@ -1,4 +1,5 @@
-//! Server start and shutdown: each failure has a message, and acknowledged writes survive a restart.
+//! Server start and shutdown: each failure has a message, and acknowledged writes survive a
+//! restart.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -68,7 +69,8 @@ async fn settings_that_do_not_fit_are_refused_before_anything_is_bound() {
     let (_, text) = check(own(|config| config.listen.api = "0.0.0.0:7480".to_owned())).await;
     assert!(text.contains("--insecure") && text.contains("listen.api"), "{text}");
     let (_, text) = check(own(|config| {
-        config.cluster.members = vec![MemberSettings { id: 2, peer: "127.0.0.1:1".to_owned(), api: None }];
+        config.cluster.members =
+            vec![MemberSettings { id: 2, peer: "127.0.0.1:1".to_owned(), api: None }];
     }))
     .await;
     assert!(text.contains("node.id") && text.contains("cluster.members"), "{text}");
@@ -76,7 +78,8 @@ async fn settings_that_do_not_fit_are_refused_before_anything_is_bound() {
     assert!(text.contains("host:port"), "{text}");
 }
 
-/// In a container, or if a node listens on all addresses, its advertised address differs from the listen address.
+/// In a container, or if a node listens on all addresses, its advertised address differs from the
+/// listen address.
 #[tokio::test]
 async fn where_others_reach_a_node_may_be_said_apart_from_where_it_listens() {
     let cluster = Cluster::one_with(|config| {
@@ -104,13 +107,17 @@ async fn where_others_reach_a_node_may_be_said_apart_from_where_it_listens() {
         assert!(text.contains("advertise.peer") && text.contains(words), "{told}: {text}");
     }
     let mut listed = settings(Path::new("/nonexistent"));
-    listed.cluster.members =
-        vec![MemberSettings { id: 1, peer: "127.0.0.1:1".to_owned(), api: Some("127.0.0.1:2".to_owned()) }];
+    listed.cluster.members = vec![MemberSettings {
+        id: 1,
+        peer: "127.0.0.1:1".to_owned(),
+        api: Some("127.0.0.1:2".to_owned()),
+    }];
     listed.advertise.peer = Some("127.0.0.1:3".to_owned());
     listed.advertise.api = Some("127.0.0.1:4".to_owned());
     let (_, text) = check(listed).await;
     assert!(
-        text.contains("advertise.peer: cluster.members") && text.contains("advertise.api: cluster.members"),
+        text.contains("advertise.peer: cluster.members")
+            && text.contains("advertise.api: cluster.members"),
         "{text}"
     );
 }
@@ -120,13 +127,17 @@ async fn what_was_answered_is_there_after_a_restart() {
     let cluster = Cluster::one().await;
     let instances = "/v1/machines/lifecycle/instances";
     cluster.post(instances, r#"{"id":"a"}"#).await;
-    let (_, outcome) = cluster.post(&format!("{instances}/a/proposals"), r#"{"event":"start"}"#).await;
+    let (_, outcome) =
+        cluster.post(&format!("{instances}/a/proposals"), r#"{"event":"start"}"#).await;
     let directory = cluster.stop().await;
     let server = Server::start(settings(&directory.path().join("1"))).await.unwrap();
     server.node().ready().await.unwrap();
     let cluster = Cluster { servers: vec![server], directory };
     let (status, shown) = cluster.get(&format!("{instances}/a")).await;
-    assert_eq!((status, &shown["state"], &shown["revision"]), (200, &outcome["to"], &outcome["revision"]));
+    assert_eq!(
+        (status, &shown["state"], &shown["revision"]),
+        (200, &outcome["to"], &outcome["revision"])
+    );
 }
 
 #[tokio::test]
@@ -136,7 +147,8 @@ async fn a_node_that_ends_takes_its_server_along() {
     server.node().stop().await.unwrap();
     let cause = server.failed().await;
     assert!(matches!(cause, quorate::NodeError::Stopped), "{cause}");
-    // After its node has stopped, the server must close its listening socket. Wait until connections are refused.
+    // After its node has stopped, the server must close its listening socket. Wait until
+    // connections are refused.
     while tokio::net::TcpStream::connect(server.api_address()).await.is_ok() {
         tokio::task::yield_now().await;
     }

@@ -1,6 +1,7 @@
-//! Records the entries that followers have acknowledged to each leader, from the messages on the network. A heartbeat carries the
-//! id of the follower's last acknowledged entry. A follower that lacks this entry learns that it runs on an older copy of its
-//! disk. The records let the simulator predict such warnings without asking the code under test.
+//! Records the entries that followers have acknowledged to each leader, from the messages on the
+//! network. A heartbeat carries the id of the follower's last acknowledged entry. A follower that
+//! lacks this entry learns that it runs on an older copy of its disk. The records let the simulator
+//! predict such warnings without asking the code under test.
 
 use quorate_raft::message::Message;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
@@ -19,12 +20,14 @@ struct Received {
     /// The term in which the leader received the acknowledgements.
     term: Term,
     now: Acks,
-    /// The follower's acknowledgements at the start of the leader's turn at `turn_us`. The leader may build a heartbeat before it processes the
-    /// responses of that turn. So the heartbeats of that turn are checked against this field.
+    /// The follower's acknowledgements at the start of the leader's turn at `turn_us`. The leader
+    /// may build a heartbeat before it processes the responses of that turn. So the heartbeats of
+    /// that turn are checked against this field.
     before: Acks,
     /// The time of the turn in which the leader received the last response, in microseconds.
     turn_us: u64,
-    /// The round of the last heartbeat to the follower, and the entry that this heartbeat must report as acknowledged.
+    /// The round of the last heartbeat to the follower, and the entry that this heartbeat must
+    /// report as acknowledged.
     expected: (u64, EntryId),
 }
 
@@ -32,8 +35,9 @@ struct Received {
 struct Acks {
     /// The last entry that the follower has acknowledged.
     last: EntryId,
-    /// Whether the follower has sent a heartbeat response with a non-zero `seal` field in this term. Only then does the simulator check that
-    /// heartbeats carry the id of the follower's last acknowledged entry.
+    /// Whether the follower has sent a heartbeat response with a non-zero `seal` field in this
+    /// term. Only then does the simulator check that heartbeats carry the id of the follower's last
+    /// acknowledged entry.
     is_sealed: bool,
 }
 
@@ -70,15 +74,16 @@ impl Acknowledged {
         {
             received.now.is_sealed |= *seal != 0;
             if *loss != 0 {
-                // The follower reports lost data, so the leader forgets the follower's acknowledgements. Also clear `before`, the acknowledgements as
-                // of the start of this turn, because this turn's heartbeats are checked against them.
+                // The follower reports lost data, so the leader forgets the follower's
+                // acknowledgements. Also clear `before`, the acknowledgements as of the start of
+                // this turn, because this turn's heartbeats are checked against them.
                 (received.now.last, received.before.last) = (EntryId::ZERO, EntryId::ZERO);
             }
         }
     }
 
-    /// Checks that a heartbeat's field `held` is at least the follower's last acknowledged entry. The check is skipped if the
-    /// leader has compacted that entry (its index is at most `base`).
+    /// Checks that a heartbeat's field `held` is at least the follower's last acknowledged entry.
+    /// The check is skipped if the leader has compacted that entry (its index is at most `base`).
     ///
     /// # Errors
     /// When the follower has acknowledged entries after `held`: their loss would go unnoticed.
@@ -98,13 +103,20 @@ impl Acknowledged {
         if !is_expected || held >= last {
             return Ok(());
         }
-        let what = format!("{leader} names {held} to {to}, which has acknowledged {last} in {term}");
+        let what =
+            format!("{leader} names {held} to {to}, which has acknowledged {last} in {term}");
         Err(Violation::safety("a heartbeat carries the follower's last acknowledged entry", what))
     }
 
-    /// A heartbeat tells a follower the last entry that this follower has acknowledged. Returns the expected entry for the heartbeat of `round` to
-    /// the follower `to`, or `None` if unknown.
-    pub(super) fn expected(&self, leader: NodeId, to: NodeId, term: Term, round: u64) -> Option<EntryId> {
+    /// A heartbeat tells a follower the last entry that this follower has acknowledged. Returns the
+    /// expected entry for the heartbeat of `round` to the follower `to`, or `None` if unknown.
+    pub(super) fn expected(
+        &self,
+        leader: NodeId,
+        to: NodeId,
+        term: Term,
+        round: u64,
+    ) -> Option<EntryId> {
         let received = self.0.get(&leader)?.get(&to)?;
         let (newest, id) = received.expected;
         (received.term == term && newest == round && id != EntryId::ZERO).then_some(id)

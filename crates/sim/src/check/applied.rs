@@ -1,5 +1,5 @@
-//! State-machine safety (thesis figure 3.2): every node applies the committed entries, each once, in order, and none before
-//! it is on the node's own disk; and equal entries make equal states.
+//! State-machine safety (thesis figure 3.2): every node applies the committed entries, each once,
+//! in order, and none before it is on the node's own disk; and equal entries make equal states.
 
 use quorate_raft::entry::Entry;
 use quorate_raft::types::{EntryId, Index, NodeId};
@@ -13,13 +13,14 @@ use super::violation::Violation;
 #[derive(Debug, Default)]
 pub struct Applied {
     through: ByNode<Index>,
-    /// For each log index from 1: the hash of the state machine, and the first node that reported it. `None` if no node has reported a hash.
+    /// For each log index from 1: the hash of the state machine, and the first node that reported
+    /// it. `None` if no node has reported a hash.
     states: Vec<Option<(u64, NodeId)>>,
 }
 
 impl Applied {
-    /// Two simulated processes can run with the same id `node`, each with its own applied index. Switches the tracked applied index of `node` from
-    /// one process to the other.
+    /// Two simulated processes can run with the same id `node`, each with its own applied index.
+    /// Switches the tracked applied index of `node` from one process to the other.
     pub(super) fn switch_process(&mut self, node: NodeId) {
         self.through.switch_process(node);
     }
@@ -29,8 +30,14 @@ impl Applied {
         self.through.insert(node, Index(0));
     }
 
-    /// Checks a node's restore from a snapshot that ends at `last`: that entry must be durable on the node, and not applied yet.
-    pub(super) fn on_restore(&mut self, node: NodeId, last: EntryId, logs: &Logs) -> Result<(), Violation> {
+    /// Checks a node's restore from a snapshot that ends at `last`: that entry must be durable on
+    /// the node, and not applied yet.
+    pub(super) fn on_restore(
+        &mut self,
+        node: NodeId,
+        last: EntryId,
+        logs: &Logs,
+    ) -> Result<(), Violation> {
         let through = self.through(node);
         if last.index <= through {
             let what = format!("{node} applied {through} and restored {last}");
@@ -38,7 +45,10 @@ impl Applied {
         }
         if logs.durable(node).get(position(last.index)) != Some(&last) {
             let what = format!("{node} restored {last}");
-            return Err(Violation::safety("a snapshot is restored only after its install is durable", what));
+            return Err(Violation::safety(
+                "a snapshot is restored only after its install is durable",
+                what,
+            ));
         }
         self.through.insert(node, last.index);
         Ok(())
@@ -68,11 +78,18 @@ impl Applied {
             if commits.entry(entry.id.index) != Some(entry.id) {
                 return broken(
                     "only committed entries are applied",
-                    format!("{node} applied {}, committed is {:?}", entry.id, commits.entry(entry.id.index)),
+                    format!(
+                        "{node} applied {}, committed is {:?}",
+                        entry.id,
+                        commits.entry(entry.id.index)
+                    ),
                 );
             }
             if logs.damage(node).is_some_and(|damage| damage.is_lost(entry.id)) {
-                return broken("no damaged entry is applied", format!("{node} applied {}", entry.id));
+                return broken(
+                    "no damaged entry is applied",
+                    format!("{node} applied {}", entry.id),
+                );
             }
             if logs.durable(node).get(position(entry.id.index)) != Some(&entry.id) {
                 return broken(
@@ -92,7 +109,12 @@ impl Applied {
         Ok(())
     }
 
-    pub(super) fn on_state(&mut self, node: NodeId, index: Index, fingerprint: u64) -> Result<(), Violation> {
+    pub(super) fn on_state(
+        &mut self,
+        node: NodeId,
+        index: Index,
+        fingerprint: u64,
+    ) -> Result<(), Violation> {
         let at = position(index);
         if self.states.len() <= at {
             self.states.resize(at + 1, None);

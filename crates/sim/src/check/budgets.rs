@@ -1,5 +1,5 @@
-//! Checks after each turn that a node's uncommitted, in-flight and pending bytes stay within their limits, even with fast clients, a
-//! slow disk or slow peers.
+//! Checks after each turn that a node's uncommitted, in-flight and pending bytes stay within their
+//! limits, even with fast clients, a slow disk or slow peers.
 
 use quorate_raft::status::Role;
 use quorate_raft::types::{NodeId, Term};
@@ -12,7 +12,8 @@ use crate::runner::profile::Limits;
 /// The check of the nodes' memory limits.
 #[derive(Debug, Default)]
 pub(crate) struct Budgets {
-    /// For each node that was leader in its last turn: its term, and the size of its uncommitted log entries in bytes.
+    /// For each node that was leader in its last turn: its term, and the size of its uncommitted
+    /// log entries in bytes.
     led: ByNode<Option<(Term, usize)>>,
 }
 
@@ -33,7 +34,8 @@ impl Budgets {
         self.led.switch_process(node);
     }
 
-    /// Checks the memory limits of a node after its turn. Returns the names of the limits that are reached.
+    /// Checks the memory limits of a node after its turn. Returns the names of the limits that are
+    /// reached.
     ///
     /// # Errors
     /// When the node holds more than its budgets allow.
@@ -53,10 +55,14 @@ impl Budgets {
         self.check(&held, limits)?;
         let full = [
             (
-                held.leads.is_some() && held.uncommitted_bytes + COMMAND_BYTES > limits.max_uncommitted_bytes,
+                held.leads.is_some()
+                    && held.uncommitted_bytes + COMMAND_BYTES > limits.max_uncommitted_bytes,
                 "budget full: bytes uncommitted",
             ),
-            (held.inflight_bytes >= limits.max_inflight_bytes, "budget full: bytes in flight to a peer"),
+            (
+                held.inflight_bytes >= limits.max_inflight_bytes,
+                "budget full: bytes in flight to a peer",
+            ),
             (
                 held.pending_bytes + COMMAND_BYTES > limits.max_pending_bytes,
                 "budget full: bytes of proposals pending",
@@ -66,8 +72,9 @@ impl Budgets {
     }
 
     fn check(&mut self, held: &Held, limits: &Limits) -> Result<(), Violation> {
-        // A new leader may inherit more uncommitted bytes than the configured limit allows. If the leader was above the limit after its previous
-        // turn, this check uses that number of bytes in place of the limit.
+        // A new leader may inherit more uncommitted bytes than the configured limit allows. If the
+        // leader was above the limit after its previous turn, this check uses that number of bytes
+        // in place of the limit.
         let led = self.led.of(held.node);
         let before = led.filter(|(term, _)| Some(*term) == held.leads);
         *led = held.leads.map(|term| (term, held.uncommitted_bytes));
@@ -76,10 +83,15 @@ impl Budgets {
         let max_message_bytes = limits.max_append_bytes.max(MAX_OWN_BYTES);
         let budgets = [
             ("uncommitted", held.uncommitted_bytes, max_uncommitted_bytes),
-            ("in flight to a peer", held.inflight_bytes, Some(limits.max_inflight_bytes + max_message_bytes)),
+            (
+                "in flight to a peer",
+                held.inflight_bytes,
+                Some(limits.max_inflight_bytes + max_message_bytes),
+            ),
             ("pending", held.pending_bytes, Some(limits.max_pending_bytes)),
         ];
-        let over = budgets.into_iter().find(|(_, bytes, most)| most.is_some_and(|most| *bytes > most));
+        let over =
+            budgets.into_iter().find(|(_, bytes, most)| most.is_some_and(|most| *bytes > most));
         over.map_or(Ok(()), |(what, bytes, most)| {
             let what = format!("{} holds {bytes} bytes {what}, of at most {most:?}", held.node);
             Err(Violation::safety("buffered bytes stay within their limits", what))
@@ -87,7 +99,9 @@ impl Budgets {
     }
 }
 
-/// The bytes by which a leader may exceed a limit in one turn. They cover its no-op entry, a membership entry and one proposal.
+/// The bytes by which a leader may exceed a limit in one turn. They cover its no-op entry, a
+/// membership entry and one proposal.
 const MAX_OWN_BYTES: usize = 2 << 10;
-/// The approximate size of a client's command. The limit on uncommitted or pending bytes counts as reached when a command of this size no longer fits.
+/// The approximate size of a client's command. The limit on uncommitted or pending bytes counts as
+/// reached when a command of this size no longer fits.
 const COMMAND_BYTES: usize = 32;

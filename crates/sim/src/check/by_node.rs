@@ -1,4 +1,5 @@
-//! A map from node id to a check's data. Node ids are small and every event needs a look-up, so the map is a vector indexed by id.
+//! A map from node id to a check's data. Node ids are small and every event needs a look-up, so the
+//! map is a vector indexed by id.
 
 use quorate_raft::types::NodeId;
 
@@ -35,8 +36,9 @@ impl<T> ByNode<T> {
         self.0.get_mut(place(*node))?.take()
     }
 
-    /// Swaps the values stored under the keys `node` and `other_process(node)`. When two processes run with the same node id, each has its value under one of
-    /// these keys. After the swap, a look-up of `node` finds the value of the other process.
+    /// Swaps the values stored under the keys `node` and `other_process(node)`. When two processes
+    /// run with the same node id, each has its value under one of these keys. After the swap, a
+    /// look-up of `node` finds the value of the other process.
     pub(super) fn switch_process(&mut self, node: NodeId) {
         let (one, other) = (place(node), place(other_process(node)));
         self.slot(other_process(node));
@@ -57,7 +59,8 @@ impl<T> ByNode<T> {
     }
 }
 
-/// Returns a second map key for `node`. When two processes run with the same node id, each process needs its own key in a `ByNode` map.
+/// Returns a second map key for `node`. When two processes run with the same node id, each process
+/// needs its own key in a `ByNode` map.
 pub(super) fn other_process(node: NodeId) -> NodeId {
     NodeId::new(node.get() + OTHER_PROCESS_OFFSET)
 }
@@ -66,7 +69,8 @@ fn place(node: NodeId) -> usize {
     usize::try_from(node.get()).unwrap_or(usize::MAX)
 }
 
-/// The offset that is added to a node id to get a second map key, for a second process with the same id. No real node id is this high.
+/// The offset that is added to a node id to get a second map key, for a second process with the
+/// same id. No real node id is this high.
 const OTHER_PROCESS_OFFSET: u64 = 1 << 10;
 /// An upper bound on the node ids in a `ByNode` map. No simulation reaches it.
 const MAX_NODES: usize = 1 << 16;

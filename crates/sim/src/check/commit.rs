@@ -1,5 +1,6 @@
-//! Leader completeness, leader append-only, and what "committed" promises (thesis 3.6, figure 3.2): a committed entry is durable on a
-//! quorum, is in the log of every later leader, and is never truncated from a log.
+//! Leader completeness, leader append-only, and what "committed" promises (thesis 3.6, figure 3.2):
+//! a committed entry is durable on a quorum, is in the log of every later leader, and is never
+//! truncated from a log.
 
 use quorate_raft::entry::{Entry, Membership};
 use quorate_raft::ready::Write;
@@ -13,10 +14,12 @@ use super::violation::{NodeView, Violation};
 /// Every commit of the run.
 #[derive(Debug, Default)]
 pub struct Commits {
-    /// The committed entries from index 1 on, each with the term of the node that committed it first.
+    /// The committed entries from index 1 on, each with the term of the node that committed it
+    /// first.
     committed: Vec<(EntryId, Term)>,
     seen: ByNode<NodeView>,
-    /// For each node, the last entry of a snapshot whose install failed on a full disk. The node will retry the install.
+    /// For each node, the last entry of a snapshot whose install failed on a full disk. The node
+    /// will retry the install.
     refused: ByNode<EntryId>,
 }
 
@@ -37,7 +40,8 @@ impl Commits {
         self.committed.get(position(index)).map(|(id, _)| *id)
     }
 
-    /// The ids of all committed entries up to `last`, the end of a node's snapshot. Fails if `last` is not committed.
+    /// The ids of all committed entries up to `last`, the end of a node's snapshot. Fails if `last`
+    /// is not committed.
     pub(super) fn prefix(&self, node: NodeId, last: EntryId) -> Result<Vec<EntryId>, Violation> {
         if last == EntryId::ZERO {
             return Ok(Vec::new());
@@ -50,7 +54,8 @@ impl Commits {
         Ok(self.committed[..=position(last.index)].iter().map(|(id, _)| *id).collect())
     }
 
-    /// Forgets the commit index and any failed snapshot install of a node that restarts. After a restart, the node's commit index may be lower than before.
+    /// Forgets the commit index and any failed snapshot install of a node that restarts. After a
+    /// restart, the node's commit index may be lower than before.
     pub(super) fn on_start(&mut self, node: NodeId) {
         self.seen.remove(&node);
         self.refused.remove(&node);
@@ -70,29 +75,36 @@ impl Commits {
         let Some(first) = write.entries.first().map(|entry| entry.id.index) else {
             return Ok(());
         };
-        // A write that failed on a full disk is repeated, perhaps with more entries at its end. That is not a truncation.
-        let matches = |entry: &Entry| log.get(position(entry.id.index)).is_none_or(|id| *id == entry.id);
+        // A write that failed on a full disk is repeated, perhaps with more entries at its end.
+        // That is not a truncation.
+        let matches =
+            |entry: &Entry| log.get(position(entry.id.index)).is_none_or(|id| *id == entry.id);
         let reaches_on = write.entries.last().is_some_and(|last| last.id.index >= last_index(log));
         if first > last_index(log) || reaches_on && write.entries.iter().all(matches) {
             return Ok(());
         }
         let node = seen.node;
-        let led = self.seen.get(&node).is_some_and(|before| before.leads && before.term == seen.term);
+        let led =
+            self.seen.get(&node).is_some_and(|before| before.leads && before.term == seen.term);
         if led && seen.leads {
             return Err(Violation::safety(
                 "leader append-only",
                 format!("{node} leads {} and truncated its log from {first}", seen.term),
             ));
         }
-        // A leader holds all entries that were committed in its own term or earlier. It must never make a follower truncate these entries.
+        // A leader holds all entries that were committed in its own term or earlier. It must never
+        // make a follower truncate these entries.
         //
-        // Compute the term of the leader that caused this truncation. If the follower's term has just changed, use a lower bound, because the exact
-        // term is unknown.
+        // Compute the term of the leader that caused this truncation. If the follower's term has
+        // just changed, use a lower bound, because the exact term is unknown.
         let before = self.seen.get(&node).map_or(Term(0), |before| before.term);
-        let ordered = if before == seen.term { seen.term } else { before.max(write.entries[0].id.term) };
+        let ordered =
+            if before == seen.term { seen.term } else { before.max(write.entries[0].id.term) };
         let lost = log[position(first)..].iter().find(|id| {
             self.committed.get(position(id.index)).is_some_and(|(committed, term)| {
-                committed == *id && *term <= ordered && !write.entries.iter().any(|entry| entry.id == **id)
+                committed == *id
+                    && *term <= ordered
+                    && !write.entries.iter().any(|entry| entry.id == **id)
             })
         });
         match lost {
@@ -104,14 +116,15 @@ impl Commits {
         }
     }
 
-    /// Records that a full disk stopped the install of a snapshot that ends at `last`. The node retries this install, although its commit index in
-    /// memory has already reached `last`. The check must not report that retry as the install of an outdated snapshot.
+    /// Records that a full disk stopped the install of a snapshot that ends at `last`. The node
+    /// retries this install, although its commit index in memory has already reached `last`. The
+    /// check must not report that retry as the install of an outdated snapshot.
     pub(super) fn on_install_refused(&mut self, node: NodeId, last: EntryId) {
         self.refused.insert(node, last);
     }
 
-    /// Checks a snapshot install. The snapshot must end after the node's commit index, unless it repairs lost data. No committed entry
-    /// after the snapshot may be lost.
+    /// Checks a snapshot install. The snapshot must end after the node's commit index, unless it
+    /// repairs lost data. No committed entry after the snapshot may be lost.
     fn on_install(
         &self,
         seen: NodeView,
@@ -144,8 +157,8 @@ impl Commits {
         }
     }
 
-    /// All nodes must agree on the committed entries, and a quorum of disks must hold them. `counts` is false for a node whose current disk
-    /// must not be counted.
+    /// All nodes must agree on the committed entries, and a quorum of disks must hold them.
+    /// `counts` is false for a node whose current disk must not be counted.
     pub(super) fn on_turn(
         &mut self,
         seen: NodeView,
@@ -199,8 +212,8 @@ impl Commits {
         })
     }
 
-    /// Leader completeness: the new leader's log holds all entries committed in earlier terms. By log matching it is enough to check
-    /// the last of them.
+    /// Leader completeness: the new leader's log holds all entries committed in earlier terms. By
+    /// log matching it is enough to check the last of them.
     pub(super) fn on_new_leader(&self, seen: NodeView, log: &[EntryId]) -> Result<(), Violation> {
         let earlier = self.committed.iter().rev().find(|(_, term)| *term < seen.term);
         match earlier {
@@ -213,7 +226,8 @@ impl Commits {
     }
 }
 
-/// Checks that a newly committed entry, and so every earlier entry, is durable on a quorum of the current membership.
+/// Checks that a newly committed entry, and so every earlier entry, is durable on a quorum of the
+/// current membership.
 fn check_quorum(
     seen: NodeView,
     id: EntryId,
@@ -224,7 +238,8 @@ fn check_quorum(
     if in_force().any(|membership| is_quorum(membership, holds)) {
         return Ok(());
     }
-    let holders: Vec<NodeId> = in_force().flat_map(Membership::members).filter(|node| holds(*node)).collect();
+    let holders: Vec<NodeId> =
+        in_force().flat_map(Membership::members).filter(|node| holds(*node)).collect();
     Err(Violation::safety(
         "committed entries are durable on a quorum of the current membership",
         format!(

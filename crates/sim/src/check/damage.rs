@@ -1,5 +1,6 @@
-//! Tracks the data that a disk has lost ("Protocol-Aware Recovery", FAST 2018). Until a damaged entry is repaired, only its id may be
-//! used. The node must not send a damaged entry, or acknowledge any entry after it.
+//! Tracks the data that a disk has lost ("Protocol-Aware Recovery", FAST 2018). Until a damaged
+//! entry is repaired, only its id may be used. The node must not send a damaged entry, or
+//! acknowledge any entry after it.
 
 use std::collections::BTreeMap;
 
@@ -40,9 +41,15 @@ impl Damage {
         gives_state || self.lost.keys().next().is_some_and(|first| *first <= last.index)
     }
 
-    /// Updates the record of damaged data after a write becomes durable. An entry no longer counts as damaged if the write repairs it, truncates it,
-    /// or installs a snapshot that covers it. An installed snapshot also replaces a lost snapshot.
-    pub(super) fn on_durable(&mut self, install: Option<EntryId>, repaired: &[EntryId], entries: &[EntryId]) {
+    /// Updates the record of damaged data after a write becomes durable. An entry no longer counts
+    /// as damaged if the write repairs it, truncates it, or installs a snapshot that covers it. An
+    /// installed snapshot also replaces a lost snapshot.
+    pub(super) fn on_durable(
+        &mut self,
+        install: Option<EntryId>,
+        repaired: &[EntryId],
+        entries: &[EntryId],
+    ) {
         if let Some(last) = install {
             self.lost = self.lost.split_off(&last.index.next());
             self.lost_snapshot = None;
@@ -55,7 +62,8 @@ impl Damage {
         }
     }
 
-    /// Checks that a damaged node does not send or acknowledge damaged entries, and does not ask for votes.
+    /// Checks that a damaged node does not send or acknowledge damaged entries, and does not ask
+    /// for votes.
     pub(super) fn on_sent(&self, envelope: &Envelope) -> Result<(), Violation> {
         let (rule, is_kept) = match &envelope.message {
             Message::AppendResponse { matched } => {
@@ -69,7 +77,8 @@ impl Damage {
                 let whole = entries.iter().all(|entry| !self.is_lost(entry.id));
                 ("no damaged entry is sent", whole)
             }
-            // A node with damaged entries must not request votes. Pre-vote requests are allowed, because they promise nothing.
+            // A node with damaged entries must not request votes. Pre-vote requests are allowed,
+            // because they promise nothing.
             Message::VoteRequest { .. } => ("a damaged node does not campaign", false),
             Message::VoteResponse { .. }
             | Message::PreVoteRequest { .. }

@@ -15,8 +15,9 @@ impl DiskFullLeaders {
         self.0.switch_process(node);
     }
 
-    /// Counts the ticks for which `node` has been leader with a full disk, and fails after more than two election timeouts. `led` is the node's term,
-    /// or `None` if the node is not the leader or its disk has space.
+    /// Counts the ticks for which `node` has been leader with a full disk, and fails after more
+    /// than two election timeouts. `led` is the node's term, or `None` if the node is not the
+    /// leader or its disk has space.
     pub(super) fn on_turn(
         &mut self,
         node: NodeId,
@@ -28,11 +29,12 @@ impl DiskFullLeaders {
             self.0.remove(&node);
             return Ok(());
         };
-        let before = self.0.get(&node).filter(|(before, _)| *before == term).map(|(_, passed)| *passed);
+        let before =
+            self.0.get(&node).filter(|(before, _)| *before == term).map(|(_, passed)| *passed);
         let passed = before.map_or(0, |passed| passed + ticks);
         self.0.insert(node, (term, passed));
-        // A leader with a full disk tries to transfer its leadership, which takes at most one election timeout. The check allows twice that time for
-        // the leader to step down.
+        // A leader with a full disk tries to transfer its leadership, which takes at most one
+        // election timeout. The check allows twice that time for the leader to step down.
         if passed > 2 * timeout_ticks {
             return Err(Violation::safety(
                 "a leader with a full disk steps down",

@@ -1,5 +1,6 @@
-//! Checks election safety: each term has at most one leader during the whole run (thesis 3.4, figure 3.2). Also checks that a node votes for at most
-//! one candidate in each term, even if the node crashes.
+//! Checks election safety: each term has at most one leader during the whole run (thesis 3.4,
+//! figure 3.2). Also checks that a node votes for at most one candidate in each term, even if the
+//! node crashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,8 +35,14 @@ impl Elections {
         }
     }
 
-    /// Records a vote of `node` for `candidate` that became durable or was sent. Fails on a different vote in the same term.
-    pub(super) fn on_vote(&mut self, node: NodeId, term: Term, candidate: NodeId) -> Result<(), Violation> {
+    /// Records a vote of `node` for `candidate` that became durable or was sent. Fails on a
+    /// different vote in the same term.
+    pub(super) fn on_vote(
+        &mut self,
+        node: NodeId,
+        term: Term,
+        candidate: NodeId,
+    ) -> Result<(), Violation> {
         match self.votes.insert((node, term), candidate) {
             Some(known) if known != candidate => Err(Violation::safety(
                 "a node votes once per term",
@@ -45,7 +52,8 @@ impl Elections {
         }
     }
 
-    /// Allows a wiped node to vote again in the terms in which it has voted. Each term must still have one leader at most.
+    /// Allows a wiped node to vote again in the terms in which it has voted. Each term must still
+    /// have one leader at most.
     pub(super) fn on_wipe(&mut self, node: NodeId) {
         let own = self.votes.iter().filter(|((voter, _), _)| *voter == node);
         self.forgotten.extend(own.map(|((voter, term), candidate)| (*voter, *term, *candidate)));

@@ -1,8 +1,10 @@
-//! Checks log matching (thesis 3.5, figure 3.2). Entries with the same term and index must have the same content and the same predecessor, in all
-//! logs and at all times. By induction, two logs that share an entry also share all earlier entries.
+//! Checks log matching (thesis 3.5, figure 3.2). Entries with the same term and index must have the
+//! same content and the same predecessor, in all logs and at all times. By induction, two logs that
+//! share an entry also share all earlier entries.
 //!
-//! This file also tracks the requested writes and the durable writes of each node, in a shadow copy of its log. A node may acknowledge only durable
-//! data, and it must recover all durable data after a restart.
+//! This file also tracks the requested writes and the durable writes of each node, in a shadow copy
+//! of its log. A node may acknowledge only durable data, and it must recover all durable data after
+//! a restart.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,11 +26,12 @@ use crate::rng::{HASH_START, hash_content, hash_word};
 pub struct Logs {
     known: Known,
     shadows: ByNode<Shadow>,
-    /// The entries that were durable on each node before its disk was wiped. They still count towards commit quorums. That is
-    /// safe because the node does not vote until it has rejoined.
+    /// The entries that were durable on each node before its disk was wiped. They still count
+    /// towards commit quorums. That is safe because the node does not vote until it has rejoined.
     before_wipe: ByNode<Vec<Vec<EntryId>>>,
-    /// The durable data of each node before an older copy replaced its disk. The lost entries still count towards commit quorums.
-    /// That is safe because the node does not vote until it holds them again.
+    /// The durable data of each node before an older copy replaced its disk. The lost entries still
+    /// count towards commit quorums. That is safe because the node does not vote until it holds
+    /// them again.
     before_copy: ByNode<Lost>,
 }
 
@@ -39,13 +42,16 @@ struct Lost {
     hard_state: HardState,
 }
 
-/// Maps the id of every entry that any node wrote to the id of the preceding entry and the hash of the entry's content.
+/// Maps the id of every entry that any node wrote to the id of the preceding entry and the hash of
+/// the entry's content.
 #[derive(Debug, Default)]
 struct Known {
-    /// For each log index from 1: the entry with the highest term that any node wrote at this index. Nearly all look-ups are for these entries. The
-    /// id `EntryId::ZERO` marks an index without an entry.
+    /// For each log index from 1: the entry with the highest term that any node wrote at this
+    /// index. Nearly all look-ups are for these entries. The id `EntryId::ZERO` marks an index
+    /// without an entry.
     newest: Vec<(EntryId, (EntryId, u64))>,
-    /// The entries that are not in `newest`, because an entry with a higher term was written at the same index.
+    /// The entries that are not in `newest`, because an entry with a higher term was written at the
+    /// same index.
     older: BTreeMap<EntryId, (EntryId, u64)>,
 }
 
@@ -74,16 +80,19 @@ impl Known {
     }
 }
 
-/// The simulator's own record of one node's log. The checks compare the node's behaviour with this record.
+/// The simulator's own record of one node's log. The checks compare the node's behaviour with this
+/// record.
 #[derive(Debug, Default)]
 struct Shadow {
-    /// The node's log, including the entries that the node has submitted to its disk but that are not durable yet.
+    /// The node's log, including the entries that the node has submitted to its disk but that are
+    /// not durable yet.
     written: Vec<EntryId>,
     /// The synced entries, which must survive a crash.
     durable: Vec<EntryId>,
     /// The synced term and vote, which must survive a crash.
     hard_state: HardState,
-    /// Whether the node's `rolled_back` flag (it has lost acknowledged data) has reached the disk since the node last set the flag.
+    /// Whether the node's `rolled_back` flag (it has lost acknowledged data) has reached the disk
+    /// since the node last set the flag.
     noted_behind: bool,
     /// Writes that were asked for and are not durable yet, oldest first.
     pending: VecDeque<SeenWrite>,
@@ -112,7 +121,8 @@ impl Shadow {
 struct SeenWrite {
     number: WriteNumber,
     hard_state: Option<HardState>,
-    /// If the write installs a snapshot: the whole log after the install, the term in which the snapshot was taken, and its last entry.
+    /// If the write installs a snapshot: the whole log after the install, the term in which the
+    /// snapshot was taken, and its last entry.
     install: Option<(Vec<EntryId>, Term, EntryId)>,
     repaired: Vec<EntryId>,
     entries: Vec<EntryId>,
@@ -134,33 +144,43 @@ impl Logs {
         self.shadows.get(&node).and_then(|shadow| shadow.damage.as_ref())
     }
 
-    /// Records that a node's disk was wiped, so its next start need not recover any entry. Returns whether the node had a log.
+    /// Records that a node's disk was wiped, so its next start need not recover any entry. Returns
+    /// whether the node had a log.
     pub(super) fn on_wipe(&mut self, node: NodeId) -> bool {
         let shadow = self.shadows.remove(&node);
         let has_run = shadow.is_some();
         let lost = self.before_copy.remove(&node).map(|lost| lost.log);
-        self.before_wipe.of(node).extend(shadow.map(|shadow| shadow.durable).into_iter().chain(lost));
+        self.before_wipe
+            .of(node)
+            .extend(shadow.map(|shadow| shadow.durable).into_iter().chain(lost));
         has_run
     }
 
     /// Whether the entry `id` was durable on a disk of `node` that was wiped.
     pub(super) fn held_before_wipe(&self, node: NodeId, id: EntryId) -> bool {
-        self.before_wipe.get(&node).into_iter().flatten().any(|log| log.get(position(id.index)) == Some(&id))
+        self.before_wipe
+            .get(&node)
+            .into_iter()
+            .flatten()
+            .any(|log| log.get(position(id.index)) == Some(&id))
     }
 
-    /// Two processes can run with the id `node`, and each has its own recorded log. This call switches from one process to the other.
+    /// Two processes can run with the id `node`, and each has its own recorded log. This call
+    /// switches from one process to the other.
     pub(super) fn switch_process(&mut self, node: NodeId) {
         self.shadows.switch_process(node);
     }
 
-    /// Records that one of two processes with the id `node` has ended. The check treats the durable data of that process as data that the node has lost.
+    /// Records that one of two processes with the id `node` has ended. The check treats the durable
+    /// data of that process as data that the node has lost.
     pub(super) fn on_other_ended(&mut self, node: NodeId) {
         if let Some(shadow) = self.shadows.remove(&other_process(node)) {
             self.note_lost(node, shadow);
         }
     }
 
-    /// Remembers the durable log and hard state that a node has lost. After several losses, the newest log and the newest hard state are kept.
+    /// Remembers the durable log and hard state that a node has lost. After several losses, the
+    /// newest log and the newest hard state are kept.
     fn note_lost(&mut self, node: NodeId, Shadow { durable, hard_state, .. }: Shadow) {
         let mut lost = Lost { log: durable, hard_state };
         if let Some(before) = self.before_copy.remove(&node) {
@@ -175,14 +195,16 @@ impl Logs {
         self.before_copy.insert(node, lost);
     }
 
-    /// Records that an older copy replaces a node's disk, so its next start may recover less than was durable.
+    /// Records that an older copy replaces a node's disk, so its next start may recover less than
+    /// was durable.
     pub(super) fn on_rollback(&mut self, node: NodeId) {
         if let Some(shadow) = self.shadows.remove(&node) {
             self.note_lost(node, shadow);
         }
     }
 
-    /// Returns other versions of the log and hard state of `node`. Peers may rely on these versions, although the node's current disk may lack them:
+    /// Returns other versions of the log and hard state of `node`. Peers may rely on these
+    /// versions, although the node's current disk may lack them:
     /// - The version that the node lost when its disk was replaced by an older copy.
     /// - The version of a second process that runs with the same node id.
     fn promised(&self, node: NodeId) -> impl Iterator<Item = (&[EntryId], HardState)> {
@@ -194,7 +216,8 @@ impl Logs {
         before.into_iter().chain(other)
     }
 
-    /// Whether `node` had reached `term` on a disk that it no longer runs on, so that it may have lost a vote of that term.
+    /// Whether `node` had reached `term` on a disk that it no longer runs on, so that it may have
+    /// lost a vote of that term.
     pub(super) fn may_have_lost_vote(&self, node: NodeId, term: Term) -> bool {
         self.promised(node).any(|(_, hard_state)| hard_state.term >= term)
     }
@@ -206,8 +229,8 @@ impl Logs {
         self.promised(node).any(|(log, _)| self.durable(node).last() < log.last())
     }
 
-    /// Whether it is unsafe for `node` to vote for `candidate` in `term`. The vote is unsafe if the node runs on an outdated copy of its disk and has
-    /// therefore forgotten any of these:
+    /// Whether it is unsafe for `node` to vote for `candidate` in `term`. The vote is unsafe if the
+    /// node runs on an outdated copy of its disk and has therefore forgotten any of these:
     /// - Log entries.
     /// - A term higher than `term`.
     /// - A vote for another candidate in `term`.
@@ -215,7 +238,8 @@ impl Logs {
         let forbids = |HardState { term: newest, vote, .. }: HardState| {
             newest > term || newest == term && vote.is_some_and(|vote| vote != candidate)
         };
-        // A node's vote for itself is also unsafe if a second running process with the same node id has voted for itself in this term.
+        // A node's vote for itself is also unsafe if a second running process with the same node id
+        // has voted for itself in this term.
         let matches = |other: &Shadow| {
             let HardState { term: newest, vote, .. } = other.requested();
             candidate == node && newest == term && vote == Some(node)
@@ -227,7 +251,8 @@ impl Logs {
 
     /// Checks a write that clears the `rolled_back` flag:
     /// - The node must again hold all entries that were durable on it.
-    /// - If the node has already voted in the write's term, the write must contain a vote, so that the node cannot vote again.
+    /// - If the node has already voted in the write's term, the write must contain a vote, so that
+    ///   the node cannot vote again.
     fn check_caught_up(&self, node: NodeId, write: &Write) -> Result<(), Violation> {
         let (Some(requested), Some(shadow)) = (write.hard_state, self.shadows.get(&node)) else {
             return Ok(());
@@ -241,12 +266,20 @@ impl Logs {
         if !self.is_rolled_back(node) && !self.promised(node).any(is_free) {
             return Ok(());
         }
-        let had: Vec<_> = self.promised(node).map(|(log, hard_state)| (log.last(), hard_state)).collect();
-        let what = format!("{node} ends at {:?} with {requested:?}, and had {had:?}", shadow.durable.last());
-        Err(Violation::safety("a rolled-back node rejoins only after it has recovered its data", what))
+        let had: Vec<_> =
+            self.promised(node).map(|(log, hard_state)| (log.last(), hard_state)).collect();
+        let what = format!(
+            "{node} ends at {:?} with {requested:?}, and had {had:?}",
+            shadow.durable.last()
+        );
+        Err(Violation::safety(
+            "a rolled-back node rejoins only after it has recovered its data",
+            what,
+        ))
     }
 
-    /// Whether the entry `id` is durable on `node`, or was durable before the node's disk was replaced by an older copy.
+    /// Whether the entry `id` is durable on `node`, or was durable before the node's disk was
+    /// replaced by an older copy.
     pub(super) fn held(&self, node: NodeId, id: EntryId) -> bool {
         let matches = |log: &[EntryId]| log.get(position(id.index)) == Some(&id);
         matches(self.durable(node))
@@ -258,8 +291,9 @@ impl Logs {
         self.known.get(entry.id).is_some_and(|(_, known)| known == fingerprint(entry))
     }
 
-    /// Checks and records a log write that a node requests. Entries with the same id must always have the same content. If the write installs a
-    /// snapshot, `install` lists the entry ids of the whole log after the install.
+    /// Checks and records a log write that a node requests. Entries with the same id must always
+    /// have the same content. If the write installs a snapshot, `install` lists the entry ids of
+    /// the whole log after the install.
     pub(super) fn on_write(
         &mut self,
         node: NodeId,
@@ -275,7 +309,8 @@ impl Logs {
             let matches = shadow.written.get(position(entry.id.index)) == Some(&entry.id);
             let is_lost = shadow.damage.as_ref().is_some_and(|damage| damage.is_lost(entry.id));
             if !matches || !is_lost {
-                let what = format!("{node} repairs {}, in the log: {matches}, lost: {is_lost}", entry.id);
+                let what =
+                    format!("{node} repairs {}, in the log: {matches}, lost: {is_lost}", entry.id);
                 return Err(Violation::safety("only damaged entries are repaired", what));
             }
             record_entry(&mut self.known, node, before(&shadow.written, entry.id.index), entry)?;
@@ -297,16 +332,19 @@ impl Logs {
         let seen = SeenWrite {
             number: write.number,
             hard_state: write.hard_state,
-            install: install.zip(write.install.as_ref()).map(|(log, meta)| (log, meta.term, meta.last)),
+            install: install
+                .zip(write.install.as_ref())
+                .map(|(log, meta)| (log, meta.term, meta.last)),
             repaired: write.repaired.iter().map(|entry| entry.id).collect(),
             entries: write.entries.iter().map(|entry| entry.id).collect(),
         };
-        // A node retries a write that failed because the disk was full. The retry does not truncate the log, even if it includes a snapshot install.
+        // A node retries a write that failed because the disk was full. The retry does not truncate
+        // the log, even if it includes a snapshot install.
         if !shadow.holds_refused(write) {
             overwrite(&mut shadow.written, &seen.entries);
         }
-        // If this write sets the `rolled_back` flag again, the node has detected a new loss of data. The flag then counts as durable only after this write
-        // is synced.
+        // If this write sets the `rolled_back` flag again, the node has detected a new loss of
+        // data. The flag then counts as durable only after this write is synced.
         let is_lost_anew = write.hard_state.is_some_and(|requested| requested.rolled_back)
             && !shadow.requested().rolled_back;
         shadow.noted_behind &= !is_lost_anew;
@@ -314,8 +352,9 @@ impl Logs {
         Ok(())
     }
 
-    /// Drops write `from` and all later writes of a node, because its disk is full. The node keeps their data in memory and retries.
-    /// If a dropped write installs a snapshot, returns the snapshot's last entry.
+    /// Drops write `from` and all later writes of a node, because its disk is full. The node keeps
+    /// their data in memory and retries. If a dropped write installs a snapshot, returns the
+    /// snapshot's last entry.
     pub(super) fn on_disk_full(&mut self, node: NodeId, from: WriteNumber) -> Option<EntryId> {
         let shadow = self.shadows.of(node);
         let kept = shadow.pending.partition_point(|write| write.number < from);
@@ -327,11 +366,17 @@ impl Logs {
 
     /// Whether a write only repeats entries whose earlier write failed on a full disk.
     pub(super) fn is_written_again(&self, node: NodeId, write: &Write) -> bool {
-        write.install.is_none() && self.shadows.get(&node).is_some_and(|shadow| shadow.holds_refused(write))
+        write.install.is_none()
+            && self.shadows.get(&node).is_some_and(|shadow| shadow.holds_refused(write))
     }
 
-    /// Records that all writes of a node up to `number` are durable. Returns the node's durable hard state.
-    pub(super) fn on_durable(&mut self, node: NodeId, number: WriteNumber) -> Result<HardState, Violation> {
+    /// Records that all writes of a node up to `number` are durable. Returns the node's durable
+    /// hard state.
+    pub(super) fn on_durable(
+        &mut self,
+        node: NodeId,
+        number: WriteNumber,
+    ) -> Result<HardState, Violation> {
         let shadow = self.shadows.of(node);
         while shadow.pending.front().is_some_and(|write| write.number <= number) {
             let write = shadow.pending.pop_front().expect("the front was just seen");
@@ -358,7 +403,8 @@ impl Logs {
         Ok(shadow.hard_state)
     }
 
-    /// Checks that the term, vote or entries that a sent message confirms are durable on the sender.
+    /// Checks that the term, vote or entries that a sent message confirms are durable on the
+    /// sender.
     pub(super) fn on_sent(&self, envelope: &Envelope) -> Result<(), Violation> {
         let Some(shadow) = self.shadows.get(&envelope.from) else {
             return Ok(());
@@ -379,14 +425,18 @@ impl Logs {
                 hard_state.term > envelope.term
                     || hard_state.term == envelope.term && hard_state.vote == Some(envelope.to)
             }
-            // Acknowledged entries must be durable, unless the sender is now in a later term: a newer leader may have truncated them.
+            // Acknowledged entries must be durable, unless the sender is now in a later term: a
+            // newer leader may have truncated them.
             Message::AppendResponse { matched } => {
                 hard_state.term > envelope.term
                     || hard_state.term == envelope.term && last_index(&shadow.durable) >= matched
             }
-            // A report of lost data makes the leader discard the node's acknowledgements. Before the node sends the report, its
-            // `rolled_back` flag must be durable, so that the node still knows of the loss after a crash.
-            Message::HeartbeatResponse { rollback_id: loss, .. } => loss == 0 || shadow.noted_behind,
+            // A report of lost data makes the leader discard the node's acknowledgements. Before
+            // the node sends the report, its `rolled_back` flag must be durable, so that the node
+            // still knows of the loss after a crash.
+            Message::HeartbeatResponse { rollback_id: loss, .. } => {
+                loss == 0 || shadow.noted_behind
+            }
             Message::VoteResponse { granted: false, .. }
             | Message::PreVoteRequest { .. }
             | Message::PreVoteResponse { .. }
@@ -414,8 +464,9 @@ impl Logs {
         ))
     }
 
-    /// Checks a restarted node: it must hold all durable entries, and none that it never wrote. Writes that were requested and not
-    /// synced may be there in part, but only in the order of the requests.
+    /// Checks a restarted node: it must hold all durable entries, and none that it never wrote.
+    /// Writes that were requested and not synced may be there in part, but only in the order of the
+    /// requests.
     pub(super) fn on_start(
         &mut self,
         node: NodeId,
@@ -459,15 +510,16 @@ impl Logs {
     }
 }
 
-/// Whether a node may have this hard state and this log after a crash. It must recover its durable state plus a prefix of its pending writes. The
-/// last write of the prefix may be incomplete.
+/// Whether a node may have this hard state and this log after a crash. It must recover its durable
+/// state plus a prefix of its pending writes. The last write of the prefix may be incomplete.
 fn could_recover(shadow: &Shadow, hard_state: HardState, recovered: &[EntryId]) -> bool {
     if shadow.hard_state == hard_state && shadow.durable == recovered {
         return true;
     }
     let mut log = shadow.durable.clone();
     let mut hard = shadow.hard_state;
-    // Collect every hard state that a crash could leave on disk. A restart may use any of them to complete an interrupted snapshot install.
+    // Collect every hard state that a crash could leave on disk. A restart may use any of them to
+    // complete an interrupted snapshot install.
     let mut hards = vec![hard];
     for write in &shadow.pending {
         if let Some((covered, term, _)) = &write.install {
@@ -495,8 +547,14 @@ fn could_recover(shadow: &Shadow, hard_state: HardState, recovered: &[EntryId]) 
     false
 }
 
-/// Records an entry, and checks that earlier entries with its id had the same content and predecessor (log matching).
-fn record_entry(known: &mut Known, node: NodeId, prev: EntryId, entry: &Entry) -> Result<(), Violation> {
+/// Records an entry, and checks that earlier entries with its id had the same content and
+/// predecessor (log matching).
+fn record_entry(
+    known: &mut Known,
+    node: NodeId,
+    prev: EntryId,
+    entry: &Entry,
+) -> Result<(), Violation> {
     let now = (prev, fingerprint(entry));
     match known.get(entry.id) {
         None => {
@@ -505,7 +563,10 @@ fn record_entry(known: &mut Known, node: NodeId, prev: EntryId, entry: &Entry) -
         }
         Some(before) if before != now => Err(Violation::safety(
             "log matching (equal ids imply equal entries and predecessors)",
-            format!("{node} holds another entry under {}, or after {prev} and not {}", entry.id, before.0),
+            format!(
+                "{node} holds another entry under {}, or after {prev} and not {}",
+                entry.id, before.0
+            ),
         )),
         Some(_) => Ok(()),
     }
@@ -528,7 +589,8 @@ fn goes_back(from: HardState, to: HardState) -> bool {
     to.term < from.term || to.term == from.term && from.vote.is_some() && to.vote != from.vote
 }
 
-/// A hash of the time and the payload of an entry. Entries with the same id must have the same hash in every log.
+/// A hash of the time and the payload of an entry. Entries with the same id must have the same hash
+/// in every log.
 fn fingerprint(entry: &Entry) -> u64 {
     let start = hash_word(HASH_START, entry.timestamp_ms);
     match &entry.payload {
@@ -548,7 +610,8 @@ pub(super) fn position(index: Index) -> usize {
     usize::try_from(index.0 - 1).expect("a simulated log fits memory")
 }
 
-/// Returns the log index of the last item in `list`. The first item has log index 1, so an empty slice gives 0.
+/// Returns the log index of the last item in `list`. The first item has log index 1, so an empty
+/// slice gives 0.
 pub(super) fn last_index<T>(list: &[T]) -> Index {
     Index(u64::try_from(list.len()).expect("a simulated log fits memory"))
 }

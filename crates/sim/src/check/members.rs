@@ -1,6 +1,7 @@
-//! Checks membership changes (thesis chapter 4). A node uses the newest membership in its log, even after a restart. A leader makes
-//! one change at a time, and only after it has committed an entry of its term. Voters change only through a joint membership. Learners
-//! and removed nodes never count. Quorums are computed here, independently of the code under test.
+//! Checks membership changes (thesis chapter 4). A node uses the newest membership in its log, even
+//! after a restart. A leader makes one change at a time, and only after it has committed an entry
+//! of its term. Voters change only through a joint membership. Learners and removed nodes never
+//! count. Quorums are computed here, independently of the code under test.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,26 +23,31 @@ pub struct Members {
     known: BTreeMap<EntryId, Arc<Membership>>,
     /// Whether the node wrote entries in the turn that is being checked.
     wrote: bool,
-    /// The memberships that were active on the node during the turn that is being checked. Valid only if the node wrote entries (`wrote`).
+    /// The memberships that were active on the node during the turn that is being checked. Valid
+    /// only if the node wrote entries (`wrote`).
     in_turn: Vec<Arc<Membership>>,
 }
 
 impl Members {
-    /// Switches to the membership records of the other process, when two simulated processes share the id `node`. Each process has its own records.
+    /// Switches to the membership records of the other process, when two simulated processes share
+    /// the id `node`. Each process has its own records.
     pub(super) fn switch_process(&mut self, node: NodeId) {
         self.logs.switch_process(node);
     }
 
-    /// Rebuilds a node's list of memberships when the node starts. `compacted` holds the ids of the entries before the start of `log`.
+    /// Rebuilds a node's list of memberships when the node starts. `compacted` holds the ids of the
+    /// entries before the start of `log`.
     pub(super) fn on_start(&mut self, node: NodeId, compacted: &[EntryId], log: &[Entry]) {
         self.known.extend(memberships(log));
         self.on_install(node, compacted);
         self.logs.of(node).extend(memberships(log));
     }
 
-    /// Rebuilds a node's list of memberships after the node installs a snapshot. `covered` holds the ids of the entries that the snapshot covers.
+    /// Rebuilds a node's list of memberships after the node installs a snapshot. `covered` holds
+    /// the ids of the entries that the snapshot covers.
     pub(super) fn on_install(&mut self, node: NodeId, covered: &[EntryId]) {
-        let known = |id: &EntryId| self.known.get(id).map(|membership| (*id, Arc::clone(membership)));
+        let known =
+            |id: &EntryId| self.known.get(id).map(|membership| (*id, Arc::clone(membership)));
         self.logs.insert(node, covered.iter().filter_map(known).collect());
     }
 
@@ -54,7 +60,8 @@ impl Members {
         newest.map(|(_, membership)| membership.members()).unwrap_or_default()
     }
 
-    /// Records the membership entries of a write, and checks those that the node created as leader. `log` is the node's log before the write.
+    /// Records the membership entries of a write, and checks those that the node created as leader.
+    /// `log` is the node's log before the write.
     pub(super) fn on_write(
         &mut self,
         seen: NodeView,
@@ -93,12 +100,13 @@ impl Members {
 
     /// Whether any membership of the run had `node` as one of exactly two voters.
     pub(super) fn had_two_voters(&self, node: NodeId) -> bool {
-        self.known
-            .values()
-            .any(|members| members.voters.len() == 2 && !members.is_joint() && members.is_voter(node))
+        self.known.values().any(|members| {
+            members.voters.len() == 2 && !members.is_joint() && members.is_voter(node)
+        })
     }
 
-    /// Checks that a quorum voted for the new leader `node`. The quorum may be from any membership that the leader used during the current turn.
+    /// Checks that a quorum voted for the new leader `node`. The quorum may be from any membership
+    /// that the leader used during the current turn.
     pub(super) fn check_election(
         &self,
         node: NodeId,
@@ -123,7 +131,8 @@ fn memberships(log: &[Entry]) -> impl Iterator<Item = (EntryId, Arc<Membership>)
     })
 }
 
-/// Checks that a leader may append the membership `after`, given `before`, the newest membership in its log.
+/// Checks that a leader may append the membership `after`, given `before`, the newest membership in
+/// its log.
 fn check_change(
     seen: NodeView,
     id: EntryId,
@@ -143,7 +152,8 @@ fn check_change(
             format!("{} wrote {id} and had committed {}, before {known}", seen.node, seen.commit),
         ));
     }
-    let newest_committed = seen.commit.0.checked_sub(1).and_then(|_| log.get(position(seen.commit)));
+    let newest_committed =
+        seen.commit.0.checked_sub(1).and_then(|_| log.get(position(seen.commit)));
     if newest_committed.is_none_or(|newest| newest.term < seen.term) {
         return Err(Violation::safety(
             "no membership change before the leader commits in its term",
@@ -159,19 +169,26 @@ fn check_change(
             format!("{} wrote {id}: {before:?} became {after:?}", seen.node),
         ));
     }
-    let reused =
-        after.members().difference(&before.members()).find(|node| node.get() <= before.highest_id()).copied();
+    let reused = after
+        .members()
+        .difference(&before.members())
+        .find(|node| node.get() <= before.highest_id())
+        .copied();
     match reused {
-        Some(node) => Err(Violation::safety("a node id is never reused", format!("{id} gives {node} again"))),
+        Some(node) => {
+            Err(Violation::safety("a node id is never reused", format!("{id} gives {node} again")))
+        }
         None => Ok(()),
     }
 }
 
-/// Whether `holds` is true for a majority of the voters. In a joint membership, it must also be true for a majority of the outgoing voters.
+/// Whether `holds` is true for a majority of the voters. In a joint membership, it must also be
+/// true for a majority of the outgoing voters.
 pub fn is_quorum(membership: &Membership, holds: impl Fn(NodeId) -> bool) -> bool {
     let is_majority = |voters: &BTreeSet<NodeId>| {
         let missing = voters.iter().filter(|voter| !holds(**voter)).count();
         2 * missing < voters.len()
     };
-    is_majority(&membership.voters) && (!membership.is_joint() || is_majority(&membership.voters_outgoing))
+    is_majority(&membership.voters)
+        && (!membership.is_joint() || is_majority(&membership.voters_outgoing))
 }

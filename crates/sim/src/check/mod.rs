@@ -1,9 +1,10 @@
-//! The rules that the simulator checks during a run: the five safety properties of Raft (thesis figure 3.2), durability, exactly-once commands and
-//! linearizable reads.
+//! The rules that the simulator checks during a run: the five safety properties of Raft (thesis
+//! figure 3.2), durability, exactly-once commands and linearizable reads.
 //!
-//! The checks observe the nodes from outside: requested writes, completed syncs, sent messages, applied entries and replies to clients. The checks
-//! keep their own history of the whole run, so they also catch a node that is wrong about its own state. Each check costs about one map look-up per
-//! event.
+//! The checks observe the nodes from outside: requested writes, completed syncs, sent messages,
+//! applied entries and replies to clients. The checks keep their own history of the whole run, so
+//! they also catch a node that is wrong about its own state. Each check costs about one map look-up
+//! per event.
 
 mod acknowledged;
 pub mod applied;
@@ -65,7 +66,8 @@ pub struct Checks {
     rounds: Rounds,
     acknowledged: Acknowledged,
     pub(crate) replay: Replay,
-    /// The votes (voter, term, candidate) that were safe when the voter decided on them: they did not conflict with data that the voter had lost.
+    /// The votes (voter, term, candidate) that were safe when the voter decided on them: they did
+    /// not conflict with data that the voter had lost.
     safe_votes: BTreeSet<(NodeId, Term, NodeId)>,
     rejoins: Rejoins,
     /// The check that each read sees all writes acknowledged before it began.
@@ -77,7 +79,12 @@ impl Checks {
     ///
     /// # Errors
     /// When durable data was lost, or the node recovered data that it never wrote.
-    pub fn on_start(&mut self, node: NodeId, stored: &Stored, log: &[Entry]) -> Result<(), Violation> {
+    pub fn on_start(
+        &mut self,
+        node: NodeId,
+        stored: &Stored,
+        log: &[Entry],
+    ) -> Result<(), Violation> {
         let compacted = self.commits.prefix(node, stored.base)?;
         if let Some(covered) = stored.snapshot_lost {
             self.commits.prefix(node, covered)?;
@@ -96,15 +103,22 @@ impl Checks {
         Ok(())
     }
 
-    /// Checks that an initial member starts in the same cluster as the others. `is_new`: the cluster replaces an earlier one.
+    /// Checks that an initial member starts in the same cluster as the others. `is_new`: the
+    /// cluster replaces an earlier one.
     ///
     /// # Errors
     /// When another initial member's disk names another cluster.
-    pub fn on_cluster(&mut self, node: NodeId, cluster: ClusterId, is_new: bool) -> Result<(), Violation> {
+    pub fn on_cluster(
+        &mut self,
+        node: NodeId,
+        cluster: ClusterId,
+        is_new: bool,
+    ) -> Result<(), Violation> {
         self.rejoins.on_cluster(node, cluster, is_new)
     }
 
-    /// Records that a node's disk was wiped. Its earlier votes and acknowledgements still count, but it need not remember them.
+    /// Records that a node's disk was wiped. Its earlier votes and acknowledgements still count,
+    /// but it need not remember them.
     pub fn on_wipe(&mut self, node: NodeId) {
         let has_run = self.logs.on_wipe(node);
         self.rejoins.on_wipe(node, has_run);
@@ -129,8 +143,8 @@ impl Checks {
         self.logs.on_rollback(node);
     }
 
-    /// Two simulated processes can share the id `node`. The checks keep separate data for each process, and use the data of one process at a time.
-    /// This call selects the other process.
+    /// Two simulated processes can share the id `node`. The checks keep separate data for each
+    /// process, and use the data of one process at a time. This call selects the other process.
     pub fn switch_process(&mut self, node: NodeId) {
         self.logs.switch_process(node);
         self.commits.switch_process(node);
@@ -141,26 +155,30 @@ impl Checks {
         self.rounds.switch_process(node);
     }
 
-    /// Records that one of two processes with the id `node` has ended. The checks must already use the data of the surviving process; `switch_process`
-    /// switches between the two.
+    /// Records that one of two processes with the id `node` has ended. The checks must already use
+    /// the data of the surviving process; `switch_process` switches between the two.
     pub fn on_other_ended(&mut self, node: NodeId) {
         self.logs.on_other_ended(node);
     }
 
-    /// Whether `node` runs on an older copy of its disk and still lacks entries that were durable on the original disk.
+    /// Whether `node` runs on an older copy of its disk and still lacks entries that were durable
+    /// on the original disk.
     pub fn is_rolled_back(&self, node: NodeId) -> bool {
         self.logs.is_rolled_back(node)
     }
 
-    /// Whether a vote for `candidate` in `term` is unsafe, because `node` has lost votes or entries by running on an older copy of its disk.
+    /// Whether a vote for `candidate` in `term` is unsafe, because `node` has lost votes or entries
+    /// by running on an older copy of its disk.
     pub fn has_forgotten(&self, node: NodeId, term: Term, candidate: NodeId) -> bool {
-        // Allow a vote for another node that has already won the term. A node stores such a vote after it has recovered lost
-        // data, so that it cannot vote for a different candidate in that term.
+        // Allow a vote for another node that has already won the term. A node stores such a vote
+        // after it has recovered lost data, so that it cannot vote for a different candidate in
+        // that term.
         self.logs.has_forgotten(node, term, candidate)
             && (candidate == node || !self.elections.has_won(candidate, term))
     }
 
-    /// Whether a new vote of `node` is unsafe because the node runs on an older copy of its disk. A safe vote is added to `safe_votes`.
+    /// Whether a new vote of `node` is unsafe because the node runs on an older copy of its disk. A
+    /// safe vote is added to `safe_votes`.
     pub fn breaks_promise(&mut self, node: NodeId, term: Term, candidate: NodeId) -> bool {
         let breaks = self.has_forgotten(node, term, candidate);
         if !breaks {
@@ -175,21 +193,32 @@ impl Checks {
         self.acknowledged.on_response((node, now_us), from, &envelope.message, log);
     }
 
-    /// Checks that a heartbeat carries the id of the follower's last acknowledged entry. Other messages are ignored. The check is skipped if the
-    /// leader has compacted that entry (its index is at most `base`).
+    /// Checks that a heartbeat carries the id of the follower's last acknowledged entry. Other
+    /// messages are ignored. The check is skipped if the leader has compacted that entry (its index
+    /// is at most `base`).
     ///
     /// # Errors
     /// When the heartbeat carries the id of an earlier entry.
-    pub fn on_heartbeat(&mut self, envelope: &Envelope, now_us: u64, base: Index) -> Result<(), Violation> {
-        let Message::Heartbeat { round, last_acked: held, .. } = envelope.message else { return Ok(()) };
+    pub fn on_heartbeat(
+        &mut self,
+        envelope: &Envelope,
+        now_us: u64,
+        base: Index,
+    ) -> Result<(), Violation> {
+        let Message::Heartbeat { round, last_acked: held, .. } = envelope.message else {
+            return Ok(());
+        };
         let to = (envelope.to, envelope.term);
         self.acknowledged.on_heartbeat((envelope.from, now_us), to, (round, held), base)
     }
 
-    /// A heartbeat carries the id of the follower's last acknowledged entry, so that the follower can detect lost data. Returns the id expected in
-    /// the heartbeat of `round`, if the follower `node` has lost that entry.
+    /// A heartbeat carries the id of the follower's last acknowledged entry, so that the follower
+    /// can detect lost data. Returns the id expected in the heartbeat of `round`, if the follower
+    /// `node` has lost that entry.
     pub fn lost_by(&self, node: NodeId, leader: NodeId, term: Term, round: u64) -> Option<EntryId> {
-        self.acknowledged.expected(leader, node, term, round).filter(|named| self.lacks(node, *named))
+        self.acknowledged
+            .expected(leader, node, term, round)
+            .filter(|named| self.lacks(node, *named))
     }
 
     /// Whether the log of `node` lacks the entry `id`.
@@ -235,13 +264,19 @@ impl Checks {
             if let Some(last) = write.entries.last() {
                 self.rejoins.on_written(last.id);
             }
-            if self.rejoins.is_wiped(seen.node) && write.hard_state.is_some_and(|state| !state.rolled_back) {
+            if self.rejoins.is_wiped(seen.node)
+                && write.hard_state.is_some_and(|state| !state.rolled_back)
+            {
                 self.check_rejoin(seen.node)?;
             }
         }
         if seen.leads && self.logs.damage(seen.node).is_some() {
-            let what =
-                format!("{} leads {} and has lost {:?}", seen.node, seen.term, self.logs.damage(seen.node));
+            let what = format!(
+                "{} leads {} and has lost {:?}",
+                seen.node,
+                seen.term,
+                self.logs.damage(seen.node)
+            );
             return Err(Violation::safety("a leader has no damaged entries", what));
         }
         let new_leader = seen.leads && self.elections.on_leader(seen.node, seen.term)?;
@@ -255,17 +290,30 @@ impl Checks {
         Ok(())
     }
 
-    /// Checks that a leader with a full disk steps down in time. `ticks` is the number of ticks that passed in this turn.
+    /// Checks that a leader with a full disk steps down in time. `ticks` is the number of ticks
+    /// that passed in this turn.
     ///
     /// # Errors
     /// When the node has led with a full disk for more than two election timeouts.
-    pub fn on_ticks(&mut self, seen: NodeView, ticks: u64, timeout_ticks: u64) -> Result<(), Violation> {
+    pub fn on_ticks(
+        &mut self,
+        seen: NodeView,
+        ticks: u64,
+        timeout_ticks: u64,
+    ) -> Result<(), Violation> {
         let led = (seen.leads && seen.paused).then_some(seen.term);
         self.disk_full_leaders.on_turn(seen.node, led, ticks, timeout_ticks)
     }
 
     /// Records a peer's response to a heartbeat round of `node`.
-    pub fn on_round_response(&mut self, node: NodeId, term: Term, from: NodeId, round: u64, is_behind: bool) {
+    pub fn on_round_response(
+        &mut self,
+        node: NodeId,
+        term: Term,
+        from: NodeId,
+        round: u64,
+        is_behind: bool,
+    ) {
         self.rounds.on_response(node, term, from, round, is_behind);
     }
 
@@ -285,7 +333,8 @@ impl Checks {
         self.commits.entry(index).map_or(Ok(()), |last| self.time.on_read(node, last, time_ms))
     }
 
-    /// A node's log after it installs a snapshot up to `last`: the covered entries, plus the later entries if the log held `last`.
+    /// A node's log after it installs a snapshot up to `last`: the covered entries, plus the later
+    /// entries if the log held `last`.
     fn log_behind(&self, node: NodeId, last: EntryId) -> Result<Vec<EntryId>, Violation> {
         let mut log = self.commits.prefix(node, last)?;
         let written = self.logs.written(node);
@@ -307,7 +356,8 @@ impl Checks {
     pub fn on_durable(&mut self, node: NodeId, number: WriteNumber) -> Result<(), Violation> {
         let hard_state = self.logs.on_durable(node, number)?;
         let Some(vote) = hard_state.vote else { return Ok(()) };
-        // A node that knows of its rollback may store a conflicting vote, because it never sends it.
+        // A node that knows of its rollback may store a conflicting vote, because it never sends
+        // it.
         if hard_state.rolled_back && self.logs.has_forgotten(node, hard_state.term, vote) {
             return Ok(());
         }
@@ -316,8 +366,9 @@ impl Checks {
 
     /// Checks that `voter` votes once per term.
     ///
-    /// A rollback that no peer can detect may erase a vote (`docs/backups.md`), and the voter may then grant a late request from the winner of
-    /// that term. That elects nobody, so it is allowed, but only in the terms whose votes the voter can have lost.
+    /// A rollback that no peer can detect may erase a vote (`docs/backups.md`), and the voter may
+    /// then grant a late request from the winner of that term. That elects nobody, so it is
+    /// allowed, but only in the terms whose votes the voter can have lost.
     fn on_vote(&mut self, voter: NodeId, term: Term, candidate: NodeId) -> Result<(), Violation> {
         if self.logs.may_have_lost_vote(voter, term) && self.elections.has_won(candidate, term) {
             return Ok(());
@@ -325,7 +376,8 @@ impl Checks {
         self.elections.on_vote(voter, term, candidate)
     }
 
-    /// Records that a node's disk is full and has dropped the pending writes whose number is `from` or higher.
+    /// Records that a node's disk is full and has dropped the pending writes whose number is `from`
+    /// or higher.
     pub fn on_disk_full(&mut self, node: NodeId, from: WriteNumber) {
         if let Some(last) = self.logs.on_disk_full(node, from) {
             self.commits.on_install_refused(node, last);
@@ -341,22 +393,33 @@ impl Checks {
         let candidate = if let Message::VoteRequest { .. } = envelope.message {
             Some(envelope.from)
         } else {
-            matches!(envelope.message, Message::VoteResponse { granted: true, .. }).then_some(envelope.to)
+            matches!(envelope.message, Message::VoteResponse { granted: true, .. })
+                .then_some(envelope.to)
         };
-        // With two voters a wiped node may vote for the other. The candidate may have crashed since it asked, so any such membership of the run will do.
-        let is_allowed = |candidate| candidate != envelope.from && self.members.had_two_voters(candidate);
-        if self.rejoins.is_wiped(envelope.from) && candidate.is_some_and(|candidate| !is_allowed(candidate)) {
-            let what = format!("{} sent {:?} of {}", envelope.from, envelope.message, envelope.term);
-            return Err(Violation::safety("a wiped node does not vote before it has rejoined", what));
+        // With two voters a wiped node may vote for the other. The candidate may have crashed since
+        // it asked, so any such membership of the run will do.
+        let is_allowed =
+            |candidate| candidate != envelope.from && self.members.had_two_voters(candidate);
+        if self.rejoins.is_wiped(envelope.from)
+            && candidate.is_some_and(|candidate| !is_allowed(candidate))
+        {
+            let what =
+                format!("{} sent {:?} of {}", envelope.from, envelope.message, envelope.term);
+            return Err(Violation::safety(
+                "a wiped node does not vote before it has rejoined",
+                what,
+            ));
         }
-        // Skip a vote that was safe when the node decided on it. A second check could raise a false alarm: while the vote waited for its fsync,
-        // another process with the same node id may have stored newer data. The voter would then wrongly look outdated.
+        // Skip a vote that was safe when the node decided on it. A second check could raise a false
+        // alarm: while the vote waited for its fsync, another process with the same node id may
+        // have stored newer data. The voter would then wrongly look outdated.
         let is_forgotten = |candidate| {
             !self.safe_votes.contains(&(envelope.from, envelope.term, candidate))
                 && self.has_forgotten(envelope.from, envelope.term, candidate)
         };
         if candidate.is_some_and(is_forgotten) {
-            let what = format!("{} sent {:?} of {}", envelope.from, envelope.message, envelope.term);
+            let what =
+                format!("{} sent {:?} of {}", envelope.from, envelope.message, envelope.term);
             return Err(Violation::safety("a rolled-back node does not vote", what));
         }
         match envelope.message {
@@ -409,17 +472,24 @@ impl Checks {
     /// A node's state was replaced by that of a snapshot.
     ///
     /// # Errors
-    /// When the snapshot is not newer than the applied state, is not committed, or does not match the node's durable log.
+    /// When the snapshot is not newer than the applied state, is not committed, or does not match
+    /// the node's durable log.
     pub fn on_restore(&mut self, node: NodeId, last: EntryId) -> Result<(), Violation> {
         self.commits.prefix(node, last)?;
         self.applied.on_restore(node, last, &self.logs)
     }
 
-    /// Compares `fingerprint`, the hash of a node's state machine at the applied index `index`, with the hashes from other nodes.
+    /// Compares `fingerprint`, the hash of a node's state machine at the applied index `index`,
+    /// with the hashes from other nodes.
     ///
     /// # Errors
     /// When another node had another state at the same index.
-    pub fn on_state(&mut self, node: NodeId, index: Index, fingerprint: u64) -> Result<(), Violation> {
+    pub fn on_state(
+        &mut self,
+        node: NodeId,
+        index: Index,
+        fingerprint: u64,
+    ) -> Result<(), Violation> {
         self.applied.on_state(node, index, fingerprint)
     }
 
@@ -455,7 +525,8 @@ mod tests {
     const LOSER: NodeId = NodeId::new(2);
     const VOTER: NodeId = NodeId::new(3);
 
-    /// Rolls back a voter that had reached term 5, and lets it vote for both the loser and the winner of `term`.
+    /// Rolls back a voter that had reached term 5, and lets it vote for both the loser and the
+    /// winner of `term`.
     fn vote_twice_after_rollback(term: u64) -> Result<(), Violation> {
         let disk = SimDisk::new(Rng::new(1));
         let (_, mut stored, entries) =

@@ -1,5 +1,6 @@
-//! Checks the rules for empty disks (ADR 37). The initial members never hold two cluster ids at once. A member that has lost its disk does not vote
-//! until it holds an entry that was created after the loss and committed without it.
+//! Checks the rules for empty disks (ADR 37). The initial members never hold two cluster ids at
+//! once. A member that has lost its disk does not vote until it holds an entry that was created
+//! after the loss and committed without it.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +35,10 @@ impl Rejoins {
         if self.clusters.values().all(|other| *other == cluster) {
             return Ok(());
         }
-        Err(Violation::safety("the initial members belong to one cluster", format!("{:?}", self.clusters)))
+        Err(Violation::safety(
+            "the initial members belong to one cluster",
+            format!("{:?}", self.clusters),
+        ))
     }
 
     pub(super) fn on_written(&mut self, id: EntryId) {
@@ -55,12 +59,17 @@ impl Rejoins {
         self.wiped.contains_key(&node)
     }
 
-    /// Checks a node that regards itself as a full member. `settled` is the last entry on its disk that is committed, or with two voters, the last
-    /// entry on its disk.
-    pub(super) fn on_full_member(&mut self, node: NodeId, settled: Option<EntryId>) -> Result<(), Violation> {
+    /// Checks a node that regards itself as a full member. `settled` is the last entry on its disk
+    /// that is committed, or with two voters, the last entry on its disk.
+    pub(super) fn on_full_member(
+        &mut self,
+        node: NodeId,
+        settled: Option<EntryId>,
+    ) -> Result<(), Violation> {
         let Some(before) = self.wiped.remove(&node) else { return Ok(()) };
-        let is_new =
-            |id: EntryId| id.term > Term(0) && before.get(&id.term).is_none_or(|highest| id.index > *highest);
+        let is_new = |id: EntryId| {
+            id.term > Term(0) && before.get(&id.term).is_none_or(|highest| id.index > *highest)
+        };
         if settled.is_some_and(is_new) {
             return Ok(());
         }

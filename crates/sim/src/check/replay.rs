@@ -1,6 +1,8 @@
-//! Checks that the state after a snapshot, an install or a restart equals the state from applying the whole log. States are compared by the bytes of
-//! their snapshots. These cover the state machine, the ordered tables of sessions and keys, the members, the time, the feature level and the state
-//! hash. Runs with a user's state machine are skipped, because it may encode equal states differently; `user_machine.rs` checks those runs.
+//! Checks that the state after a snapshot, an install or a restart equals the state from applying
+//! the whole log. States are compared by the bytes of their snapshots. These cover the state
+//! machine, the ordered tables of sessions and keys, the members, the time, the feature level and
+//! the state hash. Runs with a user's state machine are skipped, because it may encode equal states
+//! differently; `user_machine.rs` checks those runs.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +20,8 @@ use crate::rng::{HASH_START, hash_content};
 use crate::workload::combined::CombinedMachine;
 use crate::workload::extension::Extension;
 
-/// Records all applied entries of a run, and hashes of the nodes' states at selected log indexes. The final check replays the entries and compares the hashes.
+/// Records all applied entries of a run, and hashes of the nodes' states at selected log indexes.
+/// The final check replays the entries and compares the hashes.
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
     /// All applied entries, starting at index 1.
@@ -30,7 +33,8 @@ pub(crate) struct Replay {
 #[derive(Copy, Clone, Debug)]
 struct Observation {
     node: NodeId,
-    /// The occasion on which the state was recorded, such as "took a snapshot". Used in failure messages.
+    /// The occasion on which the state was recorded, such as "took a snapshot". Used in failure
+    /// messages.
     when: &'static str,
     /// The hash of the snapshot's metadata, and the hash of its state.
     hashes: [u64; 2],
@@ -46,7 +50,8 @@ impl Replay {
         }
     }
 
-    /// Records the whole state of a node and compares it with other nodes. `when` names the occasion, for failure messages.
+    /// Records the whole state of a node and compares it with other nodes. `when` names the
+    /// occasion, for failure messages.
     ///
     /// # Errors
     /// When another node had another state after the same entry.
@@ -65,7 +70,8 @@ impl Replay {
         compare(index, &now, first.hashes, &format!("{} {}", first.node, first.when))
     }
 
-    /// Replays the whole log on a fresh state machine, without restoring any snapshot. Compares it with each state that was recorded on a node.
+    /// Replays the whole log on a fresh state machine, without restoring any snapshot. Compares it
+    /// with each state that was recorded on a node.
     ///
     /// # Errors
     /// When a recorded state differs from the replayed state.
@@ -83,23 +89,35 @@ impl Replay {
             rest = behind;
             applier.apply(ApplyBatch { entries: entries.to_vec(), waiters: Vec::new() });
             assert!(applier.applied().index == *index, "every applied entry was recorded");
-            compare(*index, observation, hashes_of(&applier), "a state that applied the whole log")?;
+            compare(
+                *index,
+                observation,
+                hashes_of(&applier),
+                "a state that applied the whole log",
+            )?;
         }
         Ok(())
     }
 }
 
-fn compare(index: Index, seen: &Observation, hashes: [u64; 2], other: &str) -> Result<(), Violation> {
+fn compare(
+    index: Index,
+    seen: &Observation,
+    hashes: [u64; 2],
+    other: &str,
+) -> Result<(), Violation> {
     if seen.hashes == hashes {
         return Ok(());
     }
     let part = if seen.hashes[0] == hashes[0] { "its state" } else { "its snapshot metadata" };
-    let what = format!("{} {}: at {index} {part} differs from that of {other}", seen.node, seen.when);
+    let what =
+        format!("{} {}: at {index} {part} differs from that of {other}", seen.node, seen.when);
     Err(Violation::safety("a restored state equals the state from replaying the log", what))
 }
 
 fn hashes_of(applier: &Applier<CombinedMachine>) -> [u64; 2] {
-    // Use the term of the last applied entry, because nodes with equal states may have different current terms.
+    // Use the term of the last applied entry, because nodes with equal states may have different
+    // current terms.
     let (meta, write) = applier.snapshot(applier.applied().term);
     let (mut covers, mut state) = (BytesMut::new(), Vec::new());
     meta.encode(&mut covers);

@@ -1,5 +1,6 @@
-//! Checks linearizable reads without a lease (thesis 6.4). A leader may serve them only after a quorum has confirmed a new heartbeat round, which no
-//! earlier read has used. A joint membership needs a majority of both sets of voters. Only responses that reached the leader count.
+//! Checks linearizable reads without a lease (thesis 6.4). A leader may serve them only after a
+//! quorum has confirmed a new heartbeat round, which no earlier read has used. A joint membership
+//! needs a majority of both sets of voters. Only responses that reached the leader count.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,32 +23,45 @@ struct Responses {
     term: Term,
     /// The newest round that each peer has confirmed.
     newest_round: BTreeMap<NodeId, u64>,
-    /// The peers that have reported lost data. The leader may or may not have counted their heartbeat responses toward a quorum, depending on the
-    /// order in which messages arrived.
+    /// The peers that have reported lost data. The leader may or may not have counted their
+    /// heartbeat responses toward a quorum, depending on the order in which messages arrived.
     doubtful: BTreeSet<NodeId>,
-    /// The newest heartbeat round that is known to have confirmed earlier reads. Later reads need a newer round.
+    /// The newest heartbeat round that is known to have confirmed earlier reads. Later reads need a
+    /// newer round.
     used: u64,
 }
 
 impl Responses {
-    /// The newest heartbeat round that a quorum has confirmed. The quorum may include the leader, and the peers for which `counts` is true.
-    fn confirmed(&self, leader: NodeId, membership: &Membership, counts: impl Fn(NodeId) -> bool) -> u64 {
+    /// The newest heartbeat round that a quorum has confirmed. The quorum may include the leader,
+    /// and the peers for which `counts` is true.
+    fn confirmed(
+        &self,
+        leader: NodeId,
+        membership: &Membership,
+        counts: impl Fn(NodeId) -> bool,
+    ) -> u64 {
         let has_responded = |voter: NodeId, round: u64| {
             voter == leader
-                || counts(voter) && self.newest_round.get(&voter).is_some_and(|newest| *newest >= round)
+                || counts(voter)
+                    && self.newest_round.get(&voter).is_some_and(|newest| *newest >= round)
         };
         let rounds = self.newest_round.values().copied();
-        rounds.filter(|round| is_quorum(membership, |voter| has_responded(voter, *round))).max().unwrap_or(0)
+        rounds
+            .filter(|round| is_quorum(membership, |voter| has_responded(voter, *round)))
+            .max()
+            .unwrap_or(0)
     }
 }
 
 impl Rounds {
-    /// Two processes can run with the id `node`, and each has its own recorded heartbeat responses. This call switches from one process to the other.
+    /// Two processes can run with the id `node`, and each has its own recorded heartbeat responses.
+    /// This call switches from one process to the other.
     pub(super) fn switch_process(&mut self, node: NodeId) {
         self.leaders.switch_process(node);
     }
 
-    /// Forgets the heartbeat responses to a restarted node, because it cannot lead any of its earlier terms again.
+    /// Forgets the heartbeat responses to a restarted node, because it cannot lead any of its
+    /// earlier terms again.
     pub(super) fn on_start(&mut self, node: NodeId) {
         self.leaders.remove(&node);
     }
@@ -77,7 +91,8 @@ impl Rounds {
         }
     }
 
-    /// Checks that a leader served reads only after a new heartbeat round was confirmed by a quorum of one of the memberships `in_force`.
+    /// Checks that a leader served reads only after a new heartbeat round was confirmed by a quorum
+    /// of one of the memberships `in_force`.
     pub(super) fn on_served<'a>(
         &mut self,
         leader: NodeId,
@@ -90,8 +105,9 @@ impl Rounds {
                 return Ok(());
             }
             confirmed = confirmed.max(responses.confirmed(leader, membership, |_| true));
-            used =
-                used.min(responses.confirmed(leader, membership, |peer| !responses.doubtful.contains(&peer)));
+            used = used.min(
+                responses.confirmed(leader, membership, |peer| !responses.doubtful.contains(&peer)),
+            );
         }
         if confirmed > responses.used {
             responses.used = used.max(responses.used);

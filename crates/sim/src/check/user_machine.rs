@@ -1,5 +1,6 @@
-//! Checks that a user's state machine is deterministic. Nodes are compared with each other at equal indexes, with the replies that
-//! clients received, and with fresh state machines that replay the whole log.
+//! Checks that a user's state machine is deterministic. Nodes are compared with each other at equal
+//! indexes, with the replies that clients received, and with fresh state machines that replay the
+//! whole log.
 
 use std::collections::BTreeMap;
 
@@ -16,14 +17,20 @@ pub(crate) struct UserMachineCheck {
     factory: UserFactory,
     /// For each index: the first node that applied it, with that node's reply and state.
     first: BTreeMap<Index, (NodeId, ApplyRecord)>,
-    /// The random generator that decides after which commands the final check restores a state machine from its snapshot.
+    /// The random generator that decides after which commands the final check restores a state
+    /// machine from its snapshot.
     restores: Rng,
 }
 
 impl UserMachineCheck {
-    /// Creates the determinism check for a user's state machine. No replies or states are recorded yet.
+    /// Creates the determinism check for a user's state machine. No replies or states are recorded
+    /// yet.
     pub(crate) fn new(factory: UserFactory, seed: u64) -> UserMachineCheck {
-        UserMachineCheck { factory, first: BTreeMap::new(), restores: Rng::stream(seed, "restored guests") }
+        UserMachineCheck {
+            factory,
+            first: BTreeMap::new(),
+            restores: Rng::stream(seed, "restored guests"),
+        }
     }
 
     /// The functions that create an instance of the user's state machine.
@@ -31,25 +38,37 @@ impl UserMachineCheck {
         &self.factory
     }
 
-    /// Compares a node's result for a command with the result of the first node that applied the command.
+    /// Compares a node's result for a command with the result of the first node that applied the
+    /// command.
     ///
     /// # Errors
-    /// When the reply or the state differs from that of another node, or the state machine broke a rule such as its invariant.
-    pub(crate) fn on_record(&mut self, node: NodeId, record: &ApplyRecord) -> Result<(), Violation> {
+    /// When the reply or the state differs from that of another node, or the state machine broke a
+    /// rule such as its invariant.
+    pub(crate) fn on_record(
+        &mut self,
+        node: NodeId,
+        record: &ApplyRecord,
+    ) -> Result<(), Violation> {
         let index = record.context.entry.index;
         match self.first.get(&index) {
             Some((first, known)) => {
                 assert!(known.command == record.command, "one index holds one command");
                 let rules = ["every node gives the same reply", "every node has the same state"];
                 let earlier = if *first == node { " before a restart" } else { "" };
-                self.compare(rules, (&format!("{first}{earlier}"), known), (&node.to_string(), record))?;
+                self.compare(
+                    rules,
+                    (&format!("{first}{earlier}"), known),
+                    (&node.to_string(), record),
+                )?;
             }
             None => {
                 self.first.insert(index, (node, record.clone()));
             }
         }
         match &record.broken {
-            Some(broken) => Err(self.violation(broken.rule, record, &format!("on {node}: {}", broken.what))),
+            Some(broken) => {
+                Err(self.violation(broken.rule, record, &format!("on {node}: {}", broken.what)))
+            }
             None => Ok(()),
         }
     }
@@ -58,7 +77,12 @@ impl UserMachineCheck {
     ///
     /// # Errors
     /// When the client's reply differs from the reply that the nodes computed.
-    pub(crate) fn on_acknowledged(&self, client: &str, index: Index, reply: &Bytes) -> Result<(), Violation> {
+    pub(crate) fn on_acknowledged(
+        &self,
+        client: &str,
+        index: Index,
+        reply: &Bytes,
+    ) -> Result<(), Violation> {
         let (node, record) = self.first.get(&index).expect("an acknowledged command was applied");
         if record.reply.as_ref() == Some(reply) {
             return Ok(());
@@ -68,8 +92,8 @@ impl UserMachineCheck {
         Err(self.violation("the client receives the reply that the nodes computed", record, &what))
     }
 
-    /// Replays the whole log on two new state machines. The first runs without interruption. At random points, the second takes a snapshot and
-    /// restores itself from that snapshot.
+    /// Replays the whole log on two new state machines. The first runs without interruption. At
+    /// random points, the second takes a snapshot and restores itself from that snapshot.
     ///
     /// # Errors
     /// When a reply or the state in a replay differs from that of the nodes.
@@ -86,8 +110,10 @@ impl UserMachineCheck {
             let again = |user: &UserMachine| user.records_from(place).first().cloned();
             let expect = "every applied command is recorded";
             let again = [again(&alone).expect(expect), again(&restored).expect(expect)];
-            let rules =
-                ["replaying the log gives the same replies", "replaying the log gives the same state"];
+            let rules = [
+                "replaying the log gives the same replies",
+                "replaying the log gives the same state",
+            ];
             self.compare(rules, (&node, record), ("a replay of the log", &again[0]))?;
             let rules = ["a restored state machine behaves like the original"; 2];
             let who = format!("a machine restored after index {restored_at}");
@@ -118,7 +144,8 @@ impl UserMachineCheck {
         format!("{} {command} -> {reply}", record.context.entry)
     }
 
-    /// Compares two results of one command. Reports `rules[0]` if the replies differ, and `rules[1]` if the states differ.
+    /// Compares two results of one command. Reports `rules[0]` if the replies differ, and
+    /// `rules[1]` if the states differ.
     fn compare(
         &self,
         rules: [&'static str; 2],
@@ -127,7 +154,8 @@ impl UserMachineCheck {
     ) -> Result<(), Violation> {
         let ((who, one), (other, two)) = (first, second);
         if one.reply != two.reply {
-            let (one_reply, two_reply) = (self.reply(one.reply.as_ref()), self.reply(two.reply.as_ref()));
+            let (one_reply, two_reply) =
+                (self.reply(one.reply.as_ref()), self.reply(two.reply.as_ref()));
             let what = format!("{who} replied {one_reply}, {other} replied {two_reply}");
             return Err(self.violation(rules[0], one, &what));
         }
@@ -153,7 +181,8 @@ impl UserMachineCheck {
         reply.map_or_else(|| "nothing".to_owned(), self.factory.show_reply)
     }
 
-    /// Builds the report for a violation of `rule`. The report shows the command that caused the violation and the last commands before it.
+    /// Builds the report for a violation of `rule`. The report shows the command that caused the
+    /// violation and the last commands before it.
     fn violation(&self, rule: &'static str, record: &ApplyRecord, what: &str) -> Violation {
         let command = self.factory.show(record.command.as_ref());
         let mut text = format!("at {}, {command}: {what}", record.context.entry);
@@ -178,7 +207,8 @@ fn state(bytes: &Bytes) -> String {
     if bytes.len() < MAX_STATE_SHOWN_BYTES { shown } else { shown + " …" }
 }
 
-/// The probability, in thousandths, that the final check restores a state machine from its snapshot after a command.
+/// The probability, in thousandths, that the final check restores a state machine from its snapshot
+/// after a command.
 const RESTORES_PER_MILLE: u64 = 100;
 
 /// A failure report shows the failing command and up to this many commands before it.

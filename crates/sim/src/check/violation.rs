@@ -1,4 +1,5 @@
-//! The types that all checks share: a violation, and the state of a node that a check sees from outside.
+//! The types that all checks share: a violation, and the state of a node that a check sees from
+//! outside.
 
 use std::fmt;
 
@@ -57,6 +58,7 @@ pub struct NodeView {
     pub leads: bool,
     /// The node's commit index.
     pub commit: Index,
-    /// Whether the node's disk is full. If so, some entries, even committed ones, may be only in the node's memory, with no disk write started.
+    /// Whether the node's disk is full. If so, some entries, even committed ones, may be only in
+    /// the node's memory, with no disk write started.
     pub paused: bool,
 }

@@ -1,4 +1,5 @@
-//! One file on the simulated disk: the content that reads see, the durable content, and the changes between them.
+//! One file on the simulated disk: the content that reads see, the durable content, and the changes
+//! between them.
 
 use std::borrow::Cow;
 
@@ -11,9 +12,11 @@ pub(crate) struct Inode {
     current: Contents,
     /// Changes that are not on the disk yet, in order, each with the replaced data.
     pending: Vec<(Change, Replaced)>,
-    /// The file's durable content. Usually `None` to save memory; the content is then computed by undoing the pending changes on `current`.
+    /// The file's durable content. Usually `None` to save memory; the content is then computed by
+    /// undoing the pending changes on `current`.
     durable: Option<Contents>,
-    /// Whether a faulty sync has dropped changes to the file. Reads still return these changes, but later syncs do not make them durable.
+    /// Whether a faulty sync has dropped changes to the file. Reads still return these changes, but
+    /// later syncs do not make them durable.
     ///
     /// Invariant: if this is true, the field `durable` is `Some`.
     dropped_writes: bool,
@@ -44,7 +47,8 @@ pub(crate) enum CrashEffect {
     Lost,
 }
 
-/// The bytes of a file. Zeros at its end take no memory, because segments are preallocated and filled slowly.
+/// The bytes of a file. Zeros at its end take no memory, because segments are preallocated and
+/// filled slowly.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Contents {
     /// The first bytes of the file. The rest of the file is zeros. Invariant: `bytes.len() <= len`.
@@ -57,9 +61,11 @@ pub(crate) struct Contents {
 struct Replaced {
     /// The file offset of the overwritten bytes.
     offset: usize,
-    /// The bytes that the change overwrote. They come from `Contents::bytes`, which may omit the zeros at the end of the file.
+    /// The bytes that the change overwrote. They come from `Contents::bytes`, which may omit the
+    /// zeros at the end of the file.
     bytes: Vec<u8>,
-    /// The length of `Contents::bytes` before the write or resize. It may be less than the file's length, because trailing zeros need not be stored.
+    /// The length of `Contents::bytes` before the write or resize. It may be less than the file's
+    /// length, because trailing zeros need not be stored.
     kept: usize,
     /// The length of the file before the change.
     len: usize,
@@ -110,7 +116,8 @@ impl Inode {
         self.pending.clear();
     }
 
-    /// Drops the unsynced changes, as a failed sync does: they never become durable, although reads still return them.
+    /// Drops the unsynced changes, as a failed sync does: they never become durable, although reads
+    /// still return them.
     pub(crate) fn drop_unsynced(&mut self) {
         if !self.pending.is_empty() {
             self.materialize_durable();
@@ -162,7 +169,8 @@ impl Inode {
         }
     }
 
-    /// Stores a copy of the file's durable content in `self.durable`. Without this copy, the durable content is computed by undoing the unsynced changes.
+    /// Stores a copy of the file's durable content in `self.durable`. Without this copy, the
+    /// durable content is computed by undoing the unsynced changes.
     fn materialize_durable(&mut self) {
         self.durable = Some(self.on_disk().into_owned());
     }
@@ -200,7 +208,8 @@ impl Contents {
         let (kept, len) = (self.bytes.len(), self.len);
         match change {
             Change::Write { offset, bytes } => {
-                let there = self.bytes.get(*offset..kept.min(offset + bytes.len())).unwrap_or_default();
+                let there =
+                    self.bytes.get(*offset..kept.min(offset + bytes.len())).unwrap_or_default();
                 let replaced = Replaced { offset: *offset, bytes: there.to_vec(), kept, len };
                 self.write(*offset, bytes);
                 replaced
@@ -215,7 +224,8 @@ impl Contents {
         }
     }
 
-    /// Undoes the last change to the file: restores the old bytes and the old length from `replaced`.
+    /// Undoes the last change to the file: restores the old bytes and the old length from
+    /// `replaced`.
     fn undo(&mut self, replaced: &Replaced) {
         let Replaced { offset, bytes, kept, len } = replaced;
         self.bytes.resize(*kept, 0);
@@ -233,8 +243,10 @@ impl Contents {
         }
         if offset == self.bytes.len() {
             if self.bytes.len() + written.len() > self.bytes.capacity() {
-                // A segment is preallocated and filled slowly. Reserve memory now to avoid many reallocations.
-                self.bytes.reserve(self.len.min(MAX_RESERVED_BYTES).saturating_sub(self.bytes.len()));
+                // A segment is preallocated and filled slowly. Reserve memory now to avoid many
+                // reallocations.
+                self.bytes
+                    .reserve(self.len.min(MAX_RESERVED_BYTES).saturating_sub(self.bytes.len()));
             }
             self.bytes.extend_from_slice(written);
             self.len = self.len.max(end);

@@ -1,6 +1,7 @@
-//! The simulated disk. A crash keeps, loses or tears (at sector boundaries) each unsynced write independently of all other writes. The
-//! creation, renaming or removal of a file survives a crash only after a sync of its directory. Tests can make the disk return errors, run out
-//! of space, flip bits, write to the wrong place, or report a sync that it did not do.
+//! The simulated disk. A crash keeps, loses or tears (at sector boundaries) each unsynced write
+//! independently of all other writes. The creation, renaming or removal of a file survives a crash
+//! only after a sync of its directory. Tests can make the disk return errors, run out of space,
+//! flip bits, write to the wrong place, or report a sync that it did not do.
 
 pub mod corruption;
 mod inode;
@@ -34,13 +35,15 @@ pub struct SimFile {
 pub enum Fault {
     /// A write fails; some of its sectors may have been written.
     WriteError,
-    /// A sync fails, and the system marks the pages as clean: reads return the new bytes, the disk has the old bytes, and the next sync
-    /// succeeds without writing them.
+    /// A sync fails, and the system marks the pages as clean: reads return the new bytes, the disk
+    /// has the old bytes, and the next sync succeeds without writing them.
     SyncError,
-    /// A sync reports success and writes nothing, and no later sync writes these bytes: reads return the new bytes, the disk has the old
-    /// bytes. No log can survive this fault; it can only detect the fault after the next power loss.
+    /// A sync reports success and writes nothing, and no later sync writes these bytes: reads
+    /// return the new bytes, the disk has the old bytes. No log can survive this fault; it can only
+    /// detect the fault after the next power loss.
     SyncLie,
-    /// The disk is full: no file can be created, preallocated or extended. Writes into preallocated space succeed.
+    /// The disk is full: no file can be created, preallocated or extended. Writes into preallocated
+    /// space succeed.
     Full,
     /// A read from the disk returns an I/O error.
     ReadError,
@@ -48,7 +51,8 @@ pub enum Fault {
     BitFlip,
     /// A write goes to another sector of the file; the right sector keeps its old bytes.
     Misdirect,
-    /// An injected fault: a read returns bytes from a random sector of the file instead of the requested bytes.
+    /// An injected fault: a read returns bytes from a random sector of the file instead of the
+    /// requested bytes.
     MisdirectRead,
     /// A write stores only its first sectors, and then fails.
     ShortWrite,
@@ -62,10 +66,12 @@ struct State {
     inodes: Vec<Inode>,
     names: BTreeMap<String, usize>,
     durable_names: BTreeMap<String, usize>,
-    /// The file creations, renames and removals whose directory is not synced yet. Invariant: applying them to `durable_names` in order gives `names`.
+    /// The file creations, renames and removals whose directory is not synced yet. Invariant:
+    /// applying them to `durable_names` in order gives `names`.
     pending_names: Vec<(String, NameChange)>,
     locks: BTreeMap<String, Weak<()>>,
-    /// The number of crashes of the disk so far. It is used to reject file handles that were opened before the last crash.
+    /// The number of crashes of the disk so far. It is used to reject file handles that were opened
+    /// before the last crash.
     generation: u64,
     operations: u64,
     operations_left: Option<u64>,
@@ -103,7 +109,8 @@ impl SimDisk {
         })))
     }
 
-    /// A copy of the disk, with synced and unsynced contents, whose random decisions come from `rng`. Locks and open files are not copied.
+    /// A copy of the disk, with synced and unsynced contents, whose random decisions come from
+    /// `rng`. Locks and open files are not copied.
     #[must_use]
     pub fn fork(&self, rng: Rng) -> SimDisk {
         let mut state = self.0.borrow().clone();
@@ -112,12 +119,14 @@ impl SimDisk {
         SimDisk(Rc::new(RefCell::new(state)))
     }
 
-    /// Simulates a power loss. Each unsynced write or change of a file name is kept or lost independently. Writes may be torn at sector boundaries.
+    /// Simulates a power loss. Each unsynced write or change of a file name is kept or lost
+    /// independently. Writes may be torn at sector boundaries.
     pub fn crash(&self) {
         self.0.borrow_mut().crash(CrashEffect::Random);
     }
 
-    /// Simulates a power loss that undoes all unsynced changes: writes, and the creation, renaming and removal of files.
+    /// Simulates a power loss that undoes all unsynced changes: writes, and the creation, renaming
+    /// and removal of files.
     pub fn crash_losing_all(&self) {
         self.0.borrow_mut().crash(CrashEffect::Lost);
     }
@@ -127,8 +136,8 @@ impl SimDisk {
         self.0.borrow_mut().crash(CrashEffect::Kept);
     }
 
-    /// Allows `operations` more changes and syncs. After them every call fails with an error that [`is_stop`] recognizes, until the next
-    /// crash.
+    /// Allows `operations` more changes and syncs. After them every call fails with an error that
+    /// [`is_stop`] recognizes, until the next crash.
     pub fn crash_after(&self, operations: u64) {
         self.0.borrow_mut().operations_left = Some(operations);
     }
@@ -138,7 +147,8 @@ impl SimDisk {
         self.0.borrow().operations
     }
 
-    /// The fault occurs once: `skipped` operations of its kind succeed, and the next operation of that kind fails.
+    /// The fault occurs once: `skipped` operations of its kind succeed, and the next operation of
+    /// that kind fails.
     pub fn inject(&self, fault: Fault, skipped: u64) {
         self.0.borrow_mut().due.push((fault, skipped));
     }
@@ -168,7 +178,8 @@ impl SimDisk {
         let full: Vec<usize> =
             inodes.into_iter().filter(|inode| state.inodes[*inode].on_disk().len() > 0).collect();
         let Some(inode) = rng.pick(&full) else { return false };
-        // Prefer a non-zero byte: damage in the unused, zero-filled end of a file would never be read.
+        // Prefer a non-zero byte: damage in the unused, zero-filled end of a file would never be
+        // read.
         let durable = state.inodes[*inode].on_disk();
         let from = below(rng, durable.len());
         let at = durable.next_not_zero(from).unwrap_or(from);
@@ -192,7 +203,8 @@ impl SimDisk {
         state.names.get(name).map(|inode| state.inodes[*inode].current().to_vec())
     }
 
-    /// Replaces the contents of a file durably, bypassing fault injection. Tests use this to damage a file, or to copy it from another disk.
+    /// Replaces the contents of a file durably, bypassing fault injection. Tests use this to damage
+    /// a file, or to copy it from another disk.
     pub fn overwrite(&self, name: &str, bytes: &[u8]) {
         let mut state = self.0.borrow_mut();
         let inode = state.inodes.len();
@@ -263,7 +275,8 @@ impl Disk for SimDisk {
         if broken {
             for (at, chunk) in sectors(offset, &bytes) {
                 if state.rng.chance(500) {
-                    state.inodes[file.inode].apply(Change::Write { offset: at, bytes: chunk.to_vec() });
+                    state.inodes[file.inode]
+                        .apply(Change::Write { offset: at, bytes: chunk.to_vec() });
                 }
             }
             return Err(failure());
@@ -357,7 +370,8 @@ impl Disk for SimDisk {
         state.check_running()?;
         let prefix = if name.is_empty() { String::new() } else { format!("{name}/") };
         // Names are sorted, so the files of one directory are adjacent.
-        let from = state.names.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
+        let from =
+            state.names.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
         let within = from.map_while(|(full, _)| full.strip_prefix(&prefix));
         Ok(within.filter(|rest| !rest.contains('/')).map(str::to_owned).collect())
     }
@@ -385,7 +399,9 @@ impl Disk for SimDisk {
 impl State {
     fn crash(&mut self, outcome: CrashEffect) {
         for (_, change) in std::mem::take(&mut self.pending_names) {
-            if outcome == CrashEffect::Kept || (outcome == CrashEffect::Random && self.rng.chance(500)) {
+            if outcome == CrashEffect::Kept
+                || (outcome == CrashEffect::Random && self.rng.chance(500))
+            {
                 change.apply(&mut self.durable_names);
             }
         }
@@ -399,7 +415,8 @@ impl State {
         self.stopped = false;
     }
 
-    /// Counts an operation that modifies the disk. Fails if the file system is read-only or the disk has stopped.
+    /// Counts an operation that modifies the disk. Fails if the file system is read-only or the
+    /// disk has stopped.
     fn change(&mut self) -> io::Result<()> {
         self.check_running()?;
         if self.should_fail(Fault::ReadOnly) {
@@ -408,7 +425,8 @@ impl State {
         self.step()
     }
 
-    /// Counts a modification or a sync of the disk. Fails once the number of operations allowed by `crash_after` is used up.
+    /// Counts a modification or a sync of the disk. Fails once the number of operations allowed by
+    /// `crash_after` is used up.
     fn step(&mut self) -> io::Result<()> {
         self.check_running()?;
         if let Some(left) = &mut self.operations_left {
@@ -465,8 +483,9 @@ impl State {
         happens
     }
 
-    /// The offset at which a read really starts: `from`, or a random sector if the fault `MisdirectRead` occurs. The fault is
-    /// possible only if the file is at least one sector longer than the read.
+    /// The offset at which a read really starts: `from`, or a random sector if the fault
+    /// `MisdirectRead` occurs. The fault is possible only if the file is at least one sector longer
+    /// than the read.
     fn read_offset(&mut self, inode: usize, from: usize, len: usize) -> usize {
         let places = (self.inodes[inode].current().len() - len) / SECTOR;
         if len > 0 && places > 0 && self.should_fail(Fault::MisdirectRead) {
@@ -475,7 +494,8 @@ impl State {
         from
     }
 
-    /// Returns the offset and the bytes that a write really stores. An injected fault may flip a bit or change the offset.
+    /// Returns the offset and the bytes that a write really stores. An injected fault may flip a
+    /// bit or change the offset.
     fn distort(&mut self, inode: usize, mut offset: usize, bytes: &[u8]) -> (usize, Vec<u8>) {
         let mut bytes = bytes.to_vec();
         if self.should_fail(Fault::BitFlip) && !bytes.is_empty() {

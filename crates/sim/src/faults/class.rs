@@ -1,4 +1,5 @@
-//! The classes of fault that happen at a point in time. Conditions that last for a whole run (loss, delay, tiny limits) are in `profile.rs`.
+//! The classes of fault that happen at a point in time. Conditions that last for a whole run (loss,
+//! delay, tiny limits) are in `profile.rs`.
 
 /// A class of scheduled fault.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -29,16 +30,19 @@ pub enum Class {
     OneWayIsolationOfLeader,
     /// Responses reach the leader late, when another node may already be the leader.
     LateResponses,
-    /// The leader is isolated and appends many entries, while the other nodes commit fewer entries and compact their logs.
+    /// The leader is isolated and appends many entries, while the other nodes commit fewer entries
+    /// and compact their logs.
     DivergentLog,
     /// The nodes are split into two groups, and only one node is connected to both.
     Bridge,
-    /// Only the links to and from one follower work. With more than three voters, the leader loses its quorum. Only that follower can then still
-    /// reach a quorum, but the leader does not know this.
+    /// Only the links to and from one follower work. With more than three voters, the leader loses
+    /// its quorum. Only that follower can then still reach a quorum, but the leader does not know
+    /// this.
     QuorumLoss,
     /// Each node reaches only its two neighbours in a chain.
     Chain,
-    /// The leader is isolated. Among the other nodes, only the links to and from one node work, and that node's log may be outdated.
+    /// The leader is isolated. Among the other nodes, only the links to and from one node work, and
+    /// that node's log may be outdated.
     Constrained,
     /// One directed link is slow.
     SlowLink,
@@ -54,7 +58,8 @@ pub enum Class {
     LargeLostOfLeader,
     /// One process stops for a while, and finds its inbox full when it resumes.
     Pause,
-    /// One host is suspended for a while: the process stops and its ticks freeze, while its monotonic clock keeps running.
+    /// One host is suspended for a while: the process stops and its ticks freeze, while its
+    /// monotonic clock keeps running.
     Suspend,
     /// One disk stops for a while.
     DiskStall,
@@ -72,7 +77,8 @@ pub enum Class {
     Campaign,
     /// A write fails; some of its sectors are written.
     WriteError,
-    /// A sync fails, but the operating system marks the cached pages as clean. Reads return the new bytes, while the disk keeps the old bytes.
+    /// A sync fails, but the operating system marks the cached pages as clean. Reads return the new
+    /// bytes, while the disk keeps the old bytes.
     SyncError,
     /// One disk is full for a while.
     DiskFull,
@@ -96,13 +102,16 @@ pub enum Class {
     Transfer,
     /// An operator changes the members: a new node, a promotion, a removal.
     Members,
-    /// Some nodes lose power, and entries or a snapshot on their disks are damaged. Another node always keeps an intact copy.
+    /// Some nodes lose power, and entries or a snapshot on their disks are damaged. Another node
+    /// always keeps an intact copy.
     Corruption,
-    /// One node is rolled back to an older copy of its disk, as after a restored snapshot of a virtual machine.
+    /// One node is rolled back to an older copy of its disk, as after a restored snapshot of a
+    /// virtual machine.
     DiskRollback,
     /// A second process of a node starts on a copy of its disk.
     SecondProcess,
-    /// Tests leases for stale reads: the leader is isolated and receives reads, while the other nodes elect a new leader as early as possible.
+    /// Tests leases for stale reads: the leader is isolated and receives reads, while the other
+    /// nodes elect a new leader as early as possible.
     LeaseAttack,
     /// Forged messages, which no correct node would send, are sent in the name of one member.
     Forgery,
@@ -221,12 +230,16 @@ impl Class {
         }
     }
 
-    /// Whether the fault destroys synced data or makes a read return wrong data. Such faults hit fewer than half of the nodes, so each
-    /// committed entry keeps an intact copy.
+    /// Whether the fault destroys synced data or makes a read return wrong data. Such faults hit
+    /// fewer than half of the nodes, so each committed entry keeps an intact copy.
     pub fn damages(self) -> bool {
         matches!(
             self,
-            Class::BitRot | Class::Misdirect | Class::MisdirectedRead | Class::LostWrite | Class::Wipe
+            Class::BitRot
+                | Class::Misdirect
+                | Class::MisdirectedRead
+                | Class::LostWrite
+                | Class::Wipe
         )
     }
 }

@@ -1,5 +1,6 @@
-//! Damages logs and snapshots on any number of nodes at once, by flipped bits, lost sectors and misdirected writes. Some node always keeps an intact
-//! copy of the damaged data, so all nodes must recover. `quorate-verify damage` also tests the loss of all copies.
+//! Damages logs and snapshots on any number of nodes at once, by flipped bits, lost sectors and
+//! misdirected writes. Some node always keeps an intact copy of the damaged data, so all nodes must
+//! recover. `quorate-verify damage` also tests the loss of all copies.
 
 use std::collections::BTreeMap;
 
@@ -16,15 +17,22 @@ use crate::world::env::Env;
 use crate::world::event::Event;
 
 impl FaultInjector {
-    /// Cuts the power of some nodes and damages entries or a snapshot on their disks. Returns true if any data was damaged.
-    pub(super) fn corrupt(&mut self, env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>) -> bool {
+    /// Cuts the power of some nodes and damages entries or a snapshot on their disks. Returns true
+    /// if any data was damaged.
+    pub(super) fn corrupt(
+        &mut self,
+        env: &mut Env,
+        members: &mut BTreeMap<NodeId, SimNode>,
+    ) -> bool {
         let early = env.now_us < env.profile.faults.damage_from_us;
-        let all_healthy =
-            members.values().all(|member| member.disk_state() == DiskState::Healthy && !member.is_retired());
+        let all_healthy = members
+            .values()
+            .all(|member| member.disk_state() == DiskState::Healthy && !member.is_retired());
         if early || env.members_change || !all_healthy || members.len() < 2 {
             return false;
         }
-        let victims: Vec<NodeId> = env.nodes.iter().copied().filter(|_| self.rng.chance(500)).collect();
+        let victims: Vec<NodeId> =
+            env.nodes.iter().copied().filter(|_| self.rng.chance(500)).collect();
         for node in &victims {
             self.crash(env, members, *node, true);
             let down_us = self.rng.below(2 * crate::runner::profile::SECOND_US);
@@ -44,7 +52,8 @@ impl FaultInjector {
         injected
     }
 
-    /// Damages random entries on one node's disk, but only entries with an intact copy on another node. Returns the number of damaged entries.
+    /// Damages random entries on one node's disk, but only entries with an intact copy on another
+    /// node. Returns the number of damaged entries.
     fn corrupt_entries(
         &mut self,
         env: &Env,
@@ -60,8 +69,9 @@ impl FaultInjector {
             let corruption = *self.rng.pick(&CORRUPTIONS).expect("the list is not empty");
             let changed = member.disk().fork(Rng::new(self.rng.next_u64()));
             let Some(name) = corruption.inject(&changed, id, &mut self.rng) else { continue };
-            // Damage to a sector may hit other entries too, or look like an incomplete last write. So try the damage on a copy of the disk first.
-            // Damage the real disk only if the log on the copy can still identify all lost entries.
+            // Damage to a sector may hit other entries too, or look like an incomplete last write.
+            // So try the damage on a copy of the disk first. Damage the real disk only if the log
+            // on the copy can still identify all lost entries.
             let Some(after) = recoverable_state(env, member, &changed) else { continue };
             let is_identified = after.last == found.last
                 && after.hard_state == found.hard_state
@@ -82,7 +92,8 @@ impl FaultInjector {
         found.damaged.len()
     }
 
-    /// Flips a bit in the newest snapshot of one node in `victims`. Returns true if a snapshot was damaged.
+    /// Flips a bit in the newest snapshot of one node in `victims`. Returns true if a snapshot was
+    /// damaged.
     fn corrupt_snapshot(
         &mut self,
         env: &Env,
@@ -94,7 +105,9 @@ impl FaultInjector {
         };
         let Some(before) = recoverable_state(env, member, member.disk()) else { return false };
         let names = member.disk().names();
-        let Some(name) = names.iter().rev().find(|name| name.starts_with("snapshot/")) else { return false };
+        let Some(name) = names.iter().rev().find(|name| name.starts_with("snapshot/")) else {
+            return false;
+        };
         let mut bytes = member.disk().contents(name).unwrap_or_default();
         if before.snapshot.is_none() || bytes.is_empty() {
             return false;
@@ -115,12 +128,14 @@ impl FaultInjector {
 /// How many intact copies there are of each entry.
 struct ReplicaCounts {
     logs: BTreeMap<EntryId, usize>,
-    /// The last compacted index of each node. The node's snapshot counts as a copy of all entries up to that index.
+    /// The last compacted index of each node. The node's snapshot counts as a copy of all entries
+    /// up to that index.
     bases: Vec<Index>,
 }
 
 impl ReplicaCounts {
-    /// Counts on how many nodes each entry is stored. Precondition: all disks are intact. Returns `None` if a disk cannot be read.
+    /// Counts on how many nodes each entry is stored. Precondition: all disks are intact. Returns
+    /// `None` if a disk cannot be read.
     fn count(env: &Env, members: &BTreeMap<NodeId, SimNode>) -> Option<ReplicaCounts> {
         let mut copies = ReplicaCounts { logs: BTreeMap::new(), bases: Vec::new() };
         for member in members.values() {
@@ -147,16 +162,19 @@ impl ReplicaCounts {
     }
 }
 
-/// The state that the node would recover from `disk` after a power loss that drops all unsynced data.
+/// The state that the node would recover from `disk` after a power loss that drops all unsynced
+/// data.
 fn recoverable_state(env: &Env, member: &SimNode, disk: &SimDisk) -> Option<Stored> {
     let fork = disk.fork(Rng::new(1));
     fork.heal();
     fork.crash_losing_all();
     let voters = if env.voters.contains(&member.node()) { env.voters.as_slice() } else { &[] };
     let limits = &env.profile.limits;
-    let (_, stored, _) = storage::open(&fork, voters, limits.max_window_bytes, limits.segment_bytes).ok()?;
+    let (_, stored, _) =
+        storage::open(&fork, voters, limits.max_window_bytes, limits.segment_bytes).ok()?;
     Some(stored)
 }
 
-/// The maximum number of entries that one fault tries to damage on a disk. It is small because each attempt copies the disk.
+/// The maximum number of entries that one fault tries to damage on a disk. It is small because each
+/// attempt copies the disk.
 const MAX_CORRUPT_ENTRIES: usize = 12;

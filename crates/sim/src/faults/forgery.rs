@@ -1,7 +1,8 @@
-//! Forged messages (Q07): an attacker forges messages in the name of one member, whose own process works correctly.
+//! Forged messages (Q07): an attacker forges messages in the name of one member, whose own process
+//! works correctly.
 //!
-//! Each forged message is either detectably false or does no lasting harm. Plausible votes, acknowledgements and entries are not
-//! forged, because Raft does not tolerate Byzantine faults.
+//! Each forged message is either detectably false or does no lasting harm. Plausible votes,
+//! acknowledgements and entries are not forged, because Raft does not tolerate Byzantine faults.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +28,8 @@ use crate::rng::Rng;
 use crate::world::env::Env;
 use crate::world::event::Event;
 
-/// Sends a burst of forged messages from the impersonated member to all other nodes. The first call in a run chooses the impersonated member.
+/// Sends a burst of forged messages from the impersonated member to all other nodes. The first call
+/// in a run chooses the impersonated member.
 pub(crate) fn send_burst(
     env: &mut Env,
     members: &BTreeMap<NodeId, SimNode>,
@@ -35,7 +37,9 @@ pub(crate) fn send_burst(
     rng: &mut Rng,
 ) -> bool {
     let from = *env.impersonated.get_or_insert(anyone);
-    let Some((pid, cluster)) = members.get(&from).and_then(SimNode::process_identity) else { return false };
+    let Some((pid, cluster)) = members.get(&from).and_then(SimNode::process_identity) else {
+        return false;
+    };
     let others: Vec<NodeId> = env.nodes.iter().copied().filter(|node| *node != from).collect();
     for to in &others {
         let Some(status) = members.get(to).and_then(SimNode::status) else { continue };
@@ -55,7 +59,10 @@ pub(crate) fn send_burst(
                 ))
             };
             let at_us = env.now_us + rng.below(1_000);
-            env.at(at_us, Event::Deliver { from: pid, to: *to, kind, body, sent_us: at_us, cluster });
+            env.at(
+                at_us,
+                Event::Deliver { from: pid, to: *to, kind, body, sent_us: at_us, cluster },
+            );
         }
     }
     !others.is_empty()
@@ -70,7 +77,8 @@ fn forge(rng: &mut Rng, from: NodeId, status: &Status, is_whole: bool) -> PeerMe
     match rng.below(17) {
         0..4 => raft(from, status, status.term.0, forged_append(rng, last)),
         4 => raft(from, status, (1 << 61) + 1 + rng.below(1 << 61), any(rng, last)),
-        // This request only raises the receiver's term: the candidate claims an empty log, so it cannot win.
+        // This request only raises the receiver's term: the candidate claims an empty log, so it
+        // cannot win.
         5 => {
             let request = Message::VoteRequest {
                 last: EntryId::ZERO,
@@ -81,9 +89,12 @@ fn forge(rng: &mut Rng, from: NodeId, status: &Status, is_whole: bool) -> PeerMe
         }
         6 => raft(from, status, status.term.0, Message::AppendResponse { matched: Index(1 << 61) }),
         7 => raft(from, status, status.term.0, heartbeat_response(FORGED_ROUND)),
-        8 | 9 => PeerMessage::Forward { proposals: vec![(ticket, internal_command(rng), rng.chance(500))] },
-        // Falsely claim that the receiver acknowledged an entry that it lacks. If it believed that, it would assume data loss and stop voting.
-        // A receiver that is rolled back cannot check the claim, and Raft has no defence against a lie about who leads.
+        8 | 9 => PeerMessage::Forward {
+            proposals: vec![(ticket, internal_command(rng), rng.chance(500))],
+        },
+        // Falsely claim that the receiver acknowledged an entry that it lacks. If it believed that,
+        // it would assume data loss and stop voting. A receiver that is rolled back cannot check
+        // the claim, and Raft has no defence against a lie about who leads.
         16 if is_whole => {
             let (held, seal) = (EntryId::new(status.term.0 + 1, last.index.0 + 1), rng.next_u64());
             let (commit, round) = (Index(0), 1);
@@ -99,18 +110,29 @@ fn forge(rng: &mut Rng, from: NodeId, status: &Status, is_whole: bool) -> PeerMe
         }
         10 => {
             let near = status.commit.0 / CHECKSUM_INTERVAL + rng.below(4);
-            let mark = StateChecksum { index: Index(near * CHECKSUM_INTERVAL), hash: rng.next_u64() };
+            let mark =
+                StateChecksum { index: Index(near * CHECKSUM_INTERVAL), hash: rng.next_u64() };
             PeerMessage::StateChecksums { checksums: vec![mark] }
         }
         11 => {
-            let response = ProposalResponse { outcome: Ok(Bytes::from_static(b"made up")), trace: None };
-            PeerMessage::ForwardResponses { responses: vec![(ticket, ForwardResponse::Proposal(response))] }
+            let response =
+                ProposalResponse { outcome: Ok(Bytes::from_static(b"made up")), trace: None };
+            PeerMessage::ForwardResponses {
+                responses: vec![(ticket, ForwardResponse::Proposal(response))],
+            }
         }
-        12 => PeerMessage::SnapshotChunkRequest { last: EntryId::new(last.term.0, number), chunk: number },
+        12 => PeerMessage::SnapshotChunkRequest {
+            last: EntryId::new(last.term.0, number),
+            chunk: number,
+        },
         13 => PeerMessage::SnapshotFetching { last: EntryId::new(last.term.0, number) },
         14 => {
             let name = SnapshotId { last, bytes: number, checksum: 0 };
-            PeerMessage::SnapshotChunk { name, chunk: number, bytes: Bytes::from_static(b"made up") }
+            PeerMessage::SnapshotChunk {
+                name,
+                chunk: number,
+                bytes: Bytes::from_static(b"made up"),
+            }
         }
         _ => {
             let node = NodeId::new(1_000_000);
@@ -128,7 +150,8 @@ fn raft(from: NodeId, status: &Status, term: u64, message: Message) -> PeerMessa
     PeerMessage::Raft(Envelope { from, to: status.node, term: Term(term), message })
 }
 
-/// An append that no correct leader sends: `prev` matches the receiver's log, but the indices, terms or timestamps are out of order.
+/// An append that no correct leader sends: `prev` matches the receiver's log, but the indices,
+/// terms or timestamps are out of order.
 fn forged_append(rng: &mut Rng, last: EntryId) -> Message {
     let at = |term: u64, index: u64, timestamp_ms| Entry {
         id: EntryId::new(term, index),
@@ -145,7 +168,8 @@ fn forged_append(rng: &mut Rng, last: EntryId) -> Message {
     Message::AppendRequest { prev: last, entries, commit: Index(next) }
 }
 
-/// A random Raft message. The caller sends it with a term above the highest term that a node accepts (`Raft::max_term`), so the receiver refuses it.
+/// A random Raft message. The caller sends it with a term above the highest term that a node
+/// accepts (`Raft::max_term`), so the receiver refuses it.
 fn any(rng: &mut Rng, last: EntryId) -> Message {
     match rng.below(8) {
         0 => Message::Heartbeat {
@@ -156,7 +180,11 @@ fn any(rng: &mut Rng, last: EntryId) -> Message {
             mac: 0,
             rollback: None,
         },
-        1 => Message::VoteRequest { last, reason: CampaignReason::ElectionTimeout, two_voters: false },
+        1 => Message::VoteRequest {
+            last,
+            reason: CampaignReason::ElectionTimeout,
+            two_voters: false,
+        },
         2 => Message::PreVoteRequest { last, two_voters: false },
         3 => Message::PreVoteResponse { granted: false },
         4 => Message::VoteResponse { granted: true, wall_ms: 0 },
@@ -178,7 +206,8 @@ fn heartbeat_response(round: u64) -> Message {
     }
 }
 
-/// Builds a command that clients must not propose: an internal command of the engine, or bytes that cannot be decoded.
+/// Builds a command that clients must not propose: an internal command of the engine, or bytes that
+/// cannot be decoded.
 fn internal_command(rng: &mut Rng) -> Bytes {
     let request_id = Some(RequestId::Key(Bytes::from_static(b"forgery")));
     let (kind, body) = match rng.below(3) {

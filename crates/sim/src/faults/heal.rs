@@ -1,4 +1,5 @@
-//! Ends the faults of a run. Either all nodes are healed, or only a quorum, and each remaining node keeps a permanent fault.
+//! Ends the faults of a run. Either all nodes are healed, or only a quorum, and each remaining node
+//! keeps a permanent fault.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +54,8 @@ impl PermanentFault {
     }
 }
 
-/// Ends the fault phase. Returns the nodes that are healthy from now on, which are at least a quorum.
+/// Ends the fault phase. Returns the nodes that are healthy from now on, which are at least a
+/// quorum.
 ///
 /// # Errors
 /// When a healed node cannot start from its disk.
@@ -70,9 +72,9 @@ pub(crate) fn heal(
     let mut healed: Vec<NodeId> =
         members.iter().filter(|(_, member)| comes_back(member)).map(|(node, _)| *node).collect();
     assert!(healed.len() >= quorum, "damage leaves a quorum of healthy disks");
-    // Heal all nodes after a membership change, because the quorum might need any of them. Also heal all nodes during a repair,
-    // because any of them may hold the only copy of a lost entry.
-    // A bootstrap needs all initial members, and a wiped node needs a quorum without it.
+    // Heal all nodes after a membership change, because the quorum might need any of them. Also
+    // heal all nodes during a repair, because any of them may hold the only copy of a lost entry. A
+    // bootstrap needs all initial members, and a wiped node needs a quorum without it.
     let repairing = members.values().any(|member| {
         matches!(member.disk_state(), DiskState::Repairing | DiskState::Wiped) || !member.has_run()
     });

@@ -1,9 +1,11 @@
-//! A lease attack tests the end of a lease (thesis 6.4.1). A leader with a lease is isolated. The other nodes elect a new
-//! leader as early as possible and commit a write, while the old leader gets read requests. If its lease outlasts the voters' promises
-//! by a millisecond, it serves a stale read.
+//! A lease attack tests the end of a lease (thesis 6.4.1). A leader with a lease is isolated. The
+//! other nodes elect a new leader as early as possible and commit a write, while the old leader
+//! gets read requests. If its lease outlasts the voters' promises by a millisecond, it serves a
+//! stale read.
 //!
-//! Each attack adds some conditions that could make a lease too long or a promise too short. They include maximum clock drift,
-//! wall clock jumps, late responses, a paused leader, a restarted voter, and a leadership transfer.
+//! Each attack adds some conditions that could make a lease too long or a promise too short. They
+//! include maximum clock drift, wall clock jumps, late responses, a paused leader, a restarted
+//! voter, and a leadership transfer.
 
 use std::collections::BTreeMap;
 
@@ -20,22 +22,28 @@ use crate::world::event::Event;
 /// A condition that could make an isolated leader's lease outlast the promises of its voters.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 enum Condition {
-    /// Tests that the lease does not count a node that has leases disabled. The leader is first cut off from all nodes except a minimal quorum, so
-    /// the lease needs a promise from every node of that quorum.
+    /// Tests that the lease does not count a node that has leases disabled. The leader is first cut
+    /// off from all nodes except a minimal quorum, so the lease needs a promise from every node of
+    /// that quorum.
     BareQuorum,
-    /// The monotonic clocks drift apart at the maximum allowed rate: the leader's clock runs slow, and the other nodes' clocks run fast.
+    /// The monotonic clocks drift apart at the maximum allowed rate: the leader's clock runs slow,
+    /// and the other nodes' clocks run fast.
     ClocksApart,
-    /// The leader's ticks slow down when it is isolated, so it stays leader for a long time without a quorum.
+    /// The leader's ticks slow down when it is isolated, so it stays leader for a long time without
+    /// a quorum.
     SlowTicks,
     /// Responses reach the leader late, some even after it is isolated.
     LateResponses,
     /// The leader's wall clock jumps back, or the wall clocks of the other nodes jump forward.
     WallClocks,
-    /// When the leader is isolated, its process and its ticks also pause, for at least as long as a voter's lease promise lasts.
+    /// When the leader is isolated, its process and its ticks also pause, for at least as long as a
+    /// voter's lease promise lasts.
     Pause,
-    /// Just before the leader is isolated, a voter that supports its lease crashes and restarts at once.
+    /// Just before the leader is isolated, a voter that supports its lease crashes and restarts at
+    /// once.
     Restart,
-    /// The leader starts a leadership transfer that times out. Its `TimeoutNow` is delayed, and reaches the successor when the leader is isolated.
+    /// The leader starts a leadership transfer that times out. Its `TimeoutNow` is delayed, and
+    /// reaches the successor when the leader is isolated.
     LateTimeoutNow,
     /// The leader starts a leadership transfer, and receives no messages from then on.
     Transfer,
@@ -43,8 +51,9 @@ enum Condition {
     Companion,
 }
 
-/// The complications, such as clock drift, that the fault `LeaseAttack` may add when it isolates a leader. Each row holds the complication, its
-/// probability in thousandths, and the name of its coverage counter.
+/// The complications, such as clock drift, that the fault `LeaseAttack` may add when it isolates a
+/// leader. Each row holds the complication, its probability in thousandths, and the name of its
+/// coverage counter.
 const CONDITIONS: [(Condition, u64, &str); 10] = [
     (Condition::BareQuorum, 500, "lease attack: only a bare quorum promised"),
     (Condition::ClocksApart, 500, "lease attack: maximum drift"),
@@ -58,7 +67,8 @@ const CONDITIONS: [(Condition, u64, &str); 10] = [
     (Condition::Companion, 200, "lease attack: a node stays with the leader"),
 ];
 
-/// The names of the coverage counters of the fault `LeaseAttack`. Each counter must be hit at least once over many runs.
+/// The names of the coverage counters of the fault `LeaseAttack`. Each counter must be hit at least
+/// once over many runs.
 pub(crate) fn expected() -> impl Iterator<Item = &'static str> {
     CONDITIONS.iter().map(|(_, _, name)| *name).chain([ELECTED, WRITTEN])
 }
@@ -74,10 +84,12 @@ pub(super) struct LeaseAttack {
     companion: Option<NodeId>,
     /// The voters that form a minimal quorum together with the leader.
     bare: Vec<NodeId>,
-    /// The node to which the leader transfers its leadership, if the fault includes a transfer (`LateTimeoutNow` or `Transfer`).
+    /// The node to which the leader transfers its leadership, if the fault includes a transfer
+    /// (`LateTimeoutNow` or `Transfer`).
     successor: NodeId,
     conditions: Vec<Condition>,
-    /// The duration of a voter's lease promise (not to vote for another node), in microseconds on the voter's clock.
+    /// The duration of a voter's lease promise (not to vote for another node), in microseconds on
+    /// the voter's clock.
     promise_us: u64,
     /// The time at which this fault isolates the leader, in microseconds.
     cut_us: u64,
@@ -93,7 +105,8 @@ pub(super) struct LeaseAttack {
 }
 
 impl LeaseAttack {
-    /// Chooses a leader with a lease and schedules its isolation. `None` if there is no such leader, or too few other voters run.
+    /// Chooses a leader with a lease and schedules its isolation. `None` if there is no such
+    /// leader, or too few other voters run.
     pub(super) fn begin(
         env: &mut Env,
         members: &mut BTreeMap<NodeId, SimNode>,
@@ -101,8 +114,8 @@ impl LeaseAttack {
     ) -> Option<LeaseAttack> {
         let (leader, mut voters) =
             members.values().find_map(|member| Some((member.node(), member.lease()?)))?;
-        // This fault isolates the leader and lets the other voters elect a new one, which needs at least three voters. Also skip a leader that is no
-        // longer a voter.
+        // This fault isolates the leader and lets the other voters elect a new one, which needs at
+        // least three voters. Also skip a leader that is no longer a voter.
         if voters.len() < 3 || !voters.contains(&leader) {
             return None;
         }
@@ -124,7 +137,10 @@ impl LeaseAttack {
             is_cut: false,
             campaign_us: 0,
             probes_left: MAX_PROBES,
-            clocks: members.iter().map(|(node, member)| (*node, member.clock_per_mille())).collect(),
+            clocks: members
+                .iter()
+                .map(|(node, member)| (*node, member.clock_per_mille()))
+                .collect(),
             was_elected: false,
             was_written: false,
         };
@@ -134,8 +150,8 @@ impl LeaseAttack {
         Some(lease_attack)
     }
 
-    /// Randomly chooses the complications (`conditions`) of this fault, such as clock drift or late responses. Also chooses the nodes involved, such as
-    /// the target of a leadership transfer.
+    /// Randomly chooses the complications (`conditions`) of this fault, such as clock drift or late
+    /// responses. Also chooses the nodes involved, such as the target of a leadership transfer.
     fn choose_roles(&mut self, env: &mut Env, mut voters: Vec<NodeId>, quorum: usize) {
         let leaves_quorum = voters.len() > quorum;
         for (condition, per_mille, name) in CONDITIONS {
@@ -155,14 +171,16 @@ impl LeaseAttack {
             self.companion = self.bare.last().copied();
         }
         let with_leader = [Some(self.leader), self.companion];
-        self.rest = env.nodes.iter().copied().filter(|node| !with_leader.contains(&Some(*node))).collect();
+        self.rest =
+            env.nodes.iter().copied().filter(|node| !with_leader.contains(&Some(*node))).collect();
     }
 
     fn has(&self, condition: Condition) -> bool {
         self.conditions.contains(&condition)
     }
 
-    /// Sets up the conditions that precede the leader's isolation, and chooses the time of the isolation.
+    /// Sets up the conditions that precede the leader's isolation, and chooses the time of the
+    /// isolation.
     fn prepare(&mut self, env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>) {
         let (now_us, promise_us, leader) = (env.now_us, self.promise_us, self.leader);
         let mut lasts_us = self.rng.below(promise_us / 2);
@@ -173,7 +191,8 @@ impl LeaseAttack {
             }
         }
         if self.has(Condition::LateResponses) {
-            // Keep the delay below one election timeout. After that long without responses, the leader would step down.
+            // Keep the delay below one election timeout. After that long without responses, the
+            // leader would step down.
             let extra_us = self.rng.between(promise_us / 8, promise_us * 3 / 4);
             self.rest.iter().for_each(|node| env.network.slow(*node, leader, extra_us));
             lasts_us += extra_us;
@@ -188,8 +207,9 @@ impl LeaseAttack {
             lasts_us += promise_us * 5 / 4;
         }
         if self.has(Condition::LateTimeoutNow) {
-            // Start a leadership transfer that will fail. The leader gives up its lease, aborts the transfer after one election timeout, and regains
-            // the lease with the next heartbeat round. Schedule the leader's isolation for approximately that moment.
+            // Start a leadership transfer that will fail. The leader gives up its lease, aborts the
+            // transfer after one election timeout, and regains the lease with the next heartbeat
+            // round. Schedule the leader's isolation for approximately that moment.
             let heartbeat_us = env.profile.limits.heartbeat_ticks * TICK_US;
             let given_up_us = promise_us * 1000 / FAST_PER_MILLE + 2 * TICK_US;
             lasts_us = given_up_us + heartbeat_us / 2 + self.rng.below(heartbeat_us);
@@ -203,7 +223,8 @@ impl LeaseAttack {
         self.cut_us = now_us + 1 + lasts_us;
     }
 
-    /// Isolates the leader on the first call, and probes it with a read on each call. Returns false when the fault is over.
+    /// Isolates the leader on the first call, and probes it with a read on each call. Returns false
+    /// when the fault is over.
     pub(super) fn step(
         &mut self,
         env: &mut Env,
@@ -217,8 +238,10 @@ impl LeaseAttack {
                 return false;
             }
             if self.has(Condition::Restart) {
-                // Restart one voter, to test that it does not vote while the leader's lease is still valid. Let the voter reconnect before the leader
-                // is isolated. Otherwise the voter would wait for the leader's handshake before it votes, and that wait would hide an early vote.
+                // Restart one voter, to test that it does not vote while the leader's lease is
+                // still valid. Let the voter reconnect before the leader is isolated. Otherwise the
+                // voter would wait for the leader's handshake before it votes, and that wait would
+                // hide an early vote.
                 self.conditions.retain(|condition| *condition != Condition::Restart);
                 members.get_mut(&self.bare[0]).expect("the node exists").crash(env, false);
                 env.after(1, Event::Restart(self.bare[0]));
@@ -270,7 +293,8 @@ impl LeaseAttack {
             self.transfer_leadership(env, members);
         }
         if self.has(Condition::LateTimeoutNow) || heard {
-            // Delay the elections: a node that is already a candidate would ignore the leader's `TimeoutNow`.
+            // Delay the elections: a node that is already a candidate would ignore the leader's
+            // `TimeoutNow`.
             self.campaign_us = now_us + self.promise_us / 2;
         }
         if self.has(Condition::SlowTicks) {
@@ -279,7 +303,8 @@ impl LeaseAttack {
         if self.has(Condition::WallClocks) {
             let (is_back, by_ms) = (self.rng.chance(500), self.rng.below(MAX_WALL_MS));
             let offset_ms = if is_back { WALL_START_MS - by_ms } else { WALL_START_MS + by_ms };
-            for (_, member) in members.iter_mut().filter(|(node, _)| (**node == leader) == is_back) {
+            for (_, member) in members.iter_mut().filter(|(node, _)| (**node == leader) == is_back)
+            {
                 member.set_wall(offset_ms);
             }
         }
@@ -291,8 +316,9 @@ impl LeaseAttack {
         }
     }
 
-    /// Makes a node that is cut off from the leader start an election, usually the node with the longest log. If there is a
-    /// candidate, the next attempt is postponed, so that the candidate has time to win.
+    /// Makes a node that is cut off from the leader start an election, usually the node with the
+    /// longest log. If there is a candidate, the next attempt is postponed, so that the candidate
+    /// has time to win.
     fn start_election(&mut self, env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>) {
         let longest = self.rest.iter().copied().max_by_key(|node| members[node].last_index());
         let any = self.rng.pick(&self.rest).copied();
@@ -342,7 +368,8 @@ impl LeaseAttack {
 const ELECTED: &str = "lease attack: new leader while the old one still leads";
 const WRITTEN: &str = "lease attack: old leader probed after a new write";
 
-/// The rate of test reads on the isolated leader: the number of reads within the duration of one lease promise.
+/// The rate of test reads on the isolated leader: the number of reads within the duration of one
+/// lease promise.
 const PROBES_PER_PROMISE: u64 = 40;
 /// The maximum number of reads with which an isolated leader is probed.
 const MAX_PROBES: u64 = 120;

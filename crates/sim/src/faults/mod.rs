@@ -1,5 +1,6 @@
-//! Injects the faults of a run. They are drawn from the seed, with the weights in the run's profile. Each fault has a number and its
-//! own random generator, so skipping one fault does not change the others.
+//! Injects the faults of a run. They are drawn from the seed, with the weights in the run's
+//! profile. Each fault has a number and its own random generator, so skipping one fault does not
+//! change the others.
 
 pub mod class;
 mod corruption;
@@ -45,14 +46,15 @@ pub struct FaultInjector {
     number: u64,
     /// The numbers of the faults to inject. `None`: all faults.
     only: Option<BTreeSet<u64>>,
-    /// The state of the fault `LeaseAttack`, while it is in progress. In several steps, this fault isolates a leader that holds a lease.
+    /// The state of the fault `LeaseAttack`, while it is in progress. In several steps, this fault
+    /// isolates a leader that holds a lease.
     lease_attack: Option<LeaseAttack>,
     probes: Probes,
 }
 
 impl FaultInjector {
-    /// Creates a generator of random faults from `seed`. The faults are numbered in order, from 1. If `only` is set, only the faults with those
-    /// numbers are injected.
+    /// Creates a generator of random faults from `seed`. The faults are numbered in order, from 1.
+    /// If `only` is set, only the faults with those numbers are injected.
     pub fn new(seed: u64, only: Option<BTreeSet<u64>>) -> FaultInjector {
         let times = Rng::stream(seed, "faults");
         FaultInjector {
@@ -71,9 +73,11 @@ impl FaultInjector {
         self.number
     }
 
-    /// The sequence numbers of the faults that were injected so far. The first fault of a run has number 1.
+    /// The sequence numbers of the faults that were injected so far. The first fault of a run has
+    /// number 1.
     pub fn injected(&self) -> Vec<u64> {
-        let is_injected = |number: &u64| self.only.as_ref().is_none_or(|only| only.contains(number));
+        let is_injected =
+            |number: &u64| self.only.as_ref().is_none_or(|only| only.contains(number));
         (1..=self.number).filter(is_injected).collect()
     }
 
@@ -98,12 +102,14 @@ impl FaultInjector {
         let anyone = self.pick(env);
         let target = leader.unwrap_or(anyone);
         let number = self.number;
-        env.log_world("world", || format!("fault {number}: {} ({anyone}, leader {leader:?})", class.name()));
+        env.log_world("world", || {
+            format!("fault {number}: {} ({anyone}, leader {leader:?})", class.name())
+        });
         if self.apply(env, members, class, anyone, target) {
             env.count(class.name());
         }
-        // Cut links stay cut until they are healed. Schedule a `Heal` event with a probability of 50%. Skip this for the fault `Class::LeaseAttack`, which
-        // heals its own links.
+        // Cut links stay cut until they are healed. Schedule a `Heal` event with a probability of
+        // 50%. Skip this for the fault `Class::LeaseAttack`, which heals its own links.
         if class != Class::LeaseAttack && self.rng.chance(500) {
             let lasts_us = 1 + self.rng.exponential(env.profile.faults.pause_us);
             env.after(lasts_us, Event::Heal);
@@ -111,9 +117,13 @@ impl FaultInjector {
         true
     }
 
-    /// Starts the fault `LeaseAttack`, which isolates a leader while that leader holds a lease. Returns false if such a fault is already in progress or is
-    /// not possible now.
-    fn start_lease_attack(&mut self, env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>) -> bool {
+    /// Starts the fault `LeaseAttack`, which isolates a leader while that leader holds a lease.
+    /// Returns false if such a fault is already in progress or is not possible now.
+    fn start_lease_attack(
+        &mut self,
+        env: &mut Env,
+        members: &mut BTreeMap<NodeId, SimNode>,
+    ) -> bool {
         let is_free = self.lease_attack.is_none();
         if is_free {
             self.lease_attack = LeaseAttack::begin(env, members, self.rng.clone());
@@ -122,7 +132,11 @@ impl FaultInjector {
     }
 
     /// Runs the next step of the current lease attack.
-    pub(crate) fn on_lease_attack(&mut self, env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>) {
+    pub(crate) fn on_lease_attack(
+        &mut self,
+        env: &mut Env,
+        members: &mut BTreeMap<NodeId, SimNode>,
+    ) {
         if let Some(lease_attack) = &mut self.lease_attack
             && !lease_attack.step(env, members, &mut self.probes)
         {
@@ -134,7 +148,11 @@ impl FaultInjector {
     ///
     /// # Errors
     /// When a read returns a state that was already outdated before the read began.
-    pub(crate) fn on_response(&mut self, env: &mut Env, response: Response) -> Result<(), Violation> {
+    pub(crate) fn on_response(
+        &mut self,
+        env: &mut Env,
+        response: Response,
+    ) -> Result<(), Violation> {
         self.probes.on_response(env, response)
     }
 
@@ -183,7 +201,8 @@ impl FaultInjector {
             | Class::LargeLost
             | Class::LargeLostOfLeader => self.apply_to_links(env, class, anyone, target),
             Class::Pause | Class::Suspend | Class::DiskStall | Class::SlowDisk => {
-                // Prefer to delay the leader: when it resumes, old responses in its inbox can make it believe that it still leads.
+                // Prefer to delay the leader: when it resumes, old responses in its inbox can make
+                // it believe that it still leads.
                 let node = if self.rng.chance(500) { target } else { anyone };
                 self.delay(env, members, class, node)
             }
@@ -201,14 +220,19 @@ impl FaultInjector {
             | Class::Misdirect
             | Class::MisdirectedRead
             | Class::LostWrite => self.apply_to_disk(env, members, class, anyone),
-            Class::Wipe => {
-                wipes::wipe(env, members, if self.rng.chance(300) { target } else { anyone }, SECOND_US)
-            }
+            Class::Wipe => wipes::wipe(
+                env,
+                members,
+                if self.rng.chance(300) { target } else { anyone },
+                SECOND_US,
+            ),
             Class::DivergentLog => self.grow_divergent_log(env, members, target),
             Class::Corruption => self.corrupt(env, members),
             Class::LeaseAttack => self.start_lease_attack(env, members),
             Class::Forgery => forgery::send_burst(env, members, anyone, &mut self.rng),
-            Class::DiskRollback | Class::SecondProcess => self.copy_disk(env, members, class, anyone),
+            Class::DiskRollback | Class::SecondProcess => {
+                self.copy_disk(env, members, class, anyone)
+            }
             Class::Members => self.change_members(env, members, anyone, target),
             Class::Transfer => self.transfer(env, members, anyone, target),
         }
@@ -226,16 +250,16 @@ impl FaultInjector {
         let asked = if self.rng.chance(500) { target } else { anyone };
         let Some(member) = members.get_mut(&asked) else { return false };
         let injected = member.on_cluster(env, AdminRequest::Transfer { to });
-        // Test that a transfer ends the lease. With its incoming links cut, the old leader cannot learn of its successor,
-        // so it would serve stale reads if it kept the lease.
+        // Test that a transfer ends the lease. With its incoming links cut, the old leader cannot
+        // learn of its successor, so it would serve stale reads if it kept the lease.
         if env.profile.limits.leases.drift_percent > 0 && self.rng.chance(500) {
             isolate(env, asked, false, true);
         }
         injected
     }
 
-    /// Copies the disk of a node. Later the copy replaces the disk, or a second process starts on it. This fault needs at least three
-    /// nodes, all with intact disks.
+    /// Copies the disk of a node. Later the copy replaces the disk, or a second process starts on
+    /// it. This fault needs at least three nodes, all with intact disks.
     fn copy_disk(
         &mut self,
         env: &mut Env,
@@ -253,22 +277,30 @@ impl FaultInjector {
         {
             return false;
         }
-        // Prefer a node with an outdated term: the copy of its disk may then hold uncommitted entries that conflict with later commits.
+        // Prefer a node with an outdated term: the copy of its disk may then hold uncommitted
+        // entries that conflict with later commits.
         let term_of = |member: &SimNode| member.status().map(|status| status.term);
         let newest = members.values().filter_map(term_of).max();
-        let replaced = members.iter().find(|(_, member)| member.is_running() && term_of(member) < newest);
-        let node = if self.rng.chance(500) { replaced.map_or(node, |(node, _)| *node) } else { node };
+        let replaced =
+            members.iter().find(|(_, member)| member.is_running() && term_of(member) < newest);
+        let node =
+            if self.rng.chance(500) { replaced.map_or(node, |(node, _)| *node) } else { node };
         let member = members.get_mut(&node).expect("the node exists");
         member.copy_disk(Rng::new(self.rng.next_u64()));
         let after_us = self.rng.between(SECOND_US / 20, 4 * SECOND_US);
         if self.rng.chance(500) {
-            // Restart the node after its disk was copied. Its peers then see a higher start number, by which they can detect the copy as outdated.
+            // Restart the node after its disk was copied. Its peers then see a higher start number,
+            // by which they can detect the copy as outdated.
             env.after(after_us / 2, Event::CrashAndRestart(node));
         }
         let is_second = class == Class::SecondProcess;
-        env.after(after_us, if is_second { Event::StartDuplicate(node) } else { Event::RollBackDisk(node) });
+        env.after(
+            after_us,
+            if is_second { Event::StartDuplicate(node) } else { Event::RollBackDisk(node) },
+        );
         if !is_second && self.rng.chance(300) {
-            // After a start, a node waits a limited time for its peers before it votes. Isolate the restored node until that time is over.
+            // After a start, a node waits a limited time for its peers before it votes. Isolate the
+            // restored node until that time is over.
             let timeout_us = env.profile.limits.election_timeout_ticks * TICK_US;
             env.after(after_us, Event::Isolate(node));
             let back_us = after_us + self.rng.between(timeout_us, 4 * timeout_us) + SECOND_US / 5;
@@ -277,7 +309,8 @@ impl FaultInjector {
         true
     }
 
-    /// An operator asks a node for a membership change. An added node starts at about the same time, with an empty log.
+    /// An operator asks a node for a membership change. An added node starts at about the same
+    /// time, with an empty log.
     fn change_members(
         &mut self,
         env: &mut Env,
@@ -297,7 +330,8 @@ impl FaultInjector {
             0..5 if env.nodes.len() < MAX_NODES => {
                 let node = self.new_node(env, members);
                 let voter = self.rng.chance(700);
-                let replaces = if voter && self.rng.chance(300) { Some(self.pick(env)) } else { None };
+                let replaces =
+                    if voter && self.rng.chance(300) { Some(self.pick(env)) } else { None };
                 Change::Add { node: Some(node), address: node.to_string(), voter, replaces }
             }
             0..6 => Change::Promote { node: self.pick(env) },
@@ -308,7 +342,8 @@ impl FaultInjector {
         asked.on_cluster(env, AdminRequest::Change(change))
     }
 
-    /// Creates a node with an empty disk and the next id, and schedules its start. The node is not a member yet.
+    /// Creates a node with an empty disk and the next id, and schedules its start. The node is not
+    /// a member yet.
     fn new_node(&mut self, env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>) -> NodeId {
         let last = env.nodes.last().expect("there are nodes");
         let node = NodeId::new(last.get() + 1);
@@ -317,7 +352,10 @@ impl FaultInjector {
         let disk = SimDisk::new(Rng::new(self.rng.next_u64()));
         let leases = env.profile.limits.leases;
         let monotonic = (leases.drift_percent > 0).then(|| leases.draw_clock(&mut self.rng));
-        members.insert(node, SimNode::new(node, disk, clock_per_mille).with_monotonic_clock(monotonic));
+        members.insert(
+            node,
+            SimNode::new(node, disk, clock_per_mille).with_monotonic_clock(monotonic),
+        );
         env.nodes.push(node);
         env.after(self.rng.below(SECOND_US), Event::Restart(node));
         node
@@ -346,7 +384,9 @@ impl FaultInjector {
         node: NodeId,
         power: bool,
     ) -> bool {
-        let Some(member) = members.get_mut(&node).filter(|member| member.is_running()) else { return false };
+        let Some(member) = members.get_mut(&node).filter(|member| member.is_running()) else {
+            return false;
+        };
         member.crash(env, power);
         let short = self.rng.chance(500);
         let down_us = if short { self.rng.below(20_000) } else { self.rng.below(2 * SECOND_US) };
@@ -356,28 +396,46 @@ impl FaultInjector {
 
     /// Stops a node for five to twelve times the longest election timeout.
     ///
-    /// If `profile.calm` is set, the run imitates a rolling restart. Only one follower is down at a time. Soon after that follower restarts, an
-    /// operator often transfers the leadership.
-    fn start_outage(&mut self, env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>, node: NodeId) -> bool {
+    /// If `profile.calm` is set, the run imitates a rolling restart. Only one follower is down at a
+    /// time. Soon after that follower restarts, an operator often transfers the leadership.
+    fn start_outage(
+        &mut self,
+        env: &mut Env,
+        members: &mut BTreeMap<NodeId, SimNode>,
+        node: NodeId,
+    ) -> bool {
         let calm = env.profile.calm;
-        let all_run = members.values().all(SimNode::is_running) && members.values().any(SimNode::leads);
+        let all_run =
+            members.values().all(SimNode::is_running) && members.values().any(SimNode::leads);
         let timeout_us = env.profile.limits.election_timeout_ticks * TICK_US;
-        // A run with `profile.calm` checks that commits never pause. So it must not stop a node during a leadership transfer: if that node is the
-        // next leader, commits pause for an election timeout.
-        let is_transferring = env.checks.calm.is_transferring(env.now_us, env.checks.leaders(), timeout_us);
-        // A run with `profile.calm` stops a node only if no node lags behind. The leader may need all remaining nodes to commit without a pause.
+        // A run with `profile.calm` checks that commits never pause. So it must not stop a node
+        // during a leadership transfer: if that node is the next leader, commits pause for an
+        // election timeout.
+        let is_transferring =
+            env.checks.calm.is_transferring(env.now_us, env.checks.leaders(), timeout_us);
+        // A run with `profile.calm` stops a node only if no node lags behind. The leader may need
+        // all remaining nodes to commit without a pause.
         let committed = env.checks.committed().0;
         let lags = env.network.is_limited()
             || members.keys().any(|node| env.checks.applied(*node).0 + MAX_CALM_LAG < committed);
-        if calm && (!all_run || is_transferring || lags || members[&node].leads() || env.now_us < WARMUP_US) {
+        if calm
+            && (!all_run
+                || is_transferring
+                || lags
+                || members[&node].leads()
+                || env.now_us < WARMUP_US)
+        {
             return false;
         }
-        let Some(member) = members.get_mut(&node).filter(|member| member.is_running()) else { return false };
+        let Some(member) = members.get_mut(&node).filter(|member| member.is_running()) else {
+            return false;
+        };
         member.crash(env, false);
         let away_us = self.rng.between(10, 24) * timeout_us;
         env.after(away_us, Event::Restart(node));
         if calm && self.rng.chance(300) {
-            // Drop large messages to the node, so that for a while after its restart it receives heartbeats but no commands.
+            // Drop large messages to the node, so that for a while after its restart it receives
+            // heartbeats but no commands.
             env.network.limit_len_to(node, LARGE_BYTES);
             env.after(away_us + self.rng.between(8, 12) * timeout_us, Event::Heal);
         }
@@ -392,7 +450,13 @@ impl FaultInjector {
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "only classes of this kind come here")]
-    fn apply_to_links(&mut self, env: &mut Env, class: Class, anyone: NodeId, target: NodeId) -> bool {
+    fn apply_to_links(
+        &mut self,
+        env: &mut Env,
+        class: Class,
+        anyone: NodeId,
+        target: NodeId,
+    ) -> bool {
         let (other, now_us) = (self.pick(env), env.now_us);
         match class {
             Class::Partition | Class::Bridge => self.partition(env, class),
@@ -433,14 +497,15 @@ impl FaultInjector {
         env.nodes.len() > 1
     }
 
-    /// Delays all messages to the leader, so that it receives outdated responses. Then one of two things happens, chosen at random:
+    /// Delays all messages to the leader, so that it receives outdated responses. Then one of two
+    /// things happens, chosen at random:
     /// - The leader's outgoing links are cut, and a random node starts an election.
     /// - Random nodes start several elections. After that, the old leader starts an election too.
     fn delay_responses(&mut self, env: &mut Env, anyone: NodeId, leader: NodeId) {
         let timeout_us = env.profile.limits.election_timeout_ticks * TICK_US;
         let comes_back = self.rng.chance(500);
-        // `extra_us` delays all messages to the leader. A delay above one election timeout can make the leader step down. The `else` branch avoids
-        // this with a shorter delay.
+        // `extra_us` delays all messages to the leader. A delay above one election timeout can make
+        // the leader step down. The `else` branch avoids this with a shorter delay.
         let extra_us = if comes_back {
             self.rng.between(timeout_us / 2, 3 * timeout_us)
         } else {
@@ -461,16 +526,20 @@ impl FaultInjector {
         env.after(extra_us, Event::ForceCampaign { by: leader, muted: None });
     }
 
-    /// Gives the leader a long log that conflicts with the cluster's log: isolates the node, and sends it more writes than the other nodes get. The
-    /// node may later receive a snapshot whose last entry conflicts with an entry in this log (same index, different term).
+    /// Gives the leader a long log that conflicts with the cluster's log: isolates the node, and
+    /// sends it more writes than the other nodes get. The node may later receive a snapshot whose
+    /// last entry conflicts with an entry in this log (same index, different term).
     fn grow_divergent_log(
         &mut self,
         env: &mut Env,
         members: &mut BTreeMap<NodeId, SimNode>,
         leader: NodeId,
     ) -> bool {
-        let others: Vec<NodeId> = env.nodes.iter().copied().filter(|node| *node != leader).collect();
-        let Some(member) = members.get_mut(&leader).filter(|member| member.leads()) else { return false };
+        let others: Vec<NodeId> =
+            env.nodes.iter().copied().filter(|node| *node != leader).collect();
+        let Some(member) = members.get_mut(&leader).filter(|member| member.leads()) else {
+            return false;
+        };
         if others.len() < 2 || self.lease_attack.is_some() {
             return false;
         }
@@ -491,14 +560,16 @@ impl FaultInjector {
         true
     }
 
-    /// Splits the nodes into two random groups. With `Class::Bridge`, one node stays connected to both groups.
+    /// Splits the nodes into two random groups. With `Class::Bridge`, one node stays connected to
+    /// both groups.
     fn partition(&mut self, env: &mut Env, class: Class) {
         let mut nodes = env.nodes.clone();
         if class == Class::Bridge {
             let bridge = *self.rng.pick(&nodes).expect("a cluster has members");
             nodes.retain(|node| *node != bridge);
         }
-        let (side, rest): (Vec<NodeId>, Vec<NodeId>) = nodes.iter().partition(|_| self.rng.chance(500));
+        let (side, rest): (Vec<NodeId>, Vec<NodeId>) =
+            nodes.iter().partition(|_| self.rng.chance(500));
         env.network.partition(&side, &rest);
     }
 
@@ -511,7 +582,9 @@ impl FaultInjector {
         node: NodeId,
     ) -> bool {
         let until_us = env.now_us + 1 + self.rng.exponential(SECOND_US / 4);
-        let Some(member) = members.get_mut(&node).filter(|member| member.is_running()) else { return false };
+        let Some(member) = members.get_mut(&node).filter(|member| member.is_running()) else {
+            return false;
+        };
         match class {
             Class::Pause => member.pause(until_us),
             Class::Suspend => {
@@ -541,7 +614,8 @@ impl FaultInjector {
         let now_us = env.now_us;
         match class {
             Class::WallJump => {
-                let reach_ms = *self.rng.pick(&WALL_JUMPS_MS).expect("there are jumps of several sizes");
+                let reach_ms =
+                    *self.rng.pick(&WALL_JUMPS_MS).expect("there are jumps of several sizes");
                 member.set_wall(WALL_START_MS - reach_ms + self.rng.below(2 * reach_ms));
             }
             Class::ClockRate => {
@@ -571,10 +645,13 @@ impl FaultInjector {
     ) -> bool {
         let early = env.now_us < env.profile.faults.damage_from_us;
         // Do not damage a disk in these two cases:
-        // - After a membership change: `may_damage` can then no longer ensure that only a minority of the voters is damaged.
+        // - After a membership change: `may_damage` can then no longer ensure that only a minority
+        //   of the voters is damaged.
         // - While a node repairs its data: the repair needs the copies on the other nodes.
         let repairing = members.values().any(|member| member.disk_state() == DiskState::Repairing);
-        if class.damages() && (early || repairing || env.members_change || !may_damage(members, node)) {
+        if class.damages()
+            && (early || repairing || env.members_change || !may_damage(members, node))
+        {
             return false;
         }
         let Some(member) = members.get_mut(&node) else { return false };
@@ -635,10 +712,12 @@ pub fn keep_links(env: &mut Env, keep: impl Fn(NodeId, NodeId) -> bool) {
 const WALL_JUMPS_MS: [u64; 3] = [HOUR_MS, 26 * HOUR_MS, 365 * 24 * HOUR_MS];
 const HOUR_MS: u64 = 3_600_000;
 
-/// The size limit of a link that drops large messages. Heartbeats and votes pass, entries with commands do not.
+/// The size limit of a link that drops large messages. Heartbeats and votes pass, entries with
+/// commands do not.
 const LARGE_BYTES: usize = 100;
 
 /// The maximum number of nodes in a run, including removed nodes.
 const MAX_NODES: usize = 9;
-/// In a run with `profile.calm`, the simulator stops a follower only if every node is at most this many entries behind the commit index.
+/// In a run with `profile.calm`, the simulator stops a follower only if every node is at most this
+/// many entries behind the commit index.
 const MAX_CALM_LAG: u64 = 100;

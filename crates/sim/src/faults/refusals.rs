@@ -11,21 +11,25 @@ use crate::world::env::Env;
 use crate::world::event::Event;
 
 impl FaultInjector {
-    /// Tells random followers that `leader` refuses connections. In a calm run they are a minority and
-    /// all others follow the leader, so `check::calm` demands that the leader stays.
+    /// Tells random followers that `leader` refuses connections. In a calm run they are a minority
+    /// and all others follow the leader, so `check::calm` demands that the leader stays.
     pub(super) fn refuse_falsely(
         &mut self,
         env: &mut Env,
         members: &mut BTreeMap<NodeId, SimNode>,
         leader: NodeId,
     ) -> bool {
-        let mut followers: Vec<NodeId> = members.keys().copied().filter(|node| *node != leader).collect();
+        let mut followers: Vec<NodeId> =
+            members.keys().copied().filter(|node| *node != leader).collect();
         followers.retain(|_| self.rng.chance(700));
         if env.profile.calm {
-            let follows =
-                |member: &SimNode| member.status().is_some_and(|status| status.leader == Some(leader));
+            let follows = |member: &SimNode| {
+                member.status().is_some_and(|status| status.leader == Some(leader))
+            };
             let timeout_us = env.profile.limits.election_timeout_ticks * TICK_US;
-            if !members.values().all(follows) || !env.checks.calm.may_mislead(env.now_us, timeout_us) {
+            if !members.values().all(follows)
+                || !env.checks.calm.may_mislead(env.now_us, timeout_us)
+            {
                 return false;
             }
             followers.truncate(members.len() / 2);
@@ -35,7 +39,9 @@ impl FaultInjector {
         for node in &followers {
             let member = members.get_mut(node).expect("followers are members");
             member.on_connection_refused(env, leader);
-            if let Some((from, _)) = member.process_identity().filter(|_| is_sound && self.rng.chance(500)) {
+            if let Some((from, _)) =
+                member.process_identity().filter(|_| is_sound && self.rng.chance(500))
+            {
                 env.after(self.rng.below(MAX_RECONNECT_US), Event::Handshake { from, to: leader });
             }
         }

@@ -1,7 +1,9 @@
-//! Wipes disks at any moment: during the bootstrap, before a member has ever run, and while another member rejoins.
+//! Wipes disks at any moment: during the bootstrap, before a member has ever run, and while another
+//! member rejoins.
 //!
-//! In most runs a majority keeps its disks, and the cluster must recover. In reckless runs any disk may be wiped, also during membership changes.
-//! Then the cluster may stop permanently, but all safety rules still hold.
+//! In most runs a majority keeps its disks, and the cluster must recover. In reckless runs any disk
+//! may be wiped, also during membership changes. Then the cluster may stop permanently, but all
+//! safety rules still hold.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +21,8 @@ use crate::world::event::Event;
 #[derive(Debug)]
 pub(crate) struct Wipes {
     pub(crate) rng: Rng,
-    /// Whether nodes start late, probes straggle, and faults are injected between the steps of a bootstrap.
+    /// Whether nodes start late, probes straggle, and faults are injected between the steps of a
+    /// bootstrap.
     pub(crate) disturbs_bootstrap: bool,
     may_lose_quorum: bool,
     /// How many more faults may be injected during bootstraps.
@@ -33,8 +36,15 @@ impl Wipes {
         let mut rng = Rng::stream(seed, "wipes");
         let mut weights = CLASSES.iter().zip(&profile.faults.weights);
         let is_on = weights.any(|(class, weight)| *class == Class::Wipe && *weight > 0);
-        let (disturbs_bootstrap, may_lose_quorum) = (is_on && rng.chance(600), is_on && rng.chance(200));
-        Wipes { faults_left: rng.between(1, 12), rng, disturbs_bootstrap, may_lose_quorum, may_stall: false }
+        let (disturbs_bootstrap, may_lose_quorum) =
+            (is_on && rng.chance(600), is_on && rng.chance(200));
+        Wipes {
+            faults_left: rng.between(1, 12),
+            rng,
+            disturbs_bootstrap,
+            may_lose_quorum,
+            may_stall: false,
+        }
     }
 
     /// The delay of a node's first start, in microseconds.
@@ -43,7 +53,8 @@ impl Wipes {
     }
 }
 
-/// Wipes the disk of `node` and restarts it after up to `down_us`. Returns false if the run does not allow that now.
+/// Wipes the disk of `node` and restarts it after up to `down_us`. Returns false if the run does
+/// not allow that now.
 pub(super) fn wipe(
     env: &mut Env,
     members: &mut BTreeMap<NodeId, SimNode>,
@@ -59,10 +70,11 @@ pub(super) fn wipe(
     {
         return false;
     }
-    let others_are_sound =
-        members.values().all(|member| member.node() == node || member.disk_state() == DiskState::Healthy);
-    let is_survivable =
-        !env.members_change && (may_damage(members, node) || members.len() == 2 && others_are_sound);
+    let others_are_sound = members
+        .values()
+        .all(|member| member.node() == node || member.disk_state() == DiskState::Healthy);
+    let is_survivable = !env.members_change
+        && (may_damage(members, node) || members.len() == 2 && others_are_sound);
     if !is_survivable {
         if !env.wipes.may_lose_quorum || !members.values().all(is_whole) {
             return false;
@@ -88,8 +100,11 @@ pub(crate) fn disturb_bootstrap(env: &mut Env, members: &mut BTreeMap<NodeId, Si
     let Wipes { rng, faults_left, .. } = &mut env.wipes;
     *faults_left -= 1;
     // Prefer the coordinator, whose loss is the hardest case.
-    let node =
-        if rng.chance(400) { env.voters[0] } else { *rng.pick(&env.voters).expect("a cluster has members") };
+    let node = if rng.chance(400) {
+        env.voters[0]
+    } else {
+        *rng.pick(&env.voters).expect("a cluster has members")
+    };
     let down_us = *rng.pick(&[1_000, 50_000, SECOND_US]).expect("there are durations");
     if rng.chance(600) && wipe(env, members, node, down_us) {
         return env.count("bootstrap: disk wiped");

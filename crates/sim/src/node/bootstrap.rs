@@ -1,5 +1,6 @@
-//! A node with an empty disk runs the production bootstrap protocol. Probes, replies and the write of the outcome are separate events, and in some
-//! runs nodes start late, crash or lose their disks between any two of them.
+//! A node with an empty disk runs the production bootstrap protocol. Probes, replies and the write
+//! of the outcome are separate events, and in some runs nodes start late, crash or lose their disks
+//! between any two of them.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +40,8 @@ enum Action {
 }
 
 impl SimNode {
-    /// Begins the bootstrap if this is an initial member whose disk names no cluster. Returns whether it did. `fresh` is 128 random bits.
+    /// Begins the bootstrap if this is an initial member whose disk names no cluster. Returns
+    /// whether it did. `fresh` is 128 random bits.
     pub(super) fn begin_bootstrap(
         &mut self,
         env: &mut Env,
@@ -49,7 +51,8 @@ impl SimNode {
         if !env.voters.contains(&self.node) {
             return Ok(false);
         }
-        let record = NodeRecord::open_or_create(&DataDir::open(self.disk.clone())?, self.node, fresh)?;
+        let record =
+            NodeRecord::open_or_create(&DataDir::open(self.disk.clone())?, self.node, fresh)?;
         if record.cluster.is_some() {
             return Ok(false);
         }
@@ -70,7 +73,9 @@ impl SimNode {
     fn reply_to_probe(&mut self, probe: &Probe) -> Option<ProbeReply> {
         match (&mut self.bootstrapping, &self.running) {
             (Some(process), _) => Some(process.state.on_probe(probe)),
-            (None, Some(running)) => Some(Bootstrap::member(running.cluster().clone()).on_probe(probe)),
+            (None, Some(running)) => {
+                Some(Bootstrap::member(running.cluster().clone()).on_probe(probe))
+            }
             (None, None) => None,
         }
     }
@@ -88,8 +93,8 @@ impl SimNode {
             return Ok(());
         };
         env.log_node(self.node, || format!("decides on cluster {}", cluster.id));
-        let written =
-            DataDir::open(self.disk.clone()).and_then(|dir| process.record.bootstrap(&dir, cluster));
+        let written = DataDir::open(self.disk.clone())
+            .and_then(|dir| process.record.bootstrap(&dir, cluster));
         if written.is_err() {
             self.crash(env, false);
             env.after(STOPPED_PAUSE_US, Event::Restart(self.node));
@@ -115,17 +120,25 @@ pub(crate) fn step(
     Ok(())
 }
 
-fn act(env: &mut Env, member: &mut SimNode, pid: ProcessId, action: Action) -> Result<(), Violation> {
+fn act(
+    env: &mut Env,
+    member: &mut SimNode,
+    pid: ProcessId,
+    action: Action,
+) -> Result<(), Violation> {
     match action {
         Action::Poll => member.poll(env, pid)?,
         Action::Probe { to, probe } => {
-            let is_connected = env.network.carries(pid.node, to) && env.network.carries(to, pid.node);
+            let is_connected =
+                env.network.carries(pid.node, to) && env.network.carries(to, pid.node);
             if is_connected && let Some(reply) = member.reply_to_probe(&probe) {
                 schedule(env, pid, Action::Reply { from: to, probe, reply });
             }
         }
         Action::Reply { from, probe, reply } => {
-            if let Some(process) = member.bootstrapping.as_mut().filter(|process| process.pid == pid) {
+            if let Some(process) =
+                member.bootstrapping.as_mut().filter(|process| process.pid == pid)
+            {
                 process.state.on_reply(from, &probe, reply);
             }
         }

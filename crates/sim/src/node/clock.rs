@@ -1,5 +1,6 @@
-//! A node's clock, and the ticks that it gives to the running node. As in production, an idle node sleeps until its next deadline or
-//! input. Then it gets all elapsed ticks at once, before the input.
+//! A node's clock, and the ticks that it gives to the running node. As in production, an idle node
+//! sleeps until its next deadline or input. Then it gets all elapsed ticks at once, before the
+//! input.
 
 use crate::world::env::Env;
 use crate::world::event::{Event, ProcessId};
@@ -11,12 +12,14 @@ pub(crate) struct Clock {
     pub(crate) per_mille: u64,
     /// The reading of the clock at the true time `since_us`.
     reading_us: u64,
-    /// The true time at which the clock starts to run. Before that time the clock shows `reading_us`.
+    /// The true time at which the clock starts to run. Before that time the clock shows
+    /// `reading_us`.
     pub(crate) since_us: u64,
 }
 
 impl Clock {
-    /// Creates a clock that runs from the start of the simulation. `per_mille` is its rate; 1000 is an accurate clock.
+    /// Creates a clock that runs from the start of the simulation. `per_mille` is its rate; 1000 is
+    /// an accurate clock.
     pub(crate) fn new(per_mille: u64) -> Clock {
         assert!(per_mille > 0, "the clock rate must be positive");
         Clock { per_mille, reading_us: 0, since_us: 0 }
@@ -47,7 +50,8 @@ pub(crate) struct Timer {
     clock: Clock,
     /// The clock reading at which the node's next tick is due.
     next_tick_us: u64,
-    /// The number of upcoming ticks that the node may sleep through. The tick after them is the node's deadline.
+    /// The number of upcoming ticks that the node may sleep through. The tick after them is the
+    /// node's deadline.
     skips: u64,
     /// The time of the node's scheduled alarm, if there is an alarm.
     alarm_us: Option<u64>,
@@ -71,14 +75,16 @@ impl Timer {
         ticks
     }
 
-    /// Sets the node's deadline to `ticks` ticks after the last delivered tick, and schedules an alarm for it.
+    /// Sets the node's deadline to `ticks` ticks after the last delivered tick, and schedules an
+    /// alarm for it.
     pub(crate) fn set_deadline(&mut self, env: &mut Env, ticks: u64) {
         assert!(ticks > 0, "the deadline must be in the future");
         self.skips = ticks - 1;
         self.set_alarm(env);
     }
 
-    /// Handles an alarm. Returns true if it is the current alarm and the deadline is reached. If the deadline was postponed, sets a new alarm.
+    /// Handles an alarm. Returns true if it is the current alarm and the deadline is reached. If
+    /// the deadline was postponed, sets a new alarm.
     pub(crate) fn on_alarm(&mut self, env: &mut Env) -> bool {
         if self.alarm_us != Some(env.now_us) {
             return false;
@@ -91,14 +97,16 @@ impl Timer {
         false
     }
 
-    /// Call this when the node's simulated clock pauses or changes its rate. It stores a copy of the new clock. If the node's deadline now comes
-    /// earlier, it schedules an earlier wake-up event.
+    /// Call this when the node's simulated clock pauses or changes its rate. It stores a copy of
+    /// the new clock. If the node's deadline now comes earlier, it schedules an earlier wake-up
+    /// event.
     pub(crate) fn on_clock(&mut self, env: &mut Env, clock: Clock) {
         self.clock = clock;
         self.set_alarm(env);
     }
 
-    /// Schedules an alarm for the deadline, unless an earlier alarm is set. Most deadlines are postponed many times, so this saves events.
+    /// Schedules an alarm for the deadline, unless an earlier alarm is set. Most deadlines are
+    /// postponed many times, so this saves events.
     fn set_alarm(&mut self, env: &mut Env) {
         let at_us = self.deadline_us().max(env.now_us);
         if self.alarm_us.is_none_or(|alarm_us| at_us < alarm_us) {
@@ -129,7 +137,8 @@ mod tests {
         Env::new(1, Profile::draw(1), network, Trace::new(TraceMode::Off))
     }
 
-    /// Runs the simulation's scheduled events until `timer` reaches its deadline. Returns the number of elapsed ticks and the simulated time in microseconds.
+    /// Runs the simulation's scheduled events until `timer` reaches its deadline. Returns the
+    /// number of elapsed ticks and the simulated time in microseconds.
     fn next_due(env: &mut Env, timer: &mut Timer) -> (u64, u64) {
         loop {
             assert!(env.take_before(u64::MAX).is_some(), "there is always an alarm");
@@ -147,12 +156,14 @@ mod tests {
         let mut timer = Timer::start(pid, clock, 0);
         timer.set_deadline(&mut env, 20);
         assert_eq!(next_due(&mut env, &mut timer), (20, 200_000));
-        // Set a deadline of 5 ticks, and then postpone it. Only the new deadline may be reported as due.
+        // Set a deadline of 5 ticks, and then postpone it. Only the new deadline may be reported as
+        // due.
         timer.set_deadline(&mut env, 5);
         assert_eq!(timer.take_ticks(235_000), 3);
         timer.set_deadline(&mut env, 10);
         assert_eq!(next_due(&mut env, &mut timer), (10, 330_000));
-        // A clock that runs faster brings the deadline nearer, a clock that is frozen moves it away.
+        // A clock that runs faster brings the deadline nearer, a clock that is frozen moves it
+        // away.
         timer.set_deadline(&mut env, 10);
         clock.set(330_000, 330_000, 2000);
         timer.on_clock(&mut env, clock);

@@ -1,5 +1,5 @@
-//! The settings of a simulated node. Some are the production defaults. The others are fixed for the simulator, or chosen at random for each run (see
-//! `Profile`).
+//! The settings of a simulated node. Some are the production defaults. The others are fixed for the
+//! simulator, or chosen at random for each run (see `Profile`).
 
 use quorate_raft::config::Config;
 use quorate_replica::config::ReplicaConfig;
@@ -41,7 +41,8 @@ pub(crate) fn core_config(pid: ProcessId, incarnation: u128, profile: &Profile) 
 
 /// The replica's settings for one start of a node.
 pub(crate) fn replica_config(pid: ProcessId, profile: &Profile) -> ReplicaConfig {
-    // The seed is random for each start, as in production, so that the session ids of two starts do not collide.
+    // The seed is random for each start, as in production, so that the session ids of two starts do
+    // not collide.
     let seed = hash_word(hash_word(HASH_START, pid.node.get()), pid.number);
     let session = (u128::from(pid.node.get()) << 64) | u128::from(seed >> 1);
     let config = ReplicaConfig {

@@ -1,9 +1,11 @@
-//! Two processes of one node: one runs on the data directory, and a newer one starts on a copy of it.
+//! Two processes of one node: one runs on the data directory, and a newer one starts on a copy of
+//! it.
 //!
-//! Each peer has one two-way connection with the node, to the process that the peer accepted last. The other process loses its
-//! connection, reconnects, and learns that the peer has seen a newer start of the node (see `quorate-transport`).
-//! Network partitions affect both processes. In addition, the newer process may be unable to reach some peers for a while, and
-//! the older process may be paused. Clients send requests to both processes.
+//! Each peer has one two-way connection with the node, to the process that the peer accepted last.
+//! The other process loses its connection, reconnects, and learns that the peer has seen a newer
+//! start of the node (see `quorate-transport`). Network partitions affect both processes. In
+//! addition, the newer process may be unable to reach some peers for a while, and the older process
+//! may be paused. Clients send requests to both processes.
 
 use std::collections::BTreeSet;
 
@@ -19,15 +21,19 @@ use crate::world::env::Env;
 use crate::world::event::{Event, ProcessId, Work};
 
 impl SimNode {
-    /// Starts a second process of the node on the disk copy that `copy_disk` saved. The first process keeps running.
+    /// Starts a second process of the node on the disk copy that `copy_disk` saved. The first
+    /// process keeps running.
     ///
     /// # Errors
     /// When the copy does not open.
     pub fn start_duplicate(&mut self, env: &mut Env) -> Result<(), Violation> {
-        let Some(running) = self.running.as_ref().filter(|_| self.older.is_none()) else { return Ok(()) };
+        let Some(running) = self.running.as_ref().filter(|_| self.older.is_none()) else {
+            return Ok(());
+        };
         let Some(DiskCopy { disk, start_seen_by_peers }) = self.copy.take() else { return Ok(()) };
-        // Do not start a second process if it would have the same `StartId` as the running process: peers could not tell the two apart. The ids are
-        // equal if the disk was copied before any peer had seen that id (docs/backups.md).
+        // Do not start a second process if it would have the same `StartId` as the running process:
+        // peers could not tell the two apart. The ids are equal if the disk was copied before any
+        // peer had seen that id (docs/backups.md).
         if storage::next_start(&disk) == Some(running.start_id()) {
             return Ok(());
         }
@@ -63,7 +69,8 @@ impl SimNode {
         self.start(env)
     }
 
-    /// Returns the running process with the id `pid`, if any. A simulated fault can start a node twice, so this checks both `self` and `self.older`.
+    /// Returns the running process with the id `pid`, if any. A simulated fault can start a node
+    /// twice, so this checks both `self` and `self.older`.
     pub(crate) fn process(&mut self, pid: ProcessId) -> Option<&mut SimNode> {
         if self.is_alive(pid) {
             return Some(self);
@@ -71,14 +78,16 @@ impl SimNode {
         self.older.as_deref_mut().filter(|older| older.is_alive(pid))
     }
 
-    /// If two processes run as this node and `peer` is connected to the older process, returns that process.
+    /// If two processes run as this node and `peer` is connected to the older process, returns that
+    /// process.
     pub(super) fn older_for(&mut self, env: &Env, peer: NodeId) -> Option<&mut SimNode> {
         let older = self.older.as_deref_mut()?;
         let pid = older.running.as_ref()?.pid();
         env.duplicates.is_linked(pid, peer).then_some(older)
     }
 
-    /// Returns this node's process that is connected to `peer`. That is `self`, or possibly `self.older` if a fault has started the node twice.
+    /// Returns this node's process that is connected to `peer`. That is `self`, or possibly
+    /// `self.older` if a fault has started the node twice.
     pub(crate) fn linked_with(&mut self, env: &Env, peer: NodeId) -> &mut SimNode {
         if self.older_for(env, peer).is_some() {
             return self.older.as_mut().expect("the older process exists");
@@ -86,8 +95,9 @@ impl SimNode {
         self
     }
 
-    /// Called when `peer` accepts a connection from a process of this node; `pid` identifies the process. If the node's other process was connected
-    /// to `peer`, the other process is disconnected and tries to reconnect.
+    /// Called when `peer` accepts a connection from a process of this node; `pid` identifies the
+    /// process. If the node's other process was connected to `peer`, the other process is
+    /// disconnected and tries to reconnect.
     pub(crate) fn on_accepted(&self, env: &mut Env, pid: ProcessId, peer: NodeId) {
         let Some(links) = env.duplicates.0.get_mut(&self.node) else { return };
         let is_newer = pid.number >= links.newer_from;
@@ -101,7 +111,8 @@ impl SimNode {
         }
     }
 
-    /// If two processes run as this node and `pid` identifies the older process, runs `work` on that process. Otherwise returns `work` to the caller.
+    /// If two processes run as this node and `pid` identifies the older process, runs `work` on
+    /// that process. Otherwise returns `work` to the caller.
     pub(super) fn on_work_of_older(
         &mut self,
         env: &mut Env,
@@ -120,7 +131,8 @@ impl SimNode {
         done.map(|()| None)
     }
 
-    /// Stops this process, because peers have seen a newer start of the same node. If the node has a second process, that process keeps running.
+    /// Stops this process, because peers have seen a newer start of the same node. If the node has
+    /// a second process, that process keeps running.
     pub(super) fn on_superseded(&mut self, env: &mut Env) {
         self.crash(env, false);
         let node = self.node;
@@ -133,13 +145,15 @@ impl SimNode {
         } else if env.duplicates.0.contains_key(&node) {
             env.count("older of two processes stopped");
         } else {
-            // Two processes ran as this node, and peers have refused both. Restart the node, as an operator would.
+            // Two processes ran as this node, and peers have refused both. Restart the node, as an
+            // operator would.
             env.count("both of two processes stopped");
             env.after(STOPPED_PAUSE_US, Event::Restart(node));
         }
     }
 
-    /// If this node has two processes, removes the older process, so that only the newer process remains.
+    /// If this node has two processes, removes the older process, so that only the newer process
+    /// remains.
     pub(super) fn end_older(&mut self, env: &mut Env) {
         if self.older.take().is_some() {
             self.end_duplicate(env);

@@ -1,4 +1,5 @@
-//! Simulates rolling upgrades: decides at each start whether a node runs the old or the new binary, and counts the effects.
+//! Simulates rolling upgrades: decides at each start whether a node runs the old or the new binary,
+//! and counts the effects.
 
 use quorate_raft::level::Level;
 use quorate_raft::snapshot::LevelTooNew;
@@ -9,17 +10,24 @@ use crate::runner::profile::Profile;
 use crate::world::env::Env;
 use crate::world::event::ProcessId;
 
-/// The highest feature level that a node's binary supports at this start. In some runs a node uses an older binary for its first
-/// starts and a newer binary afterwards, as in a rolling upgrade.
+/// The highest feature level that a node's binary supports at this start. In some runs a node uses
+/// an older binary for its first starts and a newer binary afterwards, as in a rolling upgrade.
 pub(crate) fn max_level(pid: ProcessId, profile: &Profile) -> Level {
     let drawn = hash_word(hash_word(HASH_START, profile.upgrade), pid.node.get());
     let after = |old_starts| if profile.upgrade > 0 && pid.number <= old_starts { 1 } else { 2 };
-    // In some runs, Quorate itself (`engine`) and the state machine (`machine`) are upgraded at different restarts.
+    // In some runs, Quorate itself (`engine`) and the state machine (`machine`) are upgraded at
+    // different restarts.
     Level { engine: after(drawn / 4 % 4), machine: after(drawn % 4) }
 }
 
-/// Updates the run's feature level statistics after `node` has applied a batch. Returns true if the node must stop because its binary is too old.
-pub(crate) fn count(env: &mut Env, node: NodeId, raised: bool, too_new: Option<LevelTooNew>) -> bool {
+/// Updates the run's feature level statistics after `node` has applied a batch. Returns true if the
+/// node must stop because its binary is too old.
+pub(crate) fn count(
+    env: &mut Env,
+    node: NodeId,
+    raised: bool,
+    too_new: Option<LevelTooNew>,
+) -> bool {
     if let Some(too_new) = too_new {
         env.log_node(node, || format!("stops: {too_new}"));
         env.count("feature level: an older binary stopped");

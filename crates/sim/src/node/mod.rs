@@ -1,6 +1,8 @@
 //! A simulated node.
 //!
-//! [`SimNode`] holds what outlives a crash: the disk and the clocks. `process` holds what does not, and takes the place of the async runtime. A node with an empty disk first runs the [`bootstrap`] protocol.
+//! [`SimNode`] holds what outlives a crash: the disk and the clocks. `process` holds what does not,
+//! and takes the place of the async runtime. A node with an empty disk first runs the [`bootstrap`]
+//! protocol.
 
 pub mod bootstrap;
 pub(crate) mod clock;
@@ -59,7 +61,8 @@ pub struct SimNode {
     /// Whether the node has run Raft on its current disk.
     has_run: bool,
     clock: Clock,
-    /// The monotonic clock of a node with leases: it runs at a rate of its own, and never is frozen.
+    /// The monotonic clock of a node with leases: it runs at a rate of its own, and never is
+    /// frozen.
     monotonic: Option<Clock>,
     /// Whether the node's data directory is intact, and which damage it has.
     disk_state: DiskState,
@@ -73,14 +76,17 @@ pub struct SimNode {
     disk_was_unreliable: bool,
     /// Whether the node is shut down permanently.
     retired: bool,
-    /// The node's highest start number that is both accepted by a peer and stored on the node's disk.
+    /// The node's highest start number that is both accepted by a peer and stored on the node's
+    /// disk.
     start_seen_by_peers: u64,
-    /// The peers that have accepted the node's handshake since the node's disk was replaced by an older copy. `None` if the disk was never replaced,
-    /// or if the node has completed its repair since then.
+    /// The peers that have accepted the node's handshake since the node's disk was replaced by an
+    /// older copy. `None` if the disk was never replaced, or if the node has completed its repair
+    /// since then.
     accepted_by: Option<BTreeSet<NodeId>>,
     /// An earlier copy of the node's disk, which a fault may restore later.
     copy: Option<DiskCopy>,
-    /// The older process of this node, if two run. The older process uses the original disk, and the newer process uses a copy.
+    /// The older process of this node, if two run. The older process uses the original disk, and
+    /// the newer process uses a copy.
     older: Option<Box<SimNode>>,
     /// How often the log was compacted.
     compactions: u64,
@@ -91,13 +97,16 @@ pub struct SimNode {
 /// The condition of a node's data directory.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum DiskState {
-    /// The data is intact. The node may have crashed and the disk may have returned errors, but the disk had no silent fault.
+    /// The data is intact. The node may have crashed and the disk may have returned errors, but the
+    /// disk had no silent fault.
     Healthy,
-    /// The disk has lost data that other nodes still have. The node starts, fetches the data, and becomes `Healthy` again.
+    /// The disk has lost data that other nodes still have. The node starts, fetches the data, and
+    /// becomes `Healthy` again.
     Repairing,
     /// Data on the disk was damaged. The node may refuse to start, which is safe.
     Damaged,
-    /// The disk has reported a sync that it did not do, or returned the wrong bytes. No log can survive this fault; it can only detect it.
+    /// The disk has reported a sync that it did not do, or returned the wrong bytes. No log can
+    /// survive this fault; it can only detect it.
     Unreliable,
     /// All data was deleted. The node becomes `Healthy` again when it has rejoined.
     Wiped,
@@ -107,7 +116,8 @@ pub enum DiskState {
 #[derive(Debug)]
 struct DiskCopy {
     disk: SimDisk,
-    /// The node's highest start number (its count of starts) that a peer had seen when this disk was copied.
+    /// The node's highest start number (its count of starts) that a peer had seen when this disk
+    /// was copied.
     start_seen_by_peers: u64,
 }
 
@@ -138,7 +148,8 @@ impl SimNode {
         }
     }
 
-    /// Gives the node a separate monotonic clock for leases, with the rate `per_mille`. `None`: no separate clock.
+    /// Gives the node a separate monotonic clock for leases, with the rate `per_mille`. `None`: no
+    /// separate clock.
     #[must_use]
     pub fn with_monotonic_clock(mut self, per_mille: Option<u64>) -> SimNode {
         self.monotonic = per_mille.map(Clock::new);
@@ -197,7 +208,8 @@ impl SimNode {
         self.running.as_ref().map(|running| (running.pid(), running.cluster().id))
     }
 
-    /// Whether all peers in `nodes` have accepted this node's handshake since an older copy replaced its disk. True if the disk was not replaced.
+    /// Whether all peers in `nodes` have accepted this node's handshake since an older copy
+    /// replaced its disk. True if the disk was not replaced.
     fn is_known_to(&self, nodes: &[NodeId]) -> bool {
         let accepted = |accepted_by: &BTreeSet<NodeId>| {
             nodes.iter().all(|node| *node == self.node || accepted_by.contains(node))
@@ -213,7 +225,8 @@ impl SimNode {
         self.copy = Some(DiskCopy { disk: copy, start_seen_by_peers: self.start_seen_by_peers });
     }
 
-    /// Stops the node, replaces its disk by the copy that `copy_disk` saved, and schedules a restart.
+    /// Stops the node, replaces its disk by the copy that `copy_disk` saved, and schedules a
+    /// restart.
     pub fn roll_back_disk(&mut self, env: &mut Env) {
         let Some(copy) = self.copy.take().filter(|_| !self.retired) else { return };
         self.crash(env, true);
@@ -234,14 +247,17 @@ impl SimNode {
 
     /// Performs the handshake with `other`. Returns false if the handshake must be retried.
     pub(crate) fn connects_to(&mut self, env: &mut Env, other: &mut SimNode) -> bool {
-        let (Some(running), Some(called)) = (&mut self.running, &mut other.running) else { return false };
+        let (Some(running), Some(called)) = (&mut self.running, &mut other.running) else {
+            return false;
+        };
         if !running.connects_to(env, called) {
             return false;
         }
         if let Some(accepted_by) = &mut self.accepted_by {
             accepted_by.insert(other.node);
         }
-        // Record the start numbers from the handshake. Skip a node with a full or failing disk, which may have failed to store its number.
+        // Record the start numbers from the handshake. Skip a node with a full or failing disk,
+        // which may have failed to store its number.
         for (disk, process_identity, start) in [
             (&self.disk, &mut self.start_seen_by_peers, running.start_id().number),
             (&other.disk, &mut other.start_seen_by_peers, called.start_id().number),
@@ -258,7 +274,8 @@ impl SimNode {
         self.has_run
     }
 
-    /// Pauses the node's tick clock. At the time `since_us`, the clock resumes at `per_mille` thousandths of its normal speed.
+    /// Pauses the node's tick clock. At the time `since_us`, the clock resumes at `per_mille`
+    /// thousandths of its normal speed.
     pub fn set_clock(&mut self, env: &mut Env, since_us: u64, per_mille: u64) {
         self.clock.set(env.now_us, since_us, per_mille);
         if let Some(running) = &mut self.running {
@@ -293,7 +310,8 @@ impl SimNode {
         self.running.as_ref().is_some_and(|running| running.raft().role() == Role::Candidate)
     }
 
-    /// The voters in the node's membership, if the node runs and believes that it leads with a lease.
+    /// The voters in the node's membership, if the node runs and believes that it leads with a
+    /// lease.
     pub fn lease(&self) -> Option<Vec<NodeId>> {
         let raft = self.running.as_ref()?.raft();
         raft.lease_left_us()?;
@@ -333,7 +351,9 @@ impl SimNode {
         let until = |what: &str, until_us: u64| match until_us {
             until_us if until_us <= now_us => None,
             until_us if until_us > now_us + HOUR_US => Some(format!("{what} permanently")),
-            until_us => Some(format!("{what} until {}.{:06}", until_us / 1_000_000, until_us % 1_000_000)),
+            until_us => {
+                Some(format!("{what} until {}.{:06}", until_us / 1_000_000, until_us % 1_000_000))
+            }
         };
         let disk_state = match self.disk_state {
             DiskState::Healthy => None,
@@ -349,8 +369,9 @@ impl SimNode {
             until("its disk is stalled", self.stalled_until_us),
             until("its clock freeze", self.clock.since_us),
             (rate != 1000).then(|| format!("its clock runs at {rate} of 1000")),
-            self.monotonic
-                .map(|monotonic| format!("its monotonic clock runs at {} of 1000", monotonic.per_mille)),
+            self.monotonic.map(|monotonic| {
+                format!("its monotonic clock runs at {} of 1000", monotonic.per_mille)
+            }),
             (self.wall_offset_ms != WALL_START_MS).then(|| {
                 let by_ms = self.wall_offset_ms.abs_diff(WALL_START_MS);
                 let way = if self.wall_offset_ms > WALL_START_MS { "ahead" } else { "behind" };
@@ -358,13 +379,15 @@ impl SimNode {
             }),
             self.disk.has_faults().then(|| "its disk has pending faults".into()),
             self.retired.then(|| "it is shut down permanently".into()),
-            self.older.as_ref().map(|older| format!("it has an older process: {}", older.status_line())),
+            self.older
+                .as_ref()
+                .map(|older| format!("it has an older process: {}", older.status_line())),
         ];
         conditions.into_iter().flatten().collect()
     }
 
-    /// Opens the log and starts the node. After a temporary disk error the start is retried later. If damage prevents the start, the
-    /// node stays down, which is safe.
+    /// Opens the log and starts the node. After a temporary disk error the start is retried later.
+    /// If damage prevents the start, the node stays down, which is safe.
     ///
     /// # Errors
     /// When the log has lost durable data, or does not open although the disk is intact.
@@ -376,16 +399,19 @@ impl SimNode {
         self.run(env, ProcessId { node: self.node, number: self.starts })
     }
 
-    /// Begins the bootstrap, or opens the log if the node belongs to a cluster. `Ok(None)` if the node does not run Raft yet.
+    /// Begins the bootstrap, or opens the log if the node belongs to a cluster. `Ok(None)` if the
+    /// node does not run Raft yet.
     fn open(&mut self, env: &mut Env, pid: ProcessId) -> Result<Option<Process>, StartError> {
-        // Give each start of the node a pseudo-random value. As in production, it distinguishes two starts with the same start number.
+        // Give each start of the node a pseudo-random value. As in production, it distinguishes two
+        // starts with the same start number.
         let value = hash_word(hash_word(HASH_START, pid.node.get()), pid.number);
         let fresh = u128::from(pid.node.get()) << 64 | u128::from(value);
         if self.begin_bootstrap(env, pid, fresh).map_err(StartError::Disk)? {
             return Ok(None);
         }
         if env.voters.contains(&self.node) {
-            let owner = owner_of(&self.disk).map_err(StartError::Disk)?.expect("the node is bootstrapped");
+            let owner =
+                owner_of(&self.disk).map_err(StartError::Disk)?.expect("the node is bootstrapped");
             env.enter_cluster(self.node, owner.cluster).map_err(StartError::Violation)?;
         }
         let cluster = env.cluster.expect("nodes join only a cluster that runs");
@@ -410,9 +436,13 @@ impl SimNode {
                 self.has_run = true;
             }
             Err(StartError::Level) => env.after(STOPPED_PAUSE_US, Event::Restart(node)),
-            Err(StartError::Violation(violation)) if !self.disk_was_unreliable => return Err(violation),
+            Err(StartError::Violation(violation)) if !self.disk_was_unreliable => {
+                return Err(violation);
+            }
             Err(StartError::Violation(violation)) => {
-                env.log_node(node, || format!("stays down, its disk had a silent fault: {violation}"));
+                env.log_node(node, || {
+                    format!("stays down, its disk had a silent fault: {violation}")
+                });
                 env.count("silent disk fault not detectable locally");
                 self.retired = true;
             }
@@ -439,8 +469,8 @@ impl SimNode {
         Ok(())
     }
 
-    /// Kills the node's process. If `power` is true, the node also loses power, so unsynced data may be lost or torn. Otherwise
-    /// all written data stays.
+    /// Kills the node's process. If `power` is true, the node also loses power, so unsynced data
+    /// may be lost or torn. Otherwise all written data stays.
     pub fn crash(&mut self, env: &mut Env, power: bool) {
         if self.running.take().is_none() && self.bootstrapping.take().is_none() {
             return;
@@ -448,7 +478,8 @@ impl SimNode {
         if power {
             self.disk.crash();
         } else {
-            // The host closes the connections of a dead process, so its peers reconnect. A host without power closes nothing.
+            // The host closes the connections of a dead process, so its peers reconnect. A host
+            // without power closes nothing.
             for from in env.nodes.clone().into_iter().filter(|from| *from != self.node) {
                 for within_us in RECONNECTS_WITHIN_US {
                     let delay_us = env.delays.between(100, within_us);
@@ -471,7 +502,8 @@ impl SimNode {
         self.stalled_until_us = until_us;
     }
 
-    /// Sets the node's wall clock: from now on it shows `offset_ms` plus the time since the start of the run.
+    /// Sets the node's wall clock: from now on it shows `offset_ms` plus the time since the start
+    /// of the run.
     pub fn set_wall(&mut self, offset_ms: u64) {
         self.wall_offset_ms = offset_ms;
     }
@@ -486,7 +518,8 @@ impl SimNode {
         }
     }
 
-    /// Handles a scheduled wake-up. If the node has reached its next deadline, it receives the elapsed ticks.
+    /// Handles a scheduled wake-up. If the node has reached its next deadline, it receives the
+    /// elapsed ticks.
     pub fn on_tick(&mut self, env: &mut Env, pid: ProcessId) {
         if let Some(running) = self.process(pid).and_then(|process| process.running.as_mut()) {
             running.on_alarm(env);
@@ -507,7 +540,8 @@ impl SimNode {
         }
     }
 
-    /// Delivers an operator's request for a leadership transfer or a membership change. Returns false if the node is down.
+    /// Delivers an operator's request for a leadership transfer or a membership change. Returns
+    /// false if the node is down.
     pub fn on_cluster(&mut self, env: &mut Env, request: AdminRequest) -> bool {
         match &mut self.running {
             Some(running) => running.on_cluster(env, request),
@@ -525,8 +559,10 @@ impl SimNode {
             return older.on_message(env, frame);
         }
         let Frame { from, kind, body, cluster } = frame;
-        // Messages from and to earlier incarnations of a node are delivered, although the real transport drops most of them.
-        let Some(running) = self.running.as_mut().filter(|running| running.cluster().id == cluster) else {
+        // Messages from and to earlier incarnations of a node are delivered, although the real
+        // transport drops most of them.
+        let Some(running) = self.running.as_mut().filter(|running| running.cluster().id == cluster)
+        else {
             return Ok(());
         };
         let message = match wire::decode(kind, body) {
@@ -543,7 +579,9 @@ impl SimNode {
 
     /// A client's request arrives.
     pub fn on_request(&mut self, env: &mut Env, request: Request) {
-        if let Some(older) = self.older.as_mut().filter(|_| request.name.operation.is_multiple_of(2)) {
+        if let Some(older) =
+            self.older.as_mut().filter(|_| request.name.operation.is_multiple_of(2))
+        {
             older.on_request(env, request);
         } else if let Some(running) = &mut self.running {
             running.on_request(env, request);
@@ -553,7 +591,8 @@ impl SimNode {
         }
     }
 
-    /// Runs one chunk of the node's work. The work is postponed while the process is paused; disk work also while the disk hangs.
+    /// Runs one chunk of the node's work. The work is postponed while the process is paused; disk
+    /// work also while the disk hangs.
     ///
     /// # Errors
     /// When a check fails.
@@ -621,7 +660,8 @@ impl SimNode {
         Ok(())
     }
 
-    /// Tracks the repair of a node that has lost data, and marks its store as `Healthy` when the repair is complete.
+    /// Tracks the repair of a node that has lost data, and marks its store as `Healthy` when the
+    /// repair is complete.
     fn track_repair(&mut self, env: &mut Env) {
         let Some(running) = &self.running else { return };
         let is_behind = running.raft().status().rolled_back;
@@ -631,19 +671,22 @@ impl SimNode {
         }
         // A node that joins starts as rolled back, without any fault.
         if self.disk_state == DiskState::Healthy && is_behind && env.voters.contains(&self.node) {
-            // The node had recovered, but a late warning from a peer makes it assume data loss again, so it stops voting. Mark it
-            // as `Repairing`, so that no fault damages another node meanwhile.
+            // The node had recovered, but a late warning from a peer makes it assume data loss
+            // again, so it stops voting. Mark it as `Repairing`, so that no fault damages another
+            // node meanwhile.
             self.disk_state = DiskState::Repairing;
         }
         if self.disk_state == DiskState::Repairing
             && !is_behind
             && !running.is_damaged()
-            // A repair is complete only when the recovered data, such as a snapshot from a peer, is synced to disk.
+            // A repair is complete only when the recovered data, such as a snapshot from a peer, is
+            // synced to disk.
             && !env.checks.is_damaged(self.node)
             && !env.checks.is_rolled_back(self.node)
             && self.older.is_none()
-            // A restored copy of a disk may have an outdated start number, even if it holds all entries. A peer that sees this number
-            // makes the node stop voting. So wait until all peers have accepted the node.
+            // A restored copy of a disk may have an outdated start number, even if it holds all
+            // entries. A peer that sees this number makes the node stop voting. So wait until all
+            // peers have accepted the node.
             && self.is_known_to(&env.nodes)
         {
             env.count("damage: repair is durable");
@@ -653,11 +696,13 @@ impl SimNode {
         }
     }
 
-    /// Checks after a compaction that a restart would find the whole remaining log. The next real restart may come too late to reveal a loss.
+    /// Checks after a compaction that a restart would find the whole remaining log. The next real
+    /// restart may come too late to reveal a loss.
     fn check_compaction(&mut self, env: &mut Env) -> Result<(), Violation> {
         let Some(running) = &self.running else { return Ok(()) };
         self.compactions += 1;
-        let is_due = self.was_repaired || self.compactions.is_multiple_of(COMPACTION_CHECK_INTERVAL);
+        let is_due =
+            self.was_repaired || self.compactions.is_multiple_of(COMPACTION_CHECK_INTERVAL);
         if !is_due
             || self.disk_was_unreliable
             || matches!(self.disk_state, DiskState::Damaged | DiskState::Unreliable)
@@ -670,10 +715,12 @@ impl SimNode {
         let voters = if env.voters.contains(&self.node) { env.voters.as_slice() } else { &[] };
         let found = storage::open(&fork, voters, limits.max_window_bytes, limits.segment_bytes);
         let (base, last) = (running.log.base(), running.log.last());
-        // Ask the log, not the Raft core, how many entries are damaged. The core counts an entry as repaired even while a full disk delays its write.
+        // Ask the log, not the Raft core, how many entries are damaged. The core counts an entry as
+        // repaired even while a full disk delays its write.
         let damaged = running.log.damaged().len();
         let what = match found {
-            // The reopened log may begin before `base`, because only whole segments are deleted. It must not begin after `base`.
+            // The reopened log may begin before `base`, because only whole segments are deleted. It
+            // must not begin after `base`.
             Ok((_, stored, _)) if stored.base.index > base.index || stored.last != last => {
                 format!("entries {} to {}, not {base} to {last}", stored.base, stored.last)
             }
@@ -708,7 +755,8 @@ const HOUR_US: u64 = 3_600_000_000;
 /// The number of compactions between two checks that the log would survive a restart.
 const COMPACTION_CHECK_INTERVAL: u64 = 16;
 
-/// After a process has died, each peer tries to reconnect once within each of these times, in microseconds.
+/// After a process has died, each peer tries to reconnect once within each of these times, in
+/// microseconds.
 const RECONNECTS_WITHIN_US: [u64; 3] = [4_000, 16_000, 64_000];
 
 /// How long a node that stopped by itself stays down.

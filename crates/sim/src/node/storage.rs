@@ -22,8 +22,8 @@ pub(crate) struct Opened {
     pub(crate) identity: Identity<SimDisk>,
 }
 
-/// Opens a node's data directory. A new directory joins `wanted.cluster` and gets `incarnation`. The
-/// node's binary supports feature levels up to `max_level`.
+/// Opens a node's data directory. A new directory joins `wanted.cluster` and gets `incarnation`.
+/// The node's binary supports feature levels up to `max_level`.
 pub(crate) fn open_directory(
     disk: &SimDisk,
     wanted: Owner,
@@ -46,15 +46,16 @@ pub(crate) fn open_directory(
     Ok(Opened { log, stored, entries, identity })
 }
 
-/// Returns the `StartId` that a process would use if it started on this disk. If a new id is needed, it is generated from 0 instead of a random
-/// number. Does not change the disk.
+/// Returns the `StartId` that a process would use if it started on this disk. If a new id is
+/// needed, it is generated from 0 instead of a random number. Does not change the disk.
 pub(crate) fn next_start(disk: &SimDisk) -> Option<StartId> {
     let dir = DataDir::open(disk.fork(Rng::new(0))).ok()?;
     let (identity, _) = Identity::open_or_create(&dir, owner_of(dir.disk()).ok()??, 0).ok()?;
     Some(identity.start())
 }
 
-/// Opens a node's log. `voters` are the initial voters, or empty for a joining node. Returns the log, the recovered state and all undamaged entries.
+/// Opens a node's log. `voters` are the initial voters, or empty for a joining node. Returns the
+/// log, the recovered state and all undamaged entries.
 pub fn open(
     disk: &SimDisk,
     voters: &[NodeId],
@@ -68,7 +69,8 @@ pub fn open(
     Ok((log, stored, entries))
 }
 
-/// All undamaged entries of the log: the older entries, read from the disk, followed by `stored.tail`.
+/// All undamaged entries of the log: the older entries, read from the disk, followed by
+/// `stored.tail`.
 fn held(log: &Log<SimDisk>, disk: &SimDisk, stored: &Stored) -> Result<Vec<Entry>, LogError> {
     let before = stored.tail.first().map_or(stored.last.index, |first| first.id.index.prev());
     let mut entries = Vec::new();
@@ -84,30 +86,48 @@ fn held(log: &Log<SimDisk>, disk: &SimDisk, stored: &Stored) -> Result<Vec<Entry
 
 fn options(voters: &[NodeId], max_window_bytes: usize, segment_bytes: u64) -> LogOptions {
     let bootstrap = (!voters.is_empty()).then(|| Membership::from_voters(voters.iter().copied()));
-    LogOptions { segment_bytes, max_window_bytes, allow_damage: true, ..LogOptions::new(CLUSTER, bootstrap) }
+    LogOptions {
+        segment_bytes,
+        max_window_bytes,
+        allow_damage: true,
+        ..LogOptions::new(CLUSTER, bootstrap)
+    }
 }
 
 /// The ids of all entries of a log, damaged or not.
 pub(crate) fn ids_of(stored: &Stored) -> Vec<EntryId> {
     let mut ids = Vec::new();
-    let ends = stored.term_starts.iter().skip(1).map(|next| next.index).chain([stored.last.index.next()]);
+    let ends =
+        stored.term_starts.iter().skip(1).map(|next| next.index).chain([stored.last.index.next()]);
     for (first, end) in stored.term_starts.iter().zip(ends) {
-        ids.extend((first.index.0..end.0).map(|index| EntryId { term: first.term, index: Index(index) }));
+        ids.extend(
+            (first.index.0..end.0).map(|index| EntryId { term: first.term, index: Index(index) }),
+        );
     }
     ids
 }
 
-/// The snapshot settings for the scripted protocol tests in `golden`. They split a snapshot into very small chunks.
+/// The snapshot settings for the scripted protocol tests in `golden`. They split a snapshot into
+/// very small chunks.
 pub const SNAPSHOTS: SnapshotOptions =
     SnapshotOptions { cluster: CLUSTER, group: GroupId(0), chunk_bytes: 64, max_level: Level::MAX };
 
 /// The snapshot settings for simulated nodes, with the chunk size of the run.
-pub(crate) fn snapshot_options(cluster: ClusterId, limits: &Limits, max_level: Level) -> SnapshotOptions {
+pub(crate) fn snapshot_options(
+    cluster: ClusterId,
+    limits: &Limits,
+    max_level: Level,
+) -> SnapshotOptions {
     SnapshotOptions { cluster, chunk_bytes: limits.chunk_bytes, max_level, ..SNAPSHOTS }
 }
 
 /// Reads all entries in `from..=through` from the log.
-pub fn read(log: &Log<SimDisk>, disk: &SimDisk, from: Index, through: Index) -> Result<Vec<Entry>, LogError> {
+pub fn read(
+    log: &Log<SimDisk>,
+    disk: &SimDisk,
+    from: Index,
+    through: Index,
+) -> Result<Vec<Entry>, LogError> {
     let mut entries: Vec<Entry> = Vec::new();
     let mut next = from;
     while next <= through {

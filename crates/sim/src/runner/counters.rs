@@ -1,4 +1,5 @@
-//! Counts the events that nodes report. `coverage.rs` lists the events that must occur at least once over many runs.
+//! Counts the events that nodes report. `coverage.rs` lists the events that must occur at least
+//! once over many runs.
 
 use quorate_raft::membership::AdminRefusal;
 use quorate_raft::ready::RaftEvent;
@@ -35,14 +36,19 @@ pub(crate) fn count_event(env: &mut Env, event: &RaftEvent) {
     } else if matches!(event, RaftEvent::LeaseReleased) {
         env.count("lease: released for a transfer");
     } else if let RaftEvent::VoteWithheld { after_start, .. } = event {
-        env.count(if *after_start { "lease: vote withheld after a start" } else { "lease: vote withheld" });
+        env.count(if *after_start {
+            "lease: vote withheld after a start"
+        } else {
+            "lease: vote withheld"
+        });
     } else if matches!(event, RaftEvent::MembershipChanged { members, .. } if members.is_joint()) {
         env.count("members: joint");
     } else if *event == RaftEvent::WritesPaused {
         env.count("disk full: node paused");
     } else if *event == RaftEvent::WritesResumed {
         env.count("disk full: node resumed");
-    } else if matches!(event, RaftEvent::SteppedDown { reason, .. } if *reason == "the disk is full") {
+    } else if matches!(event, RaftEvent::SteppedDown { reason, .. } if *reason == "the disk is full")
+    {
         env.count("disk full: leader stepped down");
     } else if matches!(event, RaftEvent::SteppedDown { reason, .. } if reason.starts_with("this node was removed"))
     {
@@ -52,7 +58,8 @@ pub(crate) fn count_event(env: &mut Env, event: &RaftEvent) {
     }
 }
 
-/// An operator has requested a leadership transfer or a membership change. Returns the name of the counter that counts this `result`.
+/// An operator has requested a leadership transfer or a membership change. Returns the name of the
+/// counter that counts this `result`.
 pub(crate) fn admin_counter(is_transfer: bool, result: &AdminResult) -> &'static str {
     match result {
         Ok(_) if is_transfer => "transfer: completed",

@@ -1,4 +1,5 @@
-//! Coverage: the faults and their effects that must occur over many runs. The simulator proves nothing about a fault that never occurs.
+//! Coverage: the faults and their effects that must occur over many runs. The simulator proves
+//! nothing about a fault that never occurs.
 
 use crate::disk::{Fault, SimDisk};
 use crate::faults::class::CLASSES;
@@ -47,7 +48,8 @@ const DISK_FAULTS: [(Fault, &str); 9] = [
     (Fault::SyncLie, "disk: write lost"),
 ];
 
-/// The names of coverage counters. Each counts one consequence of faults, and must be hit at least once over many runs.
+/// The names of coverage counters. Each counts one consequence of faults, and must be hit at least
+/// once over many runs.
 const CONSEQUENCES: [&str; 83] = [
     "two processes of one node",
     "older of two processes stopped",

@@ -1,4 +1,5 @@
-//! The result of a run, with the messages and exit codes that all subcommands of the simulator share.
+//! The result of a run, with the messages and exit codes that all subcommands of the simulator
+//! share.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -18,7 +19,8 @@ pub enum RunOutcome {
 }
 
 impl RunOutcome {
-    /// Returns the process exit code for this result: 0 if all checks passed, 10 for a panic, 11 for a broken safety rule, 12 if the cluster made no progress.
+    /// Returns the process exit code for this result: 0 if all checks passed, 10 for a panic, 11
+    /// for a broken safety rule, 12 if the cluster made no progress.
     pub fn exit_code(&self) -> u8 {
         match self {
             RunOutcome::Passed(_) => 0,
@@ -30,7 +32,8 @@ impl RunOutcome {
         }
     }
 
-    /// The name of the failed check, or the panic message. Shrinking uses it to recognise the same failure.
+    /// The name of the failed check, or the panic message. Shrinking uses it to recognise the same
+    /// failure.
     pub fn rule(&self) -> &str {
         match self {
             RunOutcome::Passed(_) => "",
@@ -49,7 +52,8 @@ impl RunOutcome {
     }
 }
 
-/// Runs a simulation to its end. A panic in the code under test is caught and returned as `RunOutcome::Panicked`.
+/// Runs a simulation to its end. A panic in the code under test is caught and returned as
+/// `RunOutcome::Panicked`.
 pub fn run_to_end(world: &mut World) -> RunOutcome {
     match catch_unwind(AssertUnwindSafe(|| world.run())) {
         Ok(Ok(report)) => RunOutcome::Passed(report),

@@ -1,6 +1,8 @@
-//! The settings that a seed chooses before the run: the cluster size, the limits that get extreme values, and the enabled classes of fault with their rates.
+//! The settings that a seed chooses before the run: the cluster size, the limits that get extreme
+//! values, and the enabled classes of fault with their rates.
 //!
-//! Each run enables only a random subset of the faults (swarm testing). This explores more behaviours than enabling all faults in every run.
+//! Each run enables only a random subset of the faults (swarm testing). This explores more
+//! behaviours than enabling all faults in every run.
 
 use quorate_raft::config::MAX_PRIORITY;
 use quorate_raft::types::NodeId;
@@ -12,13 +14,15 @@ use crate::rng::Rng;
 /// The settings of a run, all drawn from its seed.
 #[derive(Clone, Debug)]
 pub struct Profile {
-    /// Whether this is a calm run, in which the only faults are follower outages and false hints at a minority. They must not change the leader or stop writes (`check::calm`).
+    /// Whether this is a calm run, in which the only faults are follower outages and false hints at
+    /// a minority. They must not change the leader or stop writes (`check::calm`).
     pub calm: bool,
     /// The number of initial voters, from 1 to 5.
     pub nodes: u64,
     /// How many clients, 1 to 8.
     pub clients: u32,
-    /// The length of the fault phase, in microseconds of virtual time. After it, the cluster is healed.
+    /// The length of the fault phase, in microseconds of virtual time. After it, the cluster is
+    /// healed.
     pub faulty_us: u64,
     /// How long the healed cluster has to converge, in microseconds of virtual time.
     pub max_healing_us: u64,
@@ -26,22 +30,26 @@ pub struct Profile {
     pub max_operations: u64,
     /// The size and time limits of the code under test, such as the election timeout.
     pub limits: Limits,
-    /// The election priority of each initial member, in the order of the ids. Nodes without a value have the highest priority.
+    /// The election priority of each initial member, in the order of the ids. Nodes without a value
+    /// have the highest priority.
     pub priorities: Vec<u8>,
     /// The classes of fault.
     pub faults: FaultRates,
-    /// The seed that decides at which restart each node is upgraded to a newer binary. With 0, all nodes run the newer binary from the start.
+    /// The seed that decides at which restart each node is upgraded to a newer binary. With 0, all
+    /// nodes run the newer binary from the start.
     pub upgrade: u64,
 }
 
-/// The size and time limits of the code under test. Small limits exercise code paths that large limits never reach.
+/// The size and time limits of the code under test. Small limits exercise code paths that large
+/// limits never reach.
 #[derive(Clone, Debug)]
 pub struct Limits {
     /// Election timeout in ticks of 10 ms.
     pub election_timeout_ticks: u64,
     /// Heartbeat interval in ticks.
     pub heartbeat_ticks: u64,
-    /// The maximum delay between a node's first input and its turn, in microseconds. Inputs that arrive meanwhile join the same turn.
+    /// The maximum delay between a node's first input and its turn, in microseconds. Inputs that
+    /// arrive meanwhile join the same turn.
     pub max_turn_delay_us: u64,
     /// How many inputs a node takes in one turn.
     pub max_turn_inputs: usize,
@@ -67,13 +75,15 @@ pub struct Limits {
     pub max_reads_len: usize,
     /// The minimum growth of the log before the next snapshot is due, in bytes.
     pub min_snapshot_log_bytes: u64,
-    /// A snapshot is also due after this many entries, if their size is at least a quarter of the last snapshot's size.
+    /// A snapshot is also due after this many entries, if their size is at least a quarter of the
+    /// last snapshot's size.
     pub min_snapshot_entries: u64,
     /// The size of the chunks in which a snapshot is transferred, in bytes.
     pub chunk_bytes: usize,
     /// The mean pause of a client between two operations, or two bursts of them, in microseconds.
     pub client_pause_us: u64,
-    /// The number of operations that a client sends in a burst before it pauses. Constant high load would cost too much processor time.
+    /// The number of operations that a client sends in a burst before it pauses. Constant high load
+    /// would cost too much processor time.
     pub client_burst_len: u64,
     /// How long a client waits before it asks again, in microseconds.
     pub client_timeout_us: u64,
@@ -83,16 +93,20 @@ pub struct Limits {
     pub leases: Leases,
 }
 
-/// The settings for leader leases. Each node measures leases with a monotonic clock, which is separate from the clock that drives its ticks.
+/// The settings for leader leases. Each node measures leases with a monotonic clock, which is
+/// separate from the clock that drives its ticks.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Leases {
-    /// The maximum difference between the rates of any two nodes' monotonic clocks, in percent. 0 disables leases.
+    /// The maximum difference between the rates of any two nodes' monotonic clocks, in percent. 0
+    /// disables leases.
     pub drift_percent: u64,
-    /// The id of a node that runs without leases although the other nodes use them; 0: no such node.
+    /// The id of a node that runs without leases although the other nodes use them; 0: no such
+    /// node.
     pub without: u64,
 }
 
-/// The fault settings of a run: the rate or size of each kind of fault. A rate of 0 disables the fault.
+/// The fault settings of a run: the rate or size of each kind of fault. A rate of 0 disables the
+/// fault.
 #[derive(Clone, Debug, Default)]
 pub struct FaultRates {
     /// The mean time between two scheduled faults, in microseconds.
@@ -115,8 +129,8 @@ pub struct FaultRates {
     pub clock_rate_per_mille: u64,
     /// The mean duration of a sync, in microseconds.
     pub sync_mean_us: u64,
-    /// The earliest time for disk damage, in microseconds. Damage can disable a node permanently, so early damage in every run would
-    /// leave little time to test a complete cluster.
+    /// The earliest time for disk damage, in microseconds. Damage can disable a node permanently,
+    /// so early damage in every run would leave little time to test a complete cluster.
     pub damage_from_us: u64,
 }
 
@@ -138,8 +152,16 @@ impl Profile {
             limits: Limits {
                 leases,
                 tables: draw_tables(&mut Rng::stream(seed, "tables")),
-                max_turn_delay_us: rarely(&mut Rng::stream(seed, "turns"), TURN_DELAY_US_LONG, TURN_DELAY_US),
-                min_snapshot_entries: rarely(&mut Rng::stream(seed, "entries"), 15, SNAPSHOT_ENTRIES),
+                max_turn_delay_us: rarely(
+                    &mut Rng::stream(seed, "turns"),
+                    TURN_DELAY_US_LONG,
+                    TURN_DELAY_US,
+                ),
+                min_snapshot_entries: rarely(
+                    &mut Rng::stream(seed, "entries"),
+                    15,
+                    SNAPSHOT_ENTRIES,
+                ),
                 ..Limits::draw(
                     &mut rng,
                     &mut Rng::stream(seed, "snapshots"),
@@ -158,10 +180,15 @@ impl Profile {
             upgrade: Rng::stream(seed, "upgrade").below(2) * seed,
         };
         let mut rng = Rng::stream(seed, "calm");
-        if rng.chance(CALM_PER_MILLE) { drawn.calmed(&mut rng) } else { drawn.with_outages(&mut rng) }
+        if rng.chance(CALM_PER_MILLE) {
+            drawn.calmed(&mut rng)
+        } else {
+            drawn.with_outages(&mut rng)
+        }
     }
 
-    /// Enables long node outages and false hints of a dead leader, each in half of the runs. A separate random generator keeps the other settings unchanged.
+    /// Enables long node outages and false hints of a dead leader, each in half of the runs. A
+    /// separate random generator keeps the other settings unchanged.
     fn with_outages(mut self, rng: &mut Rng) -> Profile {
         for (class, weight) in CLASSES.iter().zip(&mut self.faults.weights) {
             if matches!(class, Class::Outage | Class::FalseRefusal) {
@@ -171,10 +198,12 @@ impl Profile {
         self
     }
 
-    /// Turns the profile into a calm run: three or five nodes under load, where followers are down for a while or wrongly suspect the leader.
+    /// Turns the profile into a calm run: three or five nodes under load, where followers are down
+    /// for a while or wrongly suspect the leader.
     fn calmed(self, rng: &mut Rng) -> Profile {
         let leases = Leases { without: 0, ..self.limits.leases };
-        let mut limits = Limits { leases, client_pause_us: STANDARD_PAUSE_US, ..Limits::ordinary() };
+        let mut limits =
+            Limits { leases, client_pause_us: STANDARD_PAUSE_US, ..Limits::ordinary() };
         if rng.chance(750) {
             // Disable snapshots, so that a returning follower catches up from log entries.
             limits.min_snapshot_log_bytes = 1 << 40;
@@ -193,7 +222,8 @@ impl Profile {
         let priorities = Vec::new();
         let is_busy = rng.chance(200);
         if is_busy {
-            // Use a high load, to test with a log that always has uncommitted entries. High load is expensive to simulate, so the run is shorter.
+            // Use a high load, to test with a log that always has uncommitted entries. High load is
+            // expensive to simulate, so the run is shorter.
             limits.client_pause_us = BUSY_PAUSE_US;
         }
         let lasts_us = if is_busy { BUSY_US } else { STANDARD_US };
@@ -222,9 +252,10 @@ impl Profile {
         DRAWN.into_iter().filter_map(|(name, is_drawn)| is_drawn(self).then_some(name)).collect()
     }
 
-    /// The standard settings for measuring the simulator's speed. Five nodes serve about 200 operations a second from ten
-    /// clients. The fault phase lasts 20 seconds, with about one fault a second. The network loses, duplicates and delays a few
-    /// messages. The limits are the defaults, except that a snapshot is due after 100 entries and a turn may be up to 2 ms late.
+    /// The standard settings for measuring the simulator's speed. Five nodes serve about 200
+    /// operations a second from ten clients. The fault phase lasts 20 seconds, with about one fault
+    /// a second. The network loses, duplicates and delays a few messages. The limits are the
+    /// defaults, except that a snapshot is due after 100 entries and a turn may be up to 2 ms late.
     pub fn standard(seed: u64) -> Profile {
         let drawn = Profile::draw(seed);
         let limits = Limits {
@@ -251,10 +282,12 @@ impl Profile {
     }
 }
 
-/// A property that the randomly chosen settings of a run may have: its name, and a function that tests for it.
+/// A property that the randomly chosen settings of a run may have: its name, and a function that
+/// tests for it.
 type Drawn = (&'static str, fn(&Profile) -> bool);
 
-/// Named conditions on the random settings of a run, such as "cluster of 3". The coverage check requires that each condition holds in at least one run.
+/// Named conditions on the random settings of a run, such as "cluster of 3". The coverage check
+/// requires that each condition holds in at least one run.
 pub const DRAWN: [Drawn; 43] = [
     ("calm", |profile| profile.calm),
     ("cluster of 1", |profile| profile.nodes == 1),
@@ -262,7 +295,9 @@ pub const DRAWN: [Drawn; 43] = [
     ("cluster of 3", |profile| profile.nodes == 3),
     ("cluster of 4", |profile| profile.nodes == 4),
     ("cluster of 5", |profile| profile.nodes == 5),
-    ("priorities differ", |profile| profile.priorities.iter().min() < profile.priorities.iter().max()),
+    ("priorities differ", |profile| {
+        profile.priorities.iter().min() < profile.priorities.iter().max()
+    }),
     ("one client", |profile| profile.clients == 1),
     ("eight clients", |profile| profile.clients == 8),
     ("clients send in bursts", |profile| profile.limits.client_burst_len > 1),
@@ -292,7 +327,9 @@ pub const DRAWN: [Drawn; 43] = [
     ("limit: one entry a batch", |profile| profile.limits.max_apply_batch_bytes == 1),
     ("limit: one waiting read", |profile| profile.limits.max_reads_len == 1),
     ("limit: a snapshot of every entry", |profile| profile.limits.min_snapshot_log_bytes == 1),
-    ("limit: a snapshot after few entries", |profile| profile.limits.min_snapshot_entries < SNAPSHOT_ENTRIES),
+    ("limit: a snapshot after few entries", |profile| {
+        profile.limits.min_snapshot_entries < SNAPSHOT_ENTRIES
+    }),
     ("limit: no snapshot", |profile| profile.limits.min_snapshot_log_bytes == 1 << 40),
     ("limit: few keys", |profile| profile.limits.tables.max_keys_len < MAX_KEYS_FEW),
     ("limit: few sessions", |profile| profile.limits.tables.max_sessions_len < MAX_SESSIONS_FEW),
@@ -354,7 +391,9 @@ impl Limits {
             max_apply_batch_bytes: small_or(rng, 1, 64 << 10),
             max_reads_len: small_or(rng, 1, 1 << 16),
             min_snapshot_entries: SNAPSHOT_ENTRIES,
-            min_snapshot_log_bytes: *snapshots.pick(&SNAPSHOTS_BYTES).expect("the list is not empty"),
+            min_snapshot_log_bytes: *snapshots
+                .pick(&SNAPSHOTS_BYTES)
+                .expect("the list is not empty"),
             chunk_bytes: small_or(snapshots, MIN_CHUNK_BYTES, 4 << 10),
             client_pause_us: client_burst_len * CLIENT_PAUSE_US,
             client_burst_len,
@@ -374,19 +413,22 @@ impl Leases {
         Leases { drift_percent, without: if rng.chance(250) { rng.between(1, nodes) } else { 0 } }
     }
 
-    /// Chooses the relative frequency of the fault `LeaseAttack`, which tests leases. The frequency is high in half of the runs with leases, and 0 in all
-    /// other runs. `rng` is a separate generator, so that this choice does not affect other random settings.
+    /// Chooses the relative frequency of the fault `LeaseAttack`, which tests leases. The frequency
+    /// is high in half of the runs with leases, and 0 in all other runs. `rng` is a separate
+    /// generator, so that this choice does not affect other random settings.
     fn draw_attack_weight(self, rng: &mut Rng) -> u64 {
         if self.drift_percent > 0 { half(rng, |rng| rng.between(5, 50)) } else { 0 }
     }
 
-    /// The slowest and the fastest rate of a monotonic clock that the drift bound allows, in thousandths of true time.
+    /// The slowest and the fastest rate of a monotonic clock that the drift bound allows, in
+    /// thousandths of true time.
     pub(crate) fn clock_bounds(self) -> (u64, u64) {
         let slowest = 1_000_000 / (1_000 + 5 * self.drift_percent);
         (slowest, slowest * (100 + self.drift_percent) / 100)
     }
 
-    /// Draws the rate of a monotonic clock, in thousandths of true time. It is often the slowest or fastest rate that the drift bound allows.
+    /// Draws the rate of a monotonic clock, in thousandths of true time. It is often the slowest or
+    /// fastest rate that the drift bound allows.
     pub(crate) fn draw_clock(self, rng: &mut Rng) -> u64 {
         let (slowest, fastest) = self.clock_bounds();
         match rng.below(4) {
@@ -414,14 +456,17 @@ impl FaultRates {
         }
     }
 
-    /// Enables forged messages from one member in half of the runs. A separate random generator keeps the other settings unchanged.
+    /// Enables forged messages from one member in half of the runs. A separate random generator
+    /// keeps the other settings unchanged.
     fn with_forgery(mut self, rng: &mut Rng) -> FaultRates {
-        let place = CLASSES.iter().position(|class| *class == Class::Forgery).expect("the class is listed");
+        let place =
+            CLASSES.iter().position(|class| *class == Class::Forgery).expect("the class is listed");
         self.weights[place] = half(rng, |rng| rng.between(1, 10));
         self
     }
 
-    /// In half of the runs, enables the fault that isolates a leader with many uncommitted entries. It uses a separate random generator.
+    /// In half of the runs, enables the fault that isolates a leader with many uncommitted entries.
+    /// It uses a separate random generator.
     fn with_divergent_logs(mut self, rng: &mut Rng) -> FaultRates {
         for (class, weight) in CLASSES.iter().zip(&mut self.weights) {
             if *class == Class::DivergentLog {
@@ -431,8 +476,9 @@ impl FaultRates {
         self
     }
 
-    /// Enables membership changes in most runs. The other runs get extra disk damage, or often replace a disk with an older copy. These extra faults
-    /// are needed for test coverage: in a run with membership changes, the simulator stops damaging disks at the first change.
+    /// Enables membership changes in most runs. The other runs get extra disk damage, or often
+    /// replace a disk with an older copy. These extra faults are needed for test coverage: in a run
+    /// with membership changes, the simulator stops damaging disks at the first change.
     fn with_members_or_damage(mut self, rng: &mut Rng) -> FaultRates {
         let mut changes = false;
         for (class, weight) in CLASSES.iter().zip(&mut self.weights) {
@@ -442,8 +488,8 @@ impl FaultRates {
             changes |= *class == Class::Members && *weight > 0;
         }
         if !changes && rng.chance(400) {
-            // This run tests the fault that replaces a disk with an older copy. That fault requires all disks to be intact, so disable the faults
-            // that damage disks.
+            // This run tests the fault that replaces a disk with an older copy. That fault requires
+            // all disks to be intact, so disable the faults that damage disks.
             self.damage_from_us = 0;
             for (class, weight) in CLASSES.iter().zip(&mut self.weights) {
                 if class.damages() || *class == Class::Corruption {
@@ -467,7 +513,8 @@ impl FaultRates {
 
 /// How many of 1,000 runs are calm: their only fault is that followers are down for a while.
 const CALM_PER_MILLE: u64 = 100;
-/// The mean fsync time in runs whose only faults are follower outages, in microseconds. It is so long that the log usually has uncommitted entries.
+/// The mean fsync time in runs whose only faults are follower outages, in microseconds. It is so
+/// long that the log usually has uncommitted entries.
 const CALM_SYNC_US: u64 = 3_000;
 
 /// Settings for high-load runs whose only faults are follower outages, in microseconds:
@@ -480,10 +527,12 @@ const BUSY_US: u64 = 12 * SECOND_US;
 const MIN_FAULTY_S: u64 = 60;
 const MAX_FAULTY_S: u64 = 90;
 
-/// The shortest election timeout, in ticks. It is long enough for heartbeats to arrive in time, even if the nodes' clock rates differ.
+/// The shortest election timeout, in ticks. It is long enough for heartbeats to arrive in time,
+/// even if the nodes' clock rates differ.
 const MIN_ELECTION_TICKS: u64 = 4;
 
-/// The mean pause of a client per operation, in microseconds. All clients together send about 50 operations a second, which keeps runs cheap.
+/// The mean pause of a client per operation, in microseconds. All clients together send about 50
+/// operations a second, which keeps runs cheap.
 const CLIENT_PAUSE_US: u64 = 80_000;
 
 /// The length of the fault phase in `Profile::standard`, in microseconds.
@@ -498,20 +547,24 @@ const STANDARD_TURN_DELAY_US: u64 = TURN_DELAY_US_LONG;
 /// The number of entries after which a snapshot is due in `Profile::standard`.
 const STANDARD_SNAPSHOT_ENTRIES: u64 = 100;
 
-/// The maximum delay before a node processes its inputs, in microseconds. `TURN_DELAY_US_LONG` is the value for a busy host.
+/// The maximum delay before a node processes its inputs, in microseconds. `TURN_DELAY_US_LONG` is
+/// the value for a busy host.
 const TURN_DELAY_US: u64 = 40;
 const TURN_DELAY_US_LONG: u64 = 2_000;
 
-/// The default number of entries after which a snapshot is due. It is so high that only the limit in bytes triggers snapshots.
+/// The default number of entries after which a snapshot is due. It is so high that only the limit
+/// in bytes triggers snapshots.
 const SNAPSHOT_ENTRIES: u64 = 1_000_000;
 
-/// The client timeout in the runs that test early retries, in microseconds. Most other runs use one second.
+/// The client timeout in the runs that test early retries, in microseconds. Most other runs use one
+/// second.
 const TIMEOUT_US_SHORT: u64 = 20_000;
 
 /// The sizes of a segment: from the smallest that a log accepts to a size that few runs fill.
 const SEGMENTS_BYTES: [u64; 5] = [4 << 10, 16 << 10, 64 << 10, 256 << 10, 256 << 10];
 
-/// The snapshot thresholds from which a run chooses, in bytes of log entries. They range from a snapshot after each entry to no snapshots.
+/// The snapshot thresholds from which a run chooses, in bytes of log entries. They range from a
+/// snapshot after each entry to no snapshots.
 const SNAPSHOTS_BYTES: [u64; 6] = [1, 1, 1 << 10, 4 << 10, 16 << 10, 1 << 40];
 
 /// The possible limits on clock drift, in percent. Each run with leases picks one of these limits.
@@ -531,7 +584,8 @@ fn draw_priorities(rng: &mut Rng) -> Vec<u8> {
     (0..5).map(|_| *rng.pick(&PRIORITIES).expect("the list is not empty")).collect()
 }
 
-/// The election priorities to choose from: 0 (should never lead), 50 (may lead) and 100 (the highest).
+/// The election priorities to choose from: 0 (should never lead), 50 (may lead) and 100 (the
+/// highest).
 const PRIORITIES: [u8; 4] = [0, 50, 100, 100];
 
 /// Draws the weight of a class of fault: its frequency relative to the other classes.
@@ -555,7 +609,8 @@ fn rarely(rng: &mut Rng, extreme: u64, ordinary: u64) -> u64 {
     if rng.chance(167) { extreme } else { ordinary }
 }
 
-/// Draws the limits for sessions and keys. In a quarter of the runs each limit is so small that replies are evicted while clients still retry.
+/// Draws the limits for sessions and keys. In a quarter of the runs each limit is so small that
+/// replies are evicted while clients still retry.
 fn draw_tables(rng: &mut Rng) -> SessionLimits {
     let ordinary = SessionLimits::default();
     let mut few = |most: u64, ordinary: usize| match rng.chance(250) {
@@ -574,13 +629,17 @@ fn draw_tables(rng: &mut Rng) -> SessionLimits {
     }
 }
 
-/// The upper bound on the number of stored request keys in runs with a small key table. Keys may then be evicted while a retry is in flight.
+/// The upper bound on the number of stored request keys in runs with a small key table. Keys may
+/// then be evicted while a retry is in flight.
 const MAX_KEYS_FEW: usize = 100;
-/// Some runs allow only a few client sessions. They choose `max_sessions_len` at random below this value.
+/// Some runs allow only a few client sessions. They choose `max_sessions_len` at random below this
+/// value.
 const MAX_SESSIONS_FEW: usize = 12;
-/// Some runs allow only a few bytes of stored replies. They choose `max_sessions_bytes` at random below this value.
+/// Some runs allow only a few bytes of stored replies. They choose `max_sessions_bytes` at random
+/// below this value.
 const MAX_REPLIES_BYTES_FEW: usize = 2_000;
-/// Some runs allow only a few stored replies in each session. They choose `max_session_replies_len` at random below this value.
+/// Some runs allow only a few stored replies in each session. They choose `max_session_replies_len`
+/// at random below this value.
 const MAX_REPLIES_FEW: u64 = 6;
 
 /// Returns `small` in a third of the runs, and `ordinary` otherwise.

@@ -1,5 +1,6 @@
-//! Tests a user's state machine in the simulator, with the same faults and checks as the built-in workload. Every node runs the user's
-//! state machine. `workload::user_machine` erases its types, and `check::user_machine` has the checks.
+//! Tests a user's state machine in the simulator, with the same faults and checks as the built-in
+//! workload. Every node runs the user's state machine. `workload::user_machine` erases its types,
+//! and `check::user_machine` has the checks.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -17,12 +18,14 @@ use crate::world::{Report, World};
 
 /// Tests a state machine on simulated clusters under faults, one cluster per seed.
 ///
-/// Each seed chooses one to five nodes, up to eight clients, and a mix of faults: power loss, kills, partitions, lost and delayed messages,
-/// and failing disks. Every client write carries a command for your state machine. Besides the checks of the engine itself, a run checks that:
+/// Each seed chooses one to five nodes, up to eight clients, and a mix of faults: power loss,
+/// kills, partitions, lost and delayed messages, and failing disks. Every client write carries a
+/// command for your state machine. Besides the checks of the engine itself, a run checks that:
 ///
 /// - all nodes give the same reply to each command, and have the same state after it;
 /// - the client receives the reply that the nodes computed;
-/// - a new instance that replays the log behaves identically, even if it is repeatedly restored from its own snapshots;
+/// - a new instance that replays the log behaves identically, even if it is repeatedly restored
+///   from its own snapshots;
 /// - the same holds for `wake`, and a restored instance has the same next timer;
 /// - commands and replies survive encoding and decoding;
 /// - your [`invariant`](Self::invariant) holds after each command.
@@ -47,8 +50,9 @@ use crate::world::{Report, World};
 /// Simulation::new(Counter::default, |rng| rng.below(100)).seeds(1..=2).check();
 /// ```
 ///
-/// A seed reproduces every decision of the simulator. Other inputs of a state machine, such as hash map order or the system clock, are
-/// not simulated. They are detected when they affect a reply or the state, and the failure may differ when the seed is repeated.
+/// A seed reproduces every decision of the simulator. Other inputs of a state machine, such as hash
+/// map order or the system clock, are not simulated. They are detected when they affect a reply or
+/// the state, and the failure may differ when the seed is repeated.
 pub struct Simulation<S: StateMachine> {
     machine: Arc<dyn Fn() -> S + Send + Sync>,
     command: Arc<Generate<S::Command>>,
@@ -76,7 +80,8 @@ pub struct Failure {
     pub message: String,
     /// Whether a second run of the seed failed in the same way.
     pub repeats: bool,
-    /// The process exit code for this failure: 10 for a panic, 11 for a broken safety rule, 12 for no progress. The simulator's subcommands use the same codes.
+    /// The process exit code for this failure: 10 for a panic, 11 for a broken safety rule, 12 for
+    /// no progress. The simulator's subcommands use the same codes.
     pub exit_code: u8,
 }
 
@@ -86,8 +91,8 @@ where
     S::Command: fmt::Debug,
     S::Reply: fmt::Debug,
 {
-    /// `machine` creates a state machine in its initial state. `command` generates a client's command, and must use only the random
-    /// generator that it is given.
+    /// `machine` creates a state machine in its initial state. `command` generates a client's
+    /// command, and must use only the random generator that it is given.
     pub fn new(
         machine: impl Fn() -> S + Send + Sync + 'static,
         command: impl Fn(&mut Rng) -> S::Command + Send + Sync + 'static,
@@ -113,10 +118,12 @@ where
         self
     }
 
-    /// Sets the length of each run's fault phase, in seconds of virtual time. The default is 10: many short runs find more bugs than a few long runs.
+    /// Sets the length of each run's fault phase, in seconds of virtual time. The default is 10:
+    /// many short runs find more bugs than a few long runs.
     ///
     /// # Panics
-    /// If `seconds` is 0 or more than an hour. A run keeps all replies in memory, so its length is limited.
+    /// If `seconds` is 0 or more than an hour. A run keeps all replies in memory, so its length is
+    /// limited.
     #[must_use]
     pub fn seconds(mut self, seconds: u64) -> Simulation<S> {
         assert!((1..=MAX_SECONDS).contains(&seconds), "seconds must be between 1 and 3600");
@@ -124,15 +131,17 @@ where
         self
     }
 
-    /// Compares states by the text that `state` returns, and prints that text when they differ. By default the bytes of the snapshots
-    /// are compared, so they must not depend on the order of a hash map.
+    /// Compares states by the text that `state` returns, and prints that text when they differ. By
+    /// default the bytes of the snapshots are compared, so they must not depend on the order of a
+    /// hash map.
     #[must_use]
     pub fn state(mut self, state: impl Fn(&S) -> String + Send + Sync + 'static) -> Simulation<S> {
         self.state = Some(Arc::new(state));
         self
     }
 
-    /// A condition that must hold after each command, on every node; the error describes the violation.
+    /// A condition that must hold after each command, on every node; the error describes the
+    /// violation.
     #[must_use]
     pub fn invariant(
         mut self,
@@ -156,7 +165,8 @@ where
         }
     }
 
-    /// Runs all seeds and returns their combined report. If the environment has `QUORATE_SIM_SEED`, runs that seed alone and prints its trace.
+    /// Runs all seeds and returns their combined report. If the environment has `QUORATE_SIM_SEED`,
+    /// runs that seed alone and prints its trace.
     ///
     /// # Errors
     /// The failure of the first seed that breaks a rule.
@@ -167,7 +177,8 @@ where
         let (seeds, selected) = self.selected();
         let mut sum = Report::default();
         for (runs, seed) in (1..).zip(seeds) {
-            let (outcome, trace) = self.replay(seed, if selected { TraceMode::Keep } else { TraceMode::Off });
+            let (outcome, trace) =
+                self.replay(seed, if selected { TraceMode::Keep } else { TraceMode::Off });
             if selected {
                 println!("{LEGEND}");
             }
@@ -180,7 +191,13 @@ where
                     let (again, _) = self.replay(seed, TraceMode::Off);
                     let message = outcome.describe();
                     let repeats = again.describe() == message;
-                    return Err(Failure { seed, runs, message, repeats, exit_code: outcome.exit_code() });
+                    return Err(Failure {
+                        seed,
+                        runs,
+                        message,
+                        repeats,
+                        exit_code: outcome.exit_code(),
+                    });
                 }
             }
         }
@@ -190,12 +207,14 @@ where
     /// Runs one seed. Returns its result and its trace.
     pub fn replay(&self, seed: u64, mode: TraceMode) -> (RunOutcome, Trace) {
         let profile = Profile::draw(seed).lasting(self.seconds * SECOND_US);
-        let mut world = World::with_profile(seed, profile, mode).with_user_machine(seed, &self.factory());
+        let mut world =
+            World::with_profile(seed, profile, mode).with_user_machine(seed, &self.factory());
         let outcome = run_to_end(&mut world);
         (outcome, world.trace().clone())
     }
 
-    /// Returns the seeds to run, and `true` if they come from the environment variable `QUORATE_SIM_SEED`.
+    /// Returns the seeds to run, and `true` if they come from the environment variable
+    /// `QUORATE_SIM_SEED`.
     fn selected(&self) -> (RangeInclusive<u64>, bool) {
         match std::env::var(SEED_VARIABLE) {
             Ok(text) => {
@@ -219,7 +238,8 @@ where
         )
     }
 
-    /// Wraps the user's state machine and command generator in functions on bytes, for the simulator.
+    /// Wraps the user's state machine and command generator in functions on bytes, for the
+    /// simulator.
     fn factory(&self) -> UserFactory {
         let (fresh, command) = (self.machine.clone(), self.command.clone());
         let (state, invariant) = (self.state.clone(), self.invariant.clone());
@@ -274,7 +294,8 @@ impl fmt::Display for Failure {
     }
 }
 
-/// Applies one command to a user's state machine, or calls `wake` for `None`. Checks the codecs, the snapshot and the invariant.
+/// Applies one command to a user's state machine, or calls `wake` for `None`. Checks the codecs,
+/// the snapshot and the invariant.
 fn apply<S: StateMachine>(
     machine: &mut S,
     context: &Context,
@@ -320,18 +341,22 @@ fn encoded<C: Codec>(value: &C) -> Bytes {
 }
 
 fn debug_text<C: Codec + fmt::Debug>(bytes: &Bytes) -> String {
-    C::decode(bytes).map_or_else(|error| format!("undecodable ({error})"), |value| format!("{value:?}"))
+    C::decode(bytes)
+        .map_or_else(|error| format!("undecodable ({error})"), |value| format!("{value:?}"))
 }
 
-/// The command line that repeats `seed`. The package and the test name are taken from the current process, if they are known.
+/// The command line that repeats `seed`. The package and the test name are taken from the current
+/// process, if they are known.
 fn command_to_repeat(seed: u64) -> String {
-    let package =
-        std::env::var("CARGO_PKG_NAME").map_or_else(|_| String::new(), |name| format!(" -p {name}"));
+    let package = std::env::var("CARGO_PKG_NAME")
+        .map_or_else(|_| String::new(), |name| format!(" -p {name}"));
     let release = if cfg!(debug_assertions) { "" } else { " --release" };
     match std::thread::current().name() {
         None | Some("main") => format!("{SEED_VARIABLE}={seed} cargo run{release}{package}"),
         Some(test) => {
-            format!("{SEED_VARIABLE}={seed} cargo test{release}{package} {test} -- --exact --nocapture")
+            format!(
+                "{SEED_VARIABLE}={seed} cargo test{release}{package} {test} -- --exact --nocapture"
+            )
         }
     }
 }

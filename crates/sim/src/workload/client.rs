@@ -1,5 +1,6 @@
-//! The simulated clients. Each has one operation open at a time, and retries it with the same request id, on any node, until it
-//! completes. The cluster must keep every write that it has acknowledged.
+//! The simulated clients. Each has one operation open at a time, and retries it with the same
+//! request id, on any node, until it completes. The cluster must keep every write that it has
+//! acknowledged.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +38,8 @@ pub struct Client {
     attempts: u32,
     /// When the open operation was first sent, in microseconds.
     began_us: u64,
-    /// Two counts for the client's current operation: the requests sent, and the requests rejected as "not accepted".
+    /// Two counts for the client's current operation: the requests sent, and the requests rejected
+    /// as "not accepted".
     copies: (u64, u64),
     /// The sequence of the next request in the session; 0 while the session is not open.
     sequence: u64,
@@ -45,14 +47,17 @@ pub struct Client {
     sessions_left: u64,
     /// A write that has to be sent again as a new request.
     resend: Option<Resend>,
-    /// Values for the shared list that the cluster did not accept. They must never appear in that list.
+    /// Values for the shared list that the cluster did not accept. They must never appear in that
+    /// list.
     not_accepted: Vec<u64>,
-    /// The sequence number of the client's most recently scheduled wake-up. The client ignores wake-ups with lower numbers.
+    /// The sequence number of the client's most recently scheduled wake-up. The client ignores
+    /// wake-ups with lower numbers.
     alarm: u64,
     /// The first response of each operation: every later one must be the same.
     replies: BTreeMap<u64, Bytes>,
     acknowledged: Vec<u64>,
-    /// Each client appends values to its own list in the test state machine. This is the last value that this client has sent for its list.
+    /// Each client appends values to its own list in the test state machine. This is the last value
+    /// that this client has sent for its list.
     value_last: u64,
     /// How many values the client has sent to the shared list.
     shared_len: u64,
@@ -62,12 +67,14 @@ pub struct Client {
     operation_final: Option<u64>,
 }
 
-/// An append to the client's own list that got no reply and may need a retry under a new request id. The cluster cannot
-/// deduplicate such a retry, so the client first makes sure that the original request was not applied and never will be.
+/// An append to the client's own list that got no reply and may need a retry under a new request
+/// id. The cluster cannot deduplicate such a retry, so the client first makes sure that the
+/// original request was not applied and never will be.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Resend {
     body: Bytes,
-    /// Whether the client must read its list before it retries the append, to find out if the original request was applied.
+    /// Whether the client must read its list before it retries the append, to find out if the
+    /// original request was applied.
     reads_first: bool,
 }
 
@@ -75,7 +82,8 @@ struct Resend {
 enum Activity {
     Idle,
     Proposing(CommandEnvelope),
-    /// The client waits for a read of a list's length. The result must be at least `list_len`, the number of appends known to be acknowledged.
+    /// The client waits for a read of a list's length. The result must be at least `list_len`, the
+    /// number of appends known to be acknowledged.
     Reading {
         floor: Index,
         list: u32,
@@ -130,7 +138,8 @@ impl Client {
         self.idle(env);
     }
 
-    /// Makes the client stop after one more operation, or earlier if it reaches its limit of operations.
+    /// Makes the client stop after one more operation, or earlier if it reaches its limit of
+    /// operations.
     pub fn finish(&mut self) {
         let last = self.operation + 1;
         self.operation_final = Some(self.operation_final.map_or(last, |limit| limit.min(last)));
@@ -157,10 +166,12 @@ impl Client {
 
     /// Whether the client has finished its last operation.
     pub fn is_done(&self) -> bool {
-        self.activity == Activity::Idle && self.operation_final.is_some_and(|last| self.operation >= last)
+        self.activity == Activity::Idle
+            && self.operation_final.is_some_and(|last| self.operation >= last)
     }
 
-    /// Called when the client's timer fires. The client begins its next operation, or retries its unfinished operation.
+    /// Called when the client's timer fires. The client begins its next operation, or retries its
+    /// unfinished operation.
     pub fn on_wake(&mut self, env: &mut Env, alarm: u64) {
         if alarm != self.alarm || self.is_done() {
             return;
@@ -177,12 +188,15 @@ impl Client {
         self.attempt(env);
     }
 
-    /// Decides at random whether the client abandons its pending append to the shared list. The append may still take effect
-    /// later. Appends to the client's own list are never abandoned, because that list must hold consecutive values.
+    /// Decides at random whether the client abandons its pending append to the shared list. The
+    /// append may still take effect later. Appends to the client's own list are never abandoned,
+    /// because that list must hold consecutive values.
     fn gives_up(&mut self) -> bool {
         let is_shared = match &self.activity {
             Activity::Idle | Activity::Reading { .. } => false,
-            Activity::Proposing(envelope) => sent(envelope).is_some_and(|append| append.client == SHARED),
+            Activity::Proposing(envelope) => {
+                sent(envelope).is_some_and(|append| append.client == SHARED)
+            }
         };
         is_shared && self.rng.chance(100)
     }
@@ -197,7 +211,8 @@ impl Client {
             let list = if reads_first || self.rng.chance(500) {
                 self.id.0
             } else {
-                u32::try_from(self.rng.below(u64::from(env.profile.clients) + 1)).expect("few clients")
+                u32::try_from(self.rng.below(u64::from(env.profile.clients) + 1))
+                    .expect("few clients")
             };
             let list_len = if list == self.id.0 { self.acknowledged.len() } else { 0 };
             self.activity = Activity::Reading { floor, list, list_len };
@@ -237,31 +252,42 @@ impl Client {
         let request_id = if self.uses_session {
             let sequence = self.sequence;
             self.sequence += 1;
-            // In half of the requests, acknowledge all earlier replies of the session. The cluster may then drop its stored copies of them.
+            // In half of the requests, acknowledge all earlier replies of the session. The cluster
+            // may then drop its stored copies of them.
             let acknowledged = if self.rng.chance(500) { sequence - 1 } else { 0 };
             RequestId::Session { session, sequence, acknowledged }
         } else {
-            RequestId::Key(Bytes::from(format!("client {} operation {}", self.id.0, self.operation)))
+            RequestId::Key(Bytes::from(format!(
+                "client {} operation {}",
+                self.id.0, self.operation
+            )))
         };
         CommandEnvelope { request_id: Some(request_id), body, ..CommandEnvelope::default() }
     }
 
-    /// Builds the next write: a value for the client's own list, or for the list that all clients share.
+    /// Builds the next write: a value for the client's own list, or for the list that all clients
+    /// share.
     fn next_append(&mut self, env: &mut Env) -> Append {
         let mut append = if self.rng.chance(200) {
             self.shared_len += 1;
-            Append { client: SHARED, value: u64::from(self.id.0) << 32 | self.shared_len, command: None }
+            Append {
+                client: SHARED,
+                value: u64::from(self.id.0) << 32 | self.shared_len,
+                command: None,
+            }
         } else {
             self.value_last += 1;
             Append { client: self.id.0, value: self.value_last, command: None }
         };
         if let Some(extension) = &mut env.extension {
-            append.command = extension.command(self.id, &append, &env.profile.limits, &mut self.rng);
+            append.command =
+                extension.command(self.id, &append, &env.profile.limits, &mut self.rng);
         }
         append
     }
 
-    /// Sends the client's current operation to a random node. In 5% of the calls, also sends a duplicate request.
+    /// Sends the client's current operation to a random node. In 5% of the calls, also sends a
+    /// duplicate request.
     fn attempt(&mut self, env: &mut Env) {
         let kind = match &self.activity {
             Activity::Idle => return,
@@ -280,13 +306,18 @@ impl Client {
         for _ in 0..copies {
             let node: NodeId = *self.rng.pick(&asked).expect("a cluster has members");
             env.log_client(self.id, || {
-                format!("-> {node} operation {} {}", name.operation, self.activity.describe(self.formats))
+                format!(
+                    "-> {node} operation {} {}",
+                    name.operation,
+                    self.activity.describe(self.formats)
+                )
             });
             let request = Box::new(Request { name, kind: kind.clone() });
             env.after(CLIENT_DELAY_US, Event::Request { node, request });
         }
         // Exponential backoff: without it, retries would overload a slow cluster.
-        let timeout_us = env.profile.limits.client_timeout_us << self.attempts.min(MAX_TIMEOUT_DOUBLINGS);
+        let timeout_us =
+            env.profile.limits.client_timeout_us << self.attempts.min(MAX_TIMEOUT_DOUBLINGS);
         self.attempts += 1;
         self.set_alarm(env, timeout_us.min(MAX_TIMEOUT_US));
     }
@@ -297,7 +328,11 @@ impl Client {
     /// When the response breaks a safety rule.
     pub fn on_response(&mut self, env: &mut Env, response: Response) -> Result<(), Violation> {
         env.log_client(self.id, || {
-            format!("<- operation {} {}", response.request.operation, response.kind.describe(self.formats))
+            format!(
+                "<- operation {} {}",
+                response.request.operation,
+                response.kind.describe(self.formats)
+            )
         });
         let operation = response.request.operation;
         let is_open = operation == self.operation && self.activity != Activity::Idle;
@@ -314,12 +349,15 @@ impl Client {
                 Ok(())
             }
             ResponseKind::Read { saw, list_len } if is_open => self.on_read(env, saw, list_len),
-            ResponseKind::Proposed(Err(_)) | ResponseKind::Refused | ResponseKind::Read { .. } => Ok(()),
+            ResponseKind::Proposed(Err(_)) | ResponseKind::Refused | ResponseKind::Read { .. } => {
+                Ok(())
+            }
         }
     }
 
-    /// Decides at random whether a client without a session drops a reply, as if it had crashed. It then retries later than
-    /// `KEY_DELAY_MS`, the time for which a retry with the same request key is always safe.
+    /// Decides at random whether a client without a session drops a reply, as if it had crashed. It
+    /// then retries later than `KEY_DELAY_MS`, the time for which a retry with the same request key
+    /// is always safe.
     fn loses_response(&mut self, env: &Env) -> bool {
         let has_time = env.now_us + LOST_RESPONSE_US + 5 * SECOND_US < env.profile.faulty_us;
         has_time && !self.uses_session && self.rng.chance(5)
@@ -334,15 +372,19 @@ impl Client {
     ) -> Result<(), Violation> {
         if let Some(first) = self.replies.get(&operation).filter(|first| **first != reply) {
             let (first, later) = (describe(first, self.formats), describe(&reply, self.formats));
-            let what = format!("operation {operation} of {}: first {first}; later {later}", self.label());
+            let what =
+                format!("operation {operation} of {}: first {first}; later {later}", self.label());
             return Err(Violation::safety("a retried request gets the same reply", what));
         }
         if !is_open {
             return Ok(());
         }
-        if let Activity::Proposing(CommandEnvelope { kind: CommandKind::User, body, .. }) = &self.activity {
+        if let Activity::Proposing(CommandEnvelope { kind: CommandKind::User, body, .. }) =
+            &self.activity
+        {
             let asked = Combined::<Append>::decode(body);
-            let decoded = asked.and_then(|asked| Ok((asked.builtin, Combined::<Appended>::decode(&reply)?)));
+            let decoded =
+                asked.and_then(|asked| Ok((asked.builtin, Combined::<Appended>::decode(&reply)?)));
             let Ok((append, Combined { builtin: appended, user })) = decoded else {
                 return self.broken("every reply decodes", operation);
             };
@@ -393,11 +435,13 @@ impl Client {
         }
     }
 
-    /// Handles the response "not accepted". The client usually retries the same request. If every attempt got this response, the
-    /// write can never be applied; to test that guarantee, the client then sometimes abandons the request id.
+    /// Handles the response "not accepted". The client usually retries the same request. If every
+    /// attempt got this response, the write can never be applied; to test that guarantee, the
+    /// client then sometimes abandons the request id.
     fn on_not_accepted(&mut self, env: &mut Env) {
         self.copies.1 += 1;
-        let Activity::Proposing(CommandEnvelope { kind: CommandKind::User, body, .. }) = &self.activity
+        let Activity::Proposing(CommandEnvelope { kind: CommandKind::User, body, .. }) =
+            &self.activity
         else {
             return self.pause(env);
         };
@@ -415,12 +459,16 @@ impl Client {
         self.idle(env);
     }
 
-    /// Called when the cluster reports that it has forgotten the outcome of a write. If the write appends to a list that only this client writes, the
-    /// client then reads that list to learn the outcome. A client without a session waits before this read, because a delayed copy of the write may
-    /// still be applied.
+    /// Called when the cluster reports that it has forgotten the outcome of a write. If the write
+    /// appends to a list that only this client writes, the client then reads that list to learn the
+    /// outcome. A client without a session waits before this read, because a delayed copy of the
+    /// write may still be applied.
     fn on_forgotten(&mut self, env: &mut Env) {
-        let Activity::Proposing(envelope) = &self.activity else { unreachable!("only writes are forgotten") };
-        let (is_key, builtin) = (matches!(envelope.request_id, Some(RequestId::Key(_))), sent(envelope));
+        let Activity::Proposing(envelope) = &self.activity else {
+            unreachable!("only writes are forgotten")
+        };
+        let (is_key, builtin) =
+            (matches!(envelope.request_id, Some(RequestId::Key(_))), sent(envelope));
         let builtin = builtin.filter(|append| append.client != SHARED);
         if builtin.is_some() {
             self.resend = Some(Resend { body: envelope.body.clone(), reads_first: true });
@@ -460,7 +508,8 @@ impl Client {
         Ok(())
     }
 
-    /// Checks at the end of a run that the client's list holds every acknowledged value exactly once, and no value that was never sent.
+    /// Checks at the end of a run that the client's list holds every acknowledged value exactly
+    /// once, and no value that was never sent.
     ///
     /// # Errors
     /// When a value is lost, duplicated, or applied although it was not sent or not accepted.
@@ -475,21 +524,28 @@ impl Client {
         if let Some((value, _)) = counts.iter().find(|(_, count)| **count > 1) {
             return wrong("no write is applied twice", *value);
         }
-        if let Some(value) = state.list(SHARED).iter().find(|value| self.not_accepted.contains(value)) {
+        if let Some(value) =
+            state.list(SHARED).iter().find(|value| self.not_accepted.contains(value))
+        {
             return wrong("a write that was not accepted is never applied", *value);
         }
         if let Some(value) = self.acknowledged.iter().find(|value| !counts.contains_key(value)) {
             return wrong("no acknowledged write is lost", *value);
         }
         match counts.last_key_value() {
-            Some((value, _)) if *value > self.value_last => wrong("only proposed values are applied", *value),
+            Some((value, _)) if *value > self.value_last => {
+                wrong("only proposed values are applied", *value)
+            }
             Some(_) | None => Ok(()),
         }
     }
 
     fn broken(&self, rule: &'static str, operation: u64) -> Result<(), Violation> {
-        let what =
-            format!("operation {operation} of {}: {}", self.label(), self.activity.describe(self.formats));
+        let what = format!(
+            "operation {operation} of {}: {}",
+            self.label(),
+            self.activity.describe(self.formats)
+        );
         Err(Violation::safety(rule, what))
     }
 
@@ -531,7 +587,9 @@ impl Activity {
             Activity::Reading { list: SHARED, floor, .. } => {
                 format!("read the shared list, at {floor} or later")
             }
-            Activity::Reading { list, floor, .. } => format!("read the list of c{list}, at {floor} or later"),
+            Activity::Reading { list, floor, .. } => {
+                format!("read the list of c{list}, at {floor} or later")
+            }
         }
     }
 }

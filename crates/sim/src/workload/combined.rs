@@ -1,4 +1,5 @@
-//! The state machine of a simulated node: the built-in ledger, optionally combined with a user's state machine.
+//! The state machine of a simulated node: the built-in ledger, optionally combined with a user's
+//! state machine.
 
 use std::io::{self, Read};
 
@@ -10,14 +11,15 @@ use crate::workload::extension::Extension;
 use crate::workload::ledger::{Append, Appended, Ledger};
 use crate::workload::user_machine::{UserFactory, UserMachine};
 
-/// The built-in test state machine (`Ledger`), combined with the user's state machine if there is one.
+/// The built-in test state machine (`Ledger`), combined with the user's state machine if there is
+/// one.
 pub(crate) struct CombinedMachine {
     ledger: Ledger,
     user: Option<UserMachine>,
 }
 
-/// A pair of commands or a pair of replies: one of the built-in state machine (`builtin`), and optionally one of the user's state machine (`user`). The
-/// encoding is:
+/// A pair of commands or a pair of replies: one of the built-in state machine (`builtin`), and
+/// optionally one of the user's state machine (`user`). The encoding is:
 ///
 /// ```text
 /// ┌────────────┬───────────────────────┬───────┬─────────┐
@@ -87,7 +89,8 @@ impl StateMachine for CombinedMachine {
         let user = self.user.as_ref().and_then(UserMachine::snapshot).cloned();
         let ledger = self.ledger.snapshot(level);
         Box::new(move |out| {
-            // Write the length of the user's snapshot plus one, so that 0 means no snapshot and 1 means an empty snapshot.
+            // Write the length of the user's snapshot plus one, so that 0 means no snapshot and 1
+            // means an empty snapshot.
             let len = user.as_ref().map_or(0, |user| user.len() as u64 + 1);
             out.write_all(&len.to_le_bytes())?;
             out.write_all(&user.unwrap_or_default())?;
@@ -122,7 +125,8 @@ impl<T: Codec> Codec for Combined<T> {
         if !bytes.starts_with(&MARK.to_le_bytes()) {
             return Ok(Combined { builtin: T::decode(bytes)?, user: None });
         }
-        let short = || DecodeError::new(format!("{} bytes end within the user's part", bytes.len()));
+        let short =
+            || DecodeError::new(format!("{} bytes end within the user's part", bytes.len()));
         let len = bytes.get(8..16).and_then(|word| word.try_into().ok()).map(u64::from_le_bytes);
         let len = len.and_then(|len| usize::try_from(len).ok()).ok_or_else(short)?;
         let end = len.checked_add(16).filter(|end| *end <= bytes.len()).ok_or_else(short)?;
@@ -130,6 +134,7 @@ impl<T: Codec> Codec for Combined<T> {
     }
 }
 
-/// The first 8 bytes of an encoded command or reply that also carries bytes for the user's state machine. All other commands and replies start with a
-/// client id or a term, which never equals `MARK`.
+/// The first 8 bytes of an encoded command or reply that also carries bytes for the user's state
+/// machine. All other commands and replies start with a client id or a term, which never equals
+/// `MARK`.
 const MARK: u64 = u64::MAX;

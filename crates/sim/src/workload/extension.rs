@@ -1,7 +1,8 @@
 //! An additional workload whose commands travel with the ledger's appends.
 //!
-//! Unlike a user's state machine, an extension sees the responses that each client receives and has checks of its own. `quorate-verify` uses
-//! this to test declared machines, so that this crate does not depend on them.
+//! Unlike a user's state machine, an extension sees the responses that each client receives and has
+//! checks of its own. `quorate-verify` uses this to test declared machines, so that this crate does
+//! not depend on them.
 
 use std::any::Any;
 use std::{fmt, io};
@@ -28,14 +29,21 @@ pub trait Extension: fmt::Debug {
     fn add_client(&mut self, client: ClientId, rng: &mut Rng);
 
     /// The command, if any, that `client` sends with `append`. It must not be empty.
-    fn command(&mut self, client: ClientId, append: &Append, limits: &Limits, rng: &mut Rng)
-    -> Option<Bytes>;
+    fn command(
+        &mut self,
+        client: ClientId,
+        append: &Append,
+        limits: &Limits,
+        rng: &mut Rng,
+    ) -> Option<Bytes>;
 
-    /// Called when `client` sends `command` under a new request id. It may open an operation in `history`, as the process
+    /// Called when `client` sends `command` under a new request id. It may open an operation in
+    /// `history`, as the process
     /// [`extension_process`](crate::workload::recorder::extension_process).
     fn on_call(&mut self, client: ClientId, command: &Bytes, history: &mut History);
 
-    /// Checks the reply to the command in `append`, and completes the operation in `history`, if there is one.
+    /// Checks the reply to the command in `append`, and completes the operation in `history`, if
+    /// there is one.
     ///
     /// # Errors
     /// This and the methods below return the check that failed.
@@ -50,7 +58,8 @@ pub trait Extension: fmt::Debug {
     /// Checks a node's state machine after it has applied a batch.
     fn on_applied(&mut self, machine: &dyn ExtensionMachine) -> Result<(), Violation>;
 
-    /// Checks a node's state machine at the end of the run, when the own list of `client` has `len` values.
+    /// Checks a node's state machine at the end of the run, when the own list of `client` has `len`
+    /// values.
     fn check_final(
         &self,
         client: ClientId,
@@ -59,7 +68,8 @@ pub trait Extension: fmt::Debug {
     ) -> Result<(), Violation>;
 }
 
-/// The replicated state of an [`Extension`]. The methods correspond to those of `StateMachine`, on encoded commands and replies.
+/// The replicated state of an [`Extension`]. The methods correspond to those of `StateMachine`, on
+/// encoded commands and replies.
 pub trait ExtensionMachine: Any + Send + fmt::Debug {
     /// Applies a command and returns its reply, which must not be empty.
     fn apply(&mut self, context: &Context, command: &Bytes) -> Bytes;

@@ -1,5 +1,6 @@
-//! The state machine of the simulated workload. Each client appends unique values to a list, so a lost, repeated or invented write is
-//! visible in the list. Every apply updates a running hash, by which the nodes are compared at equal indexes.
+//! The state machine of the simulated workload. Each client appends unique values to a list, so a
+//! lost, repeated or invented write is visible in the list. Every apply updates a running hash, by
+//! which the nodes are compared at equal indexes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -11,27 +12,32 @@ use quorate_replica::state_machine::{Codec, Context, DecodeError, Snapshot, Stat
 use crate::rng::{HASH_START, hash_bytes, hash_word};
 use crate::workload::extension::{ExtensionMachine, Formats};
 
-/// The built-in test state machine: a list of values for each client, timers, and the state of the extension.
+/// The built-in test state machine: a list of values for each client, timers, and the state of the
+/// extension.
 #[derive(Debug)]
 pub struct Ledger {
     lists: BTreeMap<u32, Vec<u64>>,
     extension: Option<Box<dyn ExtensionMachine>>,
-    /// The pending timers, as pairs: the due time in milliseconds, and the `value` of the `Append` command that set the timer.
+    /// The pending timers, as pairs: the due time in milliseconds, and the `value` of the `Append`
+    /// command that set the timer.
     timers: BTreeSet<(u64, u64)>,
     last: EntryId,
     fingerprint: u64,
-    /// The log index and the hash of the state after each applied command, for the comparison between nodes.
+    /// The log index and the hash of the state after each applied command, for the comparison
+    /// between nodes.
     fingerprints: Vec<(Index, u64)>,
 }
 
-/// A command that appends a value to a client's list. It may also carry a command for the extension.
+/// A command that appends a value to a client's list. It may also carry a command for the
+/// extension.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Append {
     /// The client that owns the list, or `SHARED`.
     pub client: u32,
     /// A value that this client appends once only.
     pub value: u64,
-    /// An encoded command for the extension. It is applied in the same step that adds `value` to the client's list.
+    /// An encoded command for the extension. It is applied in the same step that adds `value` to
+    /// the client's list.
     pub command: Option<Bytes>,
 }
 
@@ -83,7 +89,8 @@ impl Ledger {
         self.fingerprint
     }
 
-    /// Sets a timer for some of the appended values. The hash of `value` decides whether a timer is set, and with which delay.
+    /// Sets a timer for some of the appended values. The hash of `value` decides whether a timer is
+    /// set, and with which delay.
     fn set_timer(&mut self, now_ms: u64, value: u64) {
         let drawn = hash_word(HASH_START, value);
         if drawn.is_multiple_of(TIMER_EVERY) {
@@ -98,7 +105,8 @@ impl Ledger {
         self.fingerprints.len()
     }
 
-    /// The log index and the state hash after each applied command, without the first `from` commands.
+    /// The log index and the state hash after each applied command, without the first `from`
+    /// commands.
     pub fn fingerprints_from(&self, from: usize) -> &[(Index, u64)] {
         self.fingerprints.get(from..).unwrap_or(&[])
     }
@@ -109,7 +117,10 @@ impl StateMachine for Ledger {
     type Reply = Appended;
 
     fn apply(&mut self, context: &Context, command: Append) -> Appended {
-        assert!(context.entry.index > self.last.index, "commands are applied in the order of the log");
+        assert!(
+            context.entry.index > self.last.index,
+            "commands are applied in the order of the log"
+        );
         self.last = context.entry;
         let words = [
             context.entry.term.0,
@@ -117,7 +128,8 @@ impl StateMachine for Ledger {
             context.timestamp_ms,
             u64::from(command.client),
             command.value,
-            // Hash the feature level too: a node that applied a command at a different level than its peers then gets a different state.
+            // Hash the feature level too: a node that applied a command at a different level than
+            // its peers then gets a different state.
             u64::from(context.level),
         ];
         self.fingerprint = words.into_iter().fold(self.fingerprint, hash_word);
@@ -156,7 +168,8 @@ impl StateMachine for Ledger {
             self.fingerprints.push((context.entry.index, self.fingerprint));
             return;
         }
-        let (due_ms, value) = self.timers.pop_first().expect("wake is called only when a timer is set");
+        let (due_ms, value) =
+            self.timers.pop_first().expect("wake is called only when a timer is set");
         assert!(due_ms <= context.timestamp_ms, "no timer fires early");
         let words = [context.entry.index.0, context.timestamp_ms, due_ms, value];
         self.fingerprint = words.into_iter().fold(self.fingerprint, hash_word);
@@ -228,10 +241,15 @@ fn client(source: &mut dyn io::Read) -> io::Result<u32> {
 }
 
 impl Append {
-    /// Describes this command for the trace. For example, `append c1:4` means that client 1 appends the value 4 to a list.
+    /// Describes this command for the trace. For example, `append c1:4` means that client 1 appends
+    /// the value 4 to a list.
     pub(crate) fn describe(&self, formats: Formats) -> String {
         let value = match self.client {
-            SHARED => format!("append c{}:{} to the shared list", self.value >> 32, self.value & 0xffff_ffff),
+            SHARED => format!(
+                "append c{}:{} to the shared list",
+                self.value >> 32,
+                self.value & 0xffff_ffff
+            ),
             client => format!("append c{client}:{}", self.value),
         };
         let Some(command) = &self.command else { return value };
@@ -259,7 +277,8 @@ impl Codec for Append {
 
     fn decode(bytes: &Bytes) -> Result<Append, DecodeError> {
         let ([client, value], rest) = words(bytes)?;
-        let client = u32::try_from(client).map_err(|_| DecodeError::new("a client is below 2^32"))?;
+        let client =
+            u32::try_from(client).map_err(|_| DecodeError::new("a client is below 2^32"))?;
         let command = (!rest.is_empty()).then_some(rest);
         Ok(Append { client, value, command })
     }
@@ -285,20 +304,26 @@ impl Codec for Appended {
 /// Reads `N` values of type `u64` from the front of `bytes`. Returns them and the remaining bytes.
 fn words<const N: usize>(bytes: &Bytes) -> Result<([u64; N], Bytes), DecodeError> {
     if bytes.len() < 8 * N {
-        return Err(DecodeError::new(format!("found {} bytes, expected at least {}", bytes.len(), 8 * N)));
+        return Err(DecodeError::new(format!(
+            "found {} bytes, expected at least {}",
+            bytes.len(),
+            8 * N
+        )));
     }
     let mut words = [0; N];
     for (word, chunk) in words.iter_mut().zip(bytes.chunks_exact(8)) {
-        *word = u64::from_le_bytes(chunk.try_into().expect("a chunk of eight bytes has eight bytes"));
+        *word =
+            u64::from_le_bytes(chunk.try_into().expect("a chunk of eight bytes has eight bytes"));
     }
     Ok((words, bytes.slice(8 * N..)))
 }
 
-/// The simulator's state machine sets a timer for some client commands: on average, for one command in this many.
+/// The simulator's state machine sets a timer for some client commands: on average, for one command
+/// in this many.
 const TIMER_EVERY: u64 = 8;
 /// How many list values are written to or read from a snapshot at a time.
 const VALUES_AT_ONCE: usize = 64;
 
-/// The id of the shared list, to which all clients append values. Each client also has its own list, whose id is the client's number. Client numbers
-/// start at 1.
+/// The id of the shared list, to which all clients append values. Each client also has its own
+/// list, whose id is the client's number. Client numbers start at 1.
 pub const SHARED: u32 = 0;

@@ -1,6 +1,7 @@
 //! The load on the cluster: clients, their requests, and the state machines that the nodes run.
 //!
-//! Every node runs the [`ledger`], whose lists reveal lost and duplicated writes, and optionally a user's state machine or an [`extension`] next to it.
+//! Every node runs the [`ledger`], whose lists reveal lost and duplicated writes, and optionally a
+//! user's state machine or an [`extension`] next to it.
 
 pub mod client;
 pub(crate) mod combined;

@@ -1,5 +1,6 @@
-//! Probes are reads and writes that the simulator sends directly to nodes during a fault. They probe both sides of a partition that lasts only
-//! milliseconds. Normal clients cannot do that: each client runs one operation at a time, and may still be waiting for an earlier response.
+//! Probes are reads and writes that the simulator sends directly to nodes during a fault. They
+//! probe both sides of a partition that lasts only milliseconds. Normal clients cannot do that:
+//! each client runs one operation at a time, and may still be waiting for an earlier response.
 
 use std::collections::BTreeMap;
 
@@ -15,14 +16,18 @@ use crate::workload::ledger::{Append, Appended};
 use crate::workload::request::{PROBES, Request, RequestKind, RequestName, Response, ResponseKind};
 use crate::world::env::Env;
 
-/// A request that appends `value` to the list of the probes. Requests with the same value share an idempotency key.
+/// A request that appends `value` to the list of the probes. Requests with the same value share an
+/// idempotency key.
 pub fn write_request(value: u64) -> Request {
     let builtin = Append { client: PROBES.0, value, command: None };
     let mut body = Vec::new();
     Combined { builtin, user: None }.encode(&mut body);
     let request_id = Some(RequestId::Key(Bytes::from(format!("probes {value}"))));
     let envelope = CommandEnvelope { request_id, body: body.into(), ..CommandEnvelope::default() };
-    Request { name: RequestName { client: PROBES, operation: value }, kind: RequestKind::Propose(envelope) }
+    Request {
+        name: RequestName { client: PROBES, operation: value },
+        kind: RequestKind::Propose(envelope),
+    }
 }
 
 /// Sends test reads and writes to the nodes during a fault, and checks the responses.
@@ -39,7 +44,8 @@ pub(crate) struct Probes {
 }
 
 impl Probes {
-    /// Forgets the test reads and writes that were sent during earlier faults. Called when the fault `LeaseAttack` isolates the leader.
+    /// Forgets the test reads and writes that were sent during earlier faults. Called when the
+    /// fault `LeaseAttack` isolates the leader.
     pub(crate) fn begin(&mut self) {
         self.floors.clear();
         self.before = self.sent;
@@ -63,7 +69,9 @@ impl Probes {
     /// Sends a new write request to the node `member`.
     pub(crate) fn write(&mut self, env: &mut Env, member: &mut SimNode) {
         let request = self.next_write();
-        env.log_client(PROBES, || format!("-> {} append {}", member.node(), request.name.operation));
+        env.log_client(PROBES, || {
+            format!("-> {} append {}", member.node(), request.name.operation)
+        });
         member.on_request(env, request);
     }
 
@@ -75,8 +83,13 @@ impl Probes {
     /// Handles the response to a test read or write that the simulator sent during a fault.
     ///
     /// # Errors
-    /// If a read returned stale state, which violates linearizability, or if the reply to a write does not decode.
-    pub(crate) fn on_response(&mut self, env: &mut Env, response: Response) -> Result<(), Violation> {
+    /// If a read returned stale state, which violates linearizability, or if the reply to a write
+    /// does not decode.
+    pub(crate) fn on_response(
+        &mut self,
+        env: &mut Env,
+        response: Response,
+    ) -> Result<(), Violation> {
         let operation = response.request.operation;
         match response.kind {
             ResponseKind::Read { saw, .. } => {
@@ -85,7 +98,8 @@ impl Probes {
                 env.checks.linearizable.on_read(PROBES, floor, saw)
             }
             ResponseKind::Proposed(Ok(reply)) => {
-                let Ok(Combined { builtin: appended, .. }) = Combined::<Appended>::decode(&reply) else {
+                let Ok(Combined { builtin: appended, .. }) = Combined::<Appended>::decode(&reply)
+                else {
                     let what = format!("the reply to probe write {operation}");
                     return Err(Violation::safety("every reply decodes", what));
                 };

@@ -1,4 +1,5 @@
-//! Records the calls and responses of all clients as a history for the linearizability check. That check does not use log indexes.
+//! Records the calls and responses of all clients as a history for the linearizability check. That
+//! check does not use log indexes.
 
 use crate::check::Violation;
 use crate::check::linearizable::history::{Call, History, Kind, Object, Output};
@@ -42,8 +43,9 @@ impl Recorder {
         }
     }
 
-    /// Checks that the history of client operations is linearizable. First adds to the history a final read of each list to which the clients append.
-    /// Returns `false` if the check reached its step limit without a result.
+    /// Checks that the history of client operations is linearizable. First adds to the history a
+    /// final read of each list to which the clients append. Returns `false` if the check reached
+    /// its step limit without a result.
     ///
     /// # Errors
     /// When the history is not linearizable.
@@ -60,7 +62,8 @@ fn process(client: ClientId) -> u64 {
     u64::from(client.0) * 2
 }
 
-/// The process id for the operations of an extension. A process has one open operation at a time, and the client's own id is taken by its append.
+/// The process id for the operations of an extension. A process has one open operation at a time,
+/// and the client's own id is taken by its append.
 pub fn extension_process(client: ClientId) -> u64 {
     u64::from(client.0) * 2 + 1
 }

@@ -6,7 +6,8 @@ use quorate_raft::types::Index;
 use quorate_replica::effect;
 use quorate_replica::request::CommandEnvelope;
 
-/// The number of a client, from 1. The special value [`PROBES`] marks the test requests of the fault injector.
+/// The number of a client, from 1. The special value [`PROBES`] marks the test requests of the
+/// fault injector.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ClientId(pub u32);
 
@@ -41,7 +42,8 @@ pub enum RequestKind {
     Propose(CommandEnvelope),
     /// A linearizable read of the length of a list.
     Read {
-        /// The number of the client that owns the list, or [`SHARED`](crate::workload::ledger::SHARED).
+        /// The number of the client that owns the list, or
+        /// [`SHARED`](crate::workload::ledger::SHARED).
         list: u32,
     },
 }
@@ -66,12 +68,14 @@ pub enum ResponseKind {
     Read {
         /// The index of the last entry that the state machine had applied when it served the read.
         saw: Index,
-        /// The result of the read: the length of the requested list. The test state machine stores lists of values.
+        /// The result of the read: the length of the requested list. The test state machine stores
+        /// lists of values.
         list_len: usize,
     },
 }
 
-/// The client id of the test reads and writes that the fault injector sends (`probes.rs`). It is also the number of the list to which these writes append.
+/// The client id of the test reads and writes that the fault injector sends (`probes.rs`). It is
+/// also the number of the list to which these writes append.
 pub const PROBES: ClientId = ClientId(u32::MAX);
 
 /// The time that a request takes to a node, and a response to a client, in microseconds.

@@ -1,5 +1,5 @@
-//! Runs a user's state machine in the simulator. Commands, replies and states become bytes here, so the rest of the simulator needs no
-//! type parameter.
+//! Runs a user's state machine in the simulator. Commands, replies and states become bytes here, so
+//! the rest of the simulator needs no type parameter.
 
 use std::fmt;
 use std::io;
@@ -12,7 +12,8 @@ use quorate_replica::state_machine::Context;
 use crate::rng::{HASH_START, Rng, hash_bytes};
 use crate::world::format;
 
-/// The functions that create a user's state machine, generate its commands, and format commands and replies.
+/// The functions that create a user's state machine, generate its commands, and format commands and
+/// replies.
 #[derive(Clone)]
 pub(crate) struct UserFactory {
     /// Creates an instance of the user's state machine.
@@ -32,10 +33,13 @@ impl UserFactory {
     }
 }
 
-/// Makes a fresh state machine, or restores one from a snapshot. Also returns the time of its next timer.
-pub(crate) type MakeMachine = dyn Fn(Option<&[u8]>) -> io::Result<(Machine, Option<u64>)> + Send + Sync;
+/// Makes a fresh state machine, or restores one from a snapshot. Also returns the time of its next
+/// timer.
+pub(crate) type MakeMachine =
+    dyn Fn(Option<&[u8]>) -> io::Result<(Machine, Option<u64>)> + Send + Sync;
 
-/// A user's state machine, as a function that applies an encoded command. If the command is `None`, the function calls the state machine's `wake` instead.
+/// A user's state machine, as a function that applies an encoded command. If the command is `None`,
+/// the function calls the state machine's `wake` instead.
 pub(crate) type Machine = Box<dyn FnMut(&Context, Option<&Bytes>) -> ApplyResult + Send>;
 
 /// The result of applying one command to the user's state machine.
@@ -47,7 +51,8 @@ pub(crate) struct ApplyResult {
     pub(crate) wake_at_ms: Option<u64>,
     /// The snapshot of the state after the command.
     pub(crate) snapshot: Bytes,
-    /// The bytes by which states are compared: the snapshot, or the output of the user's `state` closure.
+    /// The bytes by which states are compared: the snapshot, or the output of the user's `state`
+    /// closure.
     pub(crate) state: Bytes,
     /// A rule that the state machine broke at this command, such as the user's invariant.
     pub(crate) broken: Option<FailedCheck>,
@@ -60,7 +65,8 @@ pub(crate) struct FailedCheck {
     pub(crate) what: String,
 }
 
-/// One instance of the user's state machine. It runs on a node, or replays the log for the final check.
+/// One instance of the user's state machine. It runs on a node, or replays the log for the final
+/// check.
 pub(crate) struct UserMachine {
     factory: UserFactory,
     /// Where the state machine runs, for example a node's name. Used in panic messages.
@@ -68,7 +74,8 @@ pub(crate) struct UserMachine {
     machine: Machine,
     /// The time of the next timer of the state machine.
     pub(crate) wake_at_ms: Option<u64>,
-    /// The snapshot of the user's state machine after the last applied command; `None` before the first command.
+    /// The snapshot of the user's state machine after the last applied command; `None` before the
+    /// first command.
     snapshot: Option<Bytes>,
     /// The result of each applied command, for the comparison between nodes.
     record: Vec<ApplyRecord>,
@@ -77,7 +84,8 @@ pub(crate) struct UserMachine {
 /// The record of one command on the user's state machine: the reply, and the state afterwards.
 #[derive(Clone, Debug)]
 pub(crate) struct ApplyRecord {
-    /// The `Context` that the state machine received with the command: entry id, timestamp and other data of the log entry.
+    /// The `Context` that the state machine received with the command: entry id, timestamp and
+    /// other data of the log entry.
     pub(crate) context: Context,
     /// The encoded command; `None` for a call of `wake`.
     pub(crate) command: Option<Bytes>,
@@ -93,7 +101,8 @@ pub(crate) struct ApplyRecord {
     pub(crate) broken: Option<FailedCheck>,
 }
 
-/// Generates one client's commands for the user's state machine. It has its own random generator, so other random choices stay the same.
+/// Generates one client's commands for the user's state machine. It has its own random generator,
+/// so other random choices stay the same.
 #[derive(Clone, Debug)]
 pub(crate) struct CommandGenerator {
     pub(crate) factory: UserFactory,
@@ -110,25 +119,28 @@ impl CommandGenerator {
 impl UserMachine {
     /// Creates the user's state machine in its initial state.
     pub(crate) fn new(factory: UserFactory, place: String) -> UserMachine {
-        let (machine, wake_at_ms) = (factory.machine)(None).expect("only a snapshot can fail to be read");
+        let (machine, wake_at_ms) =
+            (factory.machine)(None).expect("only a snapshot can fail to be read");
         UserMachine { factory, place, machine, wake_at_ms, snapshot: None, record: Vec::new() }
     }
 
     /// Applies a command and returns the reply. With `None` it calls `wake`, which has no reply.
     ///
     /// # Panics
-    /// If the state machine panics. The node, the entry and the command are added to the panic message.
+    /// If the state machine panics. The node, the entry and the command are added to the panic
+    /// message.
     pub(crate) fn apply(&mut self, context: &Context, command: Option<&Bytes>) -> Option<Bytes> {
         let result = catch_unwind(AssertUnwindSafe(|| (self.machine)(context, command)));
-        let ApplyResult { reply, wake_at_ms, snapshot, state, broken } = result.unwrap_or_else(|panic| {
-            let shown = self.factory.show(command);
-            let message = format::panic(panic.as_ref());
-            let text = format!(
-                "{message}\n  in the state machine of {}, at {}, applying {shown}",
-                self.place, context.entry
-            );
-            resume_unwind(Box::new(text))
-        });
+        let ApplyResult { reply, wake_at_ms, snapshot, state, broken } =
+            result.unwrap_or_else(|panic| {
+                let shown = self.factory.show(command);
+                let message = format::panic(panic.as_ref());
+                let text = format!(
+                    "{message}\n  in the state machine of {}, at {}, applying {shown}",
+                    self.place, context.entry
+                );
+                resume_unwind(Box::new(text))
+            });
         (self.snapshot, self.wake_at_ms) = (Some(snapshot), wake_at_ms);
         self.record.push(ApplyRecord {
             context: context.clone(),

@@ -1,5 +1,5 @@
-//! A sequence diagram of the end of a run: a column for each node, and a row for each message or change of state. The diagram keeps
-//! only the newest steps; the trace has the earlier steps too.
+//! A sequence diagram of the end of a run: a column for each node, and a row for each message or
+//! change of state. The diagram keeps only the newest steps; the trace has the earlier steps too.
 
 use std::collections::VecDeque;
 
@@ -44,7 +44,10 @@ impl Diagram {
     ) {
         let (from, to) = link;
         let (kind, what) = message;
-        self.push(at_us, Step::Message { from, to, kind, what, arrivals_us: arrivals.all().collect() });
+        self.push(
+            at_us,
+            Step::Message { from, to, kind, what, arrivals_us: arrivals.all().collect() },
+        );
     }
 
     /// Adds a row for an event on one node.
@@ -57,7 +60,8 @@ impl Diagram {
         self.push(at_us, Step::Client { what });
     }
 
-    /// Adds a row to the sequence diagram for an event such as a fault. The row spans the columns of all nodes.
+    /// Adds a row to the sequence diagram for an event such as a fault. The row spans the columns
+    /// of all nodes.
     pub fn world(&mut self, at_us: u64, what: String) {
         self.push(at_us, Step::World { what });
     }
@@ -69,7 +73,8 @@ impl Diagram {
         self.steps.push_back((at_us, step));
     }
 
-    /// Draws the newest `max_rows` rows for `nodes` initial nodes and the nodes that joined. Long sequences of heartbeats are collapsed.
+    /// Draws the newest `max_rows` rows for `nodes` initial nodes and the nodes that joined. Long
+    /// sequences of heartbeats are collapsed.
     pub fn draw(&self, nodes: usize, max_rows: usize) -> Vec<String> {
         let highest = self.steps.iter().filter_map(|(_, step)| match step {
             Step::Node { node, .. } => Some(*node),
@@ -95,7 +100,8 @@ impl Diagram {
     }
 }
 
-/// Moves the heartbeat rows in `quiet` to the end of `rows`. If there are many, a summary row replaces all but the newest.
+/// Moves the heartbeat rows in `quiet` to the end of `rows`. If there are many, a summary row
+/// replaces all but the newest.
 fn fold(quiet: &mut Vec<String>, rows: &mut Vec<String>, nodes: usize) {
     if quiet.len() > MAX_QUIET_ROWS {
         let folded = quiet.len() - MAX_QUIET_ROWS / 2;
@@ -107,13 +113,16 @@ fn fold(quiet: &mut Vec<String>, rows: &mut Vec<String>, nodes: usize) {
 
 fn is_heartbeat(step: &Step) -> bool {
     match step {
-        Step::Message { kind, arrivals_us, .. } => kind.starts_with("heartbeat") && arrivals_us.len() == 1,
+        Step::Message { kind, arrivals_us, .. } => {
+            kind.starts_with("heartbeat") && arrivals_us.len() == 1
+        }
         Step::Node { .. } | Step::Client { .. } | Step::World { .. } => false,
     }
 }
 
 fn head(nodes: usize) -> String {
-    let names: String = (1..=nodes).map(|node| format!("{:<COLUMN_WIDTH$}", format!("n{node}"))).collect();
+    let names: String =
+        (1..=nodes).map(|node| format!("{:<COLUMN_WIDTH$}", format!("n{node}"))).collect();
     format!("{:TIME_WIDTH$}{names}", "")
 }
 
@@ -125,7 +134,9 @@ fn lines(nodes: usize) -> String {
 fn row(at_us: u64, step: &Step, nodes: usize) -> String {
     let time = format!("{:>5}.{:06}  ", at_us / 1_000_000, at_us % 1_000_000);
     match step {
-        Step::World { what } => format!("{time}{:=<width$}  {what}", "", width = COLUMN_WIDTH * nodes),
+        Step::World { what } => {
+            format!("{time}{:=<width$}  {what}", "", width = COLUMN_WIDTH * nodes)
+        }
         Step::Client { what } => format!("{time}{}  {what}", lines(nodes)),
         Step::Node { node, what } => {
             let mut row = lines(nodes);
@@ -146,7 +157,8 @@ fn row(at_us: u64, step: &Step, nodes: usize) -> String {
     }
 }
 
-/// An arrow with its label between two columns; the arrow of a lost message ends in a cross half-way.
+/// An arrow with its label between two columns; the arrow of a lost message ends in a cross
+/// half-way.
 fn arrow(from: usize, to: usize, kind: &str, lost: bool, nodes: usize) -> String {
     let mut row: Vec<char> = lines(nodes).chars().collect();
     let (left, right) = (from.min(to), from.max(to));

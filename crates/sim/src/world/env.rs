@@ -1,4 +1,5 @@
-//! The shared parts of a run: virtual time, the queue of future events, the network, the checks and the trace.
+//! The shared parts of a run: virtual time, the queue of future events, the network, the checks and
+//! the trace.
 
 use std::collections::BTreeMap;
 
@@ -31,12 +32,13 @@ pub struct Env {
     pub nodes: Vec<NodeId>,
     /// The member in whose name an attacker forges messages; `None` before the first attack.
     pub impersonated: Option<NodeId>,
-    /// Whether a membership change has been requested. From then on the simulator damages no disk, because too many voters of the new membership
-    /// might be affected.
+    /// Whether a membership change has been requested. From then on the simulator damages no disk,
+    /// because too many voters of the new membership might be affected.
     pub members_change: bool,
     /// The newest cluster that the initial members have formed; `None` before the bootstrap.
     pub(crate) cluster: Option<ClusterId>,
-    /// Whether a new cluster has replaced one that had a history, because all initial members lost their disks. That ends the run.
+    /// Whether a new cluster has replaced one that had a history, because all initial members lost
+    /// their disks. That ends the run.
     pub(crate) is_replaced: bool,
     pub(crate) wipes: Wipes,
     /// The simulated network between the nodes.
@@ -63,7 +65,8 @@ pub struct Env {
     pub order: u64,
     faulty: bool,
     queue: Queue,
-    /// The scheduled events. The queue holds only positions in this list, so it never moves the large events themselves.
+    /// The scheduled events. The queue holds only positions in this list, so it never moves the
+    /// large events themselves.
     events: Vec<Option<Waiting>>,
     /// The unused positions in `events`.
     free: Vec<u32>,
@@ -112,8 +115,9 @@ impl Env {
         }
     }
 
-    /// The nodes to which clients send requests. Normally all nodes; after the fault phase of a run with membership changes, only the
-    /// current members. A removed node may not know of its removal, so an operator takes it off the clients' list.
+    /// The nodes to which clients send requests. Normally all nodes; after the fault phase of a run
+    /// with membership changes, only the current members. A removed node may not know of its
+    /// removal, so an operator takes it off the clients' list.
     pub fn client_targets(&self) -> Vec<NodeId> {
         let members: Vec<NodeId> = if self.members_change && self.now_us >= self.profile.faulty_us {
             self.checks.members().into_iter().collect()
@@ -127,7 +131,11 @@ impl Env {
     ///
     /// # Errors
     /// When another initial member's disk names another cluster.
-    pub(crate) fn enter_cluster(&mut self, node: NodeId, cluster: ClusterId) -> Result<(), Violation> {
+    pub(crate) fn enter_cluster(
+        &mut self,
+        node: NodeId,
+        cluster: ClusterId,
+    ) -> Result<(), Violation> {
         let is_new = self.cluster.replace(cluster).is_some_and(|before| before != cluster);
         self.checks.on_cluster(node, cluster, is_new)?;
         if is_new {
@@ -164,7 +172,8 @@ impl Env {
         self.now_us = scheduled.at_us();
         let place = scheduled.place();
         self.free.push(u32::try_from(place).expect("places have 32 bits"));
-        let Waiting { number, event } = self.events[place].take().expect("every queued slot holds an event");
+        let Waiting { number, event } =
+            self.events[place].take().expect("every queued slot holds an event");
         self.order = hash_word(hash_word(self.order, self.now_us), number);
         Some(event)
     }
@@ -216,7 +225,8 @@ impl Env {
         }
     }
 
-    /// Adds a line to the trace. Also adds the text to the trace's sequence diagram, where the text spans all nodes.
+    /// Adds a line to the trace. Also adds the text to the trace's sequence diagram, where the text
+    /// spans all nodes.
     pub fn log_world(&mut self, who: &str, text: impl FnOnce() -> String) {
         if self.trace.is_on() {
             let (text, now_us) = (text(), self.now_us);

@@ -1,4 +1,5 @@
-//! The events of a simulation run. They wait in the event queue of `Env` until `World` executes them.
+//! The events of a simulation run. They wait in the event queue of `Env` until `World` executes
+//! them.
 
 use bytes::Bytes;
 use quorate_raft::types::{ClusterId, EntryId, Index, NodeId};
@@ -8,12 +9,15 @@ use quorate_wal::ReadPlan;
 use crate::node::bootstrap::Step;
 use crate::workload::request::{ClientId, Request, Response};
 
-/// A scheduled event of the simulation. An event for a running node identifies its process (`ProcessId`), and is ignored if that process has crashed.
+/// A scheduled event of the simulation. An event for a running node identifies its process
+/// (`ProcessId`), and is ignored if that process has crashed.
 #[derive(Debug)]
 pub enum Event {
-    /// A node's timer fires. If the node's deadline is reached, the node receives the elapsed ticks.
+    /// A node's timer fires. If the node's deadline is reached, the node receives the elapsed
+    /// ticks.
     Tick(ProcessId),
-    /// A component of a running node, such as the replica, the log worker or the applier, executes its next step.
+    /// A component of a running node, such as the replica, the log worker or the applier, executes
+    /// its next step.
     Work(ProcessId, Work),
     /// An encoded message from one node arrives at another node.
     Deliver {
@@ -52,14 +56,16 @@ pub enum Event {
     Bootstrap(Box<Step>),
     /// A node is started again.
     Restart(NodeId),
-    /// A started node connects to a peer. The peer either accepts the connection, or replies that the connecting node runs on an older copy of its own disk.
+    /// A started node connects to a peer. The peer either accepts the connection, or replies that
+    /// the connecting node runs on an older copy of its own disk.
     Handshake {
         /// The node that connects, with the number of its start.
         from: ProcessId,
         /// The peer that receives the connection.
         to: NodeId,
     },
-    /// A node tries to reconnect to a peer whose process was killed. It is refused if the peer is still down and the network carries the refusal.
+    /// A node tries to reconnect to a peer whose process was killed. It is refused if the peer is
+    /// still down and the network carries the refusal.
     Reconnect {
         /// The node that connects.
         from: NodeId,
@@ -70,15 +76,17 @@ pub enum Event {
     RollBackDisk(NodeId),
     /// A node is cut off in both directions.
     Isolate(NodeId),
-    /// Restores all links and briefly pauses `node`, which runs on an older copy of its disk. When the node resumes, it gets two
-    /// inputs in one turn: a peer's warning that its disk is outdated, and a vote request from `by`.
+    /// Restores all links and briefly pauses `node`, which runs on an older copy of its disk. When
+    /// the node resumes, it gets two inputs in one turn: a peer's warning that its disk is
+    /// outdated, and a vote request from `by`.
     ResumeRolledBack {
         /// The node that runs on an older copy of its disk.
         node: NodeId,
         /// The node that campaigns.
         by: NodeId,
     },
-    /// A second process of a node starts on an earlier copy of the node's disk, while the first process keeps running.
+    /// A second process of a node starts on an earlier copy of the node's disk, while the first
+    /// process keeps running.
     StartDuplicate(NodeId),
     /// The process of a node dies, and is started again at once.
     CrashAndRestart(NodeId),
@@ -93,13 +101,15 @@ pub enum Event {
     TransferLeadership,
     /// The next step of the current lease attack.
     LeaseAttack,
-    /// A node's disk works normally again: it has free space, and all its scheduled and random faults are cancelled.
+    /// A node's disk works normally again: it has free space, and all its scheduled and random
+    /// faults are cancelled.
     HealDisk(NodeId),
     /// All network links are restored.
     Heal,
 }
 
-/// One step of a component of a running node, such as the replica, the log worker or the applier. The node may crash between any two steps.
+/// One step of a component of a running node, such as the replica, the log worker or the applier.
+/// The node may crash between any two steps.
 #[derive(Debug)]
 pub enum Work {
     /// The replica processes its queued inputs, and the resulting effects are executed.
@@ -108,16 +118,19 @@ pub enum Work {
     LogWrite,
     /// The sync of the log worker returns.
     LogSync,
-    /// The replica has requested log entries from the disk. In this step, the node looks up their positions in the log files.
+    /// The replica has requested log entries from the disk. In this step, the node looks up their
+    /// positions in the log files.
     FetchPlan(Fetch),
     /// The node reads log entries from its disk, because the replica has requested them.
     FetchRead {
         /// Why the replica needs the entries from the log.
         purpose: FetchPurpose,
-        /// The positions of the requested entries in the log files. Boxed, so that this rare variant does not enlarge every event.
+        /// The positions of the requested entries in the log files. Boxed, so that this rare
+        /// variant does not enlarge every event.
         plan: Box<ReadPlan>,
     },
-    /// The applier executes its next task: it applies a batch, serves a read, or takes or restores a snapshot.
+    /// The applier executes its next task: it applies a batch, serves a read, or takes or restores
+    /// a snapshot.
     Apply,
     /// The node writes its new snapshot to a file. The file is not durable yet.
     SnapshotWrite,
@@ -152,7 +165,8 @@ pub struct Fetch {
     pub from: Index,
     /// The highest index to read.
     pub through: Index,
-    /// The maximum total size of the entries to read, in bytes. The first entry is read even if it is larger.
+    /// The maximum total size of the entries to read, in bytes. The first entry is read even if it
+    /// is larger.
     pub max_bytes: usize,
 }
 

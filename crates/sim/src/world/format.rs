@@ -1,5 +1,5 @@
-//! Short texts for messages, writes and panics, for the lines of a trace and for reports. A command is named by the id of its entry, because
-//! the bytes of its body have no meaning to a reader.
+//! Short texts for messages, writes and panics, for the lines of a trace and for reports. A command
+//! is named by the id of its entry, because the bytes of its body have no meaning to a reader.
 
 use std::any::Any;
 
@@ -21,7 +21,9 @@ pub fn message(message: &PeerMessage) -> (&'static str, String) {
             "forward-reply",
             responses.iter().map(|(_, response)| outcome(response)).collect::<Vec<_>>().join(", "),
         ),
-        PeerMessage::ForwardRead { ticket } => ("read", format!("ticket {}", ticket.0 % TICKET_MODULUS)),
+        PeerMessage::ForwardRead { ticket } => {
+            ("read", format!("ticket {}", ticket.0 % TICKET_MODULUS))
+        }
         PeerMessage::StatusRequest { .. } => ("status", String::new()),
         PeerMessage::StatusResponse { .. } => ("status-reply", String::new()),
         PeerMessage::AdminRequest { request, .. } => ("cluster", format!("{request:?}")),
@@ -33,8 +35,12 @@ pub fn message(message: &PeerMessage) -> (&'static str, String) {
         }
         PeerMessage::SnapshotGone { last } => ("snapshot-gone", format!("up to {last}")),
         PeerMessage::SnapshotFetching { last } => ("snapshot-fetching", format!("up to {last}")),
-        PeerMessage::MemberAddresses { members } => ("introduction", format!("{} members", members.len())),
-        PeerMessage::StateChecksums { checksums: marks } => ("state-marks", format!("{} marks", marks.len())),
+        PeerMessage::MemberAddresses { members } => {
+            ("introduction", format!("{} members", members.len()))
+        }
+        PeerMessage::StateChecksums { checksums: marks } => {
+            ("state-marks", format!("{} marks", marks.len()))
+        }
     }
 }
 
@@ -53,7 +59,8 @@ fn outcome(response: &ForwardResponse) -> String {
 
 /// Formats a log write of the core as text.
 pub fn write(write: &Write) -> String {
-    let state = write.hard_state.map_or_else(String::new, |state| format!(" hard {}", hard_state(state)));
+    let state =
+        write.hard_state.map_or_else(String::new, |state| format!(" hard {}", hard_state(state)));
     let install = write
         .install
         .as_ref()

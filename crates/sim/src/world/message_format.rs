@@ -27,7 +27,8 @@ pub fn kind(message: &Message) -> &'static str {
 /// Formats a message as one line of text: sender, receiver, term, kind and fields.
 pub fn describe(envelope: &Envelope) -> String {
     let Envelope { from, to, term, message } = envelope;
-    let line = format!("{from} -> {to} {term} {} {}", kind(message), details(message, describe_entries));
+    let line =
+        format!("{from} -> {to} {term} {} {}", kind(message), details(message, describe_entries));
     line.trim_end().to_owned()
 }
 
@@ -47,11 +48,7 @@ pub fn details(message: &Message, format_entries: impl Fn(&[Entry]) -> String) -
             format!("last {last}")
         }
         Message::PreVoteResponse { granted } | Message::VoteResponse { granted, .. } => {
-            if *granted {
-                "granted".into()
-            } else {
-                "refused".into()
-            }
+            if *granted { "granted".into() } else { "refused".into() }
         }
         Message::AppendRequest { prev, entries, commit } => {
             format!("prev {prev} [{}] commit {commit}", format_entries(entries))
@@ -61,7 +58,9 @@ pub fn details(message: &Message, format_entries: impl Fn(&[Entry]) -> String) -
         }
         Message::AppendResponse { matched } => format!("matched {matched}"),
         Message::AppendRejected { prev, hint } => format!("prev {prev} hint {hint}"),
-        Message::Heartbeat { commit, round, rollback: None, .. } => format!("commit {commit} round {round}"),
+        Message::Heartbeat { commit, round, rollback: None, .. } => {
+            format!("commit {commit} round {round}")
+        }
         Message::Heartbeat { commit, round, rollback: Some(loss), .. } => {
             format!("commit {commit} round {round}, rejoin at {}", loss.rejoin_at)
         }
@@ -83,7 +82,9 @@ pub fn details(message: &Message, format_entries: impl Fn(&[Entry]) -> String) -
 
 fn describe_ids(ids: &[EntryId]) -> String {
     match ids {
-        [first, .., last] if ids.len() > ENTRIES_SHOWN => format!("[{first} .. {last}, {} ids]", ids.len()),
+        [first, .., last] if ids.len() > ENTRIES_SHOWN => {
+            format!("[{first} .. {last}, {} ids]", ids.len())
+        }
         _ => format!("[{}]", ids.iter().map(EntryId::to_string).collect::<Vec<_>>().join(", ")),
     }
 }
@@ -92,13 +93,19 @@ fn describe_ids(ids: &[EntryId]) -> String {
 pub fn describe_entries(entries: &[Entry]) -> String {
     match entries {
         [first, .., last] if entries.len() > ENTRIES_SHOWN => {
-            format!("{} .. {}, {} entries", describe_entry(first), describe_entry(last), entries.len())
+            format!(
+                "{} .. {}, {} entries",
+                describe_entry(first),
+                describe_entry(last),
+                entries.len()
+            )
         }
         _ => entries.iter().map(describe_entry).collect::<Vec<_>>().join(", "),
     }
 }
 
-/// The longest list of entries that is printed in full. A longer list shows only its first and last entry.
+/// The longest list of entries that is printed in full. A longer list shows only its first and last
+/// entry.
 const ENTRIES_SHOWN: usize = 4;
 
 fn describe_entry(entry: &Entry) -> String {

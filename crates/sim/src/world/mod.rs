@@ -1,6 +1,8 @@
 //! One simulation run. Faults are injected first; then the cluster is healed and must converge.
 //!
-//! [`World`] dispatches each [`event`] to a node, a client or the fault injector. They share an [`env::Env`], which holds virtual time, the event queue, the [`network`], the checks and the [`trace`].
+//! [`World`] dispatches each [`event`] to a node, a client or the fault injector. They share an
+//! [`env::Env`], which holds virtual time, the event queue, the [`network`], the checks and the
+//! [`trace`].
 
 pub mod diagram;
 pub mod env;
@@ -80,11 +82,13 @@ pub struct Report {
     pub counters: BTreeMap<&'static str, u64>,
     /// The hash of the whole trace. It is meaningful only if tracing is on.
     pub fingerprint: u64,
-    /// A hash of the order of all events and of the final state. Equal seeds give equal hashes, in every build.
+    /// A hash of the order of all events and of the final state. Equal seeds give equal hashes, in
+    /// every build.
     pub digest: u64,
 }
 
-/// A run that fails on purpose when the fault [`SELF_TEST_FAULT`] is injected, to test how failures are reported.
+/// A run that fails on purpose when the fault [`SELF_TEST_FAULT`] is injected, to test how failures
+/// are reported.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum SelfTest {
     /// The run panics.
@@ -133,7 +137,8 @@ impl World {
                 let disk = SimDisk::new(Rng::stream(seed, &format!("disk {node}")));
                 let drift = env.profile.faults.clock_rate_per_mille;
                 let clock_per_mille = clocks.between(1000 - drift, 1000 + drift);
-                let monotonic = (leases.drift_percent > 0).then(|| leases.draw_clock(&mut monotonic_clocks));
+                let monotonic =
+                    (leases.drift_percent > 0).then(|| leases.draw_clock(&mut monotonic_clocks));
                 (*node, SimNode::new(*node, disk, clock_per_mille).with_monotonic_clock(monotonic))
             })
             .collect();
@@ -228,7 +233,10 @@ impl World {
                 return Ok(self.report());
             }
             if self.env.now_us > deadline_us {
-                return Err(Violation::liveness("a healed quorum converges and serves", self.describe()));
+                return Err(Violation::liveness(
+                    "a healed quorum converges and serves",
+                    self.describe(),
+                ));
             }
             self.advance()?;
         }
@@ -237,7 +245,8 @@ impl World {
         Ok(self.report())
     }
 
-    /// Starts all nodes and clients. With the methods below, this runs a custom scenario instead of [`run`](Self::run).
+    /// Starts all nodes and clients. With the methods below, this runs a custom scenario instead of
+    /// [`run`](Self::run).
     ///
     /// # Errors
     /// This and the other stepping methods return the first violation.
@@ -318,14 +327,18 @@ impl World {
         let env = &mut self.env;
         match event {
             Event::Tick(pid) => member(&mut self.members, pid.node).on_tick(env, pid),
-            Event::Work(pid, work) => member(&mut self.members, pid.node).on_work(env, pid, work)?,
+            Event::Work(pid, work) => {
+                member(&mut self.members, pid.node).on_work(env, pid, work)?
+            }
             Event::Deliver { from, to, kind, body, sent_us, cluster } => {
                 if !env.network.lost_in_reset(sent_us, from, to) {
                     let frame = Frame { from: from.node, kind, body, cluster };
                     member(&mut self.members, to).on_message(env, frame)?;
                 }
             }
-            Event::Request { node, request } => member(&mut self.members, node).on_request(env, *request),
+            Event::Request { node, request } => {
+                member(&mut self.members, node).on_request(env, *request)
+            }
             Event::Response(response) if response.request.client == PROBES => {
                 self.faults.on_response(env, response)?;
             }
@@ -366,7 +379,9 @@ impl World {
                 }
                 member(&mut self.members, by).campaign(env);
             }
-            Event::LeaseAttack if env.is_faulty() => self.faults.on_lease_attack(env, &mut self.members),
+            Event::LeaseAttack if env.is_faulty() => {
+                self.faults.on_lease_attack(env, &mut self.members)
+            }
             Event::TransferLeadership => self.transfer_leadership(),
             Event::Isolate(node) if env.is_faulty() => heal::isolate(env, node, true, true),
             Event::ResumeRolledBack { node, by } if env.is_faulty() => {
@@ -385,7 +400,8 @@ impl World {
         self.watch_calm()
     }
 
-    /// An operator transfers the leadership. This is skipped while a node is down, because the leader might choose that node as its successor.
+    /// An operator transfers the leadership. This is skipped while a node is down, because the
+    /// leader might choose that node as its successor.
     fn transfer_leadership(&mut self) {
         let env = &mut self.env;
         let all_run = self.members.values().all(SimNode::is_running);
@@ -397,13 +413,16 @@ impl World {
         }
     }
 
-    /// Whether a fault may now start a node on an older copy of its disk. That needs all disks intact, so that no entry loses its last copy.
+    /// Whether a fault may now start a node on an older copy of its disk. That needs all disks
+    /// intact, so that no entry loses its last copy.
     fn may_lose_entries(&self) -> bool {
-        let all_healthy = self.members.values().all(|member| member.disk_state() == DiskState::Healthy);
+        let all_healthy =
+            self.members.values().all(|member| member.disk_state() == DiskState::Healthy);
         self.env.is_faulty() && all_healthy && !self.env.members_change
     }
 
-    /// In a calm run (only followers go down), checks that the leader stays and that writes continue.
+    /// In a calm run (only followers go down), checks that the leader stays and that writes
+    /// continue.
     fn watch_calm(&mut self) -> Result<(), Violation> {
         if !self.env.profile.calm || !self.env.is_faulty() {
             return Ok(());
@@ -412,8 +431,8 @@ impl World {
         let env = &mut self.env;
         let (leaders, committed) = (env.checks.leaders(), env.checks.committed());
         let max_pause_us = env.profile.limits.election_timeout_ticks * TICK_US * 3 / 4;
-        // Allow any pause in commits while large messages to a follower are dropped. Replies to forwarded writes cannot reach
-        // that follower, so all clients may be blocked on it.
+        // Allow any pause in commits while large messages to a follower are dropped. Replies to
+        // forwarded writes cannot reach that follower, so all clients may be blocked on it.
         let max_pause_us = if env.network.is_limited() { u64::MAX } else { max_pause_us };
         env.checks.calm.watch(env.now_us, (leaders, leads), committed, max_pause_us)
     }
@@ -440,8 +459,9 @@ impl World {
         Ok(())
     }
 
-    /// Whether the run has converged: all clients have finished, all timers have fired, and all healthy members have applied all committed entries.
-    /// Nodes that the simulator deliberately leaves broken are ignored.
+    /// Whether the run has converged: all clients have finished, all timers have fired, and all
+    /// healthy members have applied all committed entries. Nodes that the simulator deliberately
+    /// leaves broken are ignored.
     fn has_converged(&self) -> bool {
         let committed = self.env.checks.committed();
         let whole = |node: &NodeId| {
@@ -456,7 +476,8 @@ impl World {
             && self.members.values().any(SimNode::leads)
     }
 
-    /// The nodes that the simulator healed at the end of the fault phase. Nodes that have since left the cluster or shut down permanently are excluded.
+    /// The nodes that the simulator healed at the end of the fault phase. Nodes that have since
+    /// left the cluster or shut down permanently are excluded.
     fn healed_members(&self) -> Vec<NodeId> {
         let members = self.env.checks.members();
         let runs = |node: &NodeId| members.contains(node) && !self.members[node].is_retired();
@@ -472,7 +493,11 @@ impl World {
             }
             if let (Some(extension), Some(machine)) = (&self.env.extension, state.extension()) {
                 for client in 1..=self.env.profile.clients {
-                    extension.check_final(ClientId(client), state.list(client).len() as u64, machine)?;
+                    extension.check_final(
+                        ClientId(client),
+                        state.list(client).len() as u64,
+                        machine,
+                    )?;
                 }
             }
         }
@@ -480,8 +505,14 @@ impl World {
             let applier = self.members[node].applier().expect("a converged node runs");
             self.env.checks.replay.on_state(*node, "finished the run", applier)?;
         }
-        self.env.checks.replay.check_final(&self.env.profile.limits.tables, self.env.extension.as_deref())?;
-        let state = healed.iter().find_map(|node| self.members[node].state()).expect("a converged node runs");
+        self.env
+            .checks
+            .replay
+            .check_final(&self.env.profile.limits.tables, self.env.extension.as_deref())?;
+        let state = healed
+            .iter()
+            .find_map(|node| self.members[node].state())
+            .expect("a converged node runs");
         if let Some(user_check) = &mut self.env.user_check {
             user_check.check_final()?;
         }
@@ -555,7 +586,8 @@ impl Report {
     /// Adds the statistics of another run to this report.
     pub fn add(&mut self, other: &Report) {
         let first = self.simulated_us == 0;
-        self.shortest_us = if first { other.shortest_us } else { self.shortest_us.min(other.shortest_us) };
+        self.shortest_us =
+            if first { other.shortest_us } else { self.shortest_us.min(other.shortest_us) };
         self.simulated_us += other.simulated_us;
         self.faulty_us += other.faulty_us;
         self.responses_under_faults += other.responses_under_faults;
@@ -613,7 +645,8 @@ fn member(members: &mut BTreeMap<NodeId, SimNode>, node: NodeId) -> &mut SimNode
     members.get_mut(&node).expect("events name members only")
 }
 
-/// Performs the handshake between two nodes. If `to` is down or unreachable, or the handshake fails, schedules a retry.
+/// Performs the handshake between two nodes. If `to` is down or unreachable, or the handshake
+/// fails, schedules a retry.
 fn handshake(env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>, from: ProcessId, to: NodeId) {
     let hear = env.network.carries(from.node, to) && env.network.carries(to, from.node);
     let hear = hear && env.duplicates.reaches(from, to, env.now_us);
@@ -642,7 +675,8 @@ fn heal_links(env: &mut Env) {
 
 /// Tells `from` that its connection is refused, if `to` is down and its host can be reached.
 fn reconnect(env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>, from: NodeId, to: NodeId) {
-    if !members[&to].is_running() && env.network.carries(from, to) && env.network.carries(to, from) {
+    if !members[&to].is_running() && env.network.carries(from, to) && env.network.carries(to, from)
+    {
         member(members, from).on_connection_refused(env, to);
     }
 }
@@ -650,7 +684,8 @@ fn reconnect(env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>, from: NodeI
 /// After how long a connection is tried again.
 const HANDSHAKE_PAUSE_US: u64 = 50_000;
 
-/// The length of the node's pause in `Event::ResumeRolledBack`, in microseconds. It is long enough for all handshakes to be retried.
+/// The length of the node's pause in `Event::ResumeRolledBack`, in microseconds. It is long enough
+/// for all handshakes to be retried.
 const AWAKE_US: u64 = 2 * HANDSHAKE_PAUSE_US;
 
 fn client(clients: &mut [Client], id: ClientId) -> &mut Client {

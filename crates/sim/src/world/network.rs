@@ -1,8 +1,9 @@
-//! The simulated network: it delays, loses, duplicates and reorders messages. The real transport deliberately guarantees no more than
-//! that ("may lose, repeat, delay; never alters"), so the protocol must not rely on more.
+//! The simulated network: it delays, loses, duplicates and reorders messages. The real transport
+//! deliberately guarantees no more than that ("may lose, repeat, delay; never alters"), so the
+//! protocol must not rely on more.
 //!
-//! The network only computes arrival times; the event queue delivers the messages. Each direction of a link is separate, so a link can
-//! be cut in one direction only.
+//! The network only computes arrival times; the event queue delivers the messages. Each direction
+//! of a link is separate, so a link can be cut in one direction only.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,15 +19,18 @@ use crate::world::event::ProcessId;
 pub struct NetworkOptions {
     /// The minimum delay of a message, in microseconds.
     pub min_delay_us: u64,
-    /// The mean of the random delay that is added to the minimum delay of each message, in microseconds.
+    /// The mean of the random delay that is added to the minimum delay of each message, in
+    /// microseconds.
     pub delay_mean_us: u64,
     /// How many of 1,000 messages are lost.
     pub loss_per_mille: u64,
     /// How many of 1,000 messages arrive twice.
     pub repeat_per_mille: u64,
-    /// How many of 1,000 messages take a hundred times as long, so that they may arrive in a later term.
+    /// How many of 1,000 messages take a hundred times as long, so that they may arrive in a later
+    /// term.
     pub straggle_per_mille: u64,
-    /// Whether a link keeps the order of its messages, as one TCP connection does. Else they may overtake each other.
+    /// Whether a link keeps the order of its messages, as one TCP connection does. Else they may
+    /// overtake each other.
     pub ordered: bool,
 }
 
@@ -72,7 +76,8 @@ pub struct NetworkCounters {
 pub enum MessageKind {
     /// Requests for votes and pre-votes, and their responses.
     Vote,
-    /// Messages that carry log entries: append requests to a follower, and catch-up messages to a candidate.
+    /// Messages that carry log entries: append requests to a follower, and catch-up messages to a
+    /// candidate.
     Append,
     /// A follower's acknowledgement or rejection of entries.
     AppendAnswer,
@@ -94,9 +99,13 @@ impl MessageKind {
                 | Message::PreVoteRequest { .. }
                 | Message::PreVoteResponse { .. } => MessageKind::Vote,
                 Message::AppendRequest { .. } | Message::VoteCatchUp { .. } => MessageKind::Append,
-                Message::AppendResponse { .. } | Message::AppendRejected { .. } => MessageKind::AppendAnswer,
+                Message::AppendResponse { .. } | Message::AppendRejected { .. } => {
+                    MessageKind::AppendAnswer
+                }
                 Message::SnapshotOffer { .. } => MessageKind::Snapshot,
-                Message::RepairRequest { .. } | Message::RepairResponse { .. } => MessageKind::Snapshot,
+                Message::RepairRequest { .. } | Message::RepairResponse { .. } => {
+                    MessageKind::Snapshot
+                }
                 Message::Heartbeat { .. }
                 | Message::HeartbeatResponse { .. }
                 | Message::TimeoutNow { .. } => MessageKind::Heartbeat,
@@ -167,10 +176,12 @@ pub struct Network {
     arrived_last: BTreeMap<(NodeId, NodeId), u64>,
     /// The extra delay of each slow link, in microseconds.
     slow: BTreeMap<(NodeId, NodeId), u64>,
-    /// The time of the last connection reset on each link. Messages that were in flight at that time are lost.
+    /// The time of the last connection reset on each link. Messages that were in flight at that
+    /// time are lost.
     reset_at: BTreeMap<(NodeId, NodeId), u64>,
     /// Used to drop messages that were sent before the sender restarted. Each link has two values:
-    /// - The simulator's number for the sender's process (`ProcessId::number`), for the last process from which the link accepted a message.
+    /// - The simulator's number for the sender's process (`ProcessId::number`), for the last
+    ///   process from which the link accepted a message.
     /// - The send time of the first message that arrived from that process.
     heard: BTreeMap<(NodeId, NodeId), (u64, u64)>,
     /// If set, the network drops all messages of this kind.
@@ -203,7 +214,8 @@ impl Network {
         }
     }
 
-    /// Decides whether a message that is sent now is lost, delivered once, or delivered twice. Returns the arrival times.
+    /// Decides whether a message that is sent now is lost, delivered once, or delivered twice.
+    /// Returns the arrival times.
     pub fn route(&mut self, now_us: u64, packet: Packet) -> Arrivals {
         let Packet { from, to, kind, len } = packet;
         assert!(from != to, "a node does not send to itself over the network");
@@ -216,9 +228,12 @@ impl Network {
             self.counters.filtered += 1;
             return Arrivals::default();
         }
-        let of_sender = self.max_len_from.filter(|(node, _)| *node == from).map(|(_, max_len)| max_len);
-        let of_receiver = self.max_len_to.filter(|(node, _)| *node == to).map(|(_, max_len)| max_len);
-        if self.max_len.into_iter().chain(of_sender).chain(of_receiver).any(|max_len| len > max_len) {
+        let of_sender =
+            self.max_len_from.filter(|(node, _)| *node == from).map(|(_, max_len)| max_len);
+        let of_receiver =
+            self.max_len_to.filter(|(node, _)| *node == to).map(|(_, max_len)| max_len);
+        if self.max_len.into_iter().chain(of_sender).chain(of_receiver).any(|max_len| len > max_len)
+        {
             self.counters.too_large += 1;
             return Arrivals::default();
         }
@@ -230,7 +245,8 @@ impl Network {
         if self.rng.chance(self.options.repeat_per_mille) {
             self.counters.repeated += 1;
             let mut copy_us = self.arrival(now_us, from, to);
-            // Delay some duplicates a lot: a duplicate is most dangerous long after its request was completed.
+            // Delay some duplicates a lot: a duplicate is most dangerous long after its request was
+            // completed.
             if self.options.straggle_per_mille > 0 && self.rng.chance(300) {
                 copy_us += 100 * self.rng.exponential(self.options.delay_mean_us);
             }
@@ -240,7 +256,8 @@ impl Network {
     }
 
     fn arrival(&mut self, now_us: u64, from: NodeId, to: NodeId) -> u64 {
-        let mut delay = self.options.min_delay_us + self.rng.exponential(self.options.delay_mean_us);
+        let mut delay =
+            self.options.min_delay_us + self.rng.exponential(self.options.delay_mean_us);
         if let Some(slow_us) = self.slow.get(&(from, to)) {
             self.counters.slowed += 1;
             delay += slow_us;
@@ -283,7 +300,8 @@ impl Network {
         self.cut.remove(&(from, to));
     }
 
-    /// Restores all cut and slow links, and removes all message filters. Random loss, duplication and delay stay.
+    /// Restores all cut and slow links, and removes all message filters. Random loss, duplication
+    /// and delay stay.
     pub fn heal(&mut self) {
         self.cut.clear();
         self.slow.clear();
@@ -303,8 +321,8 @@ impl Network {
         self.reset_at.insert((from, to), now_us);
     }
 
-    /// Whether an arriving message must be dropped because its connection closed after `sent_us`. A connection closes when it is
-    /// reset, or when the restarted sender opens a new connection.
+    /// Whether an arriving message must be dropped because its connection closed after `sent_us`. A
+    /// connection closes when it is reset, or when the restarted sender opens a new connection.
     pub fn lost_in_reset(&mut self, sent_us: u64, from: ProcessId, to: NodeId) -> bool {
         let link = (from.node, to);
         let (pid, first_us) = self.heard.entry(link).or_insert((from.number, sent_us));
@@ -312,7 +330,8 @@ impl Network {
         if *pid != from.number && !is_replaced {
             (*pid, *first_us) = (from.number, sent_us);
         }
-        let lost = is_replaced || self.reset_at.get(&link).is_some_and(|reset_us| sent_us <= *reset_us);
+        let lost =
+            is_replaced || self.reset_at.get(&link).is_some_and(|reset_us| sent_us <= *reset_us);
         self.counters.reset += u64::from(lost);
         lost
     }
@@ -327,12 +346,14 @@ impl Network {
         self.max_len = Some(max_len);
     }
 
-    /// Makes the network drop each message from the node `from` if its body is larger than `max_len` bytes.
+    /// Makes the network drop each message from the node `from` if its body is larger than
+    /// `max_len` bytes.
     pub fn limit_len_from(&mut self, from: NodeId, max_len: usize) {
         self.max_len_from = Some((from, max_len));
     }
 
-    /// Makes the network drop each message to the node `to` if its body is larger than `max_len` bytes.
+    /// Makes the network drop each message to the node `to` if its body is larger than `max_len`
+    /// bytes.
     pub fn limit_len_to(&mut self, to: NodeId, max_len: usize) {
         self.max_len_to = Some((to, max_len));
     }

@@ -1,11 +1,13 @@
-//! The priority queue of scheduled events, ordered by time. Most events are due within milliseconds, and are kept in a ring
-//! buffer of short time slots (a timing wheel). Later events are kept in a heap.
+//! The priority queue of scheduled events, ordered by time. Most events are due within
+//! milliseconds, and are kept in a ring buffer of short time slots (a timing wheel). Later events
+//! are kept in a heap.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// The sort key of an event, packed into one number for fast comparison: the time (64 bits), a random tie-breaker for events of the
-/// same microsecond (32 bits), and the unique position at which the event is stored (32 bits).
+/// The sort key of an event, packed into one number for fast comparison: the time (64 bits), a
+/// random tie-breaker for events of the same microsecond (32 bits), and the unique position at
+/// which the event is stored (32 bits).
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Scheduled(u128);
 
@@ -28,13 +30,15 @@ impl Scheduled {
     }
 }
 
-/// The scheduled events. Invariant: the ring holds the events of `SLOTS` time slots starting at `first`, and the heap holds all later events.
+/// The scheduled events. Invariant: the ring holds the events of `SLOTS` time slots starting at
+/// `first`, and the heap holds all later events.
 #[derive(Debug)]
 pub(crate) struct Queue {
     /// The number of the earliest time slot that the ring buffer covers.
     first: u64,
     ring: Vec<Vec<Scheduled>>,
-    /// A bitmap with one bit for each time slot of the ring buffer. The bit is set if the slot holds an event.
+    /// A bitmap with one bit for each time slot of the ring buffer. The bit is set if the slot
+    /// holds an event.
     filled: [u64; WORDS],
     later: BinaryHeap<Reverse<Scheduled>>,
 }
@@ -46,7 +50,8 @@ impl Queue {
         Queue { first: 0, ring, filled: [0; WORDS], later: BinaryHeap::new() }
     }
 
-    /// Adds an event to the queue. The event's time must not be before the time of the last popped event.
+    /// Adds an event to the queue. The event's time must not be before the time of the last popped
+    /// event.
     pub(crate) fn push(&mut self, scheduled: Scheduled) {
         assert!(scheduled.slot() >= self.first, "nothing is scheduled in the past");
         if scheduled.slot() < self.first + SLOTS {
@@ -82,8 +87,8 @@ impl Queue {
         Some(next)
     }
 
-    /// Advances the queue's timing wheel so that it begins at the time slot `slot`. Then moves the events that the wheel now covers from the overflow
-    /// heap into the wheel.
+    /// Advances the queue's timing wheel so that it begins at the time slot `slot`. Then moves the
+    /// events that the wheel now covers from the overflow heap into the wheel.
     fn begin_at(&mut self, slot: u64) {
         self.first = slot;
         while let Some(Reverse(next)) = self.later.peek()
@@ -109,7 +114,8 @@ impl Queue {
         if ahead != 0 {
             return Some(begin + ahead.trailing_zeros() as usize);
         }
-        // Search the rest of the bitmap `filled` for a set bit, 64 bits at a time, wrapping around. The search ends with the bits just before `begin`.
+        // Search the rest of the bitmap `filled` for a set bit, 64 bits at a time, wrapping around.
+        // The search ends with the bits just before `begin`.
         (1..=WORDS).map(|step| (word + step) % WORDS).find_map(|word| {
             let bits = self.filled[word];
             (bits != 0).then(|| word * 64 + bits.trailing_zeros() as usize)
@@ -125,7 +131,8 @@ fn place_in_ring(slot: u64) -> usize {
 const SLOTS: u64 = 256;
 /// The number of 64-bit words in the bitmap of non-empty slots.
 const WORDS: usize = 4;
-/// The length of one time slot of the event queue, in microseconds. A slot typically holds one or two events.
+/// The length of one time slot of the event queue, in microseconds. A slot typically holds one or
+/// two events.
 const SLOT_US: u64 = 16;
 
 #[cfg(test)]
@@ -141,9 +148,11 @@ mod tests {
         for round in 0..200_000_u32 {
             // The queue alternately grows and shrinks, and is sometimes empty.
             if rng.chance(if round / 1_000 % 2 == 0 { 520 } else { 480 }) {
-                let reach_us =
-                    *rng.pick(&[0, 1, 40, 1_000, 5_000, 100_000, 10_000_000]).expect("the list is not empty");
-                let scheduled = Scheduled::new(now_us + rng.below(reach_us + 1), rng.below(4) << 32, round);
+                let reach_us = *rng
+                    .pick(&[0, 1, 40, 1_000, 5_000, 100_000, 10_000_000])
+                    .expect("the list is not empty");
+                let scheduled =
+                    Scheduled::new(now_us + rng.below(reach_us + 1), rng.below(4) << 32, round);
                 queue.push(scheduled);
                 heap.push(Reverse(scheduled));
             } else {

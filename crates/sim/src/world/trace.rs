@@ -1,5 +1,6 @@
-//! The trace of a simulation run: a text with one line for each event. The trace also has a fingerprint, a hash of all its lines. Two runs with the
-//! same seed are compared by their fingerprints.
+//! The trace of a simulation run: a text with one line for each event. The trace also has a
+//! fingerprint, a hash of all its lines. Two runs with the same seed are compared by their
+//! fingerprints.
 
 use crate::rng::{HASH_START, hash_bytes};
 use crate::world::diagram::Diagram;
@@ -11,7 +12,8 @@ pub enum TraceMode {
     Off,
     /// Each trace line is added to the hash of the trace (the fingerprint), and is then discarded.
     Fingerprint,
-    /// Each trace line is added to the hash of the trace (the fingerprint), and is also stored in memory.
+    /// Each trace line is added to the hash of the trace (the fingerprint), and is also stored in
+    /// memory.
     Keep,
 }
 
@@ -28,7 +30,13 @@ pub struct Trace {
 impl Trace {
     /// An empty trace.
     pub fn new(mode: TraceMode) -> Trace {
-        Trace { mode, fingerprint: HASH_START, lines_len: 0, lines: Vec::new(), diagram: Diagram::default() }
+        Trace {
+            mode,
+            fingerprint: HASH_START,
+            lines_len: 0,
+            lines: Vec::new(),
+            diagram: Diagram::default(),
+        }
     }
 
     /// Whether tracing is enabled.
@@ -37,11 +45,17 @@ impl Trace {
     }
 
     /// Adds a line about a node or a client to the trace. `text` is called only if tracing is on.
-    pub fn line(&mut self, time_us: u64, who: impl std::fmt::Display, text: impl FnOnce() -> String) {
+    pub fn line(
+        &mut self,
+        time_us: u64,
+        who: impl std::fmt::Display,
+        text: impl FnOnce() -> String,
+    ) {
         if self.mode == TraceMode::Off {
             return;
         }
-        let line = format!("{:>6}.{:06} {who:<4} {}", time_us / 1_000_000, time_us % 1_000_000, text());
+        let line =
+            format!("{:>6}.{:06} {who:<4} {}", time_us / 1_000_000, time_us % 1_000_000, text());
         self.fingerprint = hash_bytes(self.fingerprint, line.as_bytes());
         self.lines_len += 1;
         if self.mode == TraceMode::Keep {

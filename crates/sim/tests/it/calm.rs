@@ -1,5 +1,6 @@
-//! Calm runs: followers are away for many election timeouts and return, and operators move the leadership. Nothing else goes wrong, so
-//! the leader stays until it is asked to transfer leadership, and writes continue.
+//! Calm runs: followers are away for many election timeouts and return, and operators move the
+//! leadership. Nothing else goes wrong, so the leader stays until it is asked to transfer
+//! leadership, and writes continue.
 
 use quorate_sim::runner::profile::Profile;
 use quorate_sim::world::World;

@@ -25,7 +25,10 @@ fn a_misdirected_read_returns_another_sector_once() {
     let file = disk.open("file").expect("the file is there");
     let read = || {
         let mut sector = [0xff; SECTOR];
-        assert_eq!(disk.read_at(&file, &mut sector, 0).expect("a read that goes astray succeeds"), SECTOR);
+        assert_eq!(
+            disk.read_at(&file, &mut sector, 0).expect("a read that goes astray succeeds"),
+            SECTOR
+        );
         sector
     };
     let strayed = (0..20).filter(|_| {

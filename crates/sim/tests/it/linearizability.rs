@@ -1,4 +1,5 @@
-//! Tests of the linearizability checker: it agrees with brute force, decides the textbook cases, and respects its step limit.
+//! Tests of the linearizability checker: it agrees with brute force, decides the textbook cases,
+//! and respects its step limit.
 
 use quorate_sim::check::linearizable::brute_force;
 use quorate_sim::check::linearizable::history::{Call, History, Kind, Object, Output};
@@ -8,9 +9,10 @@ use quorate_sim::rng::Rng;
 
 const MAX_STEPS: u64 = 1_000_000;
 
-/// Builds the history of one object from `script`, and asserts that both checkers give the verdict `linearizable`. Each word is
-/// an event and begins with a process number. Calls: `1:W5` writes 5, `1:A5` appends 5, `1:+5` adds 5, `1:R` reads. Responses:
-/// `1=5` returns 5, `1=ok` succeeds, `1=no` is refused. With `1?`, the process stops waiting.
+/// Builds the history of one object from `script`, and asserts that both checkers give the verdict
+/// `linearizable`. Each word is an event and begins with a process number. Calls: `1:W5` writes 5,
+/// `1:A5` appends 5, `1:+5` adds 5, `1:R` reads. Responses: `1=5` returns 5, `1=ok` succeeds,
+/// `1=no` is refused. With `1?`, the process stops waiting.
 fn check(kind: Kind, script: &str, linearizable: bool) {
     let mut history = History::default();
     let object = Object { kind, number: 1 };
@@ -104,7 +106,11 @@ fn the_search_agrees_with_brute_force() {
             "history {number}: {verdict:?}: {:#?}",
             history.operations()
         );
-        assert!(linearizable || forged, "a valid history is linearizable: {:#?}", history.operations());
+        assert!(
+            linearizable || forged,
+            "a valid history is linearizable: {:#?}",
+            history.operations()
+        );
         *(if linearizable { &mut good } else { &mut bad }) += 1;
     }
     assert!(good > 3_000 && bad > 3_000, "both kinds are among them: {good} good, {bad} bad");
@@ -134,7 +140,8 @@ fn a_large_valid_history_passes_and_a_forged_one_fails() {
 
 #[test]
 fn the_step_limit_ends_a_hard_search() {
-    // Build a hard history: 20 additions with unknown outcomes, then a read of a value that none of their 2^20 subsets adds up to.
+    // Build a hard history: 20 additions with unknown outcomes, then a read of a value that none of
+    // their 2^20 subsets adds up to.
     let mut history = History::default();
     let object = Object { kind: Kind::Counter, number: 1 };
     for process in 0..20 {
@@ -148,7 +155,8 @@ fn the_step_limit_ends_a_hard_search() {
     assert!(effort.steps <= 10_100, "{effort:?}");
 }
 
-/// Regression test: the checker stopped at the first object that reached the step limit, and so missed a violation on another object.
+/// Regression test: the checker stopped at the first object that reached the step limit, and so
+/// missed a violation on another object.
 #[test]
 fn an_undecided_object_does_not_hide_a_violation() {
     let mut history = History::default();

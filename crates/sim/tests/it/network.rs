@@ -27,7 +27,10 @@ fn a_reset_drops_only_messages_in_flight() {
     network.reset(10, ONE, TWO);
     assert!(network.lost_in_reset(9, pid(ONE, 1), TWO));
     assert!(!network.lost_in_reset(11, pid(ONE, 1), TWO));
-    assert!(!network.lost_in_reset(9, pid(TWO, 1), ONE), "the other direction is another connection");
+    assert!(
+        !network.lost_in_reset(9, pid(TWO, 1), ONE),
+        "the other direction is another connection"
+    );
     assert_eq!(network.counters().reset, 1);
 }
 
@@ -37,7 +40,10 @@ fn a_new_process_supersedes_messages_of_the_old_one() {
     assert!(!network.lost_in_reset(5, pid(ONE, 1), TWO));
     assert!(!network.lost_in_reset(9, pid(ONE, 2), TWO));
     assert!(network.lost_in_reset(7, pid(ONE, 1), TWO));
-    assert!(!network.lost_in_reset(8, pid(ONE, 2), TWO), "messages of one process may overtake each other");
+    assert!(
+        !network.lost_in_reset(8, pid(ONE, 2), TWO),
+        "messages of one process may overtake each other"
+    );
 }
 
 #[test]
@@ -75,7 +81,8 @@ fn a_cut_holds_in_its_direction_only() {
 #[test]
 fn an_ordered_link_never_lets_a_message_overtake_another() {
     let mut network = network(NetworkOptions::healthy());
-    let arrivals: Vec<u64> = (0..1000).flat_map(|now| network.route(now, packet(ONE, TWO)).all()).collect();
+    let arrivals: Vec<u64> =
+        (0..1000).flat_map(|now| network.route(now, packet(ONE, TWO)).all()).collect();
     assert_eq!(arrivals.len(), 1000);
     assert!(arrivals.is_sorted());
 }
@@ -90,7 +97,8 @@ fn loss_repetition_and_reordering_happen_and_are_counted() {
         ..NetworkOptions::healthy()
     };
     let mut network = network(options);
-    let arrivals: Vec<u64> = (0..1000).flat_map(|now| network.route(now, packet(ONE, TWO)).all()).collect();
+    let arrivals: Vec<u64> =
+        (0..1000).flat_map(|now| network.route(now, packet(ONE, TWO)).all()).collect();
     let counters = network.counters();
     assert_eq!(arrivals.len() as u64, 1000 - counters.lost + counters.repeated);
     assert!(counters.lost > 0 && counters.repeated > 0 && counters.straggled > 0);

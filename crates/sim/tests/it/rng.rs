@@ -4,7 +4,8 @@ use quorate_sim::rng::Rng;
 
 #[test]
 fn output_matches_the_reference_implementation() {
-    // The expected values are the first three outputs of the reference implementation of xoshiro256**. Its initial state came from SplitMix64 with seed 0.
+    // The expected values are the first three outputs of the reference implementation of
+    // xoshiro256**. Its initial state came from SplitMix64 with seed 0.
     let mut rng = Rng::new(0);
     assert_eq!(
         [rng.next_u64(), rng.next_u64(), rng.next_u64()],

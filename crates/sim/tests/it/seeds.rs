@@ -50,8 +50,9 @@ fn random_runs_pass_and_inject_faults() {
     }
 }
 
-/// Regression test: a lease bug is visible only for a few milliseconds, so the simulator needs a fault that targets that moment. Without this fault,
-/// five of six deliberate lease bugs went undetected.
+/// Regression test: a lease bug is visible only for a few milliseconds, so the simulator needs a
+/// fault that targets that moment. Without this fault, five of six deliberate lease bugs went
+/// undetected.
 #[test]
 fn a_lease_attack_probes_the_old_leader_after_a_new_write() {
     let mut sum = quorate_sim::world::Report::default();
@@ -67,7 +68,8 @@ fn a_lease_attack_probes_the_old_leader_after_a_new_write() {
             ..FaultRates::default()
         };
         let limits = Limits { leases, ..Limits::ordinary() };
-        let profile = Profile { nodes: 5, clients: 2, limits, faults, ..drawn }.lasting(20 * SECOND_US);
+        let profile =
+            Profile { nodes: 5, clients: 2, limits, faults, ..drawn }.lasting(20 * SECOND_US);
         sum.add(&check_world(seed, World::with_profile(seed, profile, TraceMode::Off)));
     }
     let count = |name| sum.counters.get(name).copied().unwrap_or(0);
@@ -77,8 +79,9 @@ fn a_lease_attack_probes_the_old_leader_after_a_new_write() {
     assert!(4 * written > begun, "many attacks reach the critical moment: {written} of {begun}");
 }
 
-/// An attacker sends messages that a correct node would never send. These messages must not stop a node or change committed entries. The cluster
-/// must still serve requests afterwards. Known bug Q07.
+/// An attacker sends messages that a correct node would never send. These messages must not stop a
+/// node or change committed entries. The cluster must still serve requests afterwards. Known bug
+/// Q07.
 #[test]
 fn forged_messages_stop_no_node() {
     let mut sum = quorate_sim::world::Report::default();
@@ -108,7 +111,8 @@ fn forged_messages_stop_no_node() {
     assert!(sum.responses_under_faults > 100, "the others go on serving: {sum:?}");
 }
 
-/// Disks are wiped at any moment, also during the bootstrap. While a majority keeps its disks the cluster recovers, and it never has two histories.
+/// Disks are wiped at any moment, also during the bootstrap. While a majority keeps its disks the
+/// cluster recovers, and it never has two histories.
 #[test]
 fn wiped_disks_lose_nothing() {
     let mut sum = quorate_sim::world::Report::default();
@@ -121,24 +125,32 @@ fn wiped_disks_lose_nothing() {
             Class::Partition,
             Class::Campaign,
         ];
-        let is_injected =
-            |class: &Class| if *class == Class::Wipe { 8 } else { u64::from(others.contains(class)) };
+        let is_injected = |class: &Class| {
+            if *class == Class::Wipe { 8 } else { u64::from(others.contains(class)) }
+        };
         let faults = FaultRates {
             weights: CLASSES.iter().map(is_injected).collect(),
             pause_us: SECOND_US / 4,
             ..drawn.faults.clone()
         };
-        let profile =
-            Profile { calm: false, nodes: 2 + seed % 4, clients: 2, faults, ..drawn }.lasting(4 * SECOND_US);
+        let profile = Profile { calm: false, nodes: 2 + seed % 4, clients: 2, faults, ..drawn }
+            .lasting(4 * SECOND_US);
         sum.add(&check_world(seed, World::with_profile(seed, profile, TraceMode::Off)));
     }
-    for what in ["wiped node rejoined", "bootstrap: disk wiped", "stalled after the loss of a quorum"] {
-        assert!(sum.counters.get(what).is_some_and(|count| *count > 0), "{what}: {:?}", sum.counters);
+    for what in
+        ["wiped node rejoined", "bootstrap: disk wiped", "stalled after the loss of a quorum"]
+    {
+        assert!(
+            sum.counters.get(what).is_some_and(|count| *count > 0),
+            "{what}: {:?}",
+            sum.counters
+        );
     }
 }
 
-/// Nodes restart on older copies of their disks, or a second process starts on such a copy. Power losses and link failures happen too. No
-/// acknowledged write may be lost. If a peer tells a node that its disk is outdated, the node must not vote until it has caught up. Known bug Q01.
+/// Nodes restart on older copies of their disks, or a second process starts on such a copy. Power
+/// losses and link failures happen too. No acknowledged write may be lost. If a peer tells a node
+/// that its disk is outdated, the node must not vote until it has caught up. Known bug Q01.
 #[test]
 fn rolled_back_disks_lose_nothing() {
     let mut sum = quorate_sim::world::Report::default();
@@ -150,13 +162,22 @@ fn rolled_back_disks_lose_nothing() {
             if copies.contains(class) { 10 } else { u64::from(others.contains(class)) * 2 }
         };
         let weights = CLASSES.iter().map(is_injected).collect();
-        let faults =
-            FaultRates { weights, pause_us: SECOND_US / 2, damage_from_us: 0, ..drawn.faults.clone() };
+        let faults = FaultRates {
+            weights,
+            pause_us: SECOND_US / 2,
+            damage_from_us: 0,
+            ..drawn.faults.clone()
+        };
         let nodes = 3 + seed % 3;
-        let profile = Profile { calm: false, nodes, clients: 3, faults, ..drawn }.lasting(20 * SECOND_US);
+        let profile =
+            Profile { calm: false, nodes, clients: 3, faults, ..drawn }.lasting(20 * SECOND_US);
         sum.add(&check_world(seed, World::with_profile(seed, profile, TraceMode::Off)));
     }
     for what in ["disk rolled back", "stale start rejected", "older of two processes stopped"] {
-        assert!(sum.counters.get(what).is_some_and(|count| *count > 0), "{what}: {:?}", sum.counters);
+        assert!(
+            sum.counters.get(what).is_some_and(|count| *count > 0),
+            "{what}: {:?}",
+            sum.counters
+        );
     }
 }

@@ -1,5 +1,6 @@
-//! Tests of a user's state machine in the simulator: a correct machine passes, each deliberate bug fails the expected check, and the
-//! failure message says where the run failed and how to repeat it.
+//! Tests of a user's state machine in the simulator: a correct machine passes, each deliberate bug
+//! fails the expected check, and the failure message says where the run failed and how to repeat
+//! it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,11 +19,13 @@ use quorate_sim::{Failure, Rng, Simulation};
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 enum Bug {
     None,
-    /// The reply differs between instances of the state machine, as if it depended on the order of a hash map.
+    /// The reply differs between instances of the state machine, as if it depended on the order of
+    /// a hash map.
     NondeterministicReply,
     /// The state differs between instances of the state machine, but no reply shows the difference.
     NondeterministicState,
-    /// The snapshot omits the command counter. Every reply contains that counter, so a restored state machine gives wrong replies.
+    /// The snapshot omits the command counter. Every reply contains that counter, so a restored
+    /// state machine gives wrong replies.
     IncompleteSnapshot,
     /// The state machine fails to restore any snapshot.
     NoRestore,
@@ -101,7 +104,8 @@ impl StateMachine for Jar {
         if self.bug == Bug::NoRestore {
             return Err(io::Error::other("not now"));
         }
-        for field in [&mut self.coins, &mut self.commands, &mut self.secret, &mut self.empty_at_ms] {
+        for field in [&mut self.coins, &mut self.commands, &mut self.secret, &mut self.empty_at_ms]
+        {
             let mut word = [0; 8];
             source.read_exact(&mut word)?;
             *field = u64::from_le_bytes(word);
@@ -140,14 +144,16 @@ impl Codec for Count {
     }
 }
 
-/// A simulation of the state machine `Jar` with the given bug. The instances of `Jar` are numbered from 0.
+/// A simulation of the state machine `Jar` with the given bug. The instances of `Jar` are numbered
+/// from 0.
 fn jars(bug: Bug) -> Simulation<Jar> {
     let made = Arc::new(AtomicU64::new(0));
     let jar = move || {
         let number = made.fetch_add(1, Ordering::Relaxed);
         Jar { bug, number, coins: 0, commands: 0, secret: 0, empty_at_ms: 0 }
     };
-    let put = move |rng: &mut Rng| Put { coins: rng.below(1000), forgets: bug == Bug::LossyCommand };
+    let put =
+        move |rng: &mut Rng| Put { coins: rng.below(1000), forgets: bug == Bug::LossyCommand };
     Simulation::new(jar, put).seeds(1..=8)
 }
 
@@ -167,7 +173,8 @@ fn a_correct_state_machine_passes() {
     assert!(kills.iter().flatten().count() > 1, "faults happen: {:?}", report.counters);
 }
 
-/// Regression test: the simulator never called `wake_at_ms` and `wake` of a user's state machine, and reported success.
+/// Regression test: the simulator never called `wake_at_ms` and `wake` of a user's state machine,
+/// and reported success.
 #[test]
 fn timer_bugs_are_caught() {
     check(Bug::NondeterministicWake, 11, "wake(): both replied nothing");
@@ -179,9 +186,13 @@ fn timer_bugs_are_caught() {
 
 #[test]
 fn replies_that_differ_are_caught() {
-    let failure = check(Bug::NondeterministicReply, 11, "safety: every node gives the same reply: at ");
+    let failure =
+        check(Bug::NondeterministicReply, 11, "safety: every node gives the same reply: at ");
     assert!(failure.message.contains("Put { coins: "), "the command is named: {failure}");
-    assert!(failure.message.contains("replied Count { commands: 1, "), "so are the replies: {failure}");
+    assert!(
+        failure.message.contains("replied Count { commands: 1, "),
+        "so are the replies: {failure}"
+    );
 }
 
 #[test]
@@ -200,16 +211,17 @@ fn a_single_node_is_compared_with_a_replay() {
     let alone = (1..=50).filter(|seed| Profile::draw(*seed).nodes == 1);
     let rules: BTreeSet<String> =
         alone.map(|seed| jars.replay(seed, TraceMode::Off).0.rule().to_owned()).collect();
-    // Even with a single node, two checks detect nondeterministic replies. One compares the node's replies before and after a
-    // restart; the other compares them with a final replay of the log.
+    // Even with a single node, two checks detect nondeterministic replies. One compares the node's
+    // replies before and after a restart; the other compares them with a final replay of the log.
     let expected = ["every node gives the same reply", "replaying the log gives the same replies"];
     assert_eq!(rules, expected.map(String::from).into());
 }
 
 #[test]
 fn an_incomplete_snapshot_is_caught() {
-    // The simulator can detect an incomplete snapshot at a restart, when a node installs a snapshot, or in the final check. The first violation
-    // differs between these cases, so the test accepts any rule in the list `rules`.
+    // The simulator can detect an incomplete snapshot at a restart, when a node installs a
+    // snapshot, or in the final check. The first violation differs between these cases, so the test
+    // accepts any rule in the list `rules`.
     let failure = check(Bug::IncompleteSnapshot, 11, "");
     let rules = [
         "a restored state machine behaves like the original",
@@ -252,13 +264,15 @@ fn a_failure_names_the_seed_first_and_last_and_how_to_repeat_it() {
     let failed = catch_unwind(|| jars(Bug::IncompleteSnapshot).seeds(3..=40).check());
     let words = failed.expect_err("the bug is caught");
     let words = words.downcast_ref::<String>().expect("the panic has a message");
-    let seed =
-        words.strip_prefix("seed ").and_then(|rest| rest.split_once(':')).expect("the seed is first").0;
+    let seed = words
+        .strip_prefix("seed ")
+        .and_then(|rest| rest.split_once(':'))
+        .expect("the seed is first")
+        .0;
     assert!(words.ends_with(&format!("\nfailing seed {seed}")), "{words}");
     assert!(seed.parse::<u64>().is_ok_and(|seed| (3..=40).contains(&seed)), "{words}");
     let repeat = format!("QUORATE_SIM_SEED={seed} cargo test ");
-    let this =
-        "user_machine::a_failure_names_the_seed_first_and_last_and_how_to_repeat_it -- --exact --nocapture";
+    let this = "user_machine::a_failure_names_the_seed_first_and_last_and_how_to_repeat_it -- --exact --nocapture";
     assert!(words.contains(&repeat) && words.contains(this), "{words}");
     assert!(words.contains("the failure is reproducible; "), "{words}");
 }

@@ -47,8 +47,11 @@ impl ForeignCa {
         let key = key();
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
         let dir = tempfile::tempdir_in(&self.dir).expect("a directory").keep();
-        let files =
-            [("ca.crt", self.issuer.pem()), ("tls.crt", certificate.pem()), ("tls.key", key.serialize_pem())];
+        let files = [
+            ("ca.crt", self.issuer.pem()),
+            ("tls.crt", certificate.pem()),
+            ("tls.key", key.serialize_pem()),
+        ];
         for (name, text) in files {
             std::fs::write(dir.join(name), text).expect("the directory is writable");
         }
@@ -118,11 +121,15 @@ fn a_client_names_the_problem_of_an_unusable_certificate_at_startup() {
 async fn a_client_of_another_domain_learns_that_its_certificate_was_rejected() {
     let ca = ForeignCa::new();
     let node = Tls::open(&ca.issue(NODE, BOTH)).expect("a usable certificate");
-    let client =
-        ClientTls::open(&ca.issue("quorate://jobs/client/alice", BOTH)).expect("a usable certificate");
+    let client = ClientTls::open(&ca.issue("quorate://jobs/client/alice", BOTH))
+        .expect("a usable certificate");
     let (near, far) = pair().await;
     let call = async {
-        TlsConnector::from(Arc::new(client.config())).connect(localhost(), near).await?.read_u8().await
+        TlsConnector::from(Arc::new(client.config()))
+            .connect(localhost(), near)
+            .await?
+            .read_u8()
+            .await
     };
     let (accepted, called) = tokio::join!(async { node.accept_client(far).await.map(drop) }, call);
     let logged = accepted.expect_err("another domain").to_string();
@@ -160,17 +167,22 @@ fn the_expiry_is_that_of_the_certificate_and_of_the_ca_that_signed_it() {
 #[tokio::test]
 async fn the_api_client_accepts_nodes_at_any_address_and_nobody_else() {
     let ca = ForeignCa::new();
-    let config = Tls::open(&ca.issue(NODE, BOTH)).expect("a usable certificate").api_client().config();
+    let config =
+        Tls::open(&ca.issue(NODE, BOTH)).expect("a usable certificate").api_client().config();
     let connector = TlsConnector::from(Arc::new(config));
     for (uri, expected) in [
         ("quorate://orders/node/2", None),
         ("quorate://jobs/node/2", Some("the certificate is for the domain jobs, not orders")),
-        ("quorate://orders/client/alice", Some("the certificate is for client alice, not for a node")),
+        (
+            "quorate://orders/client/alice",
+            Some("the certificate is for client alice, not for a node"),
+        ),
     ] {
         let acceptor = acceptor(&ca.issue(uri, BOTH), &rustls::version::TLS13);
         let (near, far) = pair().await;
         let moved = ServerName::try_from("10.1.2.3").expect("an address");
-        let (_accepted, connected) = tokio::join!(acceptor.accept(far), connector.connect(moved, near));
+        let (_accepted, connected) =
+            tokio::join!(acceptor.accept(far), connector.connect(moved, near));
         let reason = connected.err().map(|error| tls_failure(&error).expect("a TLS error").reason);
         assert_eq!(reason.as_deref(), expected);
     }

@@ -1,4 +1,5 @@
-//! Certificates that a node must refuse, and certificates that are replaced while connections are open.
+//! Certificates that a node must refuse, and certificates that are replaced while connections are
+//! open.
 
 mod foreign;
 
@@ -24,7 +25,10 @@ struct Issuer {
 impl Issuer {
     fn new(domain: &str) -> Issuer {
         let dir = tempfile::tempdir().expect("a directory");
-        Issuer { authority: CertificateAuthority::create(dir.path(), domain).expect("an authority"), dir }
+        Issuer {
+            authority: CertificateAuthority::create(dir.path(), domain).expect("an authority"),
+            dir,
+        }
     }
 
     fn directory(&self, holder: &Holder, valid: RangeInclusive<SystemTime>) -> PathBuf {
@@ -41,22 +45,26 @@ impl Issuer {
 /// Two ends of a new connection.
 async fn pair() -> (TcpStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let near = TcpStream::connect(listener.local_addr().expect("it is bound")).await.expect("it listens");
+    let near =
+        TcpStream::connect(listener.local_addr().expect("it is bound")).await.expect("it listens");
     (near, listener.accept().await.expect("a caller").0)
 }
 
-/// Connects to `node` with the certificate of `caller`. Returns the node's error message, or "accepted" and the name in the certificate.
+/// Connects to `node` with the certificate of `caller`. Returns the node's error message, or
+/// "accepted" and the name in the certificate.
 async fn refusal(node: &Tls, caller: &ClientTls) -> String {
     let (near, far) = pair().await;
     let connector = tokio_rustls::TlsConnector::from(std::sync::Arc::new(caller.config()));
     let call = async {
         let name = ServerName::try_from("localhost").expect("a name");
-        // Read one byte: a TLS client may see only at its first read that the server has refused its certificate.
+        // Read one byte: a TLS client may see only at its first read that the server has refused
+        // its certificate.
         if let Ok(mut stream) = connector.connect(name, near).await {
             let _ = stream.read_u8().await;
         }
     };
-    let accepting = async { node.accept_node(far).await.map(|(_, certificate)| certificate.holder) };
+    let accepting =
+        async { node.accept_node(far).await.map(|(_, certificate)| certificate.holder) };
     let (accepted, ()) = tokio::join!(accepting, async {
         tokio::time::timeout(Duration::from_secs(60), call).await.expect("the node answers");
     });
@@ -73,8 +81,10 @@ async fn a_node_refuses_wrong_certificates() {
     let now = SystemTime::now();
     let caller = |issuer: &Issuer, holder: Holder, valid| {
         let directory = issuer.directory(&holder, valid);
-        // Make the TLS client trust the node's certificate authority, so that only the node can refuse the handshake.
-        std::fs::copy(ours.dir.path().join("ca.crt"), directory.join("ca.crt")).expect("it is copied");
+        // Make the TLS client trust the node's certificate authority, so that only the node can
+        // refuse the handshake.
+        std::fs::copy(ours.dir.path().join("ca.crt"), directory.join("ca.crt"))
+            .expect("it is copied");
         ClientTls::open(&directory).expect("a client does not check its own certificate")
     };
     let two = Holder::Node(2);
@@ -87,8 +97,9 @@ async fn a_node_refuses_wrong_certificates() {
         (caller(&ours, two.clone(), now + DAY..=now + 2 * DAY), "not valid yet"),
         (caller(&other, two.clone(), valid_for(DAY)), "is not signed by the CA"),
         (ClientTls::open(&without).expect("only the authority"), "presented no certificate"),
-        // On the peer port, the TLS layer also accepts a certificate that was issued to an API client and not to a node. The transport refuses that
-        // certificate later, because it has no node id.
+        // On the peer port, the TLS layer also accepts a certificate that was issued to an API
+        // client and not to a node. The transport refuses that certificate later, because it has no
+        // node id.
         (caller(&ours, Holder::Client("alice".into()), valid_for(DAY)), "accepted client alice"),
     ];
     for (caller, words) in cases {
@@ -97,12 +108,13 @@ async fn a_node_refuses_wrong_certificates() {
     }
 }
 
-/// A trusted signature is not enough, because one authority may serve several clusters: the domain in the certificate must match too.
+/// A trusted signature is not enough, because one authority may serve several clusters: the domain
+/// in the certificate must match too.
 #[tokio::test]
 async fn nodes_of_another_domain_are_refused() {
     let (orders, jobs) = (Issuer::new("orders"), Issuer::new("jobs"));
-    let both =
-        [&orders, &jobs].map(|issuer| std::fs::read(issuer.dir.path().join("ca.crt")).expect("it is there"));
+    let both = [&orders, &jobs]
+        .map(|issuer| std::fs::read(issuer.dir.path().join("ca.crt")).expect("it is there"));
     let nodes = [(&orders, 1), (&jobs, 2)].map(|(issuer, id)| {
         let directory = issuer.directory(&Holder::Node(id), valid_for(DAY));
         std::fs::write(directory.join("ca.crt"), both.concat()).expect("it is replaced");
@@ -110,9 +122,12 @@ async fn nodes_of_another_domain_are_refused() {
     });
     let (near, far) = pair().await;
     let (called, calling) = tokio::join!(nodes[0].accept_node(far), nodes[1].connect_node(near));
-    let errors =
-        [called.map(drop), calling.map(drop)].map(|one| one.expect_err("another domain").to_string());
-    assert!(errors[0].contains("jobs, not orders") && errors[1].contains("orders, not jobs"), "{errors:?}");
+    let errors = [called.map(drop), calling.map(drop)]
+        .map(|one| one.expect_err("another domain").to_string());
+    assert!(
+        errors[0].contains("jobs, not orders") && errors[1].contains("orders, not jobs"),
+        "{errors:?}"
+    );
 }
 
 #[tokio::test]
@@ -128,20 +143,25 @@ async fn a_node_does_not_start_with_a_certificate_that_others_refuse() {
     let directory = ours.directory(&Holder::Node(1), valid_for(DAY));
     std::fs::write(directory.join("tls.key"), "no key").expect("it is replaced");
     assert!(
-        Tls::open(&directory).expect_err("no key").to_string().contains("tls.key is not a PEM private key")
+        Tls::open(&directory)
+            .expect_err("no key")
+            .to_string()
+            .contains("tls.key is not a PEM private key")
     );
     std::fs::write(directory.join("ca.crt"), vec![b'x'; 2 << 20]).expect("it is replaced");
     assert!(Tls::open(&directory).expect_err("too large").to_string().contains("larger than"));
 }
 
-/// New certificates are used for new connections. An open connection ends if its certificate would be refused now.
+/// New certificates are used for new connections. An open connection ends if its certificate would
+/// be refused now.
 #[tokio::test]
 async fn certificates_are_replaced_while_connections_are_open() {
     let (old, new) = (Issuer::new("orders"), Issuer::new("orders"));
     let nodes = [old.node(1), old.node(2)];
     let (near, far) = pair().await;
     let (called, calling) = tokio::join!(nodes[0].accept_node(far), nodes[1].connect_node(near));
-    let ((mut stream, certificate), (mut other, _)) = (called.expect("accepted"), calling.expect("accepted"));
+    let ((mut stream, certificate), (mut other, _)) =
+        (called.expect("accepted"), calling.expect("accepted"));
     other.write_all(b"hello").await.expect("it is open");
     other.flush().await.expect("it is open");
     let mut text = [0; 5];
@@ -159,7 +179,9 @@ async fn certificates_are_replaced_while_connections_are_open() {
     new.authority.issue(&Holder::Node(1), &[], valid_for(DAY), &directory).expect("a certificate");
     assert_eq!(nodes[0].reload(), Ok(true), "a new authority");
     let reason = tokio::time::timeout(Duration::from_secs(60), refused).await;
-    assert!(reason.expect("the connection is closed").to_string().contains("is not signed by the CA"));
+    assert!(
+        reason.expect("the connection is closed").to_string().contains("is not signed by the CA")
+    );
     new.authority.issue(&Holder::Node(3), &[], valid_for(DAY), &directory).expect("a certificate");
     assert!(nodes[0].reload().expect_err("another node").to_string().contains("node/3"));
 }

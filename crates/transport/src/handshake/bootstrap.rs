@@ -1,4 +1,5 @@
-//! The bootstrap protocol runs over handshakes. Until a node has a cluster, its links send a probe instead of a cluster id; the accepting node replies and closes the connection.
+//! The bootstrap protocol runs over handshakes. Until a node has a cluster, its links send a probe
+//! instead of a cluster id; the accepting node replies and closes the connection.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -6,7 +7,8 @@ use quorate_raft::bootstrap::{Bootstrap, ClusterRecord};
 use quorate_raft::types::ClusterId;
 use tokio::sync::Notify;
 
-/// The bootstrap state of a node, shared by its links, its listener, and the task that persists the outcome.
+/// The bootstrap state of a node, shared by its links, its listener, and the task that persists the
+/// outcome.
 #[derive(Debug)]
 pub struct SharedBootstrap {
     state: Mutex<Bootstrap>,

@@ -1,4 +1,5 @@
-//! A node's identity in handshakes, and its checks of peers. Shared by all of its links and its listener.
+//! A node's identity in handshakes, and its checks of peers. Shared by all of its links and its
+//! listener.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,16 +20,19 @@ pub struct Identity {
     pub group: GroupId,
     /// The node's id.
     pub node: NodeId,
-    /// The random id of the node's data directory, as presented to this peer. It changes when the disk is replaced.
+    /// The random id of the node's data directory, as presented to this peer. It changes when the
+    /// disk is replaced.
     pub incarnation: u128,
 }
 
-/// What a node reveals about its data directory, so that peers can detect a replacement or a rollback.
+/// What a node reveals about its data directory, so that peers can detect a replacement or a
+/// rollback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StorageIdentity {
     /// The random id of the node's data directory. A new directory has a different incarnation.
     pub incarnation: u128,
-    /// The node's current start. A peer that has seen a later one knows that the directory was rolled back.
+    /// The node's current start. A peer that has seen a later one knows that the directory was
+    /// rolled back.
     pub start: StartId,
     /// Whether the node neither votes nor counts, because it has lost data.
     pub rolled_back: bool,
@@ -37,9 +41,11 @@ pub struct StorageIdentity {
 /// Which of the two nodes opened a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
-    /// This node opened the connection. It got the peer's address from the settings, from the log or from another peer.
+    /// This node opened the connection. It got the peer's address from the settings, from the log
+    /// or from another peer.
     Outbound,
-    /// The peer opened the connection. This node did not dial a known address, so it has less evidence that the peer's claimed node id is true.
+    /// The peer opened the connection. This node did not dial a known address, so it has less
+    /// evidence that the peer's claimed node id is true.
     Inbound,
 }
 
@@ -49,7 +55,8 @@ pub enum PeerError {
     /// This node does not know the other one as a member.
     #[error("the node is not a member")]
     UnknownNode,
-    /// The peer's incarnation (the id of its data directory) differs from the recorded one, and this node has not found it at the peer's address.
+    /// The peer's incarnation (the id of its data directory) differs from the recorded one, and
+    /// this node has not found it at the peer's address.
     #[error("its recorded incarnation is {known:032x}")]
     OtherIncarnation {
         /// The incarnation that this node has recorded for the peer.
@@ -58,7 +65,8 @@ pub enum PeerError {
     /// The peer runs on a data directory that a later incarnation has replaced.
     #[error("its data directory was replaced by a later one")]
     RetiredIncarnation,
-    /// This node has seen a newer start of the peer: its data directory was rolled back, or a second process runs on a copy.
+    /// This node has seen a newer start of the peer: its data directory was rolled back, or a
+    /// second process runs on a copy.
     #[error("a newer start of the node is known: number {}", known.number)]
     StaleStart {
         /// The id of the peer's most recent start that this node has seen.
@@ -107,7 +115,9 @@ impl PeerError {
             PeerError::CheckFailed(_) => HandshakeRejection {
                 code: RejectionCode::CheckFailed,
                 known_start: None,
-                text: format!("{local} could not check whether {peer} is a known member: see its log"),
+                text: format!(
+                    "{local} could not check whether {peer} is a known member: see its log"
+                ),
             },
         }
     }
@@ -116,26 +126,32 @@ impl PeerError {
 /// The identity of this node and its checks of other nodes.
 #[derive(Clone)]
 pub struct Endpoint {
-    /// The identity of this node. Handshakes take the cluster from `bootstrap` and the incarnation from `incarnation_for` instead.
+    /// The identity of this node. Handshakes take the cluster from `bootstrap` and the incarnation
+    /// from `incarnation_for` instead.
     pub identity: Identity,
     /// The cluster of this node, or the search for it.
     pub bootstrap: Arc<SharedBootstrap>,
-    /// Returns the incarnation (the id of the data directory) that this node sends to the given peer. Each peer gets a different value, so a peer cannot
-    /// use its value to impersonate this node to other peers.
+    /// Returns the incarnation (the id of the data directory) that this node sends to the given
+    /// peer. Each peer gets a different value, so a peer cannot use its value to impersonate this
+    /// node to other peers.
     pub incarnation_for: Arc<dyn Fn(NodeId) -> u128 + Send + Sync>,
     /// The limits and timeouts of the connections.
     pub config: TransportConfig,
     /// The certificates of this node. Without them connections are not encrypted.
     pub tls: Option<Tls>,
-    /// Returns the `StartId` that this node sends in handshakes. The id can change at run time: the node raises its start number if a peer has seen a
-    /// more recent start.
+    /// Returns the `StartId` that this node sends in handshakes. The id can change at run time: the
+    /// node raises its start number if a peer has seen a more recent start.
     pub start: Arc<dyn Fn() -> StartId + Send + Sync>,
     /// Returns whether this node neither votes nor counts, because it has lost data.
     pub is_rolled_back: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// Decides whether this node accepts a peer, given the incarnation and the `StartId` from the peer's handshake. Called in each incoming and
-    /// outgoing handshake, after the cluster, group and node ids were checked. The function may block on file I/O, so it runs on a blocking thread.
-    pub check_peer: Arc<dyn Fn(NodeId, StorageIdentity, Direction) -> Result<(), PeerError> + Send + Sync>,
-    /// Returns whether the given node is a cluster member. Non-members together get only a few connections and a small part of the inbox.
+    /// Decides whether this node accepts a peer, given the incarnation and the `StartId` from the
+    /// peer's handshake. Called in each incoming and outgoing handshake, after the cluster, group
+    /// and node ids were checked. The function may block on file I/O, so it runs on a blocking
+    /// thread.
+    pub check_peer:
+        Arc<dyn Fn(NodeId, StorageIdentity, Direction) -> Result<(), PeerError> + Send + Sync>,
+    /// Returns whether the given node is a cluster member. Non-members together get only a few
+    /// connections and a small part of the inbox.
     pub is_member: Arc<dyn Fn(NodeId) -> bool + Send + Sync>,
 }
 
@@ -182,12 +198,15 @@ pub(crate) async fn certificate_invalidated(
     certificate: Option<PeerCertificate>,
 ) -> LinkError {
     match (tls, certificate) {
-        (Some(tls), Some(certificate)) => LinkError::Certificate(tls.until_invalid(&certificate).await),
+        (Some(tls), Some(certificate)) => {
+            LinkError::Certificate(tls.until_invalid(&certificate).await)
+        }
         (None, _) | (_, None) => std::future::pending().await,
     }
 }
 
-/// Runs [`Endpoint::check_peer`] on a blocking thread. On failure, returns the rejection for the peer and details for the local log.
+/// Runs [`Endpoint::check_peer`] on a blocking thread. On failure, returns the rejection for the
+/// peer and details for the local log.
 pub(crate) async fn check_peer(
     endpoint: &Endpoint,
     peer: NodeId,

@@ -1,5 +1,5 @@
-//! The handshake: the connecting node names both nodes, the cluster and the versions it supports; the
-//! accepting node accepts or rejects it. docs/wire-format.md describes the bytes.
+//! The handshake: the connecting node names both nodes, the cluster and the versions it supports;
+//! the accepting node accepts or rejects it. docs/wire-format.md describes the bytes.
 //!
 //! ```text
 //!  0       8      9       10       12        16
@@ -7,8 +7,9 @@
 //!  │ magic │ kind │ zero  │ length │ CRC-32C │ body: fixed fields, optional fields │
 //!  └───────┴──────┴───────┴────────┴─────────┴─────────────────────────────────────┘
 //! ```
-//! This layout and the fixed fields are the same in all versions, so that two builds without a common version can
-//! still report it. Later versions add optional fields (tag u16, length u16, bytes). Unknown tags are skipped.
+//! This layout and the fixed fields are the same in all versions, so that two builds without a
+//! common version can still report it. Later versions add optional fields (tag u16, length u16,
+//! bytes). Unknown tags are skipped.
 
 use std::ops::RangeInclusive;
 
@@ -37,12 +38,13 @@ pub struct Hello {
     pub lane: Lane,
     /// Whether the caller neither votes nor counts, because it has lost data.
     pub rolled_back: bool,
-    /// Set if the sender has no cluster yet. The response is then [`HandshakeResponse::Probed`] or a rejection.
+    /// Set if the sender has no cluster yet. The response is then [`HandshakeResponse::Probed`] or
+    /// a rejection.
     pub probe: Option<Probe>,
 }
 
-/// The purpose of a connection. A node opens one connection of each kind to each peer, so that a large transfer never
-/// delays a heartbeat.
+/// The purpose of a connection. A node opens one connection of each kind to each peer, so that a
+/// large transfer never delays a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
     /// The connection for latency-sensitive messages, such as heartbeats and votes.
@@ -58,7 +60,8 @@ pub struct HandshakeAck {
     pub version: u16,
     /// The id of the node that accepts the connection.
     pub node: NodeId,
-    /// The incarnation (the id of the data directory) and the `StartId` of the node that accepts the connection.
+    /// The incarnation (the id of the data directory) and the `StartId` of the node that accepts
+    /// the connection.
     pub storage: StorageIdentity,
 }
 
@@ -139,12 +142,22 @@ impl Hello {
         })?;
         let probe = probe.transpose()?;
         if hello.min_version > hello.max_version {
-            return Err(HandshakeError::Malformed { what: "the oldest version is above the newest" });
+            return Err(HandshakeError::Malformed {
+                what: "the oldest version is above the newest",
+            });
         }
-        Ok(Hello { from: Identity { incarnation, ..hello.from }, start, lane, rolled_back, probe, ..hello })
+        Ok(Hello {
+            from: Identity { incarnation, ..hello.from },
+            start,
+            lane,
+            rolled_back,
+            probe,
+            ..hello
+        })
     }
 
-    /// Checks the versions, cluster, group and node ids against `local`, and returns the negotiated version.
+    /// Checks the versions, cluster, group and node ids against `local`, and returns the negotiated
+    /// version.
     ///
     /// # Errors
     ///
@@ -153,27 +166,45 @@ impl Hello {
         let caller = self.from.node;
         let node = local.node;
         let theirs = self.min_version..=self.max_version;
-        let Some(version) = newest_common_version(&theirs, &(MIN_WIRE_VERSION..=max_version)) else {
+        let Some(version) = newest_common_version(&theirs, &(MIN_WIRE_VERSION..=max_version))
+        else {
             let text = format!(
                 "{node} speaks versions {MIN_WIRE_VERSION} to {max_version} of the wire format, {caller} speaks {} to {}: \
                  upgrade the older of the two nodes",
                 self.min_version, self.max_version
             );
-            return Err(HandshakeRejection { code: RejectionCode::NoCommonVersion, text, known_start: None });
+            return Err(HandshakeRejection {
+                code: RejectionCode::NoCommonVersion,
+                text,
+                known_start: None,
+            });
         };
-        if self.probe.is_none() && local.cluster != ClusterId::NIL && self.from.cluster != local.cluster {
+        if self.probe.is_none()
+            && local.cluster != ClusterId::NIL
+            && self.from.cluster != local.cluster
+        {
             // Leave out the cluster id, which an attacker could use to connect.
             let text = format!(
                 "{node} belongs to a different cluster than {caller}: check the address that {caller} uses for {}. If it is correct, \
                  one of the two was started with the data directory or the cluster token of another cluster",
                 self.to
             );
-            return Err(HandshakeRejection { code: RejectionCode::WrongCluster, text, known_start: None });
+            return Err(HandshakeRejection {
+                code: RejectionCode::WrongCluster,
+                text,
+                known_start: None,
+            });
         }
         if self.from.group != local.group {
-            let text =
-                format!("{node} serves group {}, {caller} wants group {}", local.group.0, self.from.group.0);
-            return Err(HandshakeRejection { code: RejectionCode::WrongGroup, text, known_start: None });
+            let text = format!(
+                "{node} serves group {}, {caller} wants group {}",
+                local.group.0, self.from.group.0
+            );
+            return Err(HandshakeRejection {
+                code: RejectionCode::WrongGroup,
+                text,
+                known_start: None,
+            });
         }
         if self.to != node || caller == node {
             let text = format!(
@@ -181,7 +212,11 @@ impl Hello {
                  ids if two nodes have the same one",
                 self.to, self.to
             );
-            return Err(HandshakeRejection { code: RejectionCode::WrongNode, text, known_start: None });
+            return Err(HandshakeRejection {
+                code: RejectionCode::WrongNode,
+                text,
+                known_start: None,
+            });
         }
         Ok(version)
     }
@@ -209,7 +244,8 @@ impl HandshakeResponse {
                     end -= 1;
                 }
                 let text = &rejection.text[..end];
-                let length = u16::try_from(text.len()).expect("MAX_REJECTION_TEXT_BYTES fits 16 bits");
+                let length =
+                    u16::try_from(text.len()).expect("MAX_REJECTION_TEXT_BYTES fits 16 bits");
                 let mut body = Vec::with_capacity(3 + text.len());
                 body.push(rejection.code.number());
                 body.extend_from_slice(&length.to_le_bytes());
@@ -253,7 +289,9 @@ impl HandshakeResponse {
                 })
             }
             _ => {
-                return Err(HandshakeError::Malformed { what: "expected a response, found a hello" });
+                return Err(HandshakeError::Malformed {
+                    what: "expected a response, found a hello",
+                });
             }
         };
         fields.optional(|tag, value| match (&mut response, tag) {
@@ -301,7 +339,8 @@ impl RejectionCode {
     }
 }
 
-/// Reads one handshake message into a fixed buffer, so that an unauthenticated peer cannot cause allocations.
+/// Reads one handshake message into a fixed buffer, so that an unauthenticated peer cannot cause
+/// allocations.
 pub(crate) async fn read_message<T>(
     stream: &mut (impl AsyncRead + Unpin),
     decode: fn(&[u8]) -> Result<T, HandshakeError>,
@@ -346,13 +385,17 @@ fn encode_envelope(kind: u8, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Validates a handshake message, and returns its kind and body. Wrong magic bytes cause an error even before the header is complete.
+/// Validates a handshake message, and returns its kind and body. Wrong magic bytes cause an error
+/// even before the header is complete.
 fn decode_envelope(bytes: &[u8]) -> Result<(u8, &[u8]), HandshakeError> {
     let common = bytes.len().min(MAGIC.len());
     if bytes[..common] != MAGIC[..common] {
-        // Detect HTTP by the first four bytes of an HTTP/1 request, an HTTP/1 response or the HTTP/2 preface.
-        let words: [&[u8]; 10] =
-            [b"GET ", b"POST", b"PUT ", b"HEAD", b"DELE", b"PATC", b"OPTI", b"CONN", b"PRI ", b"HTTP"];
+        // Detect HTTP by the first four bytes of an HTTP/1 request, an HTTP/1 response or the
+        // HTTP/2 preface.
+        let words: [&[u8]; 10] = [
+            b"GET ", b"POST", b"PUT ", b"HEAD", b"DELE", b"PATC", b"OPTI", b"CONN", b"PRI ",
+            b"HTTP",
+        ];
         if bytes.len() < 4 && words.iter().any(|word| word.starts_with(bytes)) {
             return Err(HandshakeError::Incomplete);
         }
@@ -377,7 +420,9 @@ fn decode_envelope(bytes: &[u8]) -> Result<(u8, &[u8]), HandshakeError> {
         return Err(HandshakeError::Incomplete);
     }
     if body.len() > length {
-        return Err(HandshakeError::Malformed { what: "unexpected bytes before the handshake response" });
+        return Err(HandshakeError::Malformed {
+            what: "unexpected bytes before the handshake response",
+        });
     }
     let found = u32::from_le_bytes([head[12], head[13], head[14], head[15]]);
     if found != crc32c::crc32c_append(crc32c::crc32c(&head[..12]), body) {
@@ -479,7 +524,9 @@ fn encode_reply(reply: &ProbeReply) -> Vec<u8> {
 
 fn put_optional(body: &mut Vec<u8>, tag: u16, value: &[u8]) {
     body.extend_from_slice(&tag.to_le_bytes());
-    body.extend_from_slice(&u16::try_from(value.len()).expect("optional fields are short").to_le_bytes());
+    body.extend_from_slice(
+        &u16::try_from(value.len()).expect("optional fields are short").to_le_bytes(),
+    );
     body.extend_from_slice(value);
 }
 
@@ -512,12 +559,15 @@ const KIND_PROBED: u8 = 4;
 mod tests {
     use super::newest_common_version;
 
-    /// Compares `newest_common_version` with a brute-force search, for all pairs of version ranges within 0 to 3.
+    /// Compares `newest_common_version` with a brute-force search, for all pairs of version ranges
+    /// within 0 to 3.
     #[test]
     fn the_newest_common_version_is_chosen() {
         let ranges = || (0..4u16).flat_map(|min| (min..4).map(move |max| min..=max));
-        for (one, other) in ranges().flat_map(|one| ranges().map(move |other| (one.clone(), other))) {
-            let newest = (0..4).rev().find(|version| one.contains(version) && other.contains(version));
+        for (one, other) in ranges().flat_map(|one| ranges().map(move |other| (one.clone(), other)))
+        {
+            let newest =
+                (0..4).rev().find(|version| one.contains(version) && other.contains(version));
             assert_eq!(newest_common_version(&one, &other), newest, "{one:?} and {other:?}");
         }
     }

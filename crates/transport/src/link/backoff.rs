@@ -1,4 +1,6 @@
-//! The delay between connection attempts: exponential backoff with full jitter, so that nodes that lost the same peer do not all return at once. A lost connection first gets a few quick attempts, to tell a reset from a crash.
+//! The delay between connection attempts: exponential backoff with full jitter, so that nodes that
+//! lost the same peer do not all return at once. A lost connection first gets a few quick attempts,
+//! to tell a reset from a crash.
 
 use std::time::Duration;
 
@@ -14,7 +16,8 @@ pub(crate) struct ReconnectBackoff {
     rng: SplitMix64,
     /// The delays of the remaining quick attempts, in milliseconds.
     quick_ms: &'static [u64],
-    /// Limits the rate of quick reconnects: connected time earns credit, and each series of quick attempts costs some.
+    /// Limits the rate of quick reconnects: connected time earns credit, and each series of quick
+    /// attempts costs some.
     credit: Duration,
 }
 
@@ -38,8 +41,8 @@ impl ReconnectBackoff {
         Duration::from_millis(self.rng.next_u64() % bound_ms.saturating_add(1))
     }
 
-    /// Starts over with quick attempts after a connection that `lasted` this long, unless the peer keeps closing
-    /// its connections at once. Then the backoff continues to grow.
+    /// Starts over with quick attempts after a connection that `lasted` this long, unless the peer
+    /// keeps closing its connections at once. Then the backoff continues to grow.
     pub(crate) fn on_connection_lost(&mut self, lasted: Duration) {
         self.credit = self.credit.saturating_add(lasted).min(MAX_CREDIT);
         self.quick_ms = &[];
@@ -49,10 +52,11 @@ impl ReconnectBackoff {
     }
 }
 
-/// The delays before the first attempts after a lost connection, in milliseconds. One attempt is not enough: a dying
-/// process may close its connections before its listener.
+/// The delays before the first attempts after a lost connection, in milliseconds. One attempt is
+/// not enough: a dying process may close its connections before its listener.
 const QUICK_MS: [u64; 7] = [0, 1, 2, 4, 8, 16, 32];
-/// With `MAX_CREDIT`, allows ten series of quick attempts in a row, and five a second in the long run.
+/// With `MAX_CREDIT`, allows ten series of quick attempts in a row, and five a second in the long
+/// run.
 const QUICK_COST: Duration = Duration::from_millis(200);
 const MAX_CREDIT: Duration = Duration::from_secs(2);
 
@@ -86,10 +90,16 @@ mod tests {
             assert!(wait <= bound, "wait {wait} of failure {round} is above {bound}");
             largest = largest.max(wait);
         }
-        assert!(largest > 900, "with full jitter some of 190 waits come near the limit, not only {largest}");
+        assert!(
+            largest > 900,
+            "with full jitter some of 190 waits come near the limit, not only {largest}"
+        );
         backoff.on_connection_lost(Duration::from_secs(1));
         assert_eq!(QUICK_MS.map(|_| backoff.next_wait()), QUICK_MS.map(Duration::from_millis));
-        assert!(backoff.next_wait().as_millis() <= 10, "after a success the first bound holds again");
+        assert!(
+            backoff.next_wait().as_millis() <= 10,
+            "after a success the first bound holds again"
+        );
     }
 
     #[test]

@@ -17,8 +17,8 @@ impl CrashDetector {
         *self = CrashDetector { attempts_left: ATTEMPTS_WATCHED, last_was_refused: false };
     }
 
-    /// Returns whether to report the peer as unreachable. That takes two refusals in a row, because a
-    /// single one may be a reset that hit the handshake with a healthy peer.
+    /// Returns whether to report the peer as unreachable. That takes two refusals in a row, because
+    /// a single one may be a reset that hit the handshake with a healthy peer.
     pub(crate) fn on_failed_attempt(&mut self, error: &LinkError) -> bool {
         let is_refused = self.attempts_left > 0 && is_refusal(error);
         self.attempts_left = self.attempts_left.saturating_sub(1);
@@ -27,8 +27,8 @@ impl CrashDetector {
 }
 
 /// Whether the attempt was refused, or closed without a response to the handshake. A dying process
-/// resets the connections in its accept queue, and a proxy accepts before it finds its backend gone.
-/// Timeouts say nothing about the process, and a rejected handshake shows that it is alive.
+/// resets the connections in its accept queue, and a proxy accepts before it finds its backend
+/// gone. Timeouts say nothing about the process, and a rejected handshake shows that it is alive.
 fn is_refusal(error: &LinkError) -> bool {
     if let LinkError::Io { source, .. } = error {
         return matches!(
@@ -43,6 +43,6 @@ fn is_refusal(error: &LinkError) -> bool {
     matches!(error, LinkError::Closed { .. })
 }
 
-/// Limits the reports to a few seconds. A peer that can still send to this node but permanently refuses
-/// its connections would otherwise be suspected again and again.
+/// Limits the reports to a few seconds. A peer that can still send to this node but permanently
+/// refuses its connections would otherwise be suspected again and again.
 const ATTEMPTS_WATCHED: u32 = 16;

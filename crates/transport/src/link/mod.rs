@@ -48,7 +48,8 @@ pub enum LinkEvent {
         /// The start number that this node sent in the handshake and that the peer accepted.
         start: u64,
     },
-    /// The peer has seen a newer start of this node, whose data directory may have been rolled back.
+    /// The peer has seen a newer start of this node, whose data directory may have been rolled
+    /// back.
     StaleStart {
         /// The peer that rejected the handshake.
         peer: NodeId,
@@ -62,8 +63,10 @@ pub enum LinkEvent {
         /// Why the connection was lost, as text.
         reason: String,
     },
-    /// The link has lost its connection, and the peer's address refuses new ones, or accepts and closes them as a proxy does. The peer's process
-    /// has probably died. Repeated for the first few attempts, because frames that the peer sent before its death may arrive after this event.
+    /// The link has lost its connection, and the peer's address refuses new ones, or accepts and
+    /// closes them as a proxy does. The peer's process has probably died. Repeated for the first
+    /// few attempts, because frames that the peer sent before its death may arrive after this
+    /// event.
     Unreachable {
         /// The peer that refuses connections.
         peer: NodeId,
@@ -79,11 +82,13 @@ pub struct LinkStatus {
     pub address: String,
     /// Whether frames can be sent now.
     pub connected: bool,
-    /// Why the last connection failed or ended, as text; `None` if the link is connected or has not failed yet.
+    /// Why the last connection failed or ended, as text; `None` if the link is connected or has not
+    /// failed yet.
     pub last_error: Option<String>,
     /// Whether the peer rejected the last handshake because this node is not a member.
     pub unknown_to_peer: bool,
-    /// The last connection reached the peer, but one side rejected the other's identity or certificate.
+    /// The last connection reached the peer, but one side rejected the other's identity or
+    /// certificate.
     pub rejected: bool,
     /// Frames written to the socket since the start.
     pub frames_sent: u64,
@@ -107,9 +112,10 @@ pub struct Link {
 }
 
 impl Link {
-    /// Starts the task of the link on `tasks`. It connects to `address` (`host:port`, resolved at each attempt), and
-    /// connects again after each loss, until `stop` is cancelled or the handle is dropped. `wrap` turns each event
-    /// into a message for `inbox`. The task waits while the inbox is full.
+    /// Starts the task of the link on `tasks`. It connects to `address` (`host:port`, resolved at
+    /// each attempt), and connects again after each loss, until `stop` is cancelled or the handle
+    /// is dropped. `wrap` turns each event into a message for `inbox`. The task waits while the
+    /// inbox is full.
     #[expect(clippy::too_many_arguments, reason = "called from one place")]
     pub fn start<M: Send + 'static>(
         endpoint: Arc<Endpoint>,
@@ -140,18 +146,25 @@ impl Link {
             reconnect: Notify::new(),
             rejected: AtomicBool::new(false),
         });
-        // Seed the backoff with this node's random incarnation, so that nodes that lost the same peer do not reconnect at the same moments.
+        // Seed the backoff with this node's random incarnation, so that nodes that lost the same
+        // peer do not reconnect at the same moments.
         let seed = endpoint.identity.incarnation ^ u128::from(peer.get());
         let backoff = ReconnectBackoff::new(config.initial_backoff_ms, config.max_backoff_ms, seed);
         let node = endpoint.identity.node;
-        let worker =
-            Worker { endpoint, shared: shared.clone(), waiting, stop, backoff, out: BytesMut::new() };
+        let worker = Worker {
+            endpoint,
+            shared: shared.clone(),
+            waiting,
+            stop,
+            backoff,
+            out: BytesMut::new(),
+        };
         task::spawn(tasks, Task::Link { node, peer }, worker.run(inbox, wrap));
         Link { shared, queue }
     }
 
-    /// Queues a frame. After an error the frame is dropped. If the link loses its connection before the frame is
-    /// written, it is dropped too, and [`LinkEvent::Down`] reports the loss.
+    /// Queues a frame. After an error the frame is dropped. If the link loses its connection before
+    /// the frame is written, it is dropped too, and [`LinkEvent::Down`] reports the loss.
     ///
     /// # Errors
     /// The link is down, its queue is full, or the frame is too large.
@@ -163,7 +176,8 @@ impl Link {
         result
     }
 
-    /// Ends the current or the next delay between two connection attempts. Call it when the peer is known to be running again.
+    /// Ends the current or the next delay between two connection attempts. Call it when the peer is
+    /// known to be running again.
     pub fn reconnect_now(&self) {
         self.shared.reconnect.notify_one();
     }
@@ -233,7 +247,8 @@ struct LinkState {
     rejected: AtomicBool,
 }
 
-/// The background task of one outgoing connection. It connects to the peer, sends the queued frames, and reconnects when the connection is lost.
+/// The background task of one outgoing connection. It connects to the peer, sends the queued
+/// frames, and reconnects when the connection is lost.
 struct Worker {
     endpoint: Arc<Endpoint>,
     shared: Arc<LinkState>,
@@ -260,7 +275,9 @@ impl Worker {
                     Err(error) => {
                         self.record_failure(&error);
                         if crash_detector.on_failed_attempt(&error) {
-                            let _ = inbox.send(wrap(LinkEvent::Unreachable { peer: self.shared.peer })).await;
+                            let _ = inbox
+                                .send(wrap(LinkEvent::Unreachable { peer: self.shared.peer }))
+                                .await;
                         }
                         if let LinkError::Bootstrapping(_)
                         | LinkError::Rejected(HandshakeRejection {
@@ -272,9 +289,13 @@ impl Worker {
                             tokio::time::sleep(BOOTSTRAP_PROBE_INTERVAL).await;
                             continue;
                         }
-                        // Ignore the rejection unless `known` really is newer than the current start. A suspended peer may respond to an old handshake late, and a hostile one may echo the start it was just sent.
-                        if let LinkError::Rejected(HandshakeRejection { known_start: Some(known), .. }) =
-                            error
+                        // Ignore the rejection unless `known` really is newer than the current
+                        // start. A suspended peer may respond to an old handshake late, and a
+                        // hostile one may echo the start it was just sent.
+                        if let LinkError::Rejected(HandshakeRejection {
+                            known_start: Some(known),
+                            ..
+                        }) = error
                             && !(self.endpoint.start)().follows(known)
                         {
                             let peer = self.shared.peer;
@@ -296,7 +317,8 @@ impl Worker {
     /// Waits before the next connection attempt.
     async fn wait_before_reconnect(&mut self) {
         let wait = self.backoff.next_wait();
-        // Always keep part of the delay, or two nodes that drop each other's connections would wake each other forever.
+        // Always keep part of the delay, or two nodes that drop each other's connections would wake
+        // each other forever.
         let kept = wait.min(MIN_RECONNECT_DELAY);
         if !kept.is_zero() {
             tokio::time::sleep(kept).await;
@@ -319,7 +341,8 @@ impl Worker {
         *self.shared.last_error.lock().unwrap_or_else(PoisonError::into_inner) = None;
         self.shared.unknown_to_peer.store(false, Ordering::Relaxed);
         self.shared.rejected.store(false, Ordering::Relaxed);
-        // `connected` is set before the event is sent, so that the receiver of the event can send at once.
+        // `connected` is set before the event is sent, so that the receiver of the event can send
+        // at once.
         self.shared.connected.store(true, Ordering::Release);
         tracing::info!("connected");
         // If the inbox is closed, the node is stopping, and `stop` ends this task.
@@ -361,27 +384,32 @@ impl Worker {
     }
 
     /// Starts TLS if it is configured, and checks that the certificate is the expected node's.
-    async fn encrypt(&self, stream: TcpStream) -> Result<(Stream, Option<PeerCertificate>), LinkError> {
+    async fn encrypt(
+        &self,
+        stream: TcpStream,
+    ) -> Result<(Stream, Option<PeerCertificate>), LinkError> {
         let Some(tls) = &self.endpoint.tls else { return Ok((Stream::Plain(stream), None)) };
         let connected = tls.connect_node(stream).await;
-        let (stream, certificate) =
-            connected.map_err(|source| LinkError::Io { operation: "encrypting the connection", source })?;
+        let (stream, certificate) = connected
+            .map_err(|source| LinkError::Io { operation: "encrypting the connection", source })?;
         check_certificate(Some(&certificate), self.shared.peer).map_err(LinkError::Rejected)?;
         Ok((stream, Some(certificate)))
     }
 
-    /// Resolves the address and tries the results one after the other: a name may have several addresses, and some
-    /// may be unreachable.
+    /// Resolves the address and tries the results one after the other: a name may have several
+    /// addresses, and some may be unreachable.
     async fn open(&self) -> Result<TcpStream, LinkError> {
         const OPERATION: &str = "connecting";
         const RESOLVING: &str = "resolving the address";
         let config = &self.endpoint.config;
         let after_ms = config.connect_timeout_ms;
-        // No timeout: the system resolver has its own, and needs 5 s to fail over to the next name server.
+        // No timeout: the system resolver has its own, and needs 5 s to fail over to the next name
+        // server.
         let addresses = lookup_host(self.shared.address.as_str())
             .await
             .map_err(|source| LinkError::Io { operation: RESOLVING, source })?;
-        let mut last = LinkError::Io { operation: RESOLVING, source: io::ErrorKind::NotFound.into() };
+        let mut last =
+            LinkError::Io { operation: RESOLVING, source: io::ErrorKind::NotFound.into() };
         for address in addresses.take(MAX_ADDRESSES) {
             match timeout(config.connect_timeout(), TcpStream::connect(address)).await {
                 Ok(Ok(stream)) => return Ok(stream),
@@ -392,9 +420,14 @@ impl Worker {
         Err(last)
     }
 
-    async fn handshake(&self, stream: &mut Stream, start: StartId) -> Result<HandshakeAck, LinkError> {
+    async fn handshake(
+        &self,
+        stream: &mut Stream,
+        start: StartId,
+    ) -> Result<HandshakeAck, LinkError> {
         let peer = self.shared.peer;
-        // In this order, a node that learns its cluster in between sends neither a cluster nor a probe, and simply tries again.
+        // In this order, a node that learns its cluster in between sends neither a cluster nor a
+        // probe, and simply tries again.
         let from = self.endpoint.identity_for(peer);
         let probe = self.endpoint.bootstrap.with(|state| state.probe());
         if from.cluster == ClusterId::NIL && probe.is_none() {
@@ -424,21 +457,26 @@ impl Worker {
         })?;
         let ack = match (response, probe) {
             (HandshakeResponse::Accepted(ack), None) => ack,
-            (HandshakeResponse::Rejected(rejection), _) => return Err(LinkError::Rejected(rejection)),
+            (HandshakeResponse::Rejected(rejection), _) => {
+                return Err(LinkError::Rejected(rejection));
+            }
             (HandshakeResponse::Probed(reply), Some(probe)) => {
                 let what = match reply {
                     ProbeReply::Mismatch => {
                         "the peer has a different cluster token or initial members: they must match on all nodes"
                     }
-                    ProbeReply::Empty { .. } | ProbeReply::Member(_) | ProbeReply::Busy => NO_CLUSTER,
+                    ProbeReply::Empty { .. } | ProbeReply::Member(_) | ProbeReply::Busy => {
+                        NO_CLUSTER
+                    }
                 };
                 self.endpoint.bootstrap.with(|state| state.on_reply(peer, &probe, reply));
                 return Err(LinkError::Bootstrapping(what));
             }
             (HandshakeResponse::Accepted(_), Some(_)) | (HandshakeResponse::Probed(_), None) => {
-                return Err(
-                    HandshakeError::Malformed { what: "the response does not match the request" }.into()
-                );
+                return Err(HandshakeError::Malformed {
+                    what: "the response does not match the request",
+                }
+                .into());
             }
         };
         if !(hello.min_version..=hello.max_version).contains(&ack.version) {
@@ -448,7 +486,8 @@ impl Worker {
             .into());
         }
         if ack.node != peer {
-            let text = format!("expected {peer}, but reached {}: correct the address of {peer}", ack.node);
+            let text =
+                format!("expected {peer}, but reached {}: correct the address of {peer}", ack.node);
             return Err(LinkError::Rejected(HandshakeRejection {
                 code: RejectionCode::WrongNode,
                 text,
@@ -456,7 +495,9 @@ impl Worker {
             }));
         }
         let rejected = |(rejection, detail)| LinkError::RejectedLocally { rejection, detail };
-        check_peer(&self.endpoint, peer, ack.storage, Direction::Outbound).await.map_err(rejected)?;
+        check_peer(&self.endpoint, peer, ack.storage, Direction::Outbound)
+            .await
+            .map_err(rejected)?;
         Ok(ack)
     }
 
@@ -486,7 +527,8 @@ impl Worker {
         }
     }
 
-    /// Writes the frames to the socket. Small frames are copied into one buffer, so that they share a write. A large body is not copied.
+    /// Writes the frames to the socket. Small frames are copied into one buffer, so that they share
+    /// a write. A large body is not copied.
     async fn write_frames(
         &mut self,
         frames: &[Frame],
@@ -505,8 +547,13 @@ impl Worker {
     }
 
     /// Writes the buffer, followed by `body`, and empties the buffer.
-    async fn write_out(&mut self, body: &[u8], write: &mut WriteHalf<Stream>) -> Result<(), LinkError> {
-        write_all(write, Buf::chain(&self.out[..], body), self.endpoint.config.write_timeout_ms).await?;
+    async fn write_out(
+        &mut self,
+        body: &[u8],
+        write: &mut WriteHalf<Stream>,
+    ) -> Result<(), LinkError> {
+        write_all(write, Buf::chain(&self.out[..], body), self.endpoint.config.write_timeout_ms)
+            .await?;
         self.shared.bytes_sent.fetch_add((self.out.len() + body.len()) as u64, Ordering::Relaxed);
         self.out.clear();
         Ok(())
@@ -520,11 +567,11 @@ impl Worker {
         }
     }
 
-    /// Counts a failure and logs it once for each new reason, so that a peer that is down for a day causes one line.
+    /// Counts a failure and logs it once for each new reason, so that a peer that is down for a day
+    /// causes one line.
     fn record_failure(&self, error: &LinkError) {
         self.shared.failures.fetch_add(1, Ordering::Relaxed);
-        let unknown =
-            matches!(error, LinkError::Rejected(rejection) if rejection.code == RejectionCode::UnknownNode);
+        let unknown = matches!(error, LinkError::Rejected(rejection) if rejection.code == RejectionCode::UnknownNode);
         self.shared.unknown_to_peer.store(unknown, Ordering::Relaxed);
         self.shared.rejected.store(error.is_rejection(), Ordering::Relaxed);
         let reason = error.to_string();
@@ -534,7 +581,8 @@ impl Worker {
             LinkError::Bootstrapping(NO_CLUSTER)
                 | LinkError::Rejected(HandshakeRejection { code: RejectionCode::NoCluster, .. })
         );
-        // The bulk link logs failures only at debug level: the message link to the same peer fails too, and logs the warning.
+        // The bulk link logs failures only at debug level: the message link to the same peer fails
+        // too, and logs the warning.
         if last.as_deref() == Some(reason.as_str()) || self.shared.lane == Lane::Bulk || is_early {
             tracing::debug!(address = %self.shared.address, %reason, "not connected");
         } else {
@@ -544,14 +592,18 @@ impl Worker {
     }
 }
 
-/// Waits for the end of the connection. The peer never sends on it, so any received byte is an error.
+/// Waits for the end of the connection. The peer never sends on it, so any received byte is an
+/// error.
 async fn wait_closed(read: &mut ReadHalf<Stream>) -> LinkError {
     const OPERATION: &str = "idle";
     let mut byte = [0u8; 1];
     match read.read(&mut byte).await {
         Ok(0) => LinkError::Closed { operation: OPERATION },
-        // TLS reports `UnexpectedEof` if the peer closed the connection without a `close_notify` alert.
-        Err(error) if error.kind() == ErrorKind::UnexpectedEof => LinkError::Closed { operation: OPERATION },
+        // TLS reports `UnexpectedEof` if the peer closed the connection without a `close_notify`
+        // alert.
+        Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
+            LinkError::Closed { operation: OPERATION }
+        }
         Ok(_) => HandshakeError::Malformed {
             what: "unexpected bytes after the handshake on a send-only connection",
         }
@@ -560,8 +612,9 @@ async fn wait_closed(read: &mut ReadHalf<Stream>) -> LinkError {
     }
 }
 
-/// Writes all bytes. The timeout applies to each partial write, not to the total, because a large frame takes long over
-/// a slow network. With a total timeout, each retry of such a frame would fail again.
+/// Writes all bytes. The timeout applies to each partial write, not to the total, because a large
+/// frame takes long over a slow network. With a total timeout, each retry of such a frame would
+/// fail again.
 async fn write_all(
     write: &mut (impl AsyncWrite + Unpin),
     mut bytes: impl Buf,
@@ -569,9 +622,10 @@ async fn write_all(
 ) -> Result<(), LinkError> {
     const OPERATION: &str = "writing";
     while bytes.has_remaining() {
-        let written = timeout(Duration::from_millis(write_timeout_ms), write.write_buf(&mut bytes)).await;
         let written =
-            written.map_err(|_| LinkError::Timeout { operation: OPERATION, after_ms: write_timeout_ms })?;
+            timeout(Duration::from_millis(write_timeout_ms), write.write_buf(&mut bytes)).await;
+        let written = written
+            .map_err(|_| LinkError::Timeout { operation: OPERATION, after_ms: write_timeout_ms })?;
         match written {
             Ok(0) => return Err(LinkError::Closed { operation: OPERATION }),
             Ok(_) => {}
@@ -597,7 +651,8 @@ const BOOTSTRAP_PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// The maximum number of IP addresses to try when connecting to a peer's host name.
 const MAX_ADDRESSES: usize = 8;
 
-/// How many frames the task takes from the queue at once. Their bytes are bounded by the limit of the queue.
+/// How many frames the task takes from the queue at once. Their bytes are bounded by the limit of
+/// the queue.
 const MAX_FRAMES_PER_WAKE_UP: usize = 1_024;
 
 #[cfg(test)]
@@ -610,8 +665,8 @@ mod tests {
     use super::write_all;
     use crate::error::LinkError;
 
-    /// Regression test: the time limit covered the whole frame. Over a slow network the connection was closed in the
-    /// middle of each large frame, and the frame never arrived.
+    /// Regression test: the time limit covered the whole frame. Over a slow network the connection
+    /// was closed in the middle of each large frame, and the frame never arrived.
     #[tokio::test(start_paused = true)]
     async fn the_write_timeout_applies_to_stalls_not_to_slow_peers() {
         let (mut near, mut far) = tokio::io::duplex(64);

@@ -33,14 +33,17 @@ pub struct Inbound {
     pub from: NodeId,
     /// At least one and at most `max_inbound_batch_len` frames.
     pub frames: Vec<Frame>,
-    /// The bytes that the frames reserve in the inbox's memory budget. Keep this value with the frames, and drop it
-    /// when they are taken from the inbox.
+    /// The bytes that the frames reserve in the inbox's memory budget. Keep this value with the
+    /// frames, and drop it when they are taken from the inbox.
     pub permit: InboxPermit,
 }
 
-/// A reservation of bytes against `max_inbound_bytes` and `max_inbound_bytes_total`. Dropping it releases the bytes.
+/// A reservation of bytes against `max_inbound_bytes` and `max_inbound_bytes_total`. Dropping it
+/// releases the bytes.
 #[derive(Debug)]
-pub struct InboxPermit(#[expect(dead_code, reason = "dropping it is its use")] [OwnedSemaphorePermit; 2]);
+pub struct InboxPermit(
+    #[expect(dead_code, reason = "dropping it is its use")] [OwnedSemaphorePermit; 2],
+);
 
 /// The state of the incoming connections, for metrics and status.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,7 +80,9 @@ impl Listener {
     /// The address cannot be resolved or bound.
     pub async fn bind(address: &str) -> io::Result<Listener> {
         let address = address.to_owned();
-        Listener::from_std(tokio::task::spawn_blocking(move || socket::bind_listener(&address)).await??)
+        Listener::from_std(
+            tokio::task::spawn_blocking(move || socket::bind_listener(&address)).await??,
+        )
     }
 
     /// Uses a socket that is already bound.
@@ -99,9 +104,10 @@ impl Listener {
         self.address
     }
 
-    /// Accepts connections until `stop` is cancelled. Each connection has a task on `tasks`, in which `decode` turns
-    /// a batch of frames into one inbox message. If `decode` fails, the connection is closed and the error is logged.
-    /// While the inbox is full, no connection is read, so that TCP slows the senders down.
+    /// Accepts connections until `stop` is cancelled. Each connection has a task on `tasks`, in
+    /// which `decode` turns a batch of frames into one inbox message. If `decode` fails, the
+    /// connection is closed and the error is logged. While the inbox is full, no connection is
+    /// read, so that TCP slows the senders down.
     pub fn serve<M: Send + 'static, E: Display + 'static>(
         self,
         endpoint: Arc<Endpoint>,
@@ -135,8 +141,9 @@ impl ListenerHandle {
         self.shared.address
     }
 
-    /// Closes the connections that `peer` has opened, because it sent a message that no correct node sends, or
-    /// because it is not a member any more. Returns whether there were any. The peer may connect again.
+    /// Closes the connections that `peer` has opened, because it sent a message that no correct
+    /// node sends, or because it is not a member any more. Returns whether there were any. The peer
+    /// may connect again.
     pub fn close(&self, peer: NodeId) -> bool {
         let mut state = self.shared.state.lock().unwrap_or_else(PoisonError::into_inner);
         let lanes = [Lane::Messages, Lane::Bulk];
@@ -174,8 +181,8 @@ struct ListenerState {
     counts: InboundCounts,
 }
 
-/// Shared limits on the bytes of frames that were received but not yet processed. In addition to these limits, each connection from a cluster member
-/// has its own limit.
+/// Shared limits on the bytes of frames that were received but not yet processed. In addition to
+/// these limits, each connection from a cluster member has its own limit.
 #[derive(Debug)]
 struct InboundBudgets {
     /// The byte budget that all connections share.
@@ -198,9 +205,11 @@ struct InboundConnection {
 /// The open connections.
 #[derive(Debug, Default)]
 struct ConnectionTable {
-    /// The accepted connections: at most one for each combination of peer and lane (messages or bulk transfers).
+    /// The accepted connections: at most one for each combination of peer and lane (messages or
+    /// bulk transfers).
     connections: BTreeMap<(NodeId, Lane), InboundConnection>,
-    /// The running handshakes by number, each with a token that ends it. Invariant: at most `max_handshakes`.
+    /// The running handshakes by number, each with a token that ends it. Invariant: at most
+    /// `max_handshakes`.
     handshakes: BTreeMap<u64, CancellationToken>,
     /// A counter that numbers the incoming connections. It holds the last number that was assigned.
     newest: u64,
@@ -216,10 +225,12 @@ struct LoggedFailure {
 }
 
 impl ConnectionTable {
-    /// Whether a failed handshake is logged as a warning: once for each new reason, and at most once a second. Without
-    /// this limit any host that can reach the port could fill the disk with log lines.
+    /// Whether a failed handshake is logged as a warning: once for each new reason, and at most
+    /// once a second. Without this limit any host that can reach the port could fill the disk with
+    /// log lines.
     fn should_warn(&mut self, reason: &str, now: Instant) -> bool {
-        let is_known = |last: &LoggedFailure| last.reason == reason || now - last.at < WARNING_INTERVAL;
+        let is_known =
+            |last: &LoggedFailure| last.reason == reason || now - last.at < WARNING_INTERVAL;
         if self.last_failure.as_ref().is_some_and(is_known) {
             return false;
         }
@@ -227,7 +238,8 @@ impl ConnectionTable {
         true
     }
 
-    /// Closes the oldest connection that matches `counted`, if more than `max_len` connections match.
+    /// Closes the oldest connection that matches `counted`, if more than `max_len` connections
+    /// match.
     fn close_oldest(&mut self, max_len: usize, counted: impl Fn(&InboundConnection) -> bool) {
         let all = || self.connections.iter().filter(|(_, connection)| counted(connection));
         if all().count() > max_len
@@ -261,8 +273,9 @@ struct AcceptContext<M, D> {
     decode: D,
 }
 
-/// Accepts connections and starts a task for each. If more than `max_handshakes` handshakes are running, the oldest is aborted. A real peer finishes
-/// its handshake in milliseconds, so connections that send nothing cannot lock it out.
+/// Accepts connections and starts a task for each. If more than `max_handshakes` handshakes are
+/// running, the oldest is aborted. A real peer finishes its handshake in milliseconds, so
+/// connections that send nothing cannot lock it out.
 async fn accept<M, E, D>(socket: TcpListener, context: Arc<AcceptContext<M, D>>, tasks: TaskTracker)
 where
     M: Send + 'static,
@@ -270,7 +283,8 @@ where
     D: Fn(Inbound) -> Result<M, E> + Send + Sync + 'static,
 {
     let shared = context.shared.clone();
-    // An aborted connection keeps its socket until its task runs. Without this bound, a burst of connections could take the log's file descriptors.
+    // An aborted connection keeps its socket until its task runs. Without this bound, a burst of
+    // connections could take the log's file descriptors.
     let config = &shared.endpoint.config;
     let sockets = Arc::new(Semaphore::new(config.max_handshakes + config.max_connections + 1));
     let work = async {
@@ -285,8 +299,8 @@ where
                     });
                 }
                 Err(error) => {
-                    // Most likely the process has no free file descriptor. The delay gives other connections time to
-                    // close.
+                    // Most likely the process has no free file descriptor. The delay gives other
+                    // connections time to close.
                     tracing::warn!(%error, "failed to accept a peer connection; retrying");
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
@@ -306,7 +320,12 @@ where
     D: Fn(Inbound) -> Result<M, E> + Send + Sync + 'static,
 {
     /// The task of one connection.
-    async fn connection(self: Arc<Self>, stream: TcpStream, number: u64, evicted: CancellationToken) {
+    async fn connection(
+        self: Arc<Self>,
+        stream: TcpStream,
+        number: u64,
+        evicted: CancellationToken,
+    ) {
         let shared = &self.shared;
         let config = &shared.endpoint.config;
         let handshake = async {
@@ -341,7 +360,8 @@ where
             std::future::pending().await
         };
         let receive = async {
-            // Wait until the peer's previous connection has ended. The Raft core must not get frames of an old connection after those of a new one.
+            // Wait until the peer's previous connection has ended. The Raft core must not get
+            // frames of an old connection after those of a new one.
             if let Some(older) = &older {
                 older.cancelled().await;
             }
@@ -354,14 +374,16 @@ where
             error = receive => error,
             error = log_connected => error,
         };
-        // Do not end this task before the peer's previous connection has ended. The peer's next connection waits only for this task. If this task
-        // ended early, the next connection could deliver frames while the previous connection still delivers older frames.
+        // Do not end this task before the peer's previous connection has ended. The peer's next
+        // connection waits only for this task. If this task ended early, the next connection could
+        // deliver frames while the previous connection still delivers older frames.
         drop(stream);
         if let Some(older) = older {
             older.cancelled().await;
         }
         shared.unregister(peer, lane, number);
-        // A peer that is killed while it writes leaves half a frame. That is a normal end, not damage.
+        // A peer that is killed while it writes leaves half a frame. That is a normal end, not
+        // damage.
         let cut = matches!(error, LinkError::Frame(FrameError::Truncated { .. }));
         if !cut && matches!(error, LinkError::Frame(_) | LinkError::Body(_)) {
             shared.counts.connections_corrupt.fetch_add(1, Ordering::Relaxed);
@@ -386,7 +408,8 @@ where
         loop {
             let count = match stream.read_buf(reader.space()).await {
                 Ok(count) => count,
-                // TLS reports `UnexpectedEof` if the peer closed the connection without a `close_notify` alert.
+                // TLS reports `UnexpectedEof` if the peer closed the connection without a
+                // `close_notify` alert.
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => 0,
                 Err(source) => return LinkError::Io { operation: "reading", source },
             };
@@ -403,8 +426,8 @@ where
         }
     }
 
-    /// Delivers the complete frames in `reader` to the inbox, and waits while the inbox's byte budget is used up. If a frame is damaged, the frames
-    /// before it are still delivered.
+    /// Delivers the complete frames in `reader` to the inbox, and waits while the inbox's byte
+    /// budget is used up. If a frame is damaged, the frames before it are still delivered.
     async fn deliver(
         &self,
         peer: NodeId,
@@ -416,14 +439,20 @@ where
             let mut frames = Vec::new();
             let end = take_frames(reader, &mut frames, config.max_inbound_batch_len);
             if !frames.is_empty() {
-                self.shared.counts.frames_received.fetch_add(frames.len() as u64, Ordering::Relaxed);
-                // A batch of frames may be larger than the connection's whole byte budget. Cap the reservation, or it would wait forever.
+                self.shared
+                    .counts
+                    .frames_received
+                    .fetch_add(frames.len() as u64, Ordering::Relaxed);
+                // A batch of frames may be larger than the connection's whole byte budget. Cap the
+                // reservation, or it would wait forever.
                 let bytes = inbox_bytes(&frames).min(config.max_inbound_bytes);
-                let bytes = u32::try_from(bytes).expect("the bound on max_inbound_bytes fits 32 bits");
+                let bytes =
+                    u32::try_from(bytes).expect("the bound on max_inbound_bytes fits 32 bits");
                 let own = Arc::clone(budget).acquire_many_owned(bytes).await;
                 let shared = Arc::clone(&self.shared.budgets.all).acquire_many_owned(bytes).await;
-                let permit =
-                    InboxPermit([own, shared].map(|permit| permit.expect("budgets are never closed")));
+                let permit = InboxPermit(
+                    [own, shared].map(|permit| permit.expect("budgets are never closed")),
+                );
                 let message = (self.decode)(Inbound { from: peer, frames, permit })
                     .map_err(|error| LinkError::Body(error.to_string()))?;
                 self.inbox.send(message).await.map_err(|_| LinkError::Stopping)?;
@@ -435,13 +464,15 @@ where
     }
 }
 
-/// The bytes that `frames` take from the inbox's memory budget: their length, plus an estimate for each decoded
-/// message. Without the estimate a peer could exhaust memory and processor time with many tiny messages.
+/// The bytes that `frames` take from the inbox's memory budget: their length, plus an estimate for
+/// each decoded message. Without the estimate a peer could exhaust memory and processor time with
+/// many tiny messages.
 fn inbox_bytes(frames: &[Frame]) -> usize {
     frames.iter().map(|frame| frame.wire_len_bytes() + MESSAGE_BYTES).sum()
 }
 
-/// Moves complete frames from `reader` to `frames`, up to `max_len`. Returns true if it stopped because `reader` has no further complete frame.
+/// Moves complete frames from `reader` to `frames`, up to `max_len`. Returns true if it stopped
+/// because `reader` has no further complete frame.
 fn take_frames(
     reader: &mut FrameReader,
     frames: &mut Vec<Frame>,
@@ -465,46 +496,61 @@ impl ListenerState {
             None => (Stream::Plain(stream), None),
             Some(tls) => {
                 let accepted = tls.accept_node(stream).await;
-                let (stream, certificate) = accepted
-                    .map_err(|source| LinkError::Io { operation: "encrypting the connection", source })?;
+                let (stream, certificate) = accepted.map_err(|source| LinkError::Io {
+                    operation: "encrypting the connection",
+                    source,
+                })?;
                 (stream, Some(certificate))
             }
         };
         let hello = read_message(&mut stream, Hello::decode).await?;
         let result = match check_certificate(certificate.as_ref(), hello.from.node) {
             Ok(()) => self.check_hello(&hello).await,
-            Err(rejection) => Err((rejection, format!("the peer claims to be {}", hello.from.node))),
+            Err(rejection) => {
+                Err((rejection, format!("the peer claims to be {}", hello.from.node)))
+            }
         };
         let response = match &result {
             Ok(response) => response.clone(),
             Err((rejection, _)) => HandshakeResponse::Rejected(rejection.clone()),
         };
-        stream
-            .write_all(&response.encode())
-            .await
-            .map_err(|source| LinkError::Io { operation: "sending the handshake response", source })?;
-        stream
-            .flush()
-            .await
-            .map_err(|source| LinkError::Io { operation: "sending the handshake response", source })?;
+        stream.write_all(&response.encode()).await.map_err(|source| LinkError::Io {
+            operation: "sending the handshake response",
+            source,
+        })?;
+        stream.flush().await.map_err(|source| LinkError::Io {
+            operation: "sending the handshake response",
+            source,
+        })?;
         match result {
             Ok(HandshakeResponse::Probed(_)) => Err(LinkError::Bootstrapping("replied to a probe")),
-            Ok(_) => Ok(Established { stream, certificate, peer: hello.from.node, lane: hello.lane }),
+            Ok(_) => {
+                Ok(Established { stream, certificate, peer: hello.from.node, lane: hello.lane })
+            }
             Err((rejection, detail)) => {
-                // Closing a socket with unread data sends a TCP reset, which can discard the rejection, so shut down the write side first.
-                stream.shutdown().await.map_err(|source| LinkError::Io { operation: "closing", source })?;
+                // Closing a socket with unread data sends a TCP reset, which can discard the
+                // rejection, so shut down the write side first.
+                stream
+                    .shutdown()
+                    .await
+                    .map_err(|source| LinkError::Io { operation: "closing", source })?;
                 Err(LinkError::RejectedLocally { rejection, detail })
             }
         }
     }
 
     /// Accepts or rejects a hello. The `String` in the error holds details for the local log.
-    async fn check_hello(&self, hello: &Hello) -> Result<HandshakeResponse, (HandshakeRejection, String)> {
+    async fn check_hello(
+        &self,
+        hello: &Hello,
+    ) -> Result<HandshakeResponse, (HandshakeRejection, String)> {
         let identity = self.endpoint.identity_for(hello.from.node);
         let version = hello.validate(&identity, self.endpoint.config.max_wire_version);
         let version = version.map_err(|rejection| {
-            let detail =
-                format!("this cluster is {}, the peer's is {}", identity.cluster, hello.from.cluster);
+            let detail = format!(
+                "this cluster is {}, the peer's is {}",
+                identity.cluster, hello.from.cluster
+            );
             (rejection, detail)
         })?;
         let bootstrap = &self.endpoint.bootstrap;
@@ -512,9 +558,14 @@ impl ListenerState {
             return Ok(HandshakeResponse::Probed(bootstrap.with(|state| state.on_probe(probe))));
         }
         if identity.cluster == ClusterId::NIL {
-            bootstrap.with(|state| state.on_inbound_connection(hello.from.node, hello.from.cluster));
-            let text = format!("{} has an empty data directory and belongs to no cluster yet", identity.node);
-            let rejection = HandshakeRejection { code: RejectionCode::NoCluster, text, known_start: None };
+            bootstrap
+                .with(|state| state.on_inbound_connection(hello.from.node, hello.from.cluster));
+            let text = format!(
+                "{} has an empty data directory and belongs to no cluster yet",
+                identity.node
+            );
+            let rejection =
+                HandshakeRejection { code: RejectionCode::NoCluster, text, known_start: None };
             return Err((rejection, format!("the peer's cluster is {}", hello.from.cluster)));
         }
         let storage = StorageIdentity {
@@ -546,10 +597,12 @@ impl ListenerState {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).handshakes.remove(&number);
     }
 
-    /// Registers an accepted connection. A peer uses only one connection for each purpose (`Lane`), so the peer's previous connection for that
-    /// purpose is closed. If there are too many connections, the oldest connection is closed too.
+    /// Registers an accepted connection. A peer uses only one connection for each purpose (`Lane`),
+    /// so the peer's previous connection for that purpose is closed. If there are too many
+    /// connections, the oldest connection is closed too.
     ///
-    /// Returns a token that is cancelled when the peer's previous connection has ended, or `None` if there is no previous connection.
+    /// Returns a token that is cancelled when the peer's previous connection has ended, or `None`
+    /// if there is no previous connection.
     ///
     /// # Errors
     /// If a newer connection of the same peer and purpose has finished its handshake first.
@@ -560,7 +613,11 @@ impl ListenerState {
         connection: InboundConnection,
     ) -> Result<Option<CancellationToken>, LinkError> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.connections.get(&(peer, lane)).is_some_and(|current| current.number > connection.number) {
+        if state
+            .connections
+            .get(&(peer, lane))
+            .is_some_and(|current| current.number > connection.number)
+        {
             return Err(LinkError::Replaced);
         }
         let older = state.connections.insert((peer, lane), connection);
@@ -597,10 +654,11 @@ impl ListenerState {
 
 /// The delay after an error of `accept`.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// The estimated size of a decoded message. It counts toward the inbox's byte budget in addition to the frame.
+/// The estimated size of a decoded message. It counts toward the inbox's byte budget in addition to
+/// the frame.
 const MESSAGE_BYTES: usize = 128;
-/// The minimum duration of a connection that is logged at info level. A shorter connection is logged at debug level. An invalid message is always
-/// logged as an error.
+/// The minimum duration of a connection that is logged at info level. A shorter connection is
+/// logged at debug level. An invalid message is always logged as an error.
 const MIN_LOGGED_LIFETIME: Duration = Duration::from_secs(1);
 /// The shortest time between two warnings about failed handshakes.
 const WARNING_INTERVAL: Duration = Duration::from_secs(1);
@@ -614,20 +672,23 @@ mod tests {
     use super::{ConnectionTable, MESSAGE_BYTES, inbox_bytes};
     use crate::frame::Frame;
 
-    /// Regression test: the inbox's memory budget counted only the bytes of each frame, not the memory of the decoded message. So a budget of 32 MiB
-    /// admitted 1.6 million small messages, which used 160 MiB. Known bug Q09.
+    /// Regression test: the inbox's memory budget counted only the bytes of each frame, not the
+    /// memory of the decoded message. So a budget of 32 MiB admitted 1.6 million small messages,
+    /// which used 160 MiB. Known bug Q09.
     #[test]
     fn small_messages_count_their_overhead_against_the_budget() {
         let frames = vec![Frame { kind: 1, body: Bytes::new() }; 1_000];
         assert!(inbox_bytes(&frames) > 1_000 * MESSAGE_BYTES);
     }
 
-    /// Regression test: each handshake that failed for a new reason caused a warning, without a rate limit.
+    /// Regression test: each handshake that failed for a new reason caused a warning, without a
+    /// rate limit.
     #[test]
     fn failed_handshakes_do_not_fill_the_log() {
         let (mut state, begin) = (ConnectionTable::default(), Instant::now());
-        let mut warns =
-            |reason: &str, after_ms| state.should_warn(reason, begin + Duration::from_millis(after_ms));
+        let mut warns = |reason: &str, after_ms| {
+            state.should_warn(reason, begin + Duration::from_millis(after_ms))
+        };
         assert!(warns("wrong cluster", 0));
         assert!(!warns("corrupt", 999), "the last warning is less than a second old");
         assert!(warns("corrupt", 1_000));

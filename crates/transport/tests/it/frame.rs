@@ -1,5 +1,5 @@
-//! Frames: the reader returns exactly the frames that were sent, or an error, and never uses more memory than the
-//! limits allow.
+//! Frames: the reader returns exactly the frames that were sent, or an error, and never uses more
+//! memory than the limits allow.
 
 use bytes::{Bytes, BytesMut};
 use quorate_transport::{FRAME_HEADER_BYTES, Frame, FrameError, FrameReader};
@@ -31,7 +31,8 @@ fn read(bytes: &[u8], chunk: usize) -> (Vec<Frame>, Result<(), FrameError>) {
     (frames, end)
 }
 
-/// Three frames: an empty one, a small one that is copied, and a larger one that shares the read buffer.
+/// Three frames: an empty one, a small one that is copied, and a larger one that shares the read
+/// buffer.
 fn frames() -> Vec<Frame> {
     let body = |len: u8| Bytes::from((0..len).collect::<Vec<u8>>());
     vec![
@@ -66,7 +67,10 @@ fn each_flipped_bit_is_detected() {
         flipped[bit / 8] ^= 1 << (bit % 8);
         let (got, end) = read(&flipped, flipped.len());
         assert!(end.is_err(), "flipping bit {bit} was not detected");
-        assert!(got.len() < whole.len() && got == whole[..got.len()], "bit {bit}: a frame came out altered");
+        assert!(
+            got.len() < whole.len() && got == whole[..got.len()],
+            "bit {bit}: a frame came out altered"
+        );
     }
 }
 
@@ -98,14 +102,20 @@ fn an_oversized_length_allocates_nothing() {
         let bytes = encode(&[Frame { kind: 1, body: Bytes::from(vec![5; body_len]) }]);
         let mut reader = FrameReader::new(MAX_BODY_BYTES, READ_BUFFER_BYTES);
         reader.space().extend_from_slice(&bytes[..FRAME_HEADER_BYTES]);
-        let too_large = FrameError::TooLarge { len_bytes: body_len as u64, max_bytes: MAX_BODY_BYTES as u64 };
+        let too_large =
+            FrameError::TooLarge { len_bytes: body_len as u64, max_bytes: MAX_BODY_BYTES as u64 };
         assert_eq!(reader.next_frame(), Err(too_large));
         reader.space();
-        assert!(reader.capacity_bytes() <= 2 * READ_BUFFER_BYTES, "{} bytes taken", reader.capacity_bytes());
+        assert!(
+            reader.capacity_bytes() <= 2 * READ_BUFFER_BYTES,
+            "{} bytes taken",
+            reader.capacity_bytes()
+        );
     }
 }
 
-/// The frame reader never panics on random input. The reader also never accepts such input as a frame, because a frame has 48 bits of checksums.
+/// The frame reader never panics on random input. The reader also never accepts such input as a
+/// frame, because a frame has 48 bits of checksums.
 #[test]
 fn random_bytes_never_decode_as_frames() {
     let mut rng = SplitMix64::seed_from_u64(1);
@@ -117,7 +127,8 @@ fn random_bytes_never_decode_as_frames() {
     }
 }
 
-/// A small body that is kept for long must not keep the whole read buffer alive. A large body is not copied.
+/// A small body that is kept for long must not keep the whole read buffer alive. A large body is
+/// not copied.
 #[test]
 fn small_bodies_are_copied_out_of_the_read_buffer() {
     let body_len = |len: usize| {
@@ -130,8 +141,14 @@ fn small_bodies_are_copied_out_of_the_read_buffer() {
         let frame = reader.next_frame().expect("intact").expect("complete");
         (frame.body.is_unique(), reader)
     };
-    assert!(body_len(READ_BUFFER_BYTES / 8 - 1).0, "below an eighth of the buffer the body is a copy");
-    assert!(!body_len(READ_BUFFER_BYTES / 8).0, "from an eighth on the body is a slice of the buffer");
+    assert!(
+        body_len(READ_BUFFER_BYTES / 8 - 1).0,
+        "below an eighth of the buffer the body is a copy"
+    );
+    assert!(
+        !body_len(READ_BUFFER_BYTES / 8).0,
+        "from an eighth on the body is a slice of the buffer"
+    );
 }
 
 #[test]

@@ -1,7 +1,8 @@
-//! The recorded bytes of the wire format: they must not change by accident, because two releases must understand each
-//! other.
+//! The recorded bytes of the wire format: they must not change by accident, because two releases
+//! must understand each other.
 //!
-//! `QUORATE_GOLDEN_UPDATE=1 cargo test -p quorate-transport golden` records the bytes of this build.
+//! `QUORATE_GOLDEN_UPDATE=1 cargo test -p quorate-transport golden` records the bytes of this
+//! build.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -18,12 +19,24 @@ use crate::support::{bytes_of, frame};
 #[test]
 fn version_1_matches_the_golden_file() {
     let cluster = ClusterId(*b"a cluster's name");
-    let from =
-        Identity { cluster, group: GroupId(0), node: NodeId::new(1), incarnation: 0x0123_4567_89AB_CDEF };
+    let from = Identity {
+        cluster,
+        group: GroupId(0),
+        node: NodeId::new(1),
+        incarnation: 0x0123_4567_89AB_CDEF,
+    };
     let start = StartId { number: 3, value: 0x3333 };
     let (to, lane) = (NodeId::new(2), Lane::Messages);
-    let hello =
-        Hello { min_version: 1, max_version: 1, from, start, to, lane, rolled_back: false, probe: None };
+    let hello = Hello {
+        min_version: 1,
+        max_version: 1,
+        from,
+        start,
+        to,
+        lane,
+        rolled_back: false,
+        probe: None,
+    };
     let ack = HandshakeAck {
         version: 1,
         node: to,
@@ -51,5 +64,8 @@ fn version_1_matches_the_golden_file() {
         std::fs::write(&path, &said).expect("the file can be written");
     }
     let recorded = std::fs::read_to_string(&path).expect("the recorded bytes are there");
-    assert_eq!(said, recorded, "the wire format has changed: raise its version, or take the change back");
+    assert_eq!(
+        said, recorded,
+        "the wire format has changed: raise its version, or take the change back"
+    );
 }

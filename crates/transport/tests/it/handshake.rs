@@ -1,4 +1,5 @@
-//! Tests the encoding and decoding of handshake messages, and which connecting nodes a handshake accepts or refuses.
+//! Tests the encoding and decoding of handshake messages, and which connecting nodes a handshake
+//! accepts or refuses.
 
 use quorate_raft::bootstrap::{ClusterRecord, Probe, ProbeReply};
 use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
@@ -17,7 +18,16 @@ fn hello() -> Hello {
         incarnation: 0xA1,
     };
     let (to, lane) = (NodeId::new(2), Lane::Messages);
-    Hello { min_version: 0, max_version: 3, from, start: START, to, lane, rolled_back: false, probe: None }
+    Hello {
+        min_version: 0,
+        max_version: 3,
+        from,
+        start: START,
+        to,
+        lane,
+        rolled_back: false,
+        probe: None,
+    }
 }
 
 fn responses() -> [HandshakeResponse; 3] {
@@ -38,14 +48,19 @@ fn responses() -> [HandshakeResponse; 3] {
     ]
 }
 
-/// The `lane` field of a `Hello` is optional, and defaults to `Lane::Messages`. A node that does not know the field skips it.
+/// The `lane` field of a `Hello` is optional, and defaults to `Lane::Messages`. A node that does
+/// not know the field skips it.
 #[test]
 fn the_bulk_lane_is_an_optional_field() {
     let bulk = Hello { lane: Lane::Bulk, ..hello() };
     assert_eq!(Hello::decode(&bulk.encode()), Ok(bulk));
     assert_eq!(Hello::decode(&hello().encode()), Ok(hello()));
     assert_eq!(bulk.encode(), extend(&hello().encode(), &[1, 0, 1, 0, 1]));
-    assert_eq!(Hello::decode(&extend(&hello().encode(), &[1, 0, 1, 0, 9])), Ok(hello()), "an unknown kind");
+    assert_eq!(
+        Hello::decode(&extend(&hello().encode(), &[1, 0, 1, 0, 9])),
+        Ok(hello()),
+        "an unknown kind"
+    );
 }
 
 /// Appends bytes to the body of a message and corrects length and checksum.
@@ -59,7 +74,8 @@ fn extend(message: &[u8], more: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A message decodes to its content. No prefix of it decodes, and no message with a flipped bit does.
+/// A message decodes to its content. No prefix of it decodes, and no message with a flipped bit
+/// does.
 fn check<T: PartialEq + std::fmt::Debug>(
     message: &T,
     bytes: &[u8],
@@ -123,10 +139,14 @@ fn other_protocols_are_identified() {
     for (bytes, error) in cases {
         assert_eq!(Hello::decode(bytes), Err(error), "{}", String::from_utf8_lossy(bytes));
     }
-    assert_eq!(HandshakeResponse::decode(&hello), Err(malformed("expected a response, found a hello")));
+    assert_eq!(
+        HandshakeResponse::decode(&hello),
+        Err(malformed("expected a response, found a hello"))
+    );
 }
 
-/// The text of a long refusal is truncated at a UTF-8 character boundary, so that it fits into a handshake message.
+/// The text of a long refusal is truncated at a UTF-8 character boundary, so that it fits into a
+/// handshake message.
 #[test]
 fn a_long_rejection_is_truncated() {
     let rejection = HandshakeRejection {
@@ -138,7 +158,11 @@ fn a_long_rejection_is_truncated() {
     let Ok(HandshakeResponse::Rejected(read)) = HandshakeResponse::decode(&bytes) else {
         panic!("a refusal is read back as one");
     };
-    assert!(read.text.len() <= 900 && rejection.text.starts_with(&read.text), "{} bytes", read.text.len());
+    assert!(
+        read.text.len() <= 900 && rejection.text.starts_with(&read.text),
+        "{} bytes",
+        read.text.len()
+    );
 }
 
 /// The response of node 2 to each kind of caller.
@@ -159,19 +183,29 @@ fn each_invalid_hello_gets_its_rejection_code() {
             Hello { from: other_cluster, ..hello() },
             Err((RejectionCode::WrongCluster, "the cluster token of another cluster")),
         ),
-        (Hello { from: other_group, ..hello() }, Err((RejectionCode::WrongGroup, "serves group 0"))),
+        (
+            Hello { from: other_group, ..hello() },
+            Err((RejectionCode::WrongGroup, "serves group 0")),
+        ),
         (
             Hello { to: NodeId::new(3), ..hello() },
             Err((RejectionCode::WrongNode, "correct the address of n3")),
         ),
-        (Hello { from: itself, ..hello() }, Err((RejectionCode::WrongNode, "two nodes have the same one"))),
+        (
+            Hello { from: itself, ..hello() },
+            Err((RejectionCode::WrongNode, "two nodes have the same one")),
+        ),
     ];
     for (hello, expected) in cases {
         match (hello.validate(&local, MAX_WIRE_VERSION), expected) {
             (Ok(version), Ok(expected)) => assert_eq!(version, expected),
             (Err(rejection), Err((code, words))) => {
                 assert_eq!(rejection.code, code);
-                assert!(rejection.text.contains(words), "{:?} does not say {words:?}", rejection.text);
+                assert!(
+                    rejection.text.contains(words),
+                    "{:?} does not say {words:?}",
+                    rejection.text
+                );
             }
             (got, expected) => panic!("{got:?} instead of {expected:?}"),
         }
@@ -185,7 +219,8 @@ fn probes_replies_and_the_rollback_flag_round_trip() {
     assert_eq!(Hello::decode(&sent.encode()), Ok(sent));
     let founders = (1..=31).map(|node| (NodeId::new(node), node << 40)).collect();
     let member = ProbeReply::Member(ClusterRecord { id: sent.from.cluster, founders });
-    let replies = [ProbeReply::Empty { incarnation: 5 }, member, ProbeReply::Busy, ProbeReply::Mismatch];
+    let replies =
+        [ProbeReply::Empty { incarnation: 5 }, member, ProbeReply::Busy, ProbeReply::Mismatch];
     let storage = StorageIdentity { incarnation: 1, start: START, rolled_back: true };
     let ack = HandshakeResponse::Accepted(HandshakeAck { version: 1, node: sent.to, storage });
     for response in replies.map(HandshakeResponse::Probed).into_iter().chain([ack]) {

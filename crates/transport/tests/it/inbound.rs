@@ -5,13 +5,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quorate_raft::types::{ClusterId, NodeId};
-use quorate_transport::{HandshakeResponse, Hello, Identity, RejectionCode, SendError, TransportConfig};
+use quorate_transport::{
+    HandshakeResponse, Hello, Identity, RejectionCode, SendError, TransportConfig,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
-use crate::support::{CLUSTER, Node, bytes_of, call, closed, config, frame, hello, identity, soon, until};
+use crate::support::{
+    CLUSTER, Node, bytes_of, call, closed, config, frame, hello, identity, soon, until,
+};
 
 /// The caller is refused with `code`, and the connection is closed after the response.
 async fn check_refused(hello: Hello, code: RejectionCode) {
@@ -22,10 +26,13 @@ async fn check_refused(hello: Hello, code: RejectionCode) {
         panic!("{hello:?} was accepted");
     };
     assert_eq!(rejection.code, code, "{}", rejection.text);
-    // Regression test: a refusal revealed the correct cluster id and incarnation to the caller (Q07).
-    for secret in
-        [CLUSTER.to_string(), format!("{:x}", identity(1).incarnation), identity(1).incarnation.to_string()]
-    {
+    // Regression test: a refusal revealed the correct cluster id and incarnation to the caller
+    // (Q07).
+    for secret in [
+        CLUSTER.to_string(),
+        format!("{:x}", identity(1).incarnation),
+        identity(1).incarnation.to_string(),
+    ] {
         assert!(!rejection.text.contains(&secret), "{}", rejection.text);
     }
     closed(&mut stream).await;
@@ -71,8 +78,8 @@ impl Subscriber for Lines {
     fn exit(&self, _: &Id) {}
 }
 
-/// A peer connects to a node many times, and closes each connection right after the handshake. The node must not fill its diagnostic log. An earlier
-/// version logged 16 lines a second in this case.
+/// A peer connects to a node many times, and closes each connection right after the handshake. The
+/// node must not fill its diagnostic log. An earlier version logged 16 lines a second in this case.
 #[tokio::test]
 async fn a_peer_that_closes_each_connection_at_once_does_not_fill_the_log() {
     let lines = Arc::new(AtomicUsize::new(0));
@@ -107,7 +114,8 @@ async fn garbage_on_the_peer_port_is_closed() {
         &corrupt_hello,
     ];
     for bytes in garbage {
-        let mut stream = TcpStream::connect(listener.local_addr()).await.expect("the listener is up");
+        let mut stream =
+            TcpStream::connect(listener.local_addr()).await.expect("the listener is up");
         // The listener may close the connection before all bytes are written.
         let _ = stream.write_all(bytes).await;
         let _ = stream.shutdown().await;
@@ -122,7 +130,8 @@ async fn garbage_on_the_peer_port_is_closed() {
     two.stopped().await;
 }
 
-/// Two intact frames are followed by `bytes`: the frames are delivered, and the connection is closed.
+/// Two intact frames are followed by `bytes`: the frames are delivered, and the connection is
+/// closed.
 async fn check_closed_after(bytes: &[u8], corrupt: u64) {
     let mut two = Node::new(identity(2), config());
     let listener = two.listen().await;
@@ -179,8 +188,9 @@ async fn a_newer_connection_of_a_peer_replaces_the_older() {
     two.stopped().await;
 }
 
-/// A restarted peer connects while the task of its older connection still decodes a message. That message must not arrive after one of
-/// the new connection: the leader would count an old acknowledgement for entries that the peer has lost.
+/// A restarted peer connects while the task of its older connection still decodes a message. That
+/// message must not arrive after one of the new connection: the leader would count an old
+/// acknowledgement for entries that the peer has lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_of_an_older_connection_arrives_after_the_newer_one() {
     let mut two = Node::new(identity(2), config());
@@ -188,7 +198,8 @@ async fn nothing_of_an_older_connection_arrives_after_the_newer_one() {
     let (mut older, _) = call(listener.local_addr(), &hello(identity(1), 2)).await;
     older.write_all(&bytes_of(&[frame(98, "older")])).await.expect("accepted");
     two.gate.wait();
-    // The third connection replaces the second while the first is still decoding a frame. The third must wait until both have ended.
+    // The third connection replaces the second while the first is still decoding a frame. The third
+    // must wait until both have ended.
     let _between = call(listener.local_addr(), &hello(identity(1), 2)).await;
     let (mut newer, _) = call(listener.local_addr(), &hello(identity(1), 2)).await;
     newer.write_all(&bytes_of(&[frame(1, "newer")])).await.expect("accepted");
@@ -203,8 +214,8 @@ async fn nothing_of_an_older_connection_arrives_after_the_newer_one() {
     two.stopped().await;
 }
 
-/// A full inbox stops the reading, TCP stops the sender, and the sender's queue reports that it is full. No frame is
-/// lost.
+/// A full inbox stops the reading, TCP stops the sender, and the sender's queue reports that it is
+/// full. No frame is lost.
 #[tokio::test]
 async fn a_full_inbox_slows_the_sender_down() {
     let mut one = Node::new(identity(1), TransportConfig { max_peer_queue_len: 16, ..config() });
@@ -229,8 +240,8 @@ async fn a_full_inbox_slows_the_sender_down() {
     two.stopped().await;
 }
 
-/// The number of waiting messages does not bound the memory, because a frame may have 16 MiB. So their bytes are
-/// bounded for each connection.
+/// The number of waiting messages does not bound the memory, because a frame may have 16 MiB. So
+/// their bytes are bounded for each connection.
 #[tokio::test]
 async fn inbox_bytes_are_bounded_per_connection() {
     const BODY_BYTES: usize = 64_000;
@@ -248,14 +259,20 @@ async fn inbox_bytes_are_bounded_per_connection() {
     let link = one.link(2, two.listen().await.local_addr().to_string());
     one.up().await;
     let mut accepted = 0u32;
-    while link.try_send(frame(1, accepted.to_le_bytes().repeat(BODY_BYTES / 4))) != Err(SendError::Full) {
+    while link.try_send(frame(1, accepted.to_le_bytes().repeat(BODY_BYTES / 4)))
+        != Err(SendError::Full)
+    {
         accepted += 1;
         tokio::task::yield_now().await;
     }
     for number in 0..accepted {
         let inbound = two.inbound().await;
         assert_eq!(inbound.frames[0].body[..4], number.to_le_bytes(), "in order and without a gap");
-        assert_eq!((inbound.frames.len(), two.waiting_len()), (1, 0), "while one is held no other comes");
+        assert_eq!(
+            (inbound.frames.len(), two.waiting_len()),
+            (1, 0),
+            "while one is held no other comes"
+        );
     }
     one.stopped().await;
     two.stopped().await;
@@ -275,7 +292,8 @@ async fn a_silent_caller_is_closed() {
     two.stopped().await;
 }
 
-/// Regression test: 64 connections that sent nothing blocked the handshakes of all peers for three seconds, repeatably (Q09).
+/// Regression test: 64 connections that sent nothing blocked the handshakes of all peers for three
+/// seconds, repeatably (Q09).
 #[tokio::test]
 async fn silent_callers_do_not_keep_a_peer_out() {
     let two = Node::new(identity(2), TransportConfig { handshake_timeout_ms: 600_000, ..config() });
@@ -291,7 +309,8 @@ async fn silent_callers_do_not_keep_a_peer_out() {
     two.stopped().await;
 }
 
-/// Non-members (in this test the ids from 6 on) cannot displace the connections of members, even if they use many ids.
+/// Non-members (in this test the ids from 6 on) cannot displace the connections of members, even if
+/// they use many ids.
 #[tokio::test]
 async fn non_members_get_few_connections_and_displace_no_member() {
     let two = Node::new(identity(2), TransportConfig { max_non_member_connections: 2, ..config() });
@@ -300,14 +319,15 @@ async fn non_members_get_few_connections_and_displace_no_member() {
     for number in [1, 6, 7, 8, 9] {
         open.push(call(listener.local_addr(), &hello(identity(number), 2)).await.0);
     }
-    let connected = || listener.status().connected.iter().map(|node| node.get()).collect::<Vec<_>>();
+    let connected =
+        || listener.status().connected.iter().map(|node| node.get()).collect::<Vec<_>>();
     until(|| (connected() == [1, 8, 9]).then_some(())).await;
     closed(&mut open[1]).await;
     two.stopped().await;
 }
 
-/// Regression test: a joining node knows no members yet and treats each caller as a member. So callers with many
-/// different ids could use unbounded memory (Q09).
+/// Regression test: a joining node knows no members yet and treats each caller as a member. So
+/// callers with many different ids could use unbounded memory (Q09).
 #[tokio::test]
 async fn all_connections_together_are_bounded() {
     let two = Node::new(identity(2), TransportConfig { max_connections: 2, ..config() });
@@ -316,7 +336,8 @@ async fn all_connections_together_are_bounded() {
     for number in [1, 3, 4, 5] {
         open.push(call(listener.local_addr(), &hello(identity(number), 2)).await.0);
     }
-    let connected = || listener.status().connected.iter().map(|node| node.get()).collect::<Vec<_>>();
+    let connected =
+        || listener.status().connected.iter().map(|node| node.get()).collect::<Vec<_>>();
     until(|| (connected() == [4, 5]).then_some(())).await;
     closed(&mut open[0]).await;
     two.stopped().await;
@@ -333,7 +354,8 @@ async fn the_node_can_close_a_peers_connections() {
     two.stopped().await;
 }
 
-/// Regression test: an older connection whose handshake ended late replaced the newer connection, which the peer was using.
+/// Regression test: an older connection whose handshake ended late replaced the newer connection,
+/// which the peer was using.
 #[tokio::test]
 async fn a_late_handshake_does_not_replace_a_newer_connection() {
     let mut two = Node::new(identity(2), config());

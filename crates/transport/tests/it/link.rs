@@ -29,13 +29,16 @@ async fn each_address_of_a_host_name_is_tried() {
 #[test]
 fn a_lookup_may_take_longer_than_the_connect_timeout() {
     // Tokio resolves names on its blocking pool. Keep its only thread busy to delay every lookup.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
     runtime.expect("a runtime").block_on(async {
-        let config = TransportConfig { connect_timeout_ms: 50, handshake_timeout_ms: 60_000, ..config() };
+        let config =
+            TransportConfig { connect_timeout_ms: 50, handshake_timeout_ms: 60_000, ..config() };
         let mut one = Node::new(identity(1), config.clone());
         let two = Node::new(identity(2), config);
         let port = two.listen().await.local_addr().port();
-        let delay = || tokio::task::spawn_blocking(|| std::thread::sleep(Duration::from_millis(200)));
+        let delay =
+            || tokio::task::spawn_blocking(|| std::thread::sleep(Duration::from_millis(200)));
         let mut queued = [delay(), delay()];
         tokio::spawn(async move {
             for slot in (0..2).cycle() {
@@ -54,10 +57,11 @@ async fn frames_arrive_in_order_and_unaltered() {
     let mut two = Node::new(identity(2), config());
     let link = one.link(2, two.listen().await.local_addr().to_string());
     one.up().await;
-    // Small frames are joined into one write, large frames need several reads. When the inbox of node 2 is full, node
-    // 1 must wait.
-    let bodies: Vec<Vec<u8>> =
-        (0..600u32).map(|number| vec![number.to_le_bytes()[0]; (number * 97 % 9_000) as usize]).collect();
+    // Small frames are joined into one write, large frames need several reads. When the inbox of
+    // node 2 is full, node 1 must wait.
+    let bodies: Vec<Vec<u8>> = (0..600u32)
+        .map(|number| vec![number.to_le_bytes()[0]; (number * 97 % 9_000) as usize])
+        .collect();
     let sender = async {
         for body in &bodies {
             while link.try_send(frame(3, body.clone())) == Err(SendError::Full) {
@@ -148,8 +152,8 @@ async fn a_link_reconnects_when_its_peer_returns() {
     two.stopped().await;
 }
 
-/// Checks a link to a peer that does not read: the send queue fills up to its limit, and `try_send` returns `Full`. When the connection is lost, the
-/// queue is emptied.
+/// Checks a link to a peer that does not read: the send queue fills up to its limit, and `try_send`
+/// returns `Full`. When the connection is lost, the queue is emptied.
 async fn check_overflow(config: TransportConfig, body_len: usize) {
     let (max_len, max_bytes) = (config.max_peer_queue_len, config.max_peer_queue_bytes);
     let mut one = Node::new(identity(1), config);
@@ -158,7 +162,8 @@ async fn check_overflow(config: TransportConfig, body_len: usize) {
     let deaf = response(&listener, identity(2)).await;
     one.up().await;
     let mut accepted = 0u64;
-    // Yield after each frame, so that the link's task fills the socket buffers (some megabytes) before the send queue fills up.
+    // Yield after each frame, so that the link's task fills the socket buffers (some megabytes)
+    // before the send queue fills up.
     while link.try_send(frame(1, vec![0; body_len])) != Err(SendError::Full) {
         accepted += 1;
         let status = link.status();
@@ -174,7 +179,11 @@ async fn check_overflow(config: TransportConfig, body_len: usize) {
         (0, 0),
         "what waited for the lost connection is dropped"
     );
-    assert_eq!(status.frames_sent + status.frames_dropped, accepted + 1, "each frame is accounted for");
+    assert_eq!(
+        status.frames_sent + status.frames_dropped,
+        accepted + 1,
+        "each frame is accounted for"
+    );
     one.stopped().await;
 }
 
@@ -182,7 +191,8 @@ async fn check_overflow(config: TransportConfig, body_len: usize) {
 async fn the_send_queue_is_bounded_by_count_and_bytes() {
     check_overflow(TransportConfig { max_peer_queue_len: 20, ..config() }, 100_000).await;
     let max_frame_body_bytes = 100_000;
-    let by_bytes = TransportConfig { max_frame_body_bytes, max_peer_queue_bytes: 250_000, ..config() };
+    let by_bytes =
+        TransportConfig { max_frame_body_bytes, max_peer_queue_bytes: 250_000, ..config() };
     check_overflow(by_bytes, 100_000).await;
 }
 
@@ -237,12 +247,16 @@ async fn a_link_ends_with_its_handle_and_with_its_node() {
     two.stopped().await;
 }
 
-/// A peer that hangs must not delay messages to other peers. For this reason, the link to each peer has its own task and queue. Known bugs R09 and R33.
+/// A peer that hangs must not delay messages to other peers. For this reason, the link to each peer
+/// has its own task and queue. Known bugs R09 and R33.
 #[tokio::test]
 async fn a_peer_that_hangs_holds_up_no_other() {
     // The hanging connection must outlast the test, even on a slow host.
-    let patient =
-        TransportConfig { write_timeout_ms: 600_000, unacknowledged_timeout_ms: 600_000, ..config() };
+    let patient = TransportConfig {
+        write_timeout_ms: 600_000,
+        unacknowledged_timeout_ms: 600_000,
+        ..config()
+    };
     let mut one = Node::new(identity(1), patient);
     let deaf = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let to_deaf = one.link(2, deaf.local_addr().expect("bound").to_string());
@@ -260,8 +274,9 @@ async fn a_peer_that_hangs_holds_up_no_other() {
     three.stopped().await;
 }
 
-/// When the inbox is full, a link to a peer must wait to report an event, such as a lost connection. No event may be lost. The wait cannot deadlock,
-/// because the reader of the inbox never waits for a link. Known bug R34.
+/// When the inbox is full, a link to a peer must wait to report an event, such as a lost
+/// connection. No event may be lost. The wait cannot deadlock, because the reader of the inbox
+/// never waits for a link. Known bug R34.
 #[tokio::test]
 async fn an_event_waits_for_a_full_inbox() {
     let mut one = Node::new(identity(1), config());
@@ -272,9 +287,12 @@ async fn an_event_waits_for_a_full_inbox() {
         drop(response(&peer, identity(number)).await);
         links.push(link);
     }
-    // The inbox holds only four events, so the six links must wait to deliver their remaining events.
-    until(|| links.iter().all(|link| link.status().connected || link.status().failures > 0).then_some(()))
-        .await;
+    // The inbox holds only four events, so the six links must wait to deliver their remaining
+    // events.
+    until(|| {
+        links.iter().all(|link| link.status().connected || link.status().failures > 0).then_some(())
+    })
+    .await;
     assert!(one.inbox.len() == 4, "the inbox is full");
     let mut ups = 0;
     let mut downs = 0;

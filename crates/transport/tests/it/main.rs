@@ -1,4 +1,5 @@
-//! The tests of the transport: frames and handshakes byte by byte, links and listeners over real sockets of this host.
+//! The tests of the transport: frames and handshakes byte by byte, links and listeners over real
+//! sockets of this host.
 
 mod frame;
 mod golden;

@@ -1,4 +1,5 @@
-//! Helpers: nodes with a listener and links that share one inbox, and a fake peer on a plain socket.
+//! Helpers: nodes with a listener and links that share one inbox, and a fake peer on a plain
+//! socket.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -10,9 +11,9 @@ use bytes::{Bytes, BytesMut};
 use quorate_raft::bootstrap::{Bootstrap, ClusterRecord};
 use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
 use quorate_transport::{
-    Endpoint, Frame, HandshakeAck, HandshakeResponse, Hello, Identity, Inbound, Lane, Link, LinkEvent,
-    LinkStatus, Listener, ListenerHandle, MAX_WIRE_VERSION, MIN_WIRE_VERSION, PeerError, SharedBootstrap,
-    StorageIdentity, TransportConfig,
+    Endpoint, Frame, HandshakeAck, HandshakeResponse, Hello, Identity, Inbound, Lane, Link,
+    LinkEvent, LinkStatus, Listener, ListenerHandle, MAX_WIRE_VERSION, MIN_WIRE_VERSION, PeerError,
+    SharedBootstrap, StorageIdentity, TransportConfig,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -54,8 +55,8 @@ pub(crate) struct Node {
     pub(crate) inbox: mpsc::Receiver<Event>,
     to_inbox: mpsc::Sender<Event>,
     pub(crate) stop: CancellationToken,
-    /// Lets a test pause the decoder. For a frame of kind 98, the decoder waits at this barrier twice: first to signal that it has the frame, then
-    /// until the test releases it.
+    /// Lets a test pause the decoder. For a frame of kind 98, the decoder waits at this barrier
+    /// twice: first to signal that it has the frame, then until the test releases it.
     pub(crate) gate: Arc<Barrier>,
     tasks: TaskTracker,
 }
@@ -89,17 +90,20 @@ impl Node {
             is_member: Arc::new(|node| node.get() < 6),
         });
         let (to_inbox, inbox) = mpsc::channel(4);
-        let (stop, tasks, gate) = (CancellationToken::new(), TaskTracker::new(), Arc::new(Barrier::new(2)));
+        let (stop, tasks, gate) =
+            (CancellationToken::new(), TaskTracker::new(), Arc::new(Barrier::new(2)));
         Node { endpoint, inbox, to_inbox, stop, gate, tasks }
     }
 
-    /// Starts a listener on a free local port. To simulate an invalid message, its decoder fails on frames of kind 99.
+    /// Starts a listener on a free local port. To simulate an invalid message, its decoder fails on
+    /// frames of kind 99.
     pub(crate) async fn listen(&self) -> ListenerHandle {
         self.listen_on("127.0.0.1:0").await
     }
 
-    /// Listens on a loopback address derived from the process id, so that no other test takes the port while the node restarts. Falls back to
-    /// 127.0.0.1 if the system has no other loopback address.
+    /// Listens on a loopback address derived from the process id, so that no other test takes the
+    /// port while the node restarts. Falls back to 127.0.0.1 if the system has no other loopback
+    /// address.
     pub(crate) async fn listen_for_good(&self) -> ListenerHandle {
         let [_, high, middle, low] = std::process::id().to_be_bytes();
         let own = Ipv4Addr::new(127, 192 | high & 31, middle, low);
@@ -123,7 +127,13 @@ impl Node {
                 Ok(Event::Inbound(inbound))
             }
         };
-        listener.serve(self.endpoint.clone(), self.to_inbox.clone(), decode, &self.tasks, self.stop.clone())
+        listener.serve(
+            self.endpoint.clone(),
+            self.to_inbox.clone(),
+            decode,
+            &self.tasks,
+            self.stop.clone(),
+        )
     }
 
     pub(crate) fn link(&self, peer: u64, address: impl Into<String>) -> Link {
@@ -141,7 +151,8 @@ impl Node {
         )
     }
 
-    /// Waits for the next event in the inbox, skipping the repeated reports that a peer is unreachable.
+    /// Waits for the next event in the inbox, skipping the repeated reports that a peer is
+    /// unreachable.
     pub(crate) async fn event(&mut self) -> Event {
         loop {
             let event = self.any_event().await;
@@ -159,7 +170,10 @@ impl Node {
     /// The next event, which must be that the link is up.
     pub(crate) async fn up(&mut self) {
         let event = self.event().await;
-        assert!(matches!(event, Event::Link(LinkEvent::Up { .. })), "up is expected, not {event:?}");
+        assert!(
+            matches!(event, Event::Link(LinkEvent::Up { .. })),
+            "up is expected, not {event:?}"
+        );
     }
 
     /// Waits for the event that the link is down, and returns the reason.
@@ -171,7 +185,8 @@ impl Node {
         reason
     }
 
-    /// Waits for the next received frames. They count toward the inbox's byte budget until the result is dropped.
+    /// Waits for the next received frames. They count toward the inbox's byte budget until the
+    /// result is dropped.
     pub(crate) async fn inbound(&mut self) -> Inbound {
         match self.event().await {
             Event::Inbound(inbound) => inbound,
@@ -249,7 +264,8 @@ pub(crate) fn hello(from: Identity, to: u64) -> Hello {
     }
 }
 
-/// Connects to a listener over a plain socket, sends `hello`, and returns the socket and the response.
+/// Connects to a listener over a plain socket, sends `hello`, and returns the socket and the
+/// response.
 pub(crate) async fn call(address: SocketAddr, hello: &Hello) -> (TcpStream, HandshakeResponse) {
     let mut stream = TcpStream::connect(address).await.expect("the listener is up");
     stream.write_all(&hello.encode()).await.expect("the listener reads");
@@ -281,7 +297,8 @@ pub(crate) async fn response(listener: &TcpListener, who: Identity) -> TcpStream
             "closed without a hello"
         );
     }
-    let storage = StorageIdentity { incarnation: who.incarnation, start: START, rolled_back: false };
+    let storage =
+        StorageIdentity { incarnation: who.incarnation, start: START, rolled_back: false };
     let ack = HandshakeAck { version: MAX_WIRE_VERSION, node: who.node, storage };
     stream.write_all(&HandshakeResponse::Accepted(ack).encode()).await.expect("the caller reads");
     stream

@@ -9,7 +9,8 @@ use quorate_transport::Endpoint;
 
 use crate::support::{Node, config, failed_with, frame, identity};
 
-/// Creates nodes 1, 2 and 3 with TLS. Node 3 deliberately gets a wrong certificate, issued for node 2.
+/// Creates nodes 1, 2 and 3 with TLS. Node 3 deliberately gets a wrong certificate, issued for
+/// node 2.
 fn nodes() -> [Node; 3] {
     let dir = tempfile::tempdir().expect("a directory");
     let authority = CertificateAuthority::create(dir.path(), "orders").expect("an authority");

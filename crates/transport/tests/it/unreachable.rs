@@ -1,4 +1,5 @@
-//! A link reports a peer as unreachable if its process has died, but not if a connection was only reset.
+//! A link reports a peer as unreachable if its process has died, but not if a connection was only
+//! reset.
 
 use std::net::Ipv4Addr;
 
@@ -20,7 +21,10 @@ async fn connected() -> (Node, Link, TcpListener, TcpStream) {
 async fn expect_unreachable(node: &mut Node) {
     let event = node.any_event().await;
     let peer = identity(2).node;
-    assert!(matches!(&event, Event::Link(event) if *event == LinkEvent::Unreachable { peer }), "{event:?}");
+    assert!(
+        matches!(&event, Event::Link(event) if *event == LinkEvent::Unreachable { peer }),
+        "{event:?}"
+    );
 }
 
 #[tokio::test]
@@ -64,7 +68,8 @@ async fn resets_are_not_reported_even_if_one_hits_a_handshake() {
 #[tokio::test]
 async fn a_link_that_was_never_up_reports_nothing_and_can_be_woken_from_its_backoff() {
     let days_ms = 1_000 * 24 * 3_600_000;
-    let config = TransportConfig { initial_backoff_ms: days_ms, max_backoff_ms: days_ms, ..config() };
+    let config =
+        TransportConfig { initial_backoff_ms: days_ms, max_backoff_ms: days_ms, ..config() };
     let mut one = Node::new(identity(1), config);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
     let link = one.link(2, listener.local_addr().expect("bound").to_string());

@@ -1,4 +1,5 @@
-//! The `bugs` subcommand: builds this binary with each bug patch applied, and checks that the expected check fails.
+//! The `bugs` subcommand: builds this binary with each bug patch applied, and checks that the
+//! expected check fails.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -29,8 +30,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     patches.retain(|patch| args.names.is_empty() || args.names.contains(&patch.name));
 
     let workspace = bugs::workspace_root();
-    let target =
-        std::path::absolute(args.target_dir.clone().unwrap_or_else(|| workspace.join("target/bugs")))?;
+    let target = std::path::absolute(
+        args.target_dir.clone().unwrap_or_else(|| workspace.join("target/bugs")),
+    )?;
     // A fixed path lets the compiler reuse its incremental state.
     let copy = target.join("workspace");
     if copy.exists() {
@@ -45,7 +47,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         let original =
             fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
         fs::write(&file, patch.apply(&original)?)?;
-        let binary = build(&copy, &target).with_context(|| format!("cannot build with {}", patch.name))?;
+        let binary =
+            build(&copy, &target).with_context(|| format!("cannot build with {}", patch.name))?;
         fs::write(&file, original)?;
 
         let seed = find_seed(&binary, patch, args.max_seed)?;
@@ -57,8 +60,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         let mut is_caught = seed.is_some();
         if let Some((options, check)) = &patch.explorer {
             let is_found = fails_with(&binary, &format!("explore {options}"), check)?;
-            result +=
-                if is_found { ", and by the model checker" } else { ", and MISSED by the model checker" };
+            result += if is_found {
+                ", and by the model checker"
+            } else {
+                ", and MISSED by the model checker"
+            };
             is_caught &= is_found;
         }
         missed += usize::from(!is_caught);
@@ -73,26 +79,35 @@ fn copy_sources(from: &Path, to: &Path, target: &Path) -> std::io::Result<()> {
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let (name, path) = (entry.file_name(), entry.path());
-        if [".git", "target", "node_modules"].iter().any(|skipped| name == *skipped) || path == target {
+        if [".git", "target", "node_modules"].iter().any(|skipped| name == *skipped)
+            || path == target
+        {
             continue;
         }
         if entry.file_type()?.is_dir() {
             copy_sources(&path, &to.join(name), target)?;
         } else if path.is_file() {
-            // Unlike `fs::copy` on some platforms, this updates the modification time, so Cargo cannot reuse a patched build.
+            // Unlike `fs::copy` on some platforms, this updates the modification time, so Cargo
+            // cannot reuse a patched build.
             fs::write(to.join(name), fs::read(&path)?)?;
         }
     }
     Ok(())
 }
 
-/// Builds incrementally with light optimization, which keeps both the rebuilds and the search for a seed short.
+/// Builds incrementally with light optimization, which keeps both the rebuilds and the search for a
+/// seed short.
 fn build(workspace: &Path, target: &Path) -> anyhow::Result<PathBuf> {
     let output = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
         .args(["build", "--locked", "--package", env!("CARGO_PKG_NAME"), "--target-dir"])
         .arg(target)
         .envs([("CARGO_INCREMENTAL", "1"), ("CARGO_PROFILE_DEV_DEBUG", "false")])
-        .args(["--config", "profile.dev.opt-level=1", "--config", "profile.dev.package.'*'.opt-level=0"])
+        .args([
+            "--config",
+            "profile.dev.opt-level=1",
+            "--config",
+            "profile.dev.package.'*'.opt-level=0",
+        ])
         .current_dir(workspace)
         .output()
         .context("cannot run cargo")?;
@@ -100,17 +115,20 @@ fn build(workspace: &Path, target: &Path) -> anyhow::Result<PathBuf> {
     Ok(target.join("debug").join(env!("CARGO_BIN_NAME")))
 }
 
-/// Tries the recorded seeds, and then others, because any change to the protocol or the workload changes the run of every seed.
+/// Tries the recorded seeds, and then others, because any change to the protocol or the workload
+/// changes the run of every seed.
 fn find_seed(binary: &Path, patch: &BugPatch, max_seed: u64) -> anyhow::Result<Option<u64>> {
-    let catches =
-        |seed| fails_with(binary, &format!("sweep --no-corpus --seeds 1 --from {seed}"), &patch.check);
+    let catches = |seed| {
+        fails_with(binary, &format!("sweep --no-corpus --seeds 1 --from {seed}"), &patch.check)
+    };
     for seed in &patch.seeds {
         if catches(*seed)? {
             return Ok(Some(*seed));
         }
     }
     let attempt = |index| Ok(catches(index + 1)?.then_some(index + 1));
-    in_order(super::available_threads().get(), max_seed, |_| false, attempt, Result::transpose).transpose()
+    in_order(super::available_threads().get(), max_seed, |_| false, attempt, Result::transpose)
+        .transpose()
 }
 
 /// Whether the command reports a violation or a panic whose message contains `check`.
@@ -121,9 +139,9 @@ fn fails_with(binary: &Path, arguments: &str, check: &str) -> anyhow::Result<boo
     let stdout = String::from_utf8_lossy(&output.stdout);
     let has_failed = matches!(code, Some(10..=12));
     if has_failed && !stdout.contains(check) {
-        let failure = stdout
-            .lines()
-            .find(|line| ["safety: ", "liveness: ", "panic: "].iter().any(|kind| line.contains(kind)));
+        let failure = stdout.lines().find(|line| {
+            ["safety: ", "liveness: ", "panic: "].iter().any(|kind| line.contains(kind))
+        });
         eprintln!("  another check failed first: {:.200}", failure.unwrap_or_default());
     }
     Ok(has_failed && stdout.contains(check))

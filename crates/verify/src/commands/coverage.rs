@@ -1,4 +1,5 @@
-//! Coverage across runs: how often each fault, extreme setting and effect occurred, and in how many runs.
+//! Coverage across runs: how often each fault, extreme setting and effect occurred, and in how many
+//! runs.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +30,8 @@ impl Coverage {
 
     pub(super) fn print(&self) {
         let expected = expected();
-        let optional = self.runs_by_counter.keys().copied().filter(|name| !expected.contains(name)).collect();
+        let optional =
+            self.runs_by_counter.keys().copied().filter(|name| !expected.contains(name)).collect();
         for (heading, names) in [("expected", &expected), ("optional", &optional)] {
             println!("{:>12} {:>8}  {heading} counters", "times", "runs");
             for name in names {

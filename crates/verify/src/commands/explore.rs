@@ -98,8 +98,9 @@ enum ChangeKind {
 
 impl Args {
     fn bounds(&self) -> Bounds {
-        let allows =
-            |kind| self.changes > 0 && (self.change_kinds.is_empty() || self.change_kinds.contains(&kind));
+        let allows = |kind| {
+            self.changes > 0 && (self.change_kinds.is_empty() || self.change_kinds.contains(&kind))
+        };
         let (start, nodes, terms) = match (self.figure_8, self.elected) {
             (true, _) => (Start::Figure8, 5, self.terms.max(4)),
             (false, true) => (Start::Elected, self.nodes, self.terms),
@@ -139,7 +140,8 @@ pub(crate) fn run(args: &Args) -> ExitCode {
     let bounds = args.bounds();
     println!("{bounds:?}");
     let elapsed_ms = super::stopwatch();
-    let mut search = Search::new(bounds, Limits { max_states: args.max_states, max_bytes: args.max_bytes });
+    let mut search =
+        Search::new(bounds, Limits { max_states: args.max_states, max_bytes: args.max_bytes });
     if args.levels {
         search.on_level(Box::new(|depth, states| println!("{states} states within {depth} steps")));
     }

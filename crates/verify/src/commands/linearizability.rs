@@ -1,4 +1,5 @@
-//! The `linearizability` subcommand: times the linearizability checker on large histories, valid and forged.
+//! The `linearizability` subcommand: times the linearizability checker on large histories, valid
+//! and forged.
 
 use std::num::NonZero;
 use std::process::ExitCode;

@@ -1,12 +1,15 @@
-//! Runs jobs in parallel and consumes their results in order, so that the output does not depend on the number of threads.
+//! Runs jobs in parallel and consumes their results in order, so that the output does not depend on
+//! the number of threads.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 
-/// Computes `run(0)` to `run(count - 1)` and passes the results to `consume` in that order, until it returns `Some`.
+/// Computes `run(0)` to `run(count - 1)` and passes the results to `consume` in that order, until
+/// it returns `Some`.
 ///
-/// No job starts once `should_stop`, given the number of jobs started so far, returns true. Started jobs always finish.
+/// No job starts once `should_stop`, given the number of jobs started so far, returns true. Started
+/// jobs always finish.
 pub(super) fn in_order<T: Send, B>(
     threads: usize,
     count: u64,
@@ -21,7 +24,8 @@ pub(super) fn in_order<T: Send, B>(
             let sender = sender.clone();
             scope.spawn(|| {
                 let sender = sender;
-                // Check before claiming a number: a claimed job that never ran would block all later results.
+                // Check before claiming a number: a claimed job that never ran would block all
+                // later results.
                 while !should_stop(next.load(Ordering::Relaxed)) {
                     let number = next.fetch_add(1, Ordering::Relaxed);
                     if number >= count || sender.send((number, run(number))).is_err() {

@@ -1,4 +1,5 @@
-//! The `partitions` subcommand: prints percentiles of the downtime under each kind of partial network partition.
+//! The `partitions` subcommand: prints percentiles of the downtime under each kind of partial
+//! network partition.
 
 use std::process::ExitCode;
 

@@ -45,7 +45,8 @@ fn measure(config: &RunConfig) -> (RunOutcome, RunSize) {
     (outcome, RunSize::of(config, &world))
 }
 
-/// Identifies a failure across runs. Digits are dropped because panic messages contain indexes and terms.
+/// Identifies a failure across runs. Digits are dropped because panic messages contain indexes and
+/// terms.
 fn signature(outcome: &RunOutcome) -> (u8, String) {
     let line = outcome.rule().lines().next().unwrap_or_default();
     (outcome.exit_code(), line.replace(|c: char| c.is_ascii_digit(), ""))

@@ -1,4 +1,5 @@
-//! The `sweep` subcommand: runs the corpus and then a range of seeds. The first failing run is added to the corpus.
+//! The `sweep` subcommand: runs the corpus and then a range of seeds. The first failing run is
+//! added to the corpus.
 
 use std::fs;
 use std::num::NonZero;
@@ -70,7 +71,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         args.threads.get(),
         seeds.saturating_add(corpus_len),
         |started| {
-            started >= corpus_len && args.minutes.is_some_and(|minutes| elapsed_ms() / 60_000 >= minutes)
+            started >= corpus_len
+                && args.minutes.is_some_and(|minutes| elapsed_ms() / 60_000 >= minutes)
         },
         |number| (number, run_to_end(&mut config(number).world(TraceMode::Off))),
         |(number, outcome)| match outcome {
@@ -91,13 +93,22 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     println!("after {} runs and {} ms", number + 1, elapsed_ms());
     if let Some(entry) = entry(number) {
         println!("this run is in the corpus: {}", entry.path.display());
-        println!("analysis: {}", if entry.analysis.is_empty() { "none yet" } else { &entry.analysis });
+        println!(
+            "analysis: {}",
+            if entry.analysis.is_empty() { "none yet" } else { &entry.analysis }
+        );
     } else if !uses_corpus {
-        println!("not saved: {}", if args.no_corpus { "--no-corpus" } else { "the failure is a self-test" });
+        println!(
+            "not saved: {}",
+            if args.no_corpus { "--no-corpus" } else { "the failure is a self-test" }
+        );
     } else {
         match save(&directory, &config, &outcome) {
             Ok(path) => {
-                println!("saved to {}; CI fails until it passes and has an analysis", path.display())
+                println!(
+                    "saved to {}; CI fails until it passes and has an analysis",
+                    path.display()
+                )
             }
             Err(error) => println!("not saved: {}: {error}", directory.display()),
         }
@@ -128,7 +139,11 @@ fn conclude(args: &Args, total: &Coverage, elapsed_ms: u64, last_seed: u64) -> E
         sum.events * 1000 / elapsed_ms
     );
     let missing = total.missing();
-    println!("coverage: {} of {} counters never hit {missing:?}", missing.len(), coverage::expected().len());
+    println!(
+        "coverage: {} of {} counters never hit {missing:?}",
+        missing.len(),
+        coverage::expected().len()
+    );
     println!("digest of all runs {:016x}", sum.digest);
     if args.require_coverage && !missing.is_empty() {
         return ExitCode::from(13);
@@ -142,7 +157,10 @@ fn save(directory: &Path, config: &RunConfig, outcome: &RunOutcome) -> std::io::
     let now = humantime::format_rfc3339_seconds(std::time::SystemTime::now()).to_string();
     let path = directory.join(corpus::file_name(config));
     fs::create_dir_all(directory)?;
-    fs::write(&path, corpus::new_entry(config, outcome, &git_commit(), &now[.."YYYY-MM-DD".len()]))?;
+    fs::write(
+        &path,
+        corpus::new_entry(config, outcome, &git_commit(), &now[.."YYYY-MM-DD".len()]),
+    )?;
     Ok(path)
 }
 
@@ -152,7 +170,9 @@ fn git_commit() -> String {
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .output();
     match git {
-        Ok(output) if output.status.success() => String::from_utf8_lossy(&output.stdout).trim().to_owned(),
+        Ok(output) if output.status.success() => {
+            String::from_utf8_lossy(&output.stdout).trim().to_owned()
+        }
         Ok(_) | Err(_) => "unknown".into(),
     }
 }

@@ -1,9 +1,10 @@
-//! A declared machine `jobs` that uses the features of definitions, and a simple reference model of it. Clients create, move, take,
-//! delete and migrate a few jobs. The model gets the same commands in log order, and must produce the same replies and jobs.
+//! A declared machine `jobs` that uses the features of definitions, and a simple reference model of
+//! it. Clients create, move, take, delete and migrate a few jobs. The model gets the same commands
+//! in log order, and must produce the same replies and jobs.
 
 use quorate_machine::{
-    Command, EventFilter, Expect, FeedEvent, Format, HistoryKind, LogPosition, ProposeCommand, Registry,
-    Reply, TakeCommand, Trigger, parse,
+    Command, EventFilter, Expect, FeedEvent, Format, HistoryKind, LogPosition, ProposeCommand,
+    Registry, Reply, TakeCommand, Trigger, parse,
 };
 use quorate_raft::types::Index;
 
@@ -30,9 +31,11 @@ pub(super) struct Observed {
     now_ms: u64,
     command: Option<(Command, Reply)>,
     jobs: Vec<Job>,
-    /// The job events that the log entry added to the node's event feed. `None` if the node has no event feed yet.
+    /// The job events that the log entry added to the node's event feed. `None` if the node has no
+    /// event feed yet.
     events: Option<Vec<FeedLine>>,
-    /// The start position and all job events of the node's event feed. Recorded only at every `FEED_INTERVAL`-th index.
+    /// The start position and all job events of the node's event feed. Recorded only at every
+    /// `FEED_INTERVAL`-th index.
     feed: Option<(LogPosition, Vec<FeedLine>)>,
 }
 
@@ -66,7 +69,8 @@ impl Observed {
             Some(entry.events.iter().map(event_text).collect::<Vec<_>>())
         };
         let start = registry.feed_start();
-        let before = start.map(|start| start.max(LogPosition { index: index.0 - 1, sub: u32::MAX }));
+        let before =
+            start.map(|start| start.max(LogPosition { index: index.0 - 1, sub: u32::MAX }));
         let feed = start.filter(|_| index.0.is_multiple_of(FEED_INTERVAL));
         Observed {
             index,
@@ -87,7 +91,8 @@ pub(super) struct Jobs {
     newest: u64,
     /// All jobs, sorted by id.
     jobs: Vec<Job>,
-    /// The changes that the model expects from the current entry: one line for each change of a job.
+    /// The changes that the model expects from the current entry: one line for each change of a
+    /// job.
     changes: Vec<String>,
     /// All job events so far, in the order of the event feed.
     feed: Vec<FeedLine>,
@@ -99,7 +104,8 @@ impl Jobs {
         self.newest
     }
 
-    /// Checks an entry that a node has applied. The first node to apply it is compared with the model; later nodes are compared with the first.
+    /// Checks an entry that a node has applied. The first node to apply it is compared with the
+    /// model; later nodes are compared with the first.
     ///
     /// # Errors
     /// When the response, the jobs or the events differ from those of the model.
@@ -109,7 +115,8 @@ impl Jobs {
         }
         self.through = observed.index;
         let now_ms = observed.now_ms;
-        let broken = |what| Err(Violation::safety("a declared machine matches the reference model", what));
+        let broken =
+            |what| Err(Violation::safety("a declared machine matches the reference model", what));
         self.changes.clear();
         match &observed.command {
             None => self.time_out_all(now_ms),
@@ -117,7 +124,10 @@ impl Jobs {
                 let expected = self.decide(command, now_ms).unwrap_or_else(str::to_owned);
                 let found = reply_text(reply);
                 if expected != found {
-                    return broken(format!("{}: {command:?} gives {found}, not {expected}", observed.index));
+                    return broken(format!(
+                        "{}: {command:?} gives {found}, not {expected}",
+                        observed.index
+                    ));
                 }
             }
         }
@@ -129,8 +139,11 @@ impl Jobs {
             ));
         }
         if let Some(events) = &observed.events {
-            // One entry can change several jobs in any order. Only the order of events within each job is fixed, so sort by job id.
-            let by_id = |one: &&String, other: &&String| one.split(' ').next().cmp(&other.split(' ').next());
+            // One entry can change several jobs in any order. Only the order of events within each
+            // job is fixed, so sort by job id.
+            let by_id = |one: &&String, other: &&String| {
+                one.split(' ').next().cmp(&other.split(' ').next())
+            };
             let mut found: Vec<_> =
                 events.iter().map(|(_, text)| text).filter(|text| *text != DEFINED).collect();
             found.sort_by(by_id);
@@ -145,7 +158,8 @@ impl Jobs {
         self.check_feed(observed)
     }
 
-    /// Checks that a node's event feed matches the recorded events up to its last applied entry. A reader must be able to continue on any node.
+    /// Checks that a node's event feed matches the recorded events up to its last applied entry. A
+    /// reader must be able to continue on any node.
     fn check_feed(&self, observed: &Observed) -> Result<(), Violation> {
         let Some((start, found)) = &observed.feed else { return Ok(()) };
         let is_there = |(place, _): &&FeedLine| place > start && place.index <= observed.index.0;
@@ -153,14 +167,19 @@ impl Jobs {
             return Ok(());
         }
         let expected = self.feed.iter().filter(is_there).collect::<Vec<_>>();
-        let what = format!("{}: after {start:?} the feed is {found:?}, and not {expected:?}", observed.index);
+        let what = format!(
+            "{}: after {start:?} the feed is {found:?}, and not {expected:?}",
+            observed.index
+        );
         Err(Violation::safety("all nodes have the same feed", what))
     }
 
-    /// Applies a command to the reference model. Returns the expected reply as text, or the expected rejection code.
+    /// Applies a command to the reference model. Returns the expected reply as text, or the
+    /// expected rejection code.
     fn decide(&mut self, command: &Command, now_ms: u64) -> Result<String, &'static str> {
         if let Command::Define { canonical_json, .. } = command {
-            self.newest = self.newest.max(if canonical_json.contains(r#""version":2"#) { 2 } else { 1 });
+            self.newest =
+                self.newest.max(if canonical_json.contains(r#""version":2"#) { 2 } else { 1 });
             return Ok("defined".to_owned());
         }
         if self.newest == 0 {
@@ -216,7 +235,8 @@ impl Jobs {
         let (id, owner) = (id.to_owned(), context.split('"').nth(3).unwrap_or_default().to_owned());
         let (version, since_ms) = (self.newest, now_ms);
         let state = first(version).to_owned();
-        let job = Job { id, version, state, revision: 1, owner, tries: 0, deadline_ms: None, since_ms };
+        let job =
+            Job { id, version, state, revision: 1, owner, tries: 0, deadline_ms: None, since_ms };
         self.changes.push(job.text());
         self.jobs.push(job);
         self.jobs.sort_by(|a, b| a.id.cmp(&b.id));
@@ -249,7 +269,8 @@ impl Jobs {
             return Err("no_transition");
         }
         self.time_out_all(now_ms);
-        let fits = |job: &&Job| job.state == take.state && (take.condition.is_none() || job.tries == 0);
+        let fits =
+            |job: &&Job| job.state == take.state && (take.condition.is_none() || job.tries == 0);
         let waiting = self.jobs.iter().filter(fits).map(|job| (job.since_ms, job.id.clone()));
         let mut oldest: Vec<_> = waiting.collect();
         oldest.sort();
@@ -282,8 +303,15 @@ impl Jobs {
         format!("{moved} in version {newest}")
     }
 
-    /// Applies `event` to the job at position `place` in the reference model. Returns the job's new state, or a rejection code.
-    fn fire(&mut self, place: usize, event: &str, data: &str, now_ms: u64) -> Result<String, &'static str> {
+    /// Applies `event` to the job at position `place` in the reference model. Returns the job's new
+    /// state, or a rejection code.
+    fn fire(
+        &mut self,
+        place: usize,
+        event: &str,
+        data: &str,
+        now_ms: u64,
+    ) -> Result<String, &'static str> {
         let Job { state, version, owner, .. } = &self.jobs[place];
         let running = |of_one_limit: &dyn Fn(&Job) -> bool| {
             self.jobs.iter().filter(|job| job.state == "Running" && of_one_limit(job)).count()
@@ -314,7 +342,8 @@ impl Jobs {
             job.tries = 0;
         }
         if event == "touch" {
-            // The event `touch` only raises the job's revision. The job's deadline and the time at which it entered its state do not change.
+            // The event `touch` only raises the job's revision. The job's deadline and the time at
+            // which it entered its state do not change.
             job.revision += 1;
         } else {
             job.enter(to, now_ms);
@@ -329,8 +358,9 @@ impl Jobs {
     }
 
     fn time_out(&mut self, id: &str, now_ms: u64) {
-        let is_due =
-            |job: &Job| job.id == *id && job.deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms);
+        let is_due = |job: &Job| {
+            job.id == *id && job.deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms)
+        };
         let Some(place) = self.jobs.iter().position(is_due) else { return };
         let job = &mut self.jobs[place];
         if job.state == "Done" {
@@ -370,7 +400,8 @@ impl Job {
     fn enter(&mut self, state: &str, now_ms: u64) {
         state.clone_into(&mut self.state);
         self.revision += 1;
-        (self.since_ms, self.deadline_ms) = (now_ms, self.limit_ms().map(|limit_ms| now_ms + limit_ms));
+        (self.since_ms, self.deadline_ms) =
+            (now_ms, self.limit_ms().map(|limit_ms| now_ms + limit_ms));
     }
 }
 
@@ -423,7 +454,9 @@ pub(super) fn reply_text(reply: &Reply) -> String {
 /// Whether a command belongs to the simulator's test machine `jobs`.
 pub(super) fn is_job(command: &Command) -> bool {
     let machine = match command {
-        Command::Define { canonical_json, .. } => return canonical_json.contains(r#""machine":"jobs""#),
+        Command::Define { canonical_json, .. } => {
+            return canonical_json.contains(r#""machine":"jobs""#);
+        }
         Command::Transact(_) => return true,
         Command::Create { machine, .. }
         | Command::Delete { machine, .. }
@@ -431,7 +464,10 @@ pub(super) fn is_job(command: &Command) -> bool {
         | Command::Migrate { machine, .. } => machine,
         Command::Propose(proposal) => &proposal.machine,
         Command::Take(take) => &take.machine,
-        Command::Access(_) | Command::AccessBy { .. } | Command::Signed(_) | Command::Webhook { .. } => {
+        Command::Access(_)
+        | Command::AccessBy { .. }
+        | Command::Signed(_)
+        | Command::Webhook { .. } => {
             return false;
         }
     };
@@ -470,17 +506,27 @@ fn next_step(rng: &mut Rng) -> Command {
         let owner = if rng.chance(500) { "ann" } else { "bob" };
         return Command::Create { machine, id, context: Some(format!(r#"{{"owner":"{owner}"}}"#)) };
     }
-    let event =
-        *rng.pick(&["start", "start", "progress", "touch", "finish", "retry"]).expect("there are events");
-    let data =
-        (event == "finish" && rng.chance(900)).then(|| format!(r#"{{"result":{}}}"#, rng.between(1, 3)));
+    let event = *rng
+        .pick(&["start", "start", "progress", "touch", "finish", "retry"])
+        .expect("there are events");
+    let data = (event == "finish" && rng.chance(900))
+        .then(|| format!(r#"{{"result":{}}}"#, rng.between(1, 3)));
     let trigger = if rng.chance(30) {
-        Trigger::Force((*rng.pick(&["Failed", "Running", "Waiting"]).expect("there are states")).to_owned())
+        Trigger::Force(
+            (*rng.pick(&["Failed", "Running", "Waiting"]).expect("there are states")).to_owned(),
+        )
     } else {
         Trigger::Event(event.to_owned())
     };
     let data = data.filter(|_| matches!(trigger, Trigger::Event(_)));
-    Command::Propose(ProposeCommand { machine, id, trigger, data, expect: Expect::default(), roles: None })
+    Command::Propose(ProposeCommand {
+        machine,
+        id,
+        trigger,
+        data,
+        expect: Expect::default(),
+        roles: None,
+    })
 }
 
 fn next_id(rng: &mut Rng) -> String {
@@ -526,7 +572,10 @@ fn define(version: u64) -> Command {
         "#
     );
     let definition = parse(&text, Format::Toml).definition.expect("the definition is valid");
-    Command::Define { canonical_json: definition.canonical_json().to_owned(), hash: definition.hash() }
+    Command::Define {
+        canonical_json: definition.canonical_json().to_owned(),
+        hash: definition.hash(),
+    }
 }
 
 /// The name of the declared machine whose instances are the test jobs.

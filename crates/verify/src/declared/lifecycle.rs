@@ -1,4 +1,5 @@
-//! Commands for the built-in machine `lifecycle`, and their translation into a history for the linearizability check.
+//! Commands for the built-in machine `lifecycle`, and their translation into a history for the
+//! linearizability check.
 
 use quorate_machine::{Command, Expect, ProposeCommand, Reply, Trigger};
 use quorate_sim::check::linearizable::history::{Call, Event, InstanceState, Output, Phase};
@@ -6,7 +7,8 @@ use quorate_sim::rng::Rng;
 
 pub(super) const LIFECYCLE: &str = "lifecycle";
 
-/// The command that takes a client's own instance to `revision`. The machine rejects it if an earlier one was lost or duplicated.
+/// The command that takes a client's own instance to `revision`. The machine rejects it if an
+/// earlier one was lost or duplicated.
 pub(super) fn own_command(id: String, revision: u64) -> Command {
     let event = match revision % 3 {
         _ if revision == 1 => return create(id),
@@ -17,7 +19,8 @@ pub(super) fn own_command(id: String, revision: u64) -> Command {
     propose(id, event, Some(revision - 1))
 }
 
-/// A random, often invalid command for the instance that all clients share. `revision` is the last one that the client has seen, or 0.
+/// A random, often invalid command for the instance that all clients share. `revision` is the last
+/// one that the client has seen, or 0.
 pub(super) fn shared_command(revision: u64, rng: &mut Rng) -> Command {
     if revision == 0 {
         return create("shared".into());
@@ -65,9 +68,11 @@ fn event(trigger: &Trigger) -> Option<Event> {
     }
 }
 
-/// Converts the reply of a declared machine into a response for the history. An unexpected reply becomes `Output::Refused`.
+/// Converts the reply of a declared machine into a response for the history. An unexpected reply
+/// becomes `Output::Refused`.
 pub(super) fn output(reply: &Reply) -> Output {
-    let instance = |state: &str, revision| phase(state).map(|phase| InstanceState { phase, revision });
+    let instance =
+        |state: &str, revision| phase(state).map(|phase| InstanceState { phase, revision });
     if let Reply::Created(created) = reply {
         instance(&created.state, created.revision).map_or(Output::Refused, Output::Moved)
     } else if let Reply::Committed(moved) = reply {

@@ -1,4 +1,5 @@
-//! The node side of the workload: a registry of declared machines that records what the model check needs.
+//! The node side of the workload: a registry of declared machines that records what the model check
+//! needs.
 
 use std::cell::RefCell;
 use std::io;
@@ -21,12 +22,14 @@ pub(super) struct ObservedRegistry {
 impl ObservedRegistry {
     pub(super) fn new() -> ObservedRegistry {
         // The feed is so small that most runs evict events.
-        let registry = Registry::with_limits(Limits { max_feed_bytes: 20_000, ..Limits::default() });
+        let registry =
+            Registry::with_limits(Limits { max_feed_bytes: 20_000, ..Limits::default() });
         ObservedRegistry { registry, observed: RefCell::default() }
     }
 
     fn observe(&mut self, context: &Context, command: Option<(Command, Reply)>) {
-        let observed = Observed::new(context.entry.index, context.timestamp_ms, command, &self.registry);
+        let observed =
+            Observed::new(context.entry.index, context.timestamp_ms, command, &self.registry);
         self.observed.get_mut().push(observed);
     }
 }

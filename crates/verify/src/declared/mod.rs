@@ -1,7 +1,9 @@
-//! The simulator workload for declared machines. Every append of a client also carries a command for one of three machines:
+//! The simulator workload for declared machines. Every append of a client also carries a command
+//! for one of three machines:
 //!
 //! - `lifecycle`, whose history is checked for linearizability;
-//! - `jobs`, which uses most features of the definition language and is compared with a reference model;
+//! - `jobs`, which uses most features of the definition language and is compared with a reference
+//!   model;
 //! - `versioned`, which is redefined again and again.
 
 mod jobs;
@@ -53,7 +55,8 @@ struct DeclaredMachines {
 
 #[derive(Debug)]
 struct ClientState {
-    /// Whether appends to the client's own list drive its own `lifecycle` instance. Otherwise they carry job commands.
+    /// Whether appends to the client's own list drive its own `lifecycle` instance. Otherwise they
+    /// carry job commands.
     has_lifecycle: bool,
     /// The last revision that the client has seen of the shared `lifecycle` instance.
     shared_revision: u64,
@@ -153,7 +156,11 @@ impl Extension for DeclaredMachines {
     }
 
     fn on_applied(&mut self, machine: &dyn ExtensionMachine) -> Result<(), Violation> {
-        downcast(machine).observed.take().iter().try_for_each(|observed| self.jobs.on_applied(observed))
+        downcast(machine)
+            .observed
+            .take()
+            .iter()
+            .try_for_each(|observed| self.jobs.on_applied(observed))
     }
 
     fn check_final(
@@ -194,7 +201,8 @@ fn format_command(bytes: &Bytes) -> String {
     if let Command::Create { id, .. } = &command {
         format!("create {id}")
     } else if let Command::Propose(proposal) = &command {
-        let (Trigger::Event(trigger) | Trigger::State(trigger) | Trigger::Force(trigger)) = &proposal.trigger;
+        let (Trigger::Event(trigger) | Trigger::State(trigger) | Trigger::Force(trigger)) =
+            &proposal.trigger;
         format!("{trigger} {}", proposal.id)
     } else if let Command::Define { .. } = &command {
         "define".into()

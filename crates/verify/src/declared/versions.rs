@@ -1,10 +1,12 @@
-//! Checks the versions of a declared machine: once the definition of a version is acknowledged, new instances must use that version or a newer one.
+//! Checks the versions of a declared machine: once the definition of a version is acknowledged, new
+//! instances must use that version or a newer one.
 
 use quorate_machine::{Command, DefineOutcome, Format, Reply, parse};
 
 use quorate_sim::check::Violation;
 
-/// The check that new instances of the declared machine `versioned` never use an outdated version of its definition.
+/// The check that new instances of the declared machine `versioned` never use an outdated version
+/// of its definition.
 #[derive(Debug, Default)]
 pub(super) struct Versions {
     /// The newest version of the machine `versioned` whose definition was acknowledged to a client.
@@ -12,12 +14,14 @@ pub(super) struct Versions {
 }
 
 impl Versions {
-    /// The newest version of the machine `versioned` whose definition was acknowledged to a client; 0 if there is none.
+    /// The newest version of the machine `versioned` whose definition was acknowledged to a client;
+    /// 0 if there is none.
     pub(super) fn newest(&self) -> u64 {
         self.newest
     }
 
-    /// Checks the reply to a client's command. `floor` is the newest acknowledged version of the machine when the request began.
+    /// Checks the reply to a client's command. `floor` is the newest acknowledged version of the
+    /// machine when the request began.
     ///
     /// # Errors
     /// When an instance was created in a version below `floor`, or a valid definition was refused.
@@ -26,7 +30,8 @@ impl Versions {
             let outcome = &defined.outcome;
             if matches!(outcome, DefineOutcome::New | DefineOutcome::Unchanged) {
                 self.newest = self.newest.max(defined.version);
-            } else if !matches!(outcome, DefineOutcome::NotNewer { latest } if *latest > defined.version) {
+            } else if !matches!(outcome, DefineOutcome::NotNewer { latest } if *latest > defined.version)
+            {
                 let what = format!("version {} was rejected with {outcome:?}", defined.version);
                 return Err(Violation::safety("a valid definition is accepted", what));
             }
@@ -35,15 +40,21 @@ impl Versions {
             && created.machine == VERSIONED
             && created.version < floor
         {
-            let what =
-                format!("{} began in version {}, after {floor} was defined", created.id, created.version);
-            return Err(Violation::safety("an instance starts in the newest version of its machine", what));
+            let what = format!(
+                "{} began in version {}, after {floor} was defined",
+                created.id, created.version
+            );
+            return Err(Violation::safety(
+                "an instance starts in the newest version of its machine",
+                what,
+            ));
         }
         Ok(())
     }
 }
 
-/// Builds the command that defines `version` of the machine `versioned`. Its instances reach their final state by timeouts alone.
+/// Builds the command that defines `version` of the machine `versioned`. Its instances reach their
+/// final state by timeouts alone.
 pub(super) fn define(version: u64) -> Command {
     let text = format!(
         r#"
@@ -63,7 +74,10 @@ pub(super) fn define(version: u64) -> Command {
         "#
     );
     let definition = parse(&text, Format::Toml).definition.expect("the definition is valid");
-    Command::Define { canonical_json: definition.canonical_json().to_owned(), hash: definition.hash() }
+    Command::Define {
+        canonical_json: definition.canonical_json().to_owned(),
+        hash: definition.hash(),
+    }
 }
 
 /// The name of the declared machine of which clients define many versions.

@@ -1,5 +1,5 @@
-//! The actions that the model checker can take in a cluster, such as delivering a message or crashing a node. Most kinds of action have a budget,
-//! which limits how often they may happen.
+//! The actions that the model checker can take in a cluster, such as delivering a message or
+//! crashing a node. Most kinds of action have a budget, which limits how often they may happen.
 
 use crate::explore::state::Budgets;
 use crate::explore::topology::ChangeRequest;
@@ -21,7 +21,8 @@ pub enum Action {
     QuorumTimeout(usize),
     /// A node loses all data that is not durable and starts again.
     Crash(usize),
-    /// A node crashes during a snapshot install: the snapshot file has its final name, but the rest of the write is not durable.
+    /// A node crashes during a snapshot install: the snapshot file has its final name, but the rest
+    /// of the write is not durable.
     CrashInInstall(usize),
     /// A node takes a snapshot.
     Snapshot(usize),
@@ -35,8 +36,9 @@ pub enum Action {
     Change(usize, ChangeRequest),
 }
 
-/// Each kind of action may happen only a limited number of times. This function lowers the remaining count in `left` for the kind of `action`.
-/// `Model::follow` counts the elections separately.
+/// Each kind of action may happen only a limited number of times. This function lowers the
+/// remaining count in `left` for the kind of `action`. `Model::follow` counts the elections
+/// separately.
 pub(super) fn spend(action: Action, left: &mut Budgets) {
     match action {
         Action::Propose(_) => left.proposals -= 1,
@@ -47,7 +49,8 @@ pub(super) fn spend(action: Action, left: &mut Budgets) {
         Action::Install(..) => left.installs -= 1,
         Action::Transfer(..) => left.transfers -= 1,
         Action::Change(..) => left.changes -= 1,
-        // The number of compactions needs no limit of its own: each snapshot allows at most one compaction.
+        // The number of compactions needs no limit of its own: each snapshot allows at most one
+        // compaction.
         Action::Deliver(_) | Action::Persist(_) | Action::Campaign(_) | Action::Compact(_) => {}
     }
 }

@@ -8,7 +8,8 @@ use crate::explore::model::Model;
 use crate::explore::state::State;
 use quorate_sim::check::Violation;
 
-/// Formats each step of `path` with the resulting state of its node, and then the rule that the last step breaks.
+/// Formats each step of `path` with the resulting state of its node, and then the rule that the
+/// last step breaks.
 pub fn format(model: &mut Model, path: &[Action], violation: &Violation) -> Vec<String> {
     let mut lines = Vec::new();
     let (mut state, mut next) = (model.start(), State::default());
@@ -45,7 +46,15 @@ fn describe(model: &Model, action: Action) -> (String, usize) {
         Action::Compact(node) => (format!("n{} compacts its log", node + 1), node),
         Action::Install(node, snapshot) => {
             let meta = &model.tables().snapshot(snapshot).meta;
-            (format!("n{} gets a snapshot up to {}, of term {}", node + 1, meta.last, meta.term.0), node)
+            (
+                format!(
+                    "n{} gets a snapshot up to {}, of term {}",
+                    node + 1,
+                    meta.last,
+                    meta.term.0
+                ),
+                node,
+            )
         }
         Action::Transfer(node, to) => {
             (format!("n{} is asked to transfer leadership to n{}", node + 1, to + 1), node)

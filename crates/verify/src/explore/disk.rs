@@ -1,5 +1,5 @@
-//! The explorer's model of a node's disk: the durable data, and the state after a start. The model assumes a correct log; the
-//! simulator and the log's own tests check the real log under crashes.
+//! The explorer's model of a node's disk: the durable data, and the state after a start. The model
+//! assumes a correct log; the simulator and the log's own tests check the real log under crashes.
 
 use std::sync::Arc;
 
@@ -24,7 +24,8 @@ pub(super) struct Disk {
 /// A write that is not durable yet.
 #[derive(Clone, Hash)]
 pub(super) struct Pending {
-    /// The write number that the Raft core gave to this write. If several writes were merged, this is the number of the newest.
+    /// The write number that the Raft core gave to this write. If several writes were merged, this
+    /// is the number of the newest.
     pub(super) number: WriteNumber,
     pub(super) hard_state: Option<HardState>,
     pub(super) install: Option<Snapshot>,
@@ -54,7 +55,8 @@ impl Disk {
         }
     }
 
-    /// Installs a received snapshot. The entries after it are kept only if the log holds the snapshot's last entry.
+    /// Installs a received snapshot. The entries after it are kept only if the log holds the
+    /// snapshot's last entry.
     fn install(&mut self, snapshot: Snapshot) {
         let last = snapshot.last();
         assert!(
@@ -78,8 +80,8 @@ impl Disk {
         assert!(meets, "log and snapshot meet");
     }
 
-    /// Completes an install after a crash that left only the snapshot file durable. The node's term may rise to the snapshot's term,
-    /// which is always safe.
+    /// Completes an install after a crash that left only the snapshot file durable. The node's term
+    /// may rise to the snapshot's term, which is always safe.
     pub(super) fn finish_install(&mut self, snapshot: Snapshot) {
         if !self.holds(snapshot.last()) && self.hard_state.term < snapshot.meta.term {
             self.hard_state = HardState { term: snapshot.meta.term, vote: None, ..self.hard_state };

@@ -23,13 +23,16 @@ pub enum Event {
     QuorumTimeout,
     /// The node loses all data that is not durable, and restarts.
     Crash,
-    /// A node crashes during a snapshot install: the snapshot file has its final name, but the rest of the write is not durable.
+    /// A node crashes during a snapshot install: the snapshot file has its final name, but the rest
+    /// of the write is not durable.
     CrashInInstall,
-    /// The node applies its committed, persisted entries and takes a snapshot. The snapshot is durable at once.
+    /// The node applies its committed, persisted entries and takes a snapshot. The snapshot is
+    /// durable at once.
     Snapshot,
     /// A node compacts its log up to its snapshot.
     Compact,
-    /// The node receives a complete, durable snapshot that some node took. The transfer itself is not modelled.
+    /// The node receives a complete, durable snapshot that some node took. The transfer itself is
+    /// not modelled.
     Install(Snapshot),
     /// A leader is asked to transfer leadership to this node.
     Transfer(NodeId),

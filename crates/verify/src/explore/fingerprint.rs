@@ -1,15 +1,19 @@
-//! The set of states that the model checker has visited. Each state is hashed to a 64-bit fingerprint, and a hash table stores the lowest 40 bits.
+//! The set of states that the model checker has visited. Each state is hashed to a 64-bit
+//! fingerprint, and a hash table stores the lowest 40 bits.
 //!
-//! The set can mistake a new state for a visited one. The model checker then does not explore the successors of the new state. With n states, this
-//! can happen in two ways:
+//! The set can mistake a new state for a visited one. The model checker then does not explore the
+//! successors of the new state. With n states, this can happen in two ways:
 //!
-//! - Two states have the same fingerprint. The probability is about n² / 2^65: one in 370,000 for ten million states, and one in 3,700 for a hundred million.
-//! - Two different fingerprints have the same lowest 40 bits, and a look-up compares them. A look-up compares only a few neighbouring slots, which
-//!   the highest bits select. The probability is at most n · 8 / 2^40: one in 1,400 for a hundred million states.
+//! - Two states have the same fingerprint. The probability is about n² / 2^65: one in 370,000 for
+//!   ten million states, and one in 3,700 for a hundred million.
+//! - Two different fingerprints have the same lowest 40 bits, and a look-up compares them. A
+//!   look-up compares only a few neighbouring slots, which the highest bits select. The probability
+//!   is at most n · 8 / 2^40: one in 1,400 for a hundred million states.
 
 use std::hash::{Hash, Hasher};
 
-/// Builds a look-up key for `value` from the bytes that its `Hash` implementation writes. Values of one type with equal keys count as equal.
+/// Builds a look-up key for `value` from the bytes that its `Hash` implementation writes. Values of
+/// one type with equal keys count as equal.
 pub fn key(value: &impl Hash) -> Vec<u8> {
     struct Collector(Vec<u8>);
     impl Hasher for Collector {
@@ -43,10 +47,14 @@ pub fn scramble(number: u64) -> u64 {
     mix(number ^ 0x9e37_79b9_7f4a_7c15, 0xe703_7ed1_a0b4_28db)
 }
 
-/// Mixes two numbers by XOR of the halves of a 128-bit product, so that every input bit affects every output bit.
+/// Mixes two numbers by XOR of the halves of a 128-bit product, so that every input bit affects
+/// every output bit.
 fn mix(a: u64, b: u64) -> u64 {
     let product = u128::from(a ^ b.rotate_left(32)) * u128::from(b);
-    #[expect(clippy::cast_possible_truncation, reason = "the two halves are wanted, one after the other")]
+    #[expect(
+        clippy::cast_possible_truncation,
+        reason = "the two halves are wanted, one after the other"
+    )]
     let (low, high) = (product as u64, (product >> 64) as u64);
     low ^ high ^ a.rotate_left(29)
 }
@@ -71,8 +79,8 @@ pub enum Insert {
 }
 
 impl Fingerprints {
-    /// An empty set for `max_len` fingerprints, or for fewer if more would take more than `max_bytes` bytes. The system gives the
-    /// memory page by page, as the table fills.
+    /// An empty set for `max_len` fingerprints, or for fewer if more would take more than
+    /// `max_bytes` bytes. The system gives the memory page by page, as the table fills.
     pub fn new(max_len: u64, max_bytes: usize) -> Fingerprints {
         let max_len = usize::try_from(max_len).unwrap_or(usize::MAX);
         let hundreds = (max_bytes / SLOT_BYTES / 100).min(max_len / FULL_PERCENT + 1).max(1);
@@ -95,8 +103,8 @@ impl Fingerprints {
         self.slots.len()
     }
 
-    /// Adds the fingerprint (hash) of a state to the set of visited states. The result tells whether the fingerprint was added, was already known, or
-    /// did not fit.
+    /// Adds the fingerprint (hash) of a state to the set of visited states. The result tells
+    /// whether the fingerprint was added, was already known, or did not fit.
     pub fn insert(&mut self, fingerprint: u64) -> Insert {
         let [a, b, c, d, e, ..] = fingerprint.to_le_bytes();
         let low = [a, b, c, d, e];

@@ -1,5 +1,5 @@
-//! The states of one search level that wait to be expanded, encoded in chunks. Each chunk is freed after it is read, so two levels
-//! need little more memory than the larger of them.
+//! The states of one search level that wait to be expanded, encoded in chunks. Each chunk is freed
+//! after it is read, so two levels need little more memory than the larger of them.
 
 use std::collections::VecDeque;
 
@@ -15,7 +15,9 @@ impl Frontier {
     /// Appends an encoded cluster state to the queue of states that wait to be explored.
     pub(super) fn push(&mut self, state: &[u8]) {
         match self.chunks.back_mut() {
-            Some(chunk) if chunk.len() + state.len() <= CHUNK_BYTES => chunk.extend_from_slice(state),
+            Some(chunk) if chunk.len() + state.len() <= CHUNK_BYTES => {
+                chunk.extend_from_slice(state)
+            }
             _ => {
                 let mut chunk = Vec::with_capacity(CHUNK_BYTES.max(state.len()));
                 chunk.extend_from_slice(state);
@@ -30,7 +32,8 @@ impl Frontier {
         self.chunks.pop_front()
     }
 
-    /// The total number of states ever pushed to this queue, including states that were taken out again.
+    /// The total number of states ever pushed to this queue, including states that were taken out
+    /// again.
     pub(super) fn len(&self) -> u64 {
         self.len
     }

@@ -1,4 +1,5 @@
-//! Interning: gives each distinct value a number. States consist of a few thousand parts that occur in millions of combinations.
+//! Interning: gives each distinct value a number. States consist of a few thousand parts that occur
+//! in millions of combinations.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +16,16 @@ pub struct Interner<T> {
 impl<T> Interner<T> {
     /// An empty interner.
     pub fn new() -> Interner<T> {
-        Interner { numbers: BTreeMap::new(), items: Vec::new(), fingerprints: Vec::new(), key_bytes: 0 }
+        Interner {
+            numbers: BTreeMap::new(),
+            items: Vec::new(),
+            fingerprints: Vec::new(),
+            key_bytes: 0,
+        }
     }
 
-    /// Returns the id of the interned value that has this key. If the key is new, interns the result of `make` under the next free id.
+    /// Returns the id of the interned value that has this key. If the key is new, interns the
+    /// result of `make` under the next free id.
     pub fn number(&mut self, key: &[u8], make: impl FnOnce() -> T) -> u32 {
         if let Some(number) = self.numbers.get(key) {
             return *number;
@@ -64,5 +71,6 @@ impl<T> Default for Interner<T> {
     }
 }
 
-/// The estimated extra memory for each key: its pointer, number and fingerprint, and its share of the B-tree.
+/// The estimated extra memory for each key: its pointer, number and fingerprint, and its share of
+/// the B-tree.
 const KEY_OVERHEAD_BYTES: usize = 56;

@@ -1,5 +1,5 @@
-//! Finds the active membership in a log without asking the node, and checks that membership changes are legal (thesis chapter 4).
-//! Quorums are defined in `check/members.rs`.
+//! Finds the active membership in a log without asking the node, and checks that membership changes
+//! are legal (thesis chapter 4). Quorums are defined in `check/members.rs`.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ pub(super) fn newest(log: &[Entry]) -> Option<(Index, &Arc<Membership>)> {
     })
 }
 
-/// Checks the membership entries that a leader of `term` has appended after the first `len` entries. `commit` is its commit index.
+/// Checks the membership entries that a leader of `term` has appended after the first `len`
+/// entries. `commit` is its commit index.
 ///
 /// # Panics
 /// If the leader changed the membership too early, or reused a node id.
@@ -28,8 +29,10 @@ pub(super) fn check_made(log: &[Entry], len: usize, commit: Index, term: Term) {
             newest_committed.is_some_and(|newest| newest.id.term == term),
             "no membership change before the leader commits in its term"
         );
-        let reused =
-            membership.members().difference(&before.members()).any(|node| node.get() <= before.highest_id());
+        let reused = membership
+            .members()
+            .difference(&before.members())
+            .any(|node| node.get() <= before.highest_id());
         assert!(!reused, "a node id is never reused");
     }
 }

@@ -1,5 +1,5 @@
-//! The possible actions in a cluster state, and their successor states. `tables.rs` resolves the ids in a state, and `outcomes.rs`
-//! computes the effect of an event on a node.
+//! The possible actions in a cluster state, and their successor states. `tables.rs` resolves the
+//! ids in a state, and `outcomes.rs` computes the effect of an event on a node.
 
 use quorate_raft::status::Role;
 
@@ -24,7 +24,8 @@ pub struct Bounds {
     pub terms: u8,
     /// How many proposals, crashes and other actions are allowed.
     pub budgets: Budgets,
-    /// Whether the search drops messages that can have no effect any more (`dead.rs`). Tests turn this off to show that no state is missed.
+    /// Whether the search drops messages that can have no effect any more (`dead.rs`). Tests turn
+    /// this off to show that no state is missed.
     pub prunes_dead: bool,
 }
 
@@ -33,17 +34,20 @@ pub struct Bounds {
 pub enum Start {
     /// The search starts before the first election.
     Empty,
-    /// n1 leads term 1. Its first entry is on the disks of all voters, and every node knows that it is committed.
+    /// n1 leads term 1. Its first entry is on the disks of all voters, and every node knows that it
+    /// is committed.
     Elected,
-    /// Five nodes, as in part c of figure 8 of the Raft paper (thesis 3.7). n1 led term 1 and sent its entry to n2. n5 led term 2 with the
-    /// votes of n3 and n4, and its entry reached no other node. n1 crashed and now leads term 3. If n1 sends its entry of term 1 to n3, that
-    /// entry is on a majority, and n5 can still win an election and replace it.
+    /// Five nodes, as in part c of figure 8 of the Raft paper (thesis 3.7). n1 led term 1 and sent
+    /// its entry to n2. n5 led term 2 with the votes of n3 and n4, and its entry reached no other
+    /// node. n1 crashed and now leads term 3. If n1 sends its entry of term 1 to n3, that entry is
+    /// on a majority, and n5 can still win an election and replace it.
     ///
     /// No message is in flight: all messages that were not delivered are lost.
     Figure8,
 }
 
-/// The model of a cluster: the bounds of the search, the interned parts of states, and the cached results of events.
+/// The model of a cluster: the bounds of the search, the interned parts of states, and the cached
+/// results of events.
 pub struct Model {
     pub(super) bounds: Bounds,
     pub(super) tables: Tables,
@@ -66,10 +70,12 @@ impl Model {
         let State { nodes, messages, snapshots, committed, leaders, left, .. } = &*state;
         let nodes = nodes.iter().map(|node| self.tables.locals.fingerprint(*node));
         let messages = messages.iter().map(|message| self.message_fingerprint(*message));
-        let snapshots =
-            snapshots.iter().map(|snapshot| self.tables.snapshots.fingerprint(u32::from(*snapshot)));
+        let snapshots = snapshots
+            .iter()
+            .map(|snapshot| self.tables.snapshots.fingerprint(u32::from(*snapshot)));
         let leaders = (1..).zip(leaders).map(|(term, leader)| leader_fingerprint(term, *leader));
-        let rest = [self.tables.lists.fingerprint(u32::from(*committed)), budget_fingerprint(*left)];
+        let rest =
+            [self.tables.lists.fingerprint(u32::from(*committed)), budget_fingerprint(*left)];
         let all = nodes.chain(messages).chain(snapshots).chain(leaders).chain(rest);
         state.sum = all.fold(0, u64::wrapping_add);
     }
@@ -98,7 +104,8 @@ impl Model {
         for (node, local) in state.nodes.iter().enumerate() {
             let summary = self.tables.summary(*local);
             let leads = summary.role == Role::Leader;
-            let may_campaign = left.campaigns != Some(0) && !leads && summary.term < self.bounds.terms;
+            let may_campaign =
+                left.campaigns != Some(0) && !leads && summary.term < self.bounds.terms;
             let enabled = [
                 (summary.enabled.persist, Action::Persist(node)),
                 (may_campaign, Action::Campaign(node)),
@@ -110,9 +117,12 @@ impl Model {
                 (left.snapshots > 0 && summary.enabled.snapshot, Action::Snapshot(node)),
                 (summary.enabled.compact, Action::Compact(node)),
             ];
-            actions.extend(enabled.iter().filter(|(enabled, _)| *enabled).map(|(_, action)| *action));
+            actions
+                .extend(enabled.iter().filter(|(enabled, _)| *enabled).map(|(_, action)| *action));
             if left.installs > 0 {
-                actions.extend(state.snapshots.iter().map(|snapshot| Action::Install(node, *snapshot)));
+                actions.extend(
+                    state.snapshots.iter().map(|snapshot| Action::Install(node, *snapshot)),
+                );
             }
             if leads && left.transfers > 0 {
                 let others = (0..state.nodes.len()).filter(|to| *to != node);
@@ -123,19 +133,27 @@ impl Model {
                 self.bounds
                     .topology
                     .change_requests(self.tables.members(summary.members), &mut change_requests);
-                actions.extend(change_requests.iter().map(|request| Action::Change(node, *request)));
+                actions
+                    .extend(change_requests.iter().map(|request| Action::Change(node, *request)));
             }
         }
     }
 
-    /// Writes the state after `action` into `next`. Returns false if the action changes nothing or exceeds the bounds.
+    /// Writes the state after `action` into `next`. Returns false if the action changes nothing or
+    /// exceeds the bounds.
     ///
     /// # Errors
     /// When the action breaks a rule.
-    pub fn follow(&mut self, state: &State, action: Action, next: &mut State) -> Result<bool, Violation> {
+    pub fn follow(
+        &mut self,
+        state: &State,
+        action: Action,
+        next: &mut State,
+    ) -> Result<bool, Violation> {
         let (node, code) = outcomes::code(&self.tables, state, action);
         let from = state.nodes[node];
-        let Outcome { to, sent, elected, decided } = self.outcomes.of(&mut self.tables, from, code)?;
+        let Outcome { to, sent, elected, decided } =
+            self.outcomes.of(&mut self.tables, from, code)?;
         let (before, after) = (self.tables.summary(from), self.tables.summary(*to));
         let is_candidate = after.role == Role::Candidate && after.term > before.term;
         let out_of_bounds = after.term > self.bounds.terms || state.left.campaigns == Some(0);
@@ -171,10 +189,15 @@ impl Model {
         Ok(true)
     }
 
-    /// Checks and records the snapshot that `node` has just taken. From now on any node may receive it.
+    /// Checks and records the snapshot that `node` has just taken. From now on any node may receive
+    /// it.
     fn note_snapshot(&mut self, state: &mut State, node: usize) -> Result<(), Violation> {
-        let taken =
-            self.tables.local(state.nodes[node]).snapshot().expect("the snapshot was just taken").clone();
+        let taken = self
+            .tables
+            .local(state.nodes[node])
+            .snapshot()
+            .expect("the snapshot was just taken")
+            .clone();
         let covered = self.tables.list_number(&taken.covered);
         rules::check_snapshot(&self.tables, state, node, covered)?;
         let number = self.tables.snapshot_number(&taken);
@@ -184,27 +207,31 @@ impl Model {
         Ok(())
     }
 
-    /// Removes data that can no longer have an effect from `state`: obsolete messages, snapshots that can no longer be installed,
-    /// and the recorded leaders of terms that no node can win again.
+    /// Removes data that can no longer have an effect from `state`: obsolete messages, snapshots
+    /// that can no longer be installed, and the recorded leaders of terms that no node can win
+    /// again.
     pub fn prune_dead(&self, state: &mut State) {
         let State { nodes, messages, snapshots, left, leaders, .. } = state;
         if left.installs == 0 {
             snapshots.clear();
         }
         for (term, leader) in (1..).zip(leaders.iter_mut()) {
-            let may_win = |node: &u32| dead::may_win(&self.tables.summary(*node), left.crashes > 0, term);
+            let may_win =
+                |node: &u32| dead::may_win(&self.tables.summary(*node), left.crashes > 0, term);
             if !nodes.iter().any(may_win) {
                 *leader = 0;
             }
         }
         messages.retain(|message| {
             let address = self.tables.address(*message);
-            let [from, to] = [address.from, address.to].map(|node| self.tables.summary(nodes[node]));
+            let [from, to] =
+                [address.from, address.to].map(|node| self.tables.summary(nodes[node]));
             !address.is_dead(&from, &to, left.crashes > 0, self.bounds.terms)
         });
     }
 
-    /// The estimated memory, in bytes, that the model checker uses for interned values and cached results.
+    /// The estimated memory, in bytes, that the model checker uses for interned values and cached
+    /// results.
     pub fn bytes(&self) -> usize {
         self.tables.bytes() + self.outcomes.bytes()
     }
@@ -218,6 +245,7 @@ fn budget_fingerprint(left: Budgets) -> u64 {
     scramble(left.packed() << 8 | BUDGET_KIND)
 }
 
-/// Tags that are mixed into fingerprints. They keep the fingerprint of a term's leader different from the fingerprint of any `Budgets` value.
+/// Tags that are mixed into fingerprints. They keep the fingerprint of a term's leader different
+/// from the fingerprint of any `Budgets` value.
 const LEADER_KIND: u64 = 1;
 const BUDGET_KIND: u64 = 2;

@@ -1,6 +1,8 @@
-//! One node as the explorer sees it: the real core, its disk, and the writes in progress with the messages that wait for them.
+//! One node as the explorer sees it: the real core, its disk, and the writes in progress with the
+//! messages that wait for them.
 //!
-//! The explorer simulates the disk, as the tests of the core do: it decides when a write is durable.
+//! The explorer simulates the disk, as the tests of the core do: it decides when a write is
+//! durable.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -22,14 +24,16 @@ use crate::explore::members;
 use crate::explore::snapshot::Snapshot;
 use crate::explore::topology::Topology;
 
-/// The state of one node in the explorer. Its hash covers only data that can affect the node's behaviour.
+/// The state of one node in the explorer. Its hash covers only data that can affect the node's
+/// behaviour.
 #[derive(Clone, Hash)]
 pub struct ModelNode {
     raft: Raft,
     /// The compacted entries. The node no longer has them; they are kept only for the checks.
     compacted: Vec<Entry>,
     disk: Disk,
-    /// The writes that are not durable yet, oldest first. An empty write is merged into the write before it.
+    /// The writes that are not durable yet, oldest first. An empty write is merged into the write
+    /// before it.
     pending: Vec<Pending>,
     topology: Topology,
 }
@@ -41,7 +45,8 @@ pub struct Output {
     pub sent: Vec<Envelope>,
     /// Whether the node became leader.
     pub elected: bool,
-    /// The leader's membership, if the node is the leader and advanced its commit index in this step.
+    /// The leader's membership, if the node is the leader and advanced its commit index in this
+    /// step.
     pub decided: Option<Arc<Membership>>,
 }
 
@@ -50,12 +55,16 @@ impl ModelNode {
     pub fn new(node: NodeId, topology: Topology) -> ModelNode {
         let bootstrap = Entry::bootstrap(Membership::from_voters(topology.voters()));
         let is_voter = topology.voters().any(|voter| voter == node);
-        let disk = Disk { entries: is_voter.then_some(bootstrap).into_iter().collect(), ..Disk::default() };
+        let disk = Disk {
+            entries: is_voter.then_some(bootstrap).into_iter().collect(),
+            ..Disk::default()
+        };
         let raft = Raft::new(config(node, topology), disk.stored());
         ModelNode { raft, compacted: Vec::new(), disk, pending: Vec::new(), topology }
     }
 
-    /// Applies `event` to a copy of this node. Returns the changed copy and its output, such as the messages that it sent.
+    /// Applies `event` to a copy of this node. Returns the changed copy and its output, such as the
+    /// messages that it sent.
     ///
     /// # Errors
     /// The panic message, when an assertion of the Raft core fails.
@@ -84,7 +93,8 @@ impl ModelNode {
             Event::QuorumTimeout => Input::Tick { elapsed: ELECTION_TICKS, wall_ms: 0 },
             Event::Crash | Event::CrashInInstall => {
                 self.crash(*event == Event::CrashInInstall);
-                // Run a turn after the restart: if an installed snapshot has raised the node's term, the node must persist the new term.
+                // Run a turn after the restart: if an installed snapshot has raised the node's
+                // term, the node must persist the new term.
                 return self.turn(None, None, output);
             }
             Event::Snapshot => self.take_snapshot(),
@@ -112,7 +122,8 @@ impl ModelNode {
         Input::Persisted(number)
     }
 
-    /// Restarts the node, which loses all data that is not durable. With `in_install`, the snapshot of a pending install survives.
+    /// Restarts the node, which loses all data that is not durable. With `in_install`, the snapshot
+    /// of a pending install survives.
     fn crash(&mut self, in_install: bool) {
         let install = self.pending.drain(..).find_map(|write| write.install);
         if let Some(snapshot) = install.filter(|_| in_install) {
@@ -136,8 +147,9 @@ impl ModelNode {
         Input::SnapshotTaken { last }
     }
 
-    /// Gives `input`, if any, to the Raft core and handles the core's output. Checks the node's invariants after each stage. If the input announces a
-    /// received snapshot, `received` is that snapshot.
+    /// Gives `input`, if any, to the Raft core and handles the core's output. Checks the node's
+    /// invariants after each stage. If the input announces a received snapshot, `received` is that
+    /// snapshot.
     fn turn(&mut self, input: Option<Input>, received: Option<&Snapshot>, output: &mut Output) {
         let before = self.raft.clone();
         if let Some(input) = input {
@@ -172,7 +184,15 @@ impl ModelNode {
     }
 
     fn begin_write(&mut self, write: Write, received: Option<&Snapshot>) {
-        let Write { number, after_disk_full: _, hard_state, install, repaired: _, entries, barrier } = write;
+        let Write {
+            number,
+            after_disk_full: _,
+            hard_state,
+            install,
+            repaired: _,
+            entries,
+            barrier,
+        } = write;
         let install = install.map(|meta| {
             let received = received.expect("an install follows its snapshot at once");
             assert!(received.meta == meta, "the received snapshot is installed");
@@ -249,7 +269,8 @@ impl ModelNode {
         self.raft.base()
     }
 
-    /// The node's log in memory, extended back to index 1 with the model checker's own copy of the compacted entries.
+    /// The node's log in memory, extended back to index 1 with the model checker's own copy of the
+    /// compacted entries.
     pub fn log(&self) -> Vec<Entry> {
         let from = self.raft.base().index.next();
         let entries = self.raft.entries(from, self.raft.last().index, usize::MAX);
@@ -267,7 +288,8 @@ impl ModelNode {
         let ids = |entries: &[Entry], base: EntryId| {
             let held = entries.iter().filter(|entry| entry.id.index > base.index);
             let ids: Vec<String> = held.map(|entry| entry.id.to_string()).collect();
-            let compacted = if base == EntryId::ZERO { String::new() } else { format!("..{base}] ") };
+            let compacted =
+                if base == EntryId::ZERO { String::new() } else { format!("..{base}] ") };
             format!("{compacted}{}", ids.join(" "))
         };
         let vote = self.raft.status().vote.map_or_else(|| "nobody".into(), |vote| vote.to_string());
@@ -283,14 +305,16 @@ impl ModelNode {
     }
 }
 
-/// The Raft settings of a node. The election timeout is very long, so that the ticks which trigger heartbeats never trigger it too.
+/// The Raft settings of a node. The election timeout is very long, so that the ticks which trigger
+/// heartbeats never trigger it too.
 fn config(node: NodeId, topology: Topology) -> Config {
     let defaults = Config::new(node);
     Config {
         seed: NO_JITTER_SEED,
         election_timeout_ticks: ELECTION_TICKS,
         heartbeat_ticks: HEARTBEAT_TICKS,
-        // Nodes report no feature level: Raft does not depend on it, and recording the reports would multiply the states to explore.
+        // Nodes report no feature level: Raft does not depend on it, and recording the reports
+        // would multiply the states to explore.
         features: Level::default(),
         max_append_bytes: if topology.one_entry { 1 } else { defaults.max_append_bytes },
         vote_catch_up: topology.vote_catch_up,

@@ -1,5 +1,5 @@
-//! A cache of the effect of each event on each node state. The real core computes the effect once, and the node's invariants are
-//! checked then. Later uses look it up.
+//! A cache of the effect of each event on each node state. The real core computes the effect once,
+//! and the node's invariants are checked then. Later uses look it up.
 
 use quorate_raft::types::NodeId;
 
@@ -13,31 +13,41 @@ use quorate_sim::check::Violation;
 /// The cached results of all pairs of node state and event that were tried so far.
 #[derive(Default)]
 pub(super) struct Outcomes {
-    /// For each node state, the events that were already tried. Each pair holds an event, encoded as a number, and the position of its result in `outcomes`.
+    /// For each node state, the events that were already tried. Each pair holds an event, encoded
+    /// as a number, and the position of its result in `outcomes`.
     tried: Vec<Vec<(u32, u32)>>,
     outcomes: Vec<Outcome>,
 }
 
-/// The result of one event on one node: the node's next state and its output, such as the messages that it sends.
+/// The result of one event on one node: the node's next state and its output, such as the messages
+/// that it sends.
 #[derive(Clone, Debug)]
 pub(super) struct Outcome {
     pub(super) to: u32,
     pub(super) sent: Vec<u16>,
     pub(super) elected: bool,
-    /// The leader's membership, if the node is the leader and advanced its commit index in this step.
+    /// The leader's membership, if the node is the leader and advanced its commit index in this
+    /// step.
     pub(super) decided: Option<u16>,
 }
 
 impl Outcomes {
-    /// Returns the result of the event `code` on the node state `from`. The result is computed once and then cached.
+    /// Returns the result of the event `code` on the node state `from`. The result is computed once
+    /// and then cached.
     ///
     /// # Errors
     /// When the event makes the node violate one of its own invariants.
-    pub(super) fn of(&mut self, tables: &mut Tables, from: u32, code: u32) -> Result<&Outcome, Violation> {
+    pub(super) fn of(
+        &mut self,
+        tables: &mut Tables,
+        from: u32,
+        code: u32,
+    ) -> Result<&Outcome, Violation> {
         if self.tried.len() <= from as usize {
             self.tried.resize(from as usize + 1, Vec::new());
         }
-        if let Some((_, place)) = self.tried[from as usize].iter().find(|(tried, _)| *tried == code) {
+        if let Some((_, place)) = self.tried[from as usize].iter().find(|(tried, _)| *tried == code)
+        {
             return Ok(&self.outcomes[*place as usize]);
         }
         let (local, output) = tables
@@ -50,7 +60,8 @@ impl Outcomes {
             elected: output.elected,
             decided: output.decided.as_ref().map(|members| tables.membership_number(members)),
         };
-        let place = u32::try_from(self.outcomes.len()).expect("the number of outcomes fits 32 bits");
+        let place =
+            u32::try_from(self.outcomes.len()).expect("the number of outcomes fits 32 bits");
         self.tried[from as usize].push((code, place));
         self.outcomes.push(outcome);
         Ok(&self.outcomes[place as usize])
@@ -62,7 +73,8 @@ impl Outcomes {
     }
 }
 
-/// Converts an action of the model checker into an event for one node. Returns that node's index in `state.nodes`, and the event encoded as a number.
+/// Converts an action of the model checker into an event for one node. Returns that node's index in
+/// `state.nodes`, and the event encoded as a number.
 pub(super) fn code(tables: &Tables, state: &State, action: Action) -> (usize, u32) {
     match action {
         Action::Deliver(message) => (tables.address(message).to, DELIVER | u32::from(message)),
@@ -76,7 +88,9 @@ pub(super) fn code(tables: &Tables, state: &State, action: Action) -> (usize, u3
         Action::Snapshot(node) => (node, SNAPSHOT),
         Action::Compact(node) => (node, COMPACT),
         Action::Install(node, snapshot) => (node, INSTALL | u32::from(snapshot)),
-        Action::Transfer(node, to) => (node, TRANSFER | u32::try_from(to + 1).expect("there are few nodes")),
+        Action::Transfer(node, to) => {
+            (node, TRANSFER | u32::try_from(to + 1).expect("there are few nodes"))
+        }
         Action::Change(node, request) => (node, CHANGE | request.code()),
     }
 }
@@ -120,5 +134,6 @@ const COMPACT: u32 = 9 << 16;
 const INSTALL: u32 = 10 << 16;
 const TRANSFER: u32 = 11 << 16;
 const CHANGE: u32 = 12 << 16;
-/// The estimated heap memory of one cached `Outcome`: the ids of its sent messages, and its element in `Outcomes::tried`.
+/// The estimated heap memory of one cached `Outcome`: the ids of its sent messages, and its element
+/// in `Outcomes::tried`.
 const OUTCOME_HEAP_BYTES: usize = 24;

@@ -1,4 +1,5 @@
-//! The safety rules for the whole cluster, checked in every state (thesis figure 3.2). `node.rs` checks the invariants of a single node.
+//! The safety rules for the whole cluster, checked in every state (thesis figure 3.2). `node.rs`
+//! checks the invariants of a single node.
 
 use quorate_raft::types::NodeId;
 
@@ -16,13 +17,15 @@ pub(super) struct NodeStep {
     pub from: u32,
     /// Whether the node became leader in this step.
     pub elected: bool,
-    /// If the node committed entries as the leader in this step: the set of members in which it counted the quorum.
+    /// If the node committed entries as the leader in this step: the set of members in which it
+    /// counted the quorum.
     pub decided: Option<u16>,
     /// Whether the members of the cluster may change.
     pub members_change: bool,
 }
 
-/// Checks the cluster after a step of one node, and records that node's new commits or election win.
+/// Checks the cluster after a step of one node, and records that node's new commits or election
+/// win.
 ///
 /// # Errors
 /// The first rule that is broken.
@@ -36,7 +39,8 @@ pub(super) fn check(tables: &Tables, state: &mut State, step: NodeStep) -> Resul
     check_durable(tables, state, step)
 }
 
-/// Checks that a snapshot covers a prefix of the committed entries. So snapshots at equal indexes hold equal states.
+/// Checks that a snapshot covers a prefix of the committed entries. So snapshots at equal indexes
+/// hold equal states.
 pub(super) fn check_snapshot(
     tables: &Tables,
     state: &State,
@@ -47,12 +51,13 @@ pub(super) fn check_snapshot(
     if all.starts_with(own) {
         return Ok(());
     }
-    let what = format!("n{} covers {}, {} is committed", node + 1, ids(tables, own), ids(tables, all));
+    let what =
+        format!("n{} covers {}, {} is committed", node + 1, ids(tables, own), ids(tables, all));
     Err(Violation::safety("a snapshot covers committed entries only", what))
 }
 
-/// Checks a newly elected leader. No other node may have led the same term (election safety). The leader's log must contain all entries that were
-/// committed earlier (leader completeness).
+/// Checks a newly elected leader. No other node may have led the same term (election safety). The
+/// leader's log must contain all entries that were committed earlier (leader completeness).
 fn check_elected(tables: &Tables, state: &mut State, step: NodeStep) -> Result<(), Violation> {
     let node = step.node;
     let summary = tables.summary(state.nodes[node]);
@@ -67,8 +72,9 @@ fn check_elected(tables: &Tables, state: &mut State, step: NodeStep) -> Result<(
         check_voters(tables, state, node)?;
     }
     let committed = tables.list(state.committed);
-    // Check leader completeness only if the new leader's term is at least that of the last committed entry. A node that wins an
-    // older term late may lack entries that were committed in newer terms.
+    // Check leader completeness only if the new leader's term is at least that of the last
+    // committed entry. A node that wins an older term late may lack entries that were committed in
+    // newer terms.
     let newest = committed.last().map_or(0, |entry| tables.entry(*entry).id.term.0);
     if newest <= u64::from(summary.term) && !tables.list(summary.log).starts_with(committed) {
         let what = format!("n{id} leads term {} without {}", summary.term, ids(tables, committed));
@@ -77,8 +83,9 @@ fn check_elected(tables: &Tables, state: &mut State, step: NodeStep) -> Result<(
     Ok(())
 }
 
-/// Checks that a quorum of the new leader's membership has voted for it. A voter that is already in a later term no longer stores
-/// its earlier vote, so the check assumes that it voted for the leader.
+/// Checks that a quorum of the new leader's membership has voted for it. A voter that is already in
+/// a later term no longer stores its earlier vote, so the check assumes that it voted for the
+/// leader.
 fn check_voters(tables: &Tables, state: &State, node: usize) -> Result<(), Violation> {
     let summary = tables.summary(state.nodes[node]);
     let own = u8::try_from(node + 1).expect("there are few nodes");
@@ -90,16 +97,20 @@ fn check_voters(tables: &Tables, state: &State, node: usize) -> Result<(), Viola
     if is_quorum(members, voted) {
         return Ok(());
     }
-    let what = format!("n{own} leads term {} without the votes of a quorum of {members:?}", summary.term);
+    let what =
+        format!("n{own} leads term {} without the votes of a quorum of {members:?}", summary.term);
     Err(Violation::safety("a leader is elected by a quorum of the current membership", what))
 }
 
-/// Checks log matching, on disk and in memory: if two logs contain the same entry id, they must be identical up to that entry.
+/// Checks log matching, on disk and in memory: if two logs contain the same entry id, they must be
+/// identical up to that entry.
 fn check_logs(tables: &Tables, state: &State, changed: usize) -> Result<(), Violation> {
     let summary = tables.summary(state.nodes[changed]);
     for (place, local) in state.nodes.iter().enumerate() {
         let other = tables.summary(*local);
-        for (a, b) in [(summary.log, other.log), (summary.disk, other.disk), (summary.log, other.disk)] {
+        for (a, b) in
+            [(summary.log, other.log), (summary.disk, other.disk), (summary.log, other.disk)]
+        {
             if a == b || matching(tables, tables.list(a), tables.list(b)) {
                 continue;
             }
@@ -118,12 +129,14 @@ fn matching(tables: &Tables, a: &[u16], b: &[u16]) -> bool {
 
 /// Checks that a node's step has removed no committed entry from its disk.
 fn check_kept(tables: &Tables, state: &State, step: NodeStep) -> Result<(), Violation> {
-    let (before, after) = (tables.summary(step.from).disk, tables.summary(state.nodes[step.node]).disk);
+    let (before, after) =
+        (tables.summary(step.from).disk, tables.summary(state.nodes[step.node]).disk);
     if before == after {
         return Ok(());
     }
     let committed = tables.list(state.committed);
-    let held = |disk: u16| tables.list(disk).iter().zip(committed).take_while(|(a, b)| a == b).count();
+    let held =
+        |disk: u16| tables.list(disk).iter().zip(committed).take_while(|(a, b)| a == b).count();
     if held(after) >= held(before) {
         return Ok(());
     }
@@ -131,7 +144,8 @@ fn check_kept(tables: &Tables, state: &State, step: NodeStep) -> Result<(), Viol
     Err(Violation::safety("a committed entry is never removed from a disk", what))
 }
 
-/// Records a node's committed entries, and checks that no node has committed a different entry at the same index (state machine safety).
+/// Records a node's committed entries, and checks that no node has committed a different entry at
+/// the same index (state machine safety).
 fn note_committed(tables: &Tables, state: &mut State, changed: usize) -> Result<(), Violation> {
     let number = tables.summary(state.nodes[changed]).committed;
     if number == state.committed {
@@ -141,17 +155,20 @@ fn note_committed(tables: &Tables, state: &mut State, changed: usize) -> Result<
     if own.starts_with(all) {
         state.committed = number;
     } else if !all.starts_with(own) {
-        let what = format!("n{} committed {}, others {}", changed + 1, ids(tables, own), ids(tables, all));
+        let what =
+            format!("n{} committed {}, others {}", changed + 1, ids(tables, own), ids(tables, all));
         return Err(Violation::safety("one committed entry at an index", what));
     }
     Ok(())
 }
 
-/// Checks that committed entries are on the disks of a quorum. If the membership may change, this is checked only at the commit, with
-/// the leader's membership; afterwards leader completeness protects the entries.
+/// Checks that committed entries are on the disks of a quorum. If the membership may change, this
+/// is checked only at the commit, with the leader's membership; afterwards leader completeness
+/// protects the entries.
 fn check_durable(tables: &Tables, state: &State, step: NodeStep) -> Result<(), Violation> {
     let committed = tables.list(state.committed);
-    let holds = |local: u32, list: &[u16]| tables.list(tables.summary(local).disk).starts_with(list);
+    let holds =
+        |local: u32, list: &[u16]| tables.list(tables.summary(local).disk).starts_with(list);
     if !step.members_change {
         let copies = state.nodes.iter().filter(|local| holds(**local, committed)).count();
         if copies * 2 > state.nodes.len() {
@@ -166,8 +183,15 @@ fn check_durable(tables: &Tables, state: &State, step: NodeStep) -> Result<(), V
     if is_quorum(members, |voter| holds(state.nodes[place(voter)], own)) {
         return Ok(());
     }
-    let what = format!("n{} committed {} without a quorum of {members:?}", step.node + 1, ids(tables, own));
-    Err(Violation::safety("committed entries are durable on a quorum of the current membership", what))
+    let what = format!(
+        "n{} committed {} without a quorum of {members:?}",
+        step.node + 1,
+        ids(tables, own)
+    );
+    Err(Violation::safety(
+        "committed entries are durable on a quorum of the current membership",
+        what,
+    ))
 }
 
 fn place(node: NodeId) -> usize {

@@ -1,7 +1,8 @@
-//! The model checker's breadth-first search over cluster states. If a rule can be broken, the search finds a shortest path to the violation.
+//! The model checker's breadth-first search over cluster states. If a rule can be broken, the
+//! search finds a shortest path to the violation.
 //!
-//! To save memory, the search keeps only a five-byte fingerprint of each explored state, and no paths. When it finds a violation, it runs a second
-//! time and records how each state was reached.
+//! To save memory, the search keeps only a five-byte fingerprint of each explored state, and no
+//! paths. When it finds a violation, it runs a second time and records how each state was reached.
 
 use crate::explore::action::Action;
 use crate::explore::fingerprint::{Fingerprints, Insert};
@@ -24,9 +25,11 @@ pub struct Limits {
 pub enum SearchOutcome {
     /// Every state was seen and all checks passed in each.
     Complete,
-    /// The search stopped early at a resource limit. The string names the limit, such as "memory". No visited state broke a safety rule.
+    /// The search stopped early at a resource limit. The string names the limit, such as "memory".
+    /// No visited state broke a safety rule.
     Limit(&'static str),
-    /// A rule was broken. The actions are the path from the initial state; the last action breaks the rule.
+    /// A rule was broken. The actions are the path from the initial state; the last action breaks
+    /// the rule.
     Broken(Violation, Vec<Action>),
 }
 
@@ -54,7 +57,8 @@ pub struct Search {
     model: Model,
     limits: Limits,
     seen: Fingerprints,
-    /// How each state was reached. Recorded only in the second search, which finds the path to a violation.
+    /// How each state was reached. Recorded only in the second search, which finds the path to a
+    /// violation.
     origins: Option<Origins>,
     /// The newly found states, which form the next level of the search.
     found: Frontier,
@@ -71,7 +75,8 @@ pub struct Search {
 /// The data from which the path to each state is reconstructed.
 #[derive(Default)]
 struct Origins {
-    /// For each cluster state except the initial state: the position of the action that led to it, in the action list of the preceding state.
+    /// For each cluster state except the initial state: the position of the action that led to it,
+    /// in the action list of the preceding state.
     actions: Vec<u8>,
     /// For each state whose actions were all followed: how many new states they led to.
     children: Vec<u8>,
@@ -140,7 +145,8 @@ impl Search {
         outcome
     }
 
-    /// The model of the cluster. A `State` or `Action` stores node states and messages only as numeric ids; the model maps these ids to the values.
+    /// The model of the cluster. A `State` or `Action` stores node states and messages only as
+    /// numeric ids; the model maps these ids to the values.
     pub fn model(&mut self) -> &mut Model {
         &mut self.model
     }
@@ -175,7 +181,8 @@ impl Search {
         SearchOutcome::Complete
     }
 
-    /// Tries every action that is possible in the cluster state `state`, and queues the resulting states that are new.
+    /// Tries every action that is possible in the cluster state `state`, and queues the resulting
+    /// states that are new.
     fn expand(&mut self, state: &State) -> Result<(), SearchOutcome> {
         let mut actions = Vec::new();
         self.model.actions(state, &mut actions);
@@ -223,7 +230,8 @@ impl Search {
         }
     }
 
-    /// Queues `state` for the next level of the breadth-first search, unless the search has already seen this state.
+    /// Queues `state` for the next level of the breadth-first search, unless the search has already
+    /// seen this state.
     fn note(&mut self, state: &State) -> Insert {
         let insert = self.seen.insert(self.model.fingerprint(state));
         if insert == Insert::New {
@@ -234,15 +242,17 @@ impl Search {
         insert
     }
 
-    /// The actions that lead to the state that is being expanded. Empty if `origins` is not recorded.
+    /// The actions that lead to the state that is being expanded. Empty if `origins` is not
+    /// recorded.
     fn path(&mut self) -> Vec<Action> {
         let Some(origins) = &self.origins else { return Vec::new() };
         let mut path = Vec::new();
         let mut at = origins.children.len();
         while at > 0 {
             path.push(origins.actions[at - 1]);
-            // Find the parent of state number `at`. States are numbered in the order of discovery, and `children[i]` counts the states discovered
-            // from state `i`. So the parent is the first `i` at which the running total of `children` reaches `at`.
+            // Find the parent of state number `at`. States are numbered in the order of discovery,
+            // and `children[i]` counts the states discovered from state `i`. So the parent is the
+            // first `i` at which the running total of `children` reaches `at`.
             let mut found = 0;
             at = origins
                 .children
@@ -271,7 +281,8 @@ impl Search {
         path
     }
 
-    /// Updates the peak memory of the breadth-first search. `level` is the size in bytes of the states that are still queued at the current depth.
+    /// Updates the peak memory of the breadth-first search. `level` is the size in bytes of the
+    /// states that are still queued at the current depth.
     fn count_bytes(&mut self, level: usize) {
         let origins = self.origins.as_ref();
         let origins = origins.map_or(0, |kept| kept.actions.capacity() + kept.children.capacity());
@@ -280,6 +291,6 @@ impl Search {
     }
 }
 
-/// Extra capacity for the table of visited states. Exploring one state can add many new states, so their number can exceed `max_states` before the
-/// search stops.
+/// Extra capacity for the table of visited states. Exploring one state can add many new states, so
+/// their number can exceed `max_states` before the search stops.
 const STATES_MARGIN: u64 = 256;

@@ -1,4 +1,5 @@
-//! The explorer's model of a snapshot: it simply holds all applied entries. So the checks can still see a node's whole log after compaction.
+//! The explorer's model of a snapshot: it simply holds all applied entries. So the checks can still
+//! see a node's whole log after compaction.
 
 use std::sync::Arc;
 
@@ -19,7 +20,8 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Builds a snapshot of the applied entries `covered`, which must not be empty. `term` is the node's current term.
+    /// Builds a snapshot of the applied entries `covered`, which must not be empty. `term` is the
+    /// node's current term.
     pub(super) fn of(covered: &[Entry], term: Term) -> Snapshot {
         let last = covered.last().expect("a snapshot covers something");
         let (membership_index, membership) =

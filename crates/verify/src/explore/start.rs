@@ -1,5 +1,6 @@
-//! The initial state of a search. Some rules matter only with five nodes and several terms, which is too many steps from an empty
-//! cluster. So a search may begin after a scripted scenario, which runs on the real nodes with all checks.
+//! The initial state of a search. Some rules matter only with five nodes and several terms, which
+//! is too many steps from an empty cluster. So a search may begin after a scripted scenario, which
+//! runs on the real nodes with all checks.
 
 use quorate_raft::status::Role;
 
@@ -34,7 +35,8 @@ const FIGURE_8: &[Step] = &{
         Persist(1),
         Arrive(1, 2),
         Persist(2),
-        // n5 has received nothing. It campaigns twice, and wins term 2 with the votes of nodes that lack n1's entry.
+        // n5 has received nothing. It campaigns twice, and wins term 2 with the votes of nodes that
+        // lack n1's entry.
         Campaign(5),
         Persist(5),
         Campaign(5),
@@ -65,8 +67,10 @@ impl Model {
     /// The state in which the cluster starts.
     pub fn start(&mut self) -> State {
         let Bounds { topology, start, terms, budgets, .. } = self.bounds;
-        let nodes =
-            topology.ids().map(|id| self.tables.local_number(&ModelNode::new(id, topology))).collect();
+        let nodes = topology
+            .ids()
+            .map(|id| self.tables.local_number(&ModelNode::new(id, topology)))
+            .collect();
         let mut state = State {
             messages: Vec::new(),
             snapshots: Vec::new(),
@@ -86,7 +90,8 @@ impl Model {
 /// Brings an empty cluster into the state `start`. These steps do not count against the budgets.
 ///
 /// # Panics
-/// If the scripted scenario breaks a rule, or one of its steps does nothing. Then the scenario must be updated.
+/// If the scripted scenario breaks a rule, or one of its steps does nothing. Then the scenario must
+/// be updated.
 fn reach(model: &mut Model, state: &mut State, start: Start) {
     let left = state.left;
     match start {
@@ -117,12 +122,18 @@ fn run_step(model: &mut Model, state: &mut State, step: Step) {
     let actions = match step {
         Step::Campaign(id) => vec![Action::Campaign(id - 1)],
         Step::Persist(id) => {
-            vec![Action::Persist(id - 1); model.tables().local(state.nodes[id - 1]).pending_writes()]
+            vec![
+                Action::Persist(id - 1);
+                model.tables().local(state.nodes[id - 1]).pending_writes()
+            ]
         }
         Step::Crash(id) => vec![Action::Crash(id - 1)],
-        Step::Arrive(from, to) => {
-            model.tables().in_flight(state, from - 1, to - 1).into_iter().map(Action::Deliver).collect()
-        }
+        Step::Arrive(from, to) => model
+            .tables()
+            .in_flight(state, from - 1, to - 1)
+            .into_iter()
+            .map(Action::Deliver)
+            .collect(),
     };
     assert!(!actions.is_empty(), "every step of the scenario has an effect");
     actions.into_iter().for_each(|action| apply(model, state, action));
@@ -136,7 +147,8 @@ fn settle(model: &mut Model, state: &mut State) {
             apply(model, state, Action::Persist(node));
         } else if let Some(message) = state.messages.first().copied() {
             apply(model, state, Action::Deliver(message));
-            // With `duplicates`, a delivered message is still in flight. Remove it, so that the loop ends.
+            // With `duplicates`, a delivered message is still in flight. Remove it, so that the
+            // loop ends.
             if state.messages.contains(&message) {
                 state.remove(message);
                 model.sum(state);

@@ -11,20 +11,24 @@ pub struct Budgets {
     pub heartbeats: u8,
     /// How many more times a leader may reach its election timeout without hearing from a quorum.
     pub quorum_timeouts: u8,
-    /// How many more elections the nodes may start in total. With `None`, only the highest term of the search limits the elections.
+    /// How many more elections the nodes may start in total. With `None`, only the highest term of
+    /// the search limits the elections.
     pub campaigns: Option<u8>,
-    /// How many snapshots nodes may still take. Each snapshot allows one compaction, at any later time.
+    /// How many snapshots nodes may still take. Each snapshot allows one compaction, at any later
+    /// time.
     pub snapshots: u8,
     /// How many snapshots nodes may still receive.
     pub installs: u8,
     /// How many leadership transfers may still be requested.
     pub transfers: u8,
-    /// How many membership changes may still be requested. The automatic later steps of a change are not counted.
+    /// How many membership changes may still be requested. The automatic later steps of a change
+    /// are not counted.
     pub changes: u8,
 }
 
 impl Budgets {
-    /// Packs the remaining counts of all kinds of action (proposals, crashes and so on) into one number, with four bits for each count.
+    /// Packs the remaining counts of all kinds of action (proposals, crashes and so on) into one
+    /// number, with four bits for each count.
     ///
     /// # Panics
     /// If a count does not fit in four bits. Counts up to [`MAX_BUDGET`] always fit.
@@ -56,13 +60,14 @@ impl Budgets {
     }
 }
 
-/// The state of the whole cluster. Node states, messages, snapshots and lists of entries are stored as ids. [`crate::explore::model::Model`] maps
-/// each id to its value.
+/// The state of the whole cluster. Node states, messages, snapshots and lists of entries are stored
+/// as ids. [`crate::explore::model::Model`] maps each id to its value.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct State {
     /// The state of each node, in order of their ids.
     pub nodes: Vec<u32>,
-    /// The sorted ids of the messages in flight. An id may occur several times, unless `duplicates` is set.
+    /// The sorted ids of the messages in flight. An id may occur several times, unless `duplicates`
+    /// is set.
     pub messages: Vec<u16>,
     /// The sorted ids of the snapshots taken so far. Any node may receive any of them at any time.
     pub snapshots: Vec<u16>,
@@ -77,8 +82,8 @@ pub struct State {
 }
 
 impl State {
-    /// Appends the encoded state to `out`, without the state's hash (the field `sum`). Numbers are varints and message ids are delta-encoded, so a
-    /// state takes about 25 bytes.
+    /// Appends the encoded state to `out`, without the state's hash (the field `sum`). Numbers are
+    /// varints and message ids are delta-encoded, so a state takes about 25 bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
         for node in &self.nodes {
             put(out, u64::from(*node));
@@ -96,8 +101,8 @@ impl State {
         }
     }
 
-    /// Decodes the state at the front of `bytes` into `self`, which must already have the right numbers of nodes and terms. Returns
-    /// the number of bytes read. `sum` is not updated.
+    /// Decodes the state at the front of `bytes` into `self`, which must already have the right
+    /// numbers of nodes and terms. Returns the number of bytes read. `sum` is not updated.
     pub fn decode(&mut self, bytes: &[u8]) -> usize {
         let mut reader = Reader { bytes, at: 0 };
         for node in &mut self.nodes {
@@ -133,7 +138,8 @@ impl State {
     }
 }
 
-/// Appends `number` as a varint: seven bits in each byte, the lowest first. The highest bit says that more bytes follow.
+/// Appends `number` as a varint: seven bits in each byte, the lowest first. The highest bit says
+/// that more bytes follow.
 fn put(out: &mut Vec<u8>, mut number: u64) {
     while let [low, ..] = number.to_le_bytes()
         && number > 0x7f
@@ -172,7 +178,9 @@ impl Reader<'_> {
     }
 }
 
-/// The maximum value of a field of `Budgets`. Each field limits how often one kind of action, such as a crash, may happen.
+/// The maximum value of a field of `Budgets`. Each field limits how often one kind of action, such
+/// as a crash, may happen.
 pub const MAX_BUDGET: u8 = 14;
-/// The maximum number of messages in flight. If any state exceeds this limit, the whole search stops.
+/// The maximum number of messages in flight. If any state exceeds this limit, the whole search
+/// stops.
 pub const MAX_MESSAGES: usize = 200;

@@ -1,15 +1,18 @@
-//! A summary of a node state (term, role, log and more) for the safety checks. It is computed once for each distinct node state.
+//! A summary of a node state (term, role, log and more) for the safety checks. It is computed once
+//! for each distinct node state.
 
 use quorate_raft::status::Role;
 
-/// A summary of one node's state (term, role, log and more). The model checker uses it to check the safety rules.
+/// A summary of one node's state (term, role, log and more). The model checker uses it to check the
+/// safety rules.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct NodeSummary {
     /// The id of the node's in-memory log. `Tables::list` returns the list of entries for this id.
     pub log: u16,
     /// The node's log on disk, stored as an interned id. `Tables::list` maps the id to the entries.
     pub disk: u16,
-    /// The entries that the node knows to be committed, stored as one interned id. `Tables::list` maps the id to the entries.
+    /// The entries that the node knows to be committed, stored as one interned id. `Tables::list`
+    /// maps the id to the entries.
     pub committed: u16,
     /// The node's current term.
     pub term: u8,
@@ -19,7 +22,8 @@ pub struct NodeSummary {
     pub(super) disk_vote: (u8, Option<u8>),
     /// The node's Raft role.
     pub role: Role,
-    /// The newest membership in the node's log, stored as an interned id. `Tables::members` maps the id to the membership.
+    /// The newest membership in the node's log, stored as an interned id. `Tables::members` maps
+    /// the id to the membership.
     pub members: u16,
     /// The steps that the node may take next.
     pub(super) enabled: Enabled,
@@ -30,17 +34,19 @@ pub struct NodeSummary {
 pub(super) struct Enabled {
     /// Whether the node has a pending disk write that can become durable in the next step.
     pub(super) persist: bool,
-    /// One of the writes in progress installs a snapshot, so a crash may happen in the middle of the install.
+    /// One of the writes in progress installs a snapshot, so a crash may happen in the middle of
+    /// the install.
     pub(super) name_install: bool,
-    /// Whether the node may take a snapshot: it has committed, persisted entries that its newest snapshot does not cover.
+    /// Whether the node may take a snapshot: it has committed, persisted entries that its newest
+    /// snapshot does not cover.
     pub(super) snapshot: bool,
     /// The node may compact its log: its snapshot covers entries of the log.
     pub(super) compact: bool,
 }
 
 impl NodeSummary {
-    /// Returns the term and vote that the node can no longer lose. If a crash may still happen (`crashes`), these are the values on disk. Otherwise
-    /// they are the values in memory.
+    /// Returns the term and vote that the node can no longer lose. If a crash may still happen
+    /// (`crashes`), these are the values on disk. Otherwise they are the values in memory.
     pub fn lowest(&self, crashes: bool) -> (u8, Option<u8>) {
         if crashes { self.disk_vote } else { (self.term, self.vote) }
     }

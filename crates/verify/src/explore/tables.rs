@@ -1,5 +1,5 @@
-//! All distinct parts of the states that were seen, each with its number and its fingerprint: nodes, messages, entries, logs,
-//! members, snapshots.
+//! All distinct parts of the states that were seen, each with its number and its fingerprint:
+//! nodes, messages, entries, logs, members, snapshots.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ use crate::explore::snapshot::Snapshot;
 use crate::explore::state::State;
 use crate::explore::summary::{Enabled, NodeSummary};
 
-/// The interned components of all cluster states that the model checker has seen: node states, messages, entries, logs, memberships and snapshots.
+/// The interned components of all cluster states that the model checker has seen: node states,
+/// messages, entries, logs, memberships and snapshots.
 #[derive(Default)]
 pub struct Tables {
     pub(super) messages: Interner<Envelope>,
@@ -28,7 +29,8 @@ pub struct Tables {
     memberships: Interner<Arc<Membership>>,
     pub(super) snapshots: Interner<Snapshot>,
     pub(super) locals: Interner<ModelNode>,
-    /// For each node state in `locals`: the summary (term, vote, role, log and more) that the safety checks read.
+    /// For each node state in `locals`: the summary (term, vote, role, log and more) that the
+    /// safety checks read.
     summary: Vec<NodeSummary>,
 }
 
@@ -41,7 +43,8 @@ impl Tables {
             let small = |number| u8::try_from(number).expect("terms and ids are small here");
             let vote = |vote: Option<NodeId>| vote.map(|node| small(node.get()));
             let lowest = local.lowest();
-            let members = members::newest(&log).map(|(_, members)| Arc::clone(members)).unwrap_or_default();
+            let members =
+                members::newest(&log).map(|(_, members)| Arc::clone(members)).unwrap_or_default();
             let summary = NodeSummary {
                 log: self.list_number(&log),
                 disk: self.list_number(&local.disk()),
@@ -69,12 +72,16 @@ impl Tables {
         if usize::from(number) == self.addresses.len() {
             self.addresses.push(Address::of(envelope));
         }
-        assert!(self.addresses.len() == self.messages.len(), "sender and receiver of each message are known");
+        assert!(
+            self.addresses.len() == self.messages.len(),
+            "sender and receiver of each message are known"
+        );
         number
     }
 
     pub(super) fn list_number(&mut self, entries: &[Entry]) -> u16 {
-        let numbers = entries.iter().map(|entry| narrow(self.entries.number(&key(entry), || entry.clone())));
+        let numbers =
+            entries.iter().map(|entry| narrow(self.entries.number(&key(entry), || entry.clone())));
         let numbers: Vec<u16> = numbers.collect();
         narrow(self.lists.number(&key(&entries), || numbers))
     }
@@ -87,7 +94,8 @@ impl Tables {
         narrow(self.memberships.number(&key(membership), || Arc::clone(membership)))
     }
 
-    /// The sorted ids of the messages in flight from `from` to `to`. Both are node positions (id minus one).
+    /// The sorted ids of the messages in flight from `from` to `to`. Both are node positions (id
+    /// minus one).
     pub fn in_flight(&self, state: &State, from: usize, to: usize) -> Vec<u16> {
         let goes = |message: &&u16| {
             let address = &self.addresses[usize::from(**message)];
@@ -141,9 +149,11 @@ impl Tables {
         (self.locals.len(), self.messages.len())
     }
 
-    /// Whether the 16-bit ids for messages, entries, lists, memberships or snapshots are almost used up.
+    /// Whether the 16-bit ids for messages, entries, lists, memberships or snapshots are almost
+    /// used up.
     pub fn is_full(&self) -> bool {
-        let lens = [self.messages.len(), self.entries.len(), self.lists.len(), self.memberships.len()];
+        let lens =
+            [self.messages.len(), self.entries.len(), self.lists.len(), self.memberships.len()];
         lens.iter().chain([&self.snapshots.len()]).any(|len| *len > MAX_PARTS)
     }
 
@@ -153,13 +163,15 @@ impl Tables {
     }
 }
 
-/// Converts the id of an interned value to 16 bits. The id always fits, because the model checker stops before the 16-bit ids run out (see [`Tables::is_full`]).
+/// Converts the id of an interned value to 16 bits. The id always fits, because the model checker
+/// stops before the 16-bit ids run out (see [`Tables::is_full`]).
 fn narrow(number: u32) -> u16 {
     u16::try_from(number).expect("the search stops before the ids run out")
 }
 
 /// The estimated heap memory of one node state: its entries in memory, disk, writes and peers.
 const LOCAL_HEAP_BYTES: usize = 2_000;
-/// The search stops when an interning table with 16-bit ids has more values than this. The search checks this limit only after it has explored a
-/// state, and one state can add several values. So the limit leaves a margin below 2^16.
+/// The search stops when an interning table with 16-bit ids has more values than this. The search
+/// checks this limit only after it has explored a state, and one state can add several values. So
+/// the limit leaves a margin below 2^16.
 const MAX_PARTS: usize = 60_000;

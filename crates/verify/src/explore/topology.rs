@@ -1,23 +1,28 @@
-//! The fixed settings of the cluster that the model checker explores: its nodes, their connections, and the requests that operators may make.
+//! The fixed settings of the cluster that the model checker explores: its nodes, their connections,
+//! and the requests that operators may make.
 
 use quorate_raft::entry::Membership;
 use quorate_raft::membership::Change;
 use quorate_raft::types::NodeId;
 
-/// The fixed settings of the explored cluster: its nodes, the behaviour of its messages, and the allowed membership changes.
+/// The fixed settings of the explored cluster: its nodes, the behaviour of its messages, and the
+/// allowed membership changes.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Topology {
     /// The number of initial voters. Their ids start at 1.
     pub nodes: u8,
-    /// The number of spare nodes that may be added to the cluster. They have empty logs, and their ids follow those of the voters.
+    /// The number of spare nodes that may be added to the cluster. They have empty logs, and their
+    /// ids follow those of the voters.
     pub spares: u8,
     /// The kinds of membership change that operators may request.
     pub changes: Changes,
-    /// Whether sent messages stay in flight forever, so that each may arrive any number of times, or never. One copy of each is then enough.
+    /// Whether sent messages stay in flight forever, so that each may arrive any number of times,
+    /// or never. One copy of each is then enough.
     pub duplicates: bool,
     /// Whether a message carries one entry at most.
     pub one_entry: bool,
-    /// Whether vote catch-up is enabled: a voter sends a candidate the entries that the candidate lacks, instead of refusing the vote.
+    /// Whether vote catch-up is enabled: a voter sends a candidate the entries that the candidate
+    /// lacks, instead of refusing the vote.
     pub vote_catch_up: bool,
 }
 
@@ -44,7 +49,8 @@ impl Topology {
         self.ids().take(usize::from(self.nodes))
     }
 
-    /// Fills `change_requests` with the changes that an operator may request in the membership `members`.
+    /// Fills `change_requests` with the changes that an operator may request in the membership
+    /// `members`.
     pub fn change_requests(self, members: &Membership, change_requests: &mut Vec<ChangeRequest>) {
         change_requests.clear();
         let Changes { learner, voter, replace, promote, remove } = self.changes;
@@ -56,8 +62,9 @@ impl Topology {
         }
         if promote {
             let waits = |node: &&NodeId| !members.promotions.contains_key(node);
-            change_requests
-                .extend(members.learners.iter().filter(waits).map(|node| ChangeRequest::Promote(*node)));
+            change_requests.extend(
+                members.learners.iter().filter(waits).map(|node| ChangeRequest::Promote(*node)),
+            );
         }
         if remove {
             change_requests.extend(members.members().into_iter().map(ChangeRequest::Remove));
@@ -110,7 +117,8 @@ pub enum ChangeRequest {
 }
 
 impl ChangeRequest {
-    /// Converts this request into the Raft core's `Change`. `members` is the leader's current membership.
+    /// Converts this request into the Raft core's `Change`. `members` is the leader's current
+    /// membership.
     pub fn change(self, members: &Membership) -> Change {
         let add = |voter, replaces| Change::Add {
             node: None,

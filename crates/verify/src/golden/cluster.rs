@@ -1,4 +1,5 @@
-//! The nodes of a golden script: each has a Raft core and a log on a simulated disk. This file also produces the script's output.
+//! The nodes of a golden script: each has a Raft core and a log on a simulated disk. This file also
+//! produces the script's output.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -152,7 +153,8 @@ impl Cluster {
         self.nodes.insert(node, state);
     }
 
-    /// Sets how many ticks a restarted node waits at most for its peers before it votes. Takes effect at each node's next start.
+    /// Sets how many ticks a restarted node waits at most for its peers before it votes. Takes
+    /// effect at each node's next start.
     pub(super) fn greet_for(&mut self, ticks: u64) {
         self.nodes.values_mut().for_each(|node| node.config.startup_grace_ticks = ticks);
     }
@@ -195,7 +197,8 @@ impl Cluster {
         Ok(shows)
     }
 
-    /// Sets a node's wall clock: from now on it shows `wall_ms` plus the time since the start of the script.
+    /// Sets a node's wall clock: from now on it shows `wall_ms` plus the time since the start of
+    /// the script.
     pub(super) fn set_wall(&mut self, id: NodeId, wall_ms: u64) -> Result<(), String> {
         self.node(id)?.wall_ms = wall_ms;
         Ok(())
@@ -215,7 +218,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Gives inputs to a node and executes all resulting effects, including those that follow from its completed writes.
+    /// Gives inputs to a node and executes all resulting effects, including those that follow from
+    /// its completed writes.
     pub(super) fn turn(&mut self, id: NodeId, inputs: Vec<Input>) -> Result<(), String> {
         let monotonic_us = self.node(id)?.clock_us;
         let running = self.node(id)?.running.as_mut().ok_or("the node is down")?;
@@ -327,7 +331,8 @@ impl Cluster {
         let from = running.applied.last.index.next();
         let entries = match running.raft.entries(from, through, usize::MAX) {
             Some(entries) => entries,
-            None => storage::read(&running.log, &disk, from, through).map_err(|error| error.to_string())?,
+            None => storage::read(&running.log, &disk, from, through)
+                .map_err(|error| error.to_string())?,
         };
         running.applied = entries.last().map_or(running.applied, Applied::of_entry);
         for entry in &entries {
@@ -387,7 +392,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Stalls a node's disk. From now on, the node writes or syncs data only when the test script tells it to.
+    /// Stalls a node's disk. From now on, the node writes or syncs data only when the test script
+    /// tells it to.
     pub(super) fn stall(&mut self, id: NodeId) -> Result<(), String> {
         self.node(id)?.stalled = true;
         Ok(())
@@ -416,8 +422,9 @@ impl Cluster {
         let segment_bytes = self.segment_bytes;
         let node = self.node(id)?;
         let max_window_bytes = node.config.max_window_bytes;
-        let (log, stored, entries) = storage::open(&node.disk, &voters, max_window_bytes, segment_bytes)
-            .map_err(|error| error.to_string())?;
+        let (log, stored, entries) =
+            storage::open(&node.disk, &voters, max_window_bytes, segment_bytes)
+                .map_err(|error| error.to_string())?;
         let snapshot = stored.snapshot.as_ref();
         let applied = snapshot.map(Applied::of_snapshot).unwrap_or_default();
         let members = snapshot.map(|meta| (meta.membership_index, Arc::clone(&meta.membership)));
@@ -483,7 +490,8 @@ impl Cluster {
         out
     }
 
-    /// Drops the events recorded so far, so that the setup of a script prints only the resulting state.
+    /// Drops the events recorded so far, so that the setup of a script prints only the resulting
+    /// state.
     pub(super) fn forget_notes(&mut self) {
         for node in self.nodes.values_mut() {
             node.notes.clear();
@@ -538,7 +546,9 @@ fn describe_fact(fact: &RaftEvent) -> String {
         RaftEvent::BecameLeader(term) => format!("becomes leader of {term}"),
         RaftEvent::SteppedDown { term, reason } => format!("steps down from {term}: {reason}"),
         RaftEvent::BecameFollower { term, leader } => format!("follows {leader} in {term}"),
-        RaftEvent::InvalidMessage { from, reason } => format!("drops a message from {from}: {reason}"),
+        RaftEvent::InvalidMessage { from, reason } => {
+            format!("drops a message from {from}: {reason}")
+        }
         RaftEvent::MembershipChanged { members, .. } => describe_members(members),
         RaftEvent::TransferStarted { to } => format!("transfers leadership to {to}"),
         RaftEvent::CaughtUpFromVoter { from, through } => {
@@ -594,10 +604,13 @@ fn describe_members(members: &Membership) -> String {
     text
 }
 
-/// Formats the result of a membership change or leadership transfer. `leader` is the node that received the request.
+/// Formats the result of a membership change or leadership transfer. `leader` is the node that
+/// received the request.
 fn describe_end(leader: NodeId, end: &AdminOutcome) -> String {
     match end {
-        AdminOutcome::Done { node } if *node == Some(leader) => format!("{leader} is already the leader"),
+        AdminOutcome::Done { node } if *node == Some(leader) => {
+            format!("{leader} is already the leader")
+        }
         AdminOutcome::Done { node: Some(node) } => format!("{node} is a member"),
         AdminOutcome::Done { node: None } => "membership changed".into(),
         AdminOutcome::Transferred { .. } => "leadership transferred".into(),

@@ -75,20 +75,26 @@ pub(super) fn execute(cluster: &mut Cluster, line: &str) -> Result<(), String> {
         ("undamage", [name]) => cluster.mend(node(name)?),
         ("save-disk", [name]) => cluster.copy_disk(node(name)?),
         ("rollback", [name]) => cluster.roll_back_disk(node(name)?),
-        ("refused" | "connected", [name, peer]) => connect(cluster, command, node(name)?, node(peer)?),
+        ("refused" | "connected", [name, peer]) => {
+            connect(cluster, command, node(name)?, node(peer)?)
+        }
         ("detect-rollback", [name]) => cluster.turn(node(name)?, vec![Input::RollbackDetected]),
         ("expect", [name, words @ ..]) => cluster.expect(node(name)?, &words.join(" ")),
-        ("fill" | "free" | "stall" | "write" | "fsync" | "sync" | "resume" | "crash" | "restart", [name]) => {
-            disk(cluster, command, node(name)?)
-        }
+        (
+            "fill" | "free" | "stall" | "write" | "fsync" | "sync" | "resume" | "crash" | "restart",
+            [name],
+        ) => disk(cluster, command, node(name)?),
         _ => Err("unknown command".into()),
     }
 }
 
 /// Tells `node` the result of its attempt to connect to `peer`.
 fn connect(cluster: &mut Cluster, command: &str, node: NodeId, peer: NodeId) -> Result<(), String> {
-    let input =
-        if command == "refused" { Input::ConnectionRefused { peer } } else { Input::Accepted { by: peer } };
+    let input = if command == "refused" {
+        Input::ConnectionRefused { peer }
+    } else {
+        Input::Accepted { by: peer }
+    };
     cluster.turn(node, vec![input])
 }
 
@@ -135,7 +141,8 @@ fn ask(cluster: &mut Cluster, at: NodeId, change: Change) -> Result<(), String> 
 }
 
 fn start(cluster: &mut Cluster, count: &str, options: &[&str]) -> Result<(), String> {
-    // By default, voters do not send missing entries to a candidate (donation). Most scripts are clearer if the voter simply refuses.
+    // By default, voters do not send missing entries to a candidate (donation). Most scripts are
+    // clearer if the voter simply refuses.
     let plain = Config { vote_catch_up: false, ..Config::new(NodeId::new(1)) };
     let mut config = Config { election_timeout_ticks: 10, heartbeat_ticks: 2, ..plain };
     let (mut leader, mut drift, mut greeting) = (None, None, 0);
@@ -157,7 +164,8 @@ fn start(cluster: &mut Cluster, count: &str, options: &[&str]) -> Result<(), Str
             "without" => cluster.without_lease = NodeId::checked(value),
             "catch-up" => config.vote_catch_up = value == 1,
             "segment-bytes" => cluster.segment_bytes = value,
-            // The option name ends with a node id. For example, `priority2=0` gives node 2 the priority 0.
+            // The option name ends with a node id. For example, `priority2=0` gives node 2 the
+            // priority 0.
             name if name.starts_with("priority") => {
                 let priority = u8::try_from(value).map_err(|error| error.to_string())?;
                 cluster.priorities.insert(node(&name["priority".len()..])?, priority);
@@ -171,7 +179,8 @@ fn start(cluster: &mut Cluster, count: &str, options: &[&str]) -> Result<(), Str
     cluster.start(number(count)?, &config)?;
     if let Some(leader) = leader {
         for node in cluster.nodes() {
-            // With leases, a node does not vote right after its start, because an earlier lease promise may still be valid. Let that time pass.
+            // With leases, a node does not vote right after its start, because an earlier lease
+            // promise may still be valid. Let that time pass.
             cluster.pass_time(node, config.election_timeout_ticks * TICK_US)?;
         }
         cluster.turn(leader, vec![Input::Campaign])?;
@@ -187,7 +196,8 @@ fn start(cluster: &mut Cluster, count: &str, options: &[&str]) -> Result<(), Str
     Ok(())
 }
 
-/// Proposes all `commands` to `node` in one turn, so that they share one log write and one message to each peer.
+/// Proposes all `commands` to `node` in one turn, so that they share one log write and one message
+/// to each peer.
 fn propose(cluster: &mut Cluster, node: NodeId, commands: Vec<String>) -> Result<(), String> {
     let timestamp_ms = cluster.wall_ms(node)?;
     let inputs = commands.into_iter().map(|command| {
@@ -239,7 +249,8 @@ fn cut(cluster: &mut Cluster, command: &str, words: &[&str]) -> Result<(), Strin
         }
         ("cut", [name]) => {
             let alone = node(name)?;
-            let others: Vec<NodeId> = cluster.nodes().into_iter().filter(|other| *other != alone).collect();
+            let others: Vec<NodeId> =
+                cluster.nodes().into_iter().filter(|other| *other != alone).collect();
             cluster.network.partition(&[alone], &others);
         }
         ("cut", [one, other]) => cluster.network.partition(&[node(one)?], &[node(other)?]),

@@ -1,5 +1,5 @@
-//! Commands for scripted test scenarios (golden scripts). These commands damage or replace the disk of a stopped node. The production log code
-//! detects the damage when the node restarts.
+//! Commands for scripted test scenarios (golden scripts). These commands damage or replace the disk
+//! of a stopped node. The production log code detects the damage when the node restarts.
 
 use quorate_raft::types::{EntryId, NodeId};
 use quorate_wal::SnapshotFile;
@@ -13,7 +13,8 @@ impl Cluster {
     /// Flips one bit in the record of an entry on a node's disk.
     pub(super) fn damage_entry(&mut self, id: NodeId, entry: EntryId) -> Result<(), String> {
         let node = self.node_that_is_down(id)?;
-        let file = corruption::file_of(&node.disk, entry).ok_or("the disk does not hold the entry")?;
+        let file =
+            corruption::file_of(&node.disk, entry).ok_or("the disk does not hold the entry")?;
         node.keep(&file);
         Corruption::Bit.inject(&node.disk, entry, &mut Rng::new(1));
         Ok(())
@@ -22,11 +23,12 @@ impl Cluster {
     /// Flips one bit in a node's newest snapshot.
     pub(super) fn damage_snapshot(&mut self, id: NodeId) -> Result<(), String> {
         let node = self.node_that_is_down(id)?;
-        let newest =
-            SnapshotFile::newest(&node.disk, &storage::SNAPSHOTS).map_err(|error| error.to_string())?;
+        let newest = SnapshotFile::newest(&node.disk, &storage::SNAPSHOTS)
+            .map_err(|error| error.to_string())?;
         newest.ok_or("there is no snapshot")?;
         let mut names = node.disk.names().into_iter().rev();
-        let file = names.find(|name| name.starts_with("snapshot/")).ok_or("there is no snapshot")?;
+        let file =
+            names.find(|name| name.starts_with("snapshot/")).ok_or("there is no snapshot")?;
         node.keep(&file);
         let mut bytes = node.disk.contents(&file).unwrap_or_default();
         *bytes.last_mut().ok_or("the snapshot is empty")? ^= 1;
@@ -34,7 +36,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Finds the most recently damaged file on a node's disk, and restores the content that it had before that damage.
+    /// Finds the most recently damaged file on a node's disk, and restores the content that it had
+    /// before that damage.
     pub(super) fn mend(&mut self, id: NodeId) -> Result<(), String> {
         let node = self.node_that_is_down(id)?;
         let (file, bytes) = node.intact.take().ok_or("nothing was damaged")?;

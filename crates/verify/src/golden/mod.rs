@@ -1,8 +1,11 @@
-//! Golden scripts: protocol scenarios as text files, each followed by its expected output. The scripts run Raft cores with the real log, on a
-//! simulated disk and network. Only the script's commands cause events.
+//! Golden scripts: protocol scenarios as text files, each followed by its expected output. The
+//! scripts run Raft cores with the real log, on a simulated disk and network. Only the script's
+//! commands cause events.
 //!
-//! A script has a head comment (its purpose and source), one command on each line, a line `---`, and the expected output. Below, N and M are node
-//! ids. A LINK such as `1>2` is the direction from node 1 to node 2. A KIND is a message kind from [`quorate_sim::world::message_format::kind`], or `any`.
+//! A script has a head comment (its purpose and source), one command on each line, a line `---`,
+//! and the expected output. Below, N and M are node ids. A LINK such as `1>2` is the direction from
+//! node 1 to node 2. A KIND is a message kind from [`quorate_sim::world::message_format::kind`], or
+//! `any`.
 //!
 //! | command | effect |
 //! |---|---|

@@ -1,5 +1,6 @@
-//! Snapshot commands for scripted test scenarios (golden scripts). A node takes, fetches or installs a snapshot only when the script says so. The
-//! snapshots contain no application state. The snapshot files, the log and the protocol use the production code.
+//! Snapshot commands for scripted test scenarios (golden scripts). A node takes, fetches or
+//! installs a snapshot only when the script says so. The snapshots contain no application state.
+//! The snapshot files, the log and the protocol use the production code.
 
 use quorate_raft::level::Level;
 use quorate_raft::ready::Input;
@@ -37,11 +38,14 @@ impl Cluster {
 
     /// Transfers the whole newest snapshot of the node `from` to the node `id`.
     pub(super) fn fetch_snapshot(&mut self, id: NodeId, from: NodeId) -> Result<(), String> {
-        let source = SnapshotFile::newest(&self.node(from)?.disk, &storage::SNAPSHOTS).map_err(words)?;
+        let source =
+            SnapshotFile::newest(&self.node(from)?.disk, &storage::SNAPSHOTS).map_err(words)?;
         let source = source.ok_or("there is no snapshot")?;
-        let chunk = |number| source.chunk(number).map_err(words)?.ok_or("a chunk is missing".to_owned());
+        let chunk =
+            |number| source.chunk(number).map_err(words)?.ok_or("a chunk is missing".to_owned());
         let disk = self.node(id)?.disk.clone();
-        let mut incoming = IncomingSnapshot::begin(&disk, storage::SNAPSHOTS, &chunk(0)?).map_err(words)?;
+        let mut incoming =
+            IncomingSnapshot::begin(&disk, storage::SNAPSHOTS, &chunk(0)?).map_err(words)?;
         while incoming.next() < incoming.chunks() {
             let next = incoming.next();
             incoming.take(next, &chunk(next)?).map_err(words)?;

@@ -1,4 +1,5 @@
-//! The simulated network for scripted test scenarios (golden scripts). It carries encoded messages, which a script can drop, hold or duplicate.
+//! The simulated network for scripted test scenarios (golden scripts). It carries encoded messages,
+//! which a script can drop, hold or duplicate.
 
 use std::collections::VecDeque;
 
@@ -62,7 +63,8 @@ impl InFlight {
 }
 
 impl Wire {
-    /// Encodes a message and puts it in flight. The first matching rule may drop, hold or duplicate it.
+    /// Encodes a message and puts it in flight. The first matching rule may drop, hold or duplicate
+    /// it.
     pub(super) fn send(&mut self, envelope: &Envelope) {
         let mut bytes = BytesMut::new();
         envelope.encode(&mut bytes);

@@ -1,4 +1,5 @@
-//! The bug patches stay in step with the source. `quorate-verify bugs` checks that they compile and are caught.
+//! The bug patches stay in step with the source. `quorate-verify bugs` checks that they compile and
+//! are caught.
 
 use std::fs;
 
@@ -31,6 +32,9 @@ fn an_incomplete_patch_is_rejected() {
     let error = |text: &str| BugPatch::parse("p", text).unwrap_err().to_string();
     let diff = "@@ -1 +1 @@\n-a\n+b\n";
     assert_eq!(error(&(HEADER.replace("Check: c\n", "") + diff)), "missing field Check");
-    assert_eq!(error(&format!("Explore: --nodes 1\n{HEADER}{diff}")), "missing field Explore-Check");
+    assert_eq!(
+        error(&format!("Explore: --nodes 1\n{HEADER}{diff}")),
+        "missing field Explore-Check"
+    );
     assert_eq!(error(HEADER), "the diff has no hunks");
 }

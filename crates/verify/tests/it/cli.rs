@@ -5,7 +5,8 @@ use std::process::Command;
 
 const SHORT: &str = "--seed 1 --until 6s";
 
-/// Runs the binary, asserts its exit code and that it prints all of `expected`, and returns its output.
+/// Runs the binary, asserts its exit code and that it prints all of `expected`, and returns its
+/// output.
 #[track_caller]
 fn check(arguments: &str, code: i32, expected: &[&str]) -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_quorate-verify"))
@@ -26,7 +27,11 @@ fn the_exit_code_names_the_kind_of_failure() {
     check(&format!("run {SHORT}"), 0, &["all checks passed", "digest", "exit code 0"]);
     check(&format!("run {SHORT} --self-test panic"), 10, &["panic: self-test", "exit code 10"]);
     check(&format!("run {SHORT} --self-test safety"), 11, &["safety: self-test", "exit code 11"]);
-    check(&format!("run {SHORT} --self-test liveness"), 12, &["liveness: self-test", "exit code 12"]);
+    check(
+        &format!("run {SHORT} --self-test liveness"),
+        12,
+        &["liveness: self-test", "exit code 12"],
+    );
     check(
         &format!("shrink {SHORT} --self-test liveness"),
         12,
@@ -75,7 +80,11 @@ fn replay_prints_the_trace_the_faults_and_the_result() {
     ];
     let text = check(&arguments, 11, &sections);
     let lines: Vec<&str> = text.lines().collect();
-    assert!(lines[0].starts_with("seed 1: --seed 1") && lines[2].contains("self-test"), "{:?}", &lines[..3]);
+    assert!(
+        lines[0].starts_with("seed 1: --seed 1") && lines[2].contains("self-test"),
+        "{:?}",
+        &lines[..3]
+    );
     assert_eq!(lines.last(), Some(&"seed 1: exit code 11"));
     assert!(lines.len() < 11_000, "{} lines", lines.len());
     let all = check(&format!("{arguments} --all"), 11, &[" n1 starts process 1 without a cluster"]);
@@ -92,19 +101,32 @@ fn a_failing_run_is_added_to_the_corpus_and_then_runs_first() {
 
     let file = directory.path().join("seed-3-until-6s-self-test-liveness.txt");
     let text = fs::read_to_string(&file).unwrap();
-    let start = "run --seed 3 --until 6s --self-test liveness\nfailure liveness: self-test\ncommit ";
+    let start =
+        "run --seed 3 --until 6s --self-test liveness\nfailure liveness: self-test\ncommit ";
     assert!(text.starts_with(start), "{text}");
-    check(&sweep("--from 9"), 12, &["this run is in the corpus", "analysis: none yet", "failing seed 3"]);
+    check(
+        &sweep("--from 9"),
+        12,
+        &["this run is in the corpus", "analysis: none yet", "failing seed 3"],
+    );
 
     fs::write(&file, text.replace(" --self-test liveness", "")).unwrap();
-    check(&sweep("--from 9"), 0, &["corpus: 1 runs", "2 runs of at least", "last seed 9: all checks passed"]);
+    check(
+        &sweep("--from 9"),
+        0,
+        &["corpus: 1 runs", "2 runs of at least", "last seed 9: all checks passed"],
+    );
     fs::write(&file, "seed 3\n").unwrap();
     check(&sweep("--from 9"), 2, &["cannot read the corpus", "expected `run`"]);
 }
 
 #[test]
 fn a_self_test_is_not_added_to_the_default_corpus() {
-    check("sweep --seeds 1 --until 6s --self-test safety --no-corpus", 11, &["not saved: --no-corpus"]);
+    check(
+        "sweep --seeds 1 --until 6s --self-test safety --no-corpus",
+        11,
+        &["not saved: --no-corpus"],
+    );
     check(
         "sweep --seeds 1 --until 6s --self-test safety --standard",
         11,

@@ -32,7 +32,8 @@ fn every_corpus_entry_has_an_analysis() {
 
 #[test]
 fn an_analysis_is_required() {
-    let entry = parse(&format!("run --seed 7\nfailure safety: x\ncommit c\ndate d\n\n{ANALYSIS}")).unwrap();
+    let entry =
+        parse(&format!("run --seed 7\nfailure safety: x\ncommit c\ndate d\n\n{ANALYSIS}")).unwrap();
     assert_eq!(
         entry.analysis,
         "A node forgot its vote when it lost power, because the vote was never written."
@@ -47,7 +48,10 @@ fn an_analysis_is_required() {
 fn errors_name_the_line() {
     assert_rejected(ANALYSIS, "missing line `run --seed S`");
     assert_rejected("run --seed 7\nrun --seed 8\n", "corpus/seed-7.txt:2: duplicate `run` line");
-    assert_rejected("run --seed 7 --loud\n", "corpus/seed-7.txt:1: error: unexpected argument '--loud'");
+    assert_rejected(
+        "run --seed 7 --loud\n",
+        "corpus/seed-7.txt:1: error: unexpected argument '--loud'",
+    );
     assert_rejected("seed 7\n", "corpus/seed-7.txt:1: expected `run`");
 }
 
@@ -58,6 +62,9 @@ fn a_new_entry_lacks_only_its_analysis() {
     let text = corpus::new_entry(&config, &outcome, "abc", "2026-11-21");
     assert_rejected(&text, "has no analysis");
     assert_eq!(parse(&text).unwrap().config, config);
-    assert!(text.contains("failure panic: assertion: one\ncommit abc\ndate 2026-11-21\n"), "{text}");
+    assert!(
+        text.contains("failure panic: assertion: one\ncommit abc\ndate 2026-11-21\n"),
+        "{text}"
+    );
     assert_eq!(corpus::file_name(&config), "seed-7-standard-until-1.5s.txt");
 }

@@ -1,5 +1,5 @@
-//! Tests of the explorer: it visits every state of a small cluster, is deterministic, misses no state by merging equivalent states,
-//! and respects its limits.
+//! Tests of the explorer: it visits every state of a small cluster, is deterministic, misses no
+//! state by merging equivalent states, and respects its limits.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +26,8 @@ fn explore(bounds: Bounds) -> SearchResult {
     Search::new(bounds, LIMITS).run()
 }
 
-/// The state counts are exact. If a change of the core alters them, the protocol's behaviour has changed: explain why.
+/// The state counts are exact. If a change of the core alters them, the protocol's behaviour has
+/// changed: explain why.
 #[test]
 fn small_clusters_are_safe() {
     let single = bounds(1, 3, 2, 2);
@@ -73,12 +74,13 @@ const VOTER: Changes = Changes { voter: true, ..Changes::NONE };
 const REPLACE: Changes = Changes { replace: true, ..Changes::NONE };
 const LEARNER: Changes = Changes { learner: true, promote: true, ..Changes::NONE };
 
-/// Explores all states of small clusters with snapshots, leadership transfers or membership changes (thesis 5, 3.10, 4). Each search must visit
-/// exactly the expected number of states.
+/// Explores all states of small clusters with snapshots, leadership transfers or membership changes
+/// (thesis 5, 3.10, 4). Each search must visit exactly the expected number of states.
 #[test]
 fn snapshots_transfers_and_membership_changes_are_safe() {
     let once = |budgets| Budgets { campaigns: Some(1), ..budgets };
-    // These search limits allow the following sequence: the membership changes, a node takes a snapshot, and the node crashes before it compacts its log.
+    // These search limits allow the following sequence: the membership changes, a node takes a
+    // snapshot, and the node crashes before it compacts its log.
     let taken = Budgets { crashes: 1, snapshots: 1, installs: 1, ..ONE_CHANGE };
     let broken_off = Budgets { crashes: 1, ..ONE_SNAPSHOT };
     for (bounds, states, depth) in [
@@ -100,8 +102,8 @@ fn snapshots_transfers_and_membership_changes_are_safe() {
     }
 }
 
-/// Figure 8 of the Raft paper: n1 leads again and may replicate its old entry to a majority, but n5 can still win and replace that
-/// entry. No committed entry may be lost.
+/// Figure 8 of the Raft paper: n1 leads again and may replicate its old entry to a majority, but n5
+/// can still win and replace that entry. No committed entry may be lost.
 fn at_figure_8() -> Bounds {
     let budgets = Budgets { campaigns: Some(1), ..Budgets::default() };
     let topology = Topology { one_entry: true, ..Topology::from_voters(5) };
@@ -114,8 +116,9 @@ fn figure_8_is_safe() {
     assert_eq!((found.outcome, found.states, found.depth), (SearchOutcome::Complete, 70_170, 40));
 }
 
-/// Runs the state search twice: one search drops messages that can have no effect, and the other keeps them. Both searches must visit the same
-/// states, if those messages are ignored in the comparison.
+/// Runs the state search twice: one search drops messages that can have no effect, and the other
+/// keeps them. Both searches must visit the same states, if those messages are ignored in the
+/// comparison.
 fn check_nothing_is_missed(bounds: Bounds) {
     let mut whole = Search::new(Bounds { prunes_dead: false, ..bounds }, LIMITS);
     let (mut states, mut all) = (Vec::new(), BTreeSet::new());
@@ -142,18 +145,24 @@ fn check_nothing_is_missed(bounds: Bounds) {
     states.iter().for_each(|state| check_dead_messages_do_nothing(&mut whole, state));
 }
 
-/// Checks that the delivery of a message classified as dead (without effect) leaves the state unchanged.
+/// Checks that the delivery of a message classified as dead (without effect) leaves the state
+/// unchanged.
 fn check_dead_messages_do_nothing(search: &mut Search, state: &State) {
     let model = search.model();
     let mut without = state.clone();
     model.prune_dead(&mut without);
-    let dead = state.messages.iter().filter(|message| without.messages.binary_search(message).is_err());
+    let dead =
+        state.messages.iter().filter(|message| without.messages.binary_search(message).is_err());
     for message in dead {
         let mut next = State::default();
         if model.follow(state, Action::Deliver(*message), &mut next) == Ok(true) {
             model.prune_dead(&mut next);
             next.sum = without.sum;
-            assert!(next == without, "a dead message does something: {:?}", model.tables().message(*message));
+            assert!(
+                next == without,
+                "a dead message does something: {:?}",
+                model.tables().message(*message)
+            );
         }
     }
 }
@@ -175,8 +184,8 @@ fn pruning_hides_no_state_during_membership_changes() {
     check_nothing_is_missed(elected(3, 2, once(ONE_TRANSFER)));
     check_nothing_is_missed(changing(elected(3, 1, ONE_CHANGE), 0, REMOVE));
     check_nothing_is_missed(changing(elected(3, 2, once(ONE_CHANGE)), 0, REMOVE));
-    // The next case has a message that can never be delivered: the `TimeoutNow` from a removed leader. That message would start an election, but this
-    // case allows no elections.
+    // The next case has a message that can never be delivered: the `TimeoutNow` from a removed
+    // leader. That message would start an election, but this case allows no elections.
     let muted = Budgets { crashes: 1, campaigns: Some(0), ..ONE_CHANGE };
     check_nothing_is_missed(changing(elected(3, 2, muted), 0, REMOVE));
     check_nothing_is_missed(changing(elected(2, 1, ONE_CHANGE), 1, VOTER));
@@ -208,7 +217,8 @@ fn the_fingerprint_set_is_exact_and_bounded() {
     }
     let small = Fingerprints::new(MAX_LEN, 1 << 16);
     assert!(small.bytes() <= 1 << 16, "{} bytes", small.bytes());
-    // The hash table marks free slots with zero, but it must still be able to store the fingerprint 0.
+    // The hash table marks free slots with zero, but it must still be able to store the
+    // fingerprint 0.
     let mut table = Fingerprints::new(MAX_LEN, 1 << 20);
     assert_eq!([table.insert(0), table.insert(0)], [Insert::New, Insert::Known]);
 }

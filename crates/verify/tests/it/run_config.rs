@@ -12,7 +12,10 @@ fn options_round_trip() {
         ("--seed 7 --until 12.345678s", "--seed 7 --until 12.345678s"),
         ("--seed 7 --until 500ms --operations 9", "--seed 7 --operations 9 --until 0.5s"),
         ("--seed 7 --knobs window,loss --only ,", "--seed 7 --knobs loss,window --only none"),
-        ("--seed 7 --knobs none --self-test liveness", "--seed 7 --knobs none --self-test liveness"),
+        (
+            "--seed 7 --knobs none --self-test liveness",
+            "--seed 7 --knobs none --self-test liveness",
+        ),
     ] {
         let config: RunConfig = input.parse().unwrap();
         assert_eq!(config.to_string(), canonical);
@@ -41,7 +44,8 @@ fn invalid_options_are_rejected() {
 
 #[test]
 fn overrides_take_effect() {
-    let config: RunConfig = "--seed 7 --nodes 2 --clients 3 --operations 4 --until 9s".parse().unwrap();
+    let config: RunConfig =
+        "--seed 7 --nodes 2 --clients 3 --operations 4 --until 9s".parse().unwrap();
     let profile = config.profile();
     assert_eq!((profile.nodes, profile.clients), (2, 3));
     assert_eq!((profile.max_operations, profile.faulty_us), (4, 9_000_000));

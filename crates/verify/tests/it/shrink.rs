@@ -9,8 +9,9 @@ use quorate_verify::knobs::KNOBS;
 use quorate_verify::run_config::RunConfig;
 use quorate_verify::shrink::{RunSize, Shrunk, minimize, shrink};
 
-/// Tests `shrink` without running a simulation: `fails` decides whether a variant of the run fails. The initial run has five nodes, eight clients and
-/// 64 faults, and every setting differs from its default.
+/// Tests `shrink` without running a simulation: `fails` decides whether a variant of the run fails.
+/// The initial run has five nodes, eight clients and 64 faults, and every setting differs from its
+/// default.
 fn check(max_runs: u64, fails: impl Fn(&RunConfig) -> bool) -> Shrunk {
     let failing = |config: &RunConfig| RunSize {
         nodes: config.nodes.unwrap_or(5),
@@ -35,12 +36,16 @@ fn check(max_runs: u64, fails: impl Fn(&RunConfig) -> bool) -> Shrunk {
 
 #[test]
 fn only_the_necessary_parts_remain() {
-    let needs_two =
-        |config: &RunConfig| config.only.as_ref().is_none_or(|only| only.contains(&3) && only.contains(&40));
-    let needs_loss = |config: &RunConfig| config.knobs.as_ref().is_none_or(|knobs| knobs.contains("loss"));
-    let needs_time = |config: &RunConfig| config.until_us.is_none_or(|until_us| until_us > 7_000_000);
+    let needs_two = |config: &RunConfig| {
+        config.only.as_ref().is_none_or(|only| only.contains(&3) && only.contains(&40))
+    };
+    let needs_loss =
+        |config: &RunConfig| config.knobs.as_ref().is_none_or(|knobs| knobs.contains("loss"));
+    let needs_time =
+        |config: &RunConfig| config.until_us.is_none_or(|until_us| until_us > 7_000_000);
     let needs_three = |config: &RunConfig| config.nodes.is_none_or(|nodes| nodes >= 3);
-    let needs_ten = |config: &RunConfig| config.operations.is_none_or(|operations| operations >= 10);
+    let needs_ten =
+        |config: &RunConfig| config.operations.is_none_or(|operations| operations >= 10);
     let found = check(1000, |config| {
         needs_two(config)
             && needs_loss(config)
@@ -51,7 +56,10 @@ fn only_the_necessary_parts_remain() {
     let RunConfig { nodes, clients, operations, knobs, only, until_us, .. } = found.config;
     assert_eq!((nodes, clients, operations), (Some(3), Some(1), Some(10)));
     assert_eq!((knobs, only), (Some(BTreeSet::from(["loss"])), Some(BTreeSet::from([3, 40]))));
-    assert!(until_us.is_some_and(|until_us| (7_000_000..7_020_000).contains(&until_us)), "{until_us:?}");
+    assert!(
+        until_us.is_some_and(|until_us| (7_000_000..7_020_000).contains(&until_us)),
+        "{until_us:?}"
+    );
     assert!(found.runs < 200, "halves are tried before single ones: {} runs", found.runs);
 }
 

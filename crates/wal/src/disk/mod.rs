@@ -1,6 +1,7 @@
 //! The file system interface, which lets the simulator replace the disk.
 //!
-//! `real` implements it with the operating system, and `overlay` adds a copy-on-write layer. The `quorate-sim` crate has an implementation that loses and tears unsynced writes.
+//! `real` implements it with the operating system, and `overlay` adds a copy-on-write layer. The
+//! `quorate-sim` crate has an implementation that loses and tears unsynced writes.
 
 pub(crate) mod overlay;
 pub(crate) mod real;
@@ -11,12 +12,14 @@ use std::io;
 ///
 /// # Crash model
 ///
-/// Written bytes are durable only after [`sync`](Disk::sync) of their file. Creating, renaming or removing a file is durable only after [`sync_dir`](Disk::sync_dir) of its directory.
+/// Written bytes are durable only after [`sync`](Disk::sync) of their file. Creating, renaming or
+/// removing a file is durable only after [`sync_dir`](Disk::sync_dir) of its directory.
 pub trait Disk {
     /// An open file.
     type File;
 
-    /// Creates the directory `name` and its parents, readable by the owner only. No error if it exists.
+    /// Creates the directory `name` and its parents, readable by the owner only. No error if it
+    /// exists.
     fn create_dir(&self, name: &str) -> io::Result<()>;
     /// Opens an existing file for reading and writing.
     fn open(&self, name: &str) -> io::Result<Self::File>;
@@ -26,13 +29,15 @@ pub trait Disk {
     fn read_at(&self, file: &Self::File, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
     /// Writes all of `bytes` at `offset`.
     fn write_at(&self, file: &Self::File, bytes: &[u8], offset: u64) -> io::Result<()>;
-    /// Reserves `len` bytes from the beginning of the file. Bytes that were not written read as zeros.
+    /// Reserves `len` bytes from the beginning of the file. Bytes that were not written read as
+    /// zeros.
     fn allocate(&self, file: &Self::File, len: u64) -> io::Result<()>;
     /// Truncates or extends the file.
     fn set_len(&self, file: &Self::File, len: u64) -> io::Result<()>;
     /// The length of the file in bytes.
     fn len(&self, file: &Self::File) -> io::Result<u64>;
-    /// Makes the file's data durable (`fdatasync`). After an error, every write since the last successful sync may be lost, so the caller must not retry.
+    /// Makes the file's data durable (`fdatasync`). After an error, every write since the last
+    /// successful sync may be lost, so the caller must not retry.
     fn sync(&self, file: &Self::File) -> io::Result<()>;
     /// Makes the names in the directory `name` durable. The empty name is the top directory.
     fn sync_dir(&self, name: &str) -> io::Result<()>;
@@ -42,6 +47,7 @@ pub trait Disk {
     fn remove(&self, name: &str) -> io::Result<()>;
     /// The names of the files in directory `name`, sorted.
     fn list(&self, name: &str) -> io::Result<Vec<String>>;
-    /// Locks the file `name` until the returned handle is dropped. Fails with `WouldBlock` if another process holds the lock.
+    /// Locks the file `name` until the returned handle is dropped. Fails with `WouldBlock` if
+    /// another process holds the lock.
     fn lock(&self, name: &str) -> io::Result<Self::File>;
 }

@@ -7,10 +7,12 @@ use std::rc::Rc;
 
 use crate::disk::Disk;
 
-/// A copy-on-write layer over another disk. Reads see the lower disk plus all changes made through this layer; the lower disk never changes. File
-/// locks are taken on the lower disk, so that no other process changes its files. Clones are cheap and share the same layer.
+/// A copy-on-write layer over another disk. Reads see the lower disk plus all changes made through
+/// this layer; the lower disk never changes. File locks are taken on the lower disk, so that no
+/// other process changes its files. Clones are cheap and share the same layer.
 ///
-/// Changes are kept in memory, in pages of 4 KiB. Opening a log needs few pages, because recovery only repairs the end of the log.
+/// Changes are kept in memory, in pages of 4 KiB. Opening a log needs few pages, because recovery
+/// only repairs the end of the log.
 #[derive(Debug)]
 pub struct Overlay<D: Disk> {
     lower: D,
@@ -29,10 +31,11 @@ struct Layer<F> {
 /// One file of an `Overlay`: the file on the lower disk, and the pages that were written over it.
 #[derive(Debug)]
 struct OverlayPages<F> {
-    /// The original file on the underlying disk. `None` for a new file, which exists only in memory.
+    /// The original file on the underlying disk. `None` for a new file, which exists only in
+    /// memory.
     lower: Option<F>,
-    /// How many bytes of the original file on the underlying disk are still visible. Truncation lowers this number. If the file grows again, the
-    /// truncated bytes then read as zeros.
+    /// How many bytes of the original file on the underlying disk are still visible. Truncation
+    /// lowers this number. If the file grows again, the truncated bytes then read as zeros.
     lower_len: Cell<u64>,
     len: Cell<u64>,
     /// The written pages by number.
@@ -57,13 +60,15 @@ impl<D: Disk + Clone> Clone for Overlay<D> {
 }
 
 impl<D: Disk> Overlay<D> {
-    /// Creates a copy-on-write disk on top of the disk `lower`. At first, both disks have the same content.
+    /// Creates a copy-on-write disk on top of the disk `lower`. At first, both disks have the same
+    /// content.
     pub fn new(lower: D) -> Overlay<D> {
         let layer = Layer { files: BTreeMap::new(), directories: BTreeSet::new() };
         Overlay { lower, layer: Rc::new(RefCell::new(layer)) }
     }
 
-    /// Returns the overlay's view of the file `name`. Opens the file on the underlying disk at the first use.
+    /// Returns the overlay's view of the file `name`. Opens the file on the underlying disk at the
+    /// first use.
     fn overlay(&self, name: &str) -> io::Result<Rc<OverlayPages<D::File>>> {
         if let Some(known) = self.layer.borrow().files.get(name) {
             return known.clone().ok_or_else(|| io::ErrorKind::NotFound.into());
@@ -82,7 +87,11 @@ impl<D: Disk> Overlay<D> {
         }
     }
 
-    fn page(&self, overlay: &OverlayPages<D::File>, number: u64) -> io::Result<Box<[u8; PAGE_BYTES]>> {
+    fn page(
+        &self,
+        overlay: &OverlayPages<D::File>,
+        number: u64,
+    ) -> io::Result<Box<[u8; PAGE_BYTES]>> {
         if let Some(page) = overlay.pages.borrow().get(&number) {
             return Ok(page.clone());
         }
@@ -103,7 +112,12 @@ impl<D: Disk> Overlay<D> {
 
 impl<F> OverlayPages<F> {
     fn over(lower: Option<F>, len: u64) -> OverlayPages<F> {
-        OverlayPages { lower, lower_len: Cell::new(len), len: Cell::new(len), pages: RefCell::default() }
+        OverlayPages {
+            lower,
+            lower_len: Cell::new(len),
+            len: Cell::new(len),
+            pages: RefCell::default(),
+        }
     }
 }
 
@@ -135,7 +149,8 @@ impl<D: Disk> Disk for Overlay<D> {
         let left = overlay.len.get().saturating_sub(offset);
         let len = usize::try_from(left).map_or(buffer.len(), |left| left.min(buffer.len()));
         let through = (offset + len as u64).div_ceil(PAGE_BYTES as u64);
-        let untouched = overlay.pages.borrow().range(offset / PAGE_BYTES as u64..through).next().is_none();
+        let untouched =
+            overlay.pages.borrow().range(offset / PAGE_BYTES as u64..through).next().is_none();
         if let (Some(lower), true, true) =
             (&overlay.lower, untouched, offset + len as u64 <= overlay.lower_len.get())
         {
@@ -145,7 +160,8 @@ impl<D: Disk> Disk for Overlay<D> {
         while done < len {
             let at = offset + done as u64;
             let page = self.page(overlay, at / PAGE_BYTES as u64)?;
-            let within = usize::try_from(at % PAGE_BYTES as u64).expect("a page offset fits in a usize");
+            let within =
+                usize::try_from(at % PAGE_BYTES as u64).expect("a page offset fits in a usize");
             let step = (len - done).min(PAGE_BYTES - within);
             buffer[done..done + step].copy_from_slice(&page[within..within + step]);
             done += step;
@@ -160,7 +176,8 @@ impl<D: Disk> Disk for Overlay<D> {
             let at = offset + done as u64;
             let number = at / PAGE_BYTES as u64;
             let mut page = self.page(overlay, number)?;
-            let within = usize::try_from(at % PAGE_BYTES as u64).expect("a page offset fits in a usize");
+            let within =
+                usize::try_from(at % PAGE_BYTES as u64).expect("a page offset fits in a usize");
             let step = (bytes.len() - done).min(PAGE_BYTES - within);
             page[within..within + step].copy_from_slice(&bytes[done..done + step]);
             overlay.pages.borrow_mut().insert(number, page);
@@ -181,7 +198,9 @@ impl<D: Disk> Disk for Overlay<D> {
         if len < overlay.len.get() {
             let number = len / PAGE_BYTES as u64;
             let mut page = self.page(overlay, number)?;
-            page[usize::try_from(len % PAGE_BYTES as u64).expect("a page offset fits in a usize")..].fill(0);
+            page[usize::try_from(len % PAGE_BYTES as u64)
+                .expect("a page offset fits in a usize")..]
+                .fill(0);
             let mut pages = overlay.pages.borrow_mut();
             pages.split_off(&number);
             pages.insert(number, page);
@@ -220,7 +239,9 @@ impl<D: Disk> Disk for Overlay<D> {
     fn list(&self, name: &str) -> io::Result<Vec<String>> {
         let layer = self.layer.borrow();
         let lower = match self.lower.list(name) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound && layer.directories.contains(name) => {
+            Err(error)
+                if error.kind() == io::ErrorKind::NotFound && layer.directories.contains(name) =>
+            {
                 Vec::new()
             }
             lower => lower?,

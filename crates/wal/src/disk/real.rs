@@ -12,7 +12,8 @@ use rustix::io::{Errno, retry_on_intr};
 use crate::disk::Disk;
 use crate::error::LogError;
 
-/// A directory in the operating system's file system. Clones are cheap and refer to the same directory.
+/// A directory in the operating system's file system. Clones are cheap and refer to the same
+/// directory.
 #[derive(Clone, Debug)]
 pub struct RealDisk {
     dir: Arc<Path>,
@@ -43,11 +44,13 @@ impl RealDisk {
     /// [`LogError::Io`] if there is no such directory.
     pub fn read_only(path: impl AsRef<Path>) -> Result<RealDisk, LogError> {
         let path = path.as_ref();
-        check_dir(path).map_err(|error| LogError::io("cannot read", "the data directory", error))?;
+        check_dir(path)
+            .map_err(|error| LogError::io("cannot read", "the data directory", error))?;
         Ok(RealDisk { dir: path.into(), writable: false })
     }
 
-    /// Opens the parent directory of the file `path` in read-only mode. Returns the directory and the name of the file.
+    /// Opens the parent directory of the file `path` in read-only mode. Returns the directory and
+    /// the name of the file.
     ///
     /// # Errors
     /// [`LogError::Io`] if there is no such directory, or if the name is not UTF-8.
@@ -57,7 +60,8 @@ impl RealDisk {
         match path.file_name().and_then(|name| name.to_str()) {
             Some(name) => Ok((disk, name.to_owned())),
             None => {
-                let error = io::Error::new(io::ErrorKind::InvalidInput, "the file name is not valid UTF-8");
+                let error =
+                    io::Error::new(io::ErrorKind::InvalidInput, "the file name is not valid UTF-8");
                 Err(LogError::io("cannot read", &path.to_string_lossy(), error))
             }
         }
@@ -100,7 +104,9 @@ impl Disk for RealDisk {
     fn allocate(&self, file: &File, len: u64) -> io::Result<()> {
         match retry_on_intr(|| rustix::fs::fallocate(file, FallocateFlags::empty(), 0, len)) {
             Ok(()) => Ok(()),
-            Err(error) if error == Errno::OPNOTSUPP || error == Errno::NOSYS => write_zeros(file, len),
+            Err(error) if error == Errno::OPNOTSUPP || error == Errno::NOSYS => {
+                write_zeros(file, len)
+            }
             Err(error) => Err(error.into()),
         }
     }
@@ -134,7 +140,8 @@ impl Disk for RealDisk {
         for entry in std::fs::read_dir(self.path(name))? {
             let entry = entry?;
             if entry.file_type()?.is_file() {
-                // The lossy conversion is harmless. Quorate creates only UTF-8 names, so a file with any other name is foreign and is never opened.
+                // The lossy conversion is harmless. Quorate creates only UTF-8 names, so a file
+                // with any other name is foreign and is never opened.
                 names.push(entry.file_name().to_string_lossy().into_owned());
             }
         }
@@ -158,19 +165,25 @@ fn make_dir(path: &Path) -> io::Result<()> {
 }
 
 fn check_dir(path: &Path) -> io::Result<()> {
-    if std::fs::metadata(path)?.is_dir() { Ok(()) } else { Err(io::ErrorKind::NotADirectory.into()) }
+    if std::fs::metadata(path)?.is_dir() {
+        Ok(())
+    } else {
+        Err(io::ErrorKind::NotADirectory.into())
+    }
 }
 
-/// The directories whose names must be made durable before the data directory at `path` is used: the directory itself, and its
-/// missing parents. A name is durable only after the parent directory was synced.
+/// The directories whose names must be made durable before the data directory at `path` is used:
+/// the directory itself, and its missing parents. A name is durable only after the parent directory
+/// was synced.
 fn names_to_sync(path: &Path) -> Vec<&Path> {
     let missing = |directory: &&Path| !directory.as_os_str().is_empty() && !directory.exists();
     let above = path.ancestors().skip(1).take_while(missing);
     std::iter::once(path).chain(above).collect()
 }
 
-/// Syncs the parent of the directory `path`, so that the directory survives a crash. Skips the sync if permission to open the parent is
-/// denied: the node then assumes that it did not create the directory itself.
+/// Syncs the parent of the directory `path`, so that the directory survives a crash. Skips the sync
+/// if permission to open the parent is denied: the node then assumes that it did not create the
+/// directory itself.
 fn sync_parent(path: &Path) -> io::Result<()> {
     let path = path.canonicalize()?;
     let Some(parent) = path.parent() else { return Ok(()) };

@@ -7,9 +7,11 @@
 //!  └───────┴───────┴───────┴─────────┴─ ─ ─ ─ ─ ─ ─ ─ ─ ─┴─────────────────────┘
 //! ```
 //!
-//! The start record and the footer both contain the batch's number and length, and the position up to which the log was durable when it was written. Either one is enough to find the next batch.
+//! The start record and the footer both contain the batch's number and length, and the position up
+//! to which the log was durable when it was written. Either one is enough to find the next batch.
 //!
-//! The footer has a sector of its own, and repeats the hard state and the ids of the entries. Recovery can therefore tell exactly what a damaged batch contained.
+//! The footer has a sector of its own, and repeats the hard state and the ids of the entries.
+//! Recovery can therefore tell exactly what a damaged batch contained.
 
 use bytes::{Buf, BufMut, BytesMut};
 use quorate_raft::entry::{Entry, HardState, Payload};
@@ -25,7 +27,8 @@ pub(crate) struct BatchHeader {
     pub(crate) number: u64,
     /// Everything before this position was durable when the batch was written.
     pub(crate) durable: Position,
-    /// The length of all records including the start record, without the padding before the footer, in bytes.
+    /// The length of all records including the start record, without the padding before the footer,
+    /// in bytes.
     pub(crate) records_len: u32,
     /// The number of records, including the start record.
     pub(crate) records: u32,
@@ -44,8 +47,9 @@ pub(crate) struct Footer {
     pub(crate) header: BatchHeader,
     /// The offset of the start record in the segment.
     pub(crate) start: u64,
-    /// How many sectors of the batch were all zeros when it was written. Recovery uses the count to classify an invalid record:
-    /// with more zero sectors than this, a crash may have torn the write; otherwise the batch is damaged.
+    /// How many sectors of the batch were all zeros when it was written. Recovery uses the count to
+    /// classify an invalid record: with more zero sectors than this, a crash may have torn the
+    /// write; otherwise the batch is damaged.
     pub(crate) zero_sectors: u32,
     /// Term and vote at the end of the batch.
     pub(crate) hard_state: HardState,
@@ -62,7 +66,8 @@ impl BatchHeader {
         out.put_u32_le(self.records);
     }
 
-    /// Decodes a `BatchHeader` from the front of `body`, and advances `body` past it. Returns `None` if `body` is too short.
+    /// Decodes a `BatchHeader` from the front of `body`, and advances `body` past it. Returns
+    /// `None` if `body` is too short.
     pub(crate) fn take(body: &mut &[u8]) -> Option<BatchHeader> {
         if body.len() < BATCH_HEADER_LEN {
             return None;
@@ -100,14 +105,14 @@ impl Footer {
     }
 }
 
-/// Encodes batches into a reused buffer. One write to the file is normally one batch. It is split only if its entries have more
-/// terms than one batch footer can list.
+/// Encodes batches into a reused buffer. One write to the file is normally one batch. It is split
+/// only if its entries have more terms than one batch footer can list.
 #[derive(Debug)]
 pub(crate) struct Encoder {
     group: GroupId,
     out: BytesMut,
-    /// The offset of each entry's record in the segment, in the order in which the entries were given, repaired
-    /// entries included.
+    /// The offset of each entry's record in the segment, in the order in which the entries were
+    /// given, repaired entries included.
     entry_offsets: Vec<u64>,
     runs: Vec<Run>,
     seed: Seed,
@@ -165,7 +170,9 @@ impl Encoder {
     /// Adds a record with term and vote.
     pub(crate) fn hard_state(&mut self, hard_state: HardState) {
         let header = RecordHeader::plain(RecordKind::HardState, self.group);
-        record::push(&mut self.out, self.seed, self.base, header, |out| put_hard_state(out, hard_state));
+        record::push(&mut self.out, self.seed, self.base, header, |out| {
+            put_hard_state(out, hard_state)
+        });
         self.hard_state = hard_state;
         self.records += 1;
     }
@@ -174,7 +181,8 @@ impl Encoder {
     pub(crate) fn entry(&mut self, entry: &Entry) {
         match self.runs.last_mut() {
             Some(run)
-                if run.first.term == entry.id.term && run.first.index.plus(run.len) == entry.id.index =>
+                if run.first.term == entry.id.term
+                    && run.first.index.plus(run.len) == entry.id.index =>
             {
                 run.len += 1;
             }
@@ -194,7 +202,8 @@ impl Encoder {
         self.put_entry(kind, entry);
     }
 
-    /// Adds a new copy of a damaged entry. The copy does not extend the log, so the footer does not list it.
+    /// Adds a new copy of a damaged entry. The copy does not extend the log, so the footer does not
+    /// list it.
     pub(crate) fn repaired(&mut self, entry: &Entry) {
         let kind = match &entry.payload {
             Payload::Noop => RecordKind::RepairedNoop,
@@ -243,7 +252,8 @@ impl Encoder {
         &self.entry_offsets
     }
 
-    /// Reserves space for the first record of a new batch. `close_batch` fills in that record later.
+    /// Reserves space for the first record of a new batch. `close_batch` fills in that record
+    /// later.
     fn open_batch(&mut self) {
         self.start = self.out.len();
         self.records = 1;
@@ -252,9 +262,14 @@ impl Encoder {
     }
 
     fn close_batch(&mut self) {
-        let records_len = u32::try_from(self.out.len() - self.start).expect("a batch is shorter than 4 GiB");
-        let batch =
-            BatchHeader { number: self.number, durable: self.durable, records_len, records: self.records };
+        let records_len =
+            u32::try_from(self.out.len() - self.start).expect("a batch is shorter than 4 GiB");
+        let batch = BatchHeader {
+            number: self.number,
+            durable: self.durable,
+            records_len,
+            records: self.records,
+        };
         let start_offset = self.base + self.start as u64;
 
         let start = &mut self.out[self.start..self.start + HEADER_LEN + BATCH_HEADER_LEN];
@@ -319,10 +334,12 @@ pub(crate) fn zero_sectors(bytes: &[u8]) -> u32 {
     u32::try_from(zero).expect("a batch is shorter than 4 GiB")
 }
 
-/// The length in bytes of the fields that appear in both the first record and the footer of a batch.
+/// The length in bytes of the fields that appear in both the first record and the footer of a
+/// batch.
 pub(crate) const BATCH_HEADER_LEN: usize = 32;
 /// How many runs (ranges of consecutive entries of one term) fit into the sector of a footer.
-pub(crate) const MAX_RUNS: usize = (SECTOR - HEADER_LEN - BATCH_HEADER_LEN - 16 - HARD_STATE_LEN) / 24;
+pub(crate) const MAX_RUNS: usize =
+    (SECTOR - HEADER_LEN - BATCH_HEADER_LEN - 16 - HARD_STATE_LEN) / 24;
 /// Length of term and vote in bytes.
 pub(crate) const HARD_STATE_LEN: usize = 16;
 /// The encoder frees a buffer that grew beyond this size, in bytes.

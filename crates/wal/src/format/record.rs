@@ -7,9 +7,12 @@
 //!  └─────────┴────────┴──────┴──────┴───────┴──────┴───────┴──────────────┴───────────┴──────┴───────┘
 //! ```
 //!
-//! Integers are little-endian. The length covers header and body, and records are padded to a multiple of 8 bytes. A zero length means that the rest of the sector is empty.
+//! Integers are little-endian. The length covers header and body, and records are padded to a
+//! multiple of 8 bytes. A zero length means that the rest of the sector is empty.
 //!
-//! The checksum covers everything after itself, and is seeded with the cluster id, segment number and offset. A record that was written to the wrong place, or left behind by an older file, therefore fails its checksum.
+//! The checksum covers everything after itself, and is seeded with the cluster id, segment number
+//! and offset. A record that was written to the wrong place, or left behind by an older file,
+//! therefore fails its checksum.
 
 use bytes::{Buf, BufMut, BytesMut};
 use quorate_raft::types::{ClusterId, GroupId};
@@ -110,7 +113,8 @@ pub(crate) struct Record {
     pub(crate) header: RecordHeader,
     /// The position of the record's body in the buffer from which the record was decoded.
     pub(crate) body: std::ops::Range<usize>,
-    /// The offset at which the next record may begin, in the buffer from which this record was decoded.
+    /// The offset at which the next record may begin, in the buffer from which this record was
+    /// decoded.
     pub(crate) next: usize,
 }
 
@@ -121,7 +125,8 @@ pub(crate) enum Decoded {
     Record(Record),
     /// The rest of the sector is empty.
     Nothing,
-    /// The given bytes end before the record does. This many bytes are needed, counted from the start of the record.
+    /// The given bytes end before the record does. This many bytes are needed, counted from the
+    /// start of the record.
     Incomplete(usize),
     /// The bytes at the offset are not a valid record. Holds the reason.
     Invalid(&'static str),
@@ -157,14 +162,19 @@ pub(crate) fn put_header(record: &mut [u8], seed: Seed, offset: u64, header: Rec
     record[0..4].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// Decodes the record at `at` in `bytes`, which start at file offset `base`. Never panics, whatever the bytes are.
+/// Decodes the record at `at` in `bytes`, which start at file offset `base`. Never panics, whatever
+/// the bytes are.
 pub(crate) fn decode(bytes: &[u8], at: usize, seed: Seed, base: u64) -> Decoded {
     let Some(rest) = bytes.get(at..) else { return Decoded::Incomplete(8) };
     let Some(mut start) = rest.get(..8) else { return Decoded::Incomplete(8) };
     let checksum = start.get_u32_le();
     let len = start.get_u32_le() as usize;
     if len == 0 {
-        return if checksum == 0 { Decoded::Nothing } else { Decoded::Invalid("record has zero length") };
+        return if checksum == 0 {
+            Decoded::Nothing
+        } else {
+            Decoded::Invalid("record has zero length")
+        };
     }
     if len < HEADER_LEN {
         return Decoded::Invalid("record is shorter than its header");
@@ -197,15 +207,17 @@ pub(crate) fn decode(bytes: &[u8], at: usize, seed: Seed, base: u64) -> Decoded 
     })
 }
 
-/// A quick test whether `bytes` begins like a record header of the Raft group `group`. It is used to search for the next record
-/// after a damaged one; only [`decode`] verifies the checksum.
+/// A quick test whether `bytes` begins like a record header of the Raft group `group`. It is used
+/// to search for the next record after a damaged one; only [`decode`] verifies the checksum.
 pub(crate) fn may_begin(bytes: &[u8], group: GroupId) -> bool {
     let Some(header) = bytes.first_chunk::<16>() else { return false };
-    RecordKind::of(header[8]).is_some() && header[9..12] == [0; 3] && header[12..] == group.0.to_le_bytes()
+    RecordKind::of(header[8]).is_some()
+        && header[9..12] == [0; 3]
+        && header[12..] == group.0.to_le_bytes()
 }
 
-/// Whether all bytes are zero. A sector that was never written reads as zeros, because segments are created empty and
-/// recovery overwrites a torn tail with zeros.
+/// Whether all bytes are zero. A sector that was never written reads as zeros, because segments are
+/// created empty and recovery overwrites a torn tail with zeros.
 pub(crate) fn is_zero(bytes: &[u8]) -> bool {
     bytes.chunks(ZEROS.len()).all(|chunk| chunk == &ZEROS[..chunk.len()])
 }
@@ -216,5 +228,6 @@ pub(crate) const HEADER_LEN: usize = 48;
 pub(crate) const ALIGN: usize = 8;
 /// The unit that a disk writes completely or not at all, in bytes.
 pub(crate) const SECTOR: usize = 512;
-/// Zeros to compare with: comparing blocks is fast enough to check an empty segment in milliseconds.
+/// Zeros to compare with: comparing blocks is fast enough to check an empty segment in
+/// milliseconds.
 static ZEROS: [u8; 4096] = [0; 4096];

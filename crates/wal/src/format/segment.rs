@@ -18,15 +18,16 @@ use crate::error::LogError;
 use crate::format::record::SECTOR;
 use crate::log::preallocate::{PREALLOCATED_FILE, PreallocatedSegment};
 
-/// A position in the log: segment number and byte offset. Positions are ordered as the log was written.
+/// A position in the log: segment number and byte offset. Positions are ordered as the log was
+/// written.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Position {
     pub(crate) segment: u64,
     pub(crate) offset: u64,
 }
 
-/// The first sector of a segment: the state of the log when the segment was created. The sector is durable before the
-/// segment gets its name.
+/// The first sector of a segment: the state of the log when the segment was created. The sector is
+/// durable before the segment gets its name.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct SegmentHeader {
     pub(crate) cluster: ClusterId,
@@ -37,7 +38,8 @@ pub(crate) struct SegmentHeader {
     pub(crate) len: u64,
     /// Where the last batch of the previous segment ends; 0 in the first segment.
     pub(crate) previous_end: u64,
-    /// The last entry of the log when the segment was created. The first entry in the segment has the next index, or a lower one after a truncation.
+    /// The last entry of the log when the segment was created. The first entry in the segment has
+    /// the next index, or a lower one after a truncation.
     pub(crate) previous: EntryId,
     /// The number of the first batch in the segment.
     pub(crate) batch: u64,
@@ -45,14 +47,15 @@ pub(crate) struct SegmentHeader {
     pub(crate) hard_state: HardState,
 }
 
-/// The summary of a segment that the log keeps in memory. Compaction uses it to decide which segments to remove.
+/// The summary of a segment that the log keeps in memory. Compaction uses it to decide which
+/// segments to remove.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct SegmentSummary {
     pub(crate) segment: u64,
     /// The last entry of the log when the segment was created.
     pub(crate) previous: EntryId,
-    /// The lowest index of all entries in the segment, truncated entries included; `None` if the segment holds no
-    /// entry.
+    /// The lowest index of all entries in the segment, truncated entries included; `None` if the
+    /// segment holds no entry.
     pub(crate) lowest: Option<Index>,
 }
 
@@ -101,7 +104,11 @@ impl SegmentHeader {
             return Err(LogError::corrupt(file, 0, "segment header checksum mismatch"));
         }
         if found > FORMAT_VERSION {
-            return Err(LogError::NewerFormat { file: file.to_owned(), found, max: FORMAT_VERSION });
+            return Err(LogError::NewerFormat {
+                file: file.to_owned(),
+                found,
+                max: FORMAT_VERSION,
+            });
         }
         let group = GroupId(fields.get_u32_le());
         let mut cluster = ClusterId([0; 16]);
@@ -122,10 +129,12 @@ impl SegmentHeader {
 
 /// Creates a segment, using the preallocated file if there is one.
 ///
-/// The header is synced under a temporary name before the file is renamed, so a segment always has a valid header. A crash leaves at most a temporary file, which recovery removes.
+/// The header is synced under a temporary name before the file is renamed, so a segment always has
+/// a valid header. A crash leaves at most a temporary file, which recovery removes.
 ///
 /// # Errors
-/// [`LogError::Full`] if there is no space, in which case nothing is left behind. Any other error is fatal.
+/// [`LogError::Full`] if there is no space, in which case nothing is left behind. Any other error
+/// is fatal.
 pub(crate) fn create<D: Disk>(
     disk: &D,
     header: &SegmentHeader,
@@ -136,7 +145,10 @@ pub(crate) fn create<D: Disk>(
     let name = segment_name(header.segment);
     let (file, tmp_name) = match preallocated {
         Some(preallocated) => {
-            assert!(preallocated.len == header.len, "the preallocated file has the segment's length");
+            assert!(
+                preallocated.len == header.len,
+                "the preallocated file has the segment's length"
+            );
             (preallocated.file, PREALLOCATED_FILE.to_owned())
         }
         None => {
@@ -152,7 +164,8 @@ pub(crate) fn create<D: Disk>(
     Ok(file)
 }
 
-/// Creates a temporary file of `len` bytes with reserved space. An older file with this name is removed.
+/// Creates a temporary file of `len` bytes with reserved space. An older file with this name is
+/// removed.
 pub(crate) fn reserve<D: Disk>(disk: &D, name: &str, len: u64) -> Result<D::File, LogError> {
     let segment = name.trim_end_matches(TMP_SUFFIX);
     let failed = |error| LogError::io("cannot create", name, error);
@@ -196,8 +209,8 @@ pub(crate) fn segment_of_name(name: &str) -> Option<u64> {
 
 /// The number of the first segment of a new log.
 pub(crate) const FIRST_SEGMENT: u64 = 1;
-/// The value of `previous_end` in the header of a segment that has no predecessor, because it begins the log after a
-/// received snapshot.
+/// The value of `previous_end` in the header of a segment that has no predecessor, because it
+/// begins the log after a received snapshot.
 pub(crate) const NO_PREDECESSOR: u64 = u64::MAX;
 /// The smallest permitted length of a segment, in bytes.
 pub(crate) const MIN_SEGMENT_BYTES: u64 = 4096;

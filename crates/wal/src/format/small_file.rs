@@ -1,4 +1,5 @@
-//! Small metadata files that are replaced atomically: write a temporary file, sync it, rename it, and sync the directory.
+//! Small metadata files that are replaced atomically: write a temporary file, sync it, rename it,
+//! and sync the directory.
 //!
 //! ```text
 //!  0        8         12       16        20
@@ -15,8 +16,13 @@ use crate::disk::Disk;
 use crate::error::LogError;
 use crate::format::segment::{FORMAT_VERSION, TMP_SUFFIX};
 
-/// Reads and checks the whole file `name`, and returns its contents without the header. Returns `None` if the file does not exist.
-pub(crate) fn read<D: Disk>(disk: &D, name: &str, magic: [u8; 8]) -> Result<Option<Vec<u8>>, LogError> {
+/// Reads and checks the whole file `name`, and returns its contents without the header. Returns
+/// `None` if the file does not exist.
+pub(crate) fn read<D: Disk>(
+    disk: &D,
+    name: &str,
+    magic: [u8; 8],
+) -> Result<Option<Vec<u8>>, LogError> {
     let failed = |error| LogError::io("cannot read", name, error);
     let file = match disk.open(name) {
         Ok(file) => file,
@@ -38,7 +44,8 @@ pub(crate) fn read<D: Disk>(disk: &D, name: &str, magic: [u8; 8]) -> Result<Opti
     if fields.len() != body_len || checksum_of(&bytes[..HEADER_LEN - 4], fields) != checksum {
         return Err(LogError::corrupt(name, 0, "checksum mismatch"));
     }
-    // Check the version after the checksum, so that a damaged version number is reported as damage and not as a newer format.
+    // Check the version after the checksum, so that a damaged version number is reported as damage
+    // and not as a newer format.
     if found > FORMAT_VERSION {
         return Err(LogError::NewerFormat { file: name.to_owned(), found, max: FORMAT_VERSION });
     }
@@ -49,8 +56,16 @@ pub(crate) fn read<D: Disk>(disk: &D, name: &str, magic: [u8; 8]) -> Result<Opti
 ///
 /// # Errors
 /// [`LogError::Full`] if the disk has no space: the old file is unchanged. [`LogError::Io`].
-pub(crate) fn replace<D: Disk>(disk: &D, name: &str, magic: [u8; 8], body: &[u8]) -> Result<(), LogError> {
-    assert!(body.len() <= MAX_SMALL_FILE_BYTES - HEADER_LEN, "the file is within the limit for reading");
+pub(crate) fn replace<D: Disk>(
+    disk: &D,
+    name: &str,
+    magic: [u8; 8],
+    body: &[u8],
+) -> Result<(), LogError> {
+    assert!(
+        body.len() <= MAX_SMALL_FILE_BYTES - HEADER_LEN,
+        "the file is within the limit for reading"
+    );
     let failed = |error| LogError::io("cannot write", name, error);
     let mut bytes = Vec::with_capacity(HEADER_LEN + body.len());
     bytes.put_slice(&magic);

@@ -1,6 +1,8 @@
 //! Compaction, and the installation of snapshots from peers.
 //!
-//! Crash safety comes from the order of operations. A snapshot is durable before anything that it covers is removed, and `LOG` names the new first segment before the old ones are deleted. There is thus never a gap between the snapshot and the log, and recovery deletes any leftovers.
+//! Crash safety comes from the order of operations. A snapshot is durable before anything that it
+//! covers is removed, and `LOG` names the new first segment before the old ones are deleted. There
+//! is thus never a gap between the snapshot and the log, and recovery deletes any leftovers.
 
 use quorate_raft::entry::HardState;
 use quorate_raft::snapshot::SnapshotMeta;
@@ -20,12 +22,15 @@ use crate::snapshot::file::file_name;
 use crate::snapshot::incoming;
 
 impl<D: Disk> Log<D> {
-    /// Deletes the segments that contain only entries up to `through`, and all snapshots except the newest and those in `keep`.
+    /// Deletes the segments that contain only entries up to `through`, and all snapshots except the
+    /// newest and those in `keep`.
     ///
-    /// Returns the new [`base`](Log::base). Only whole segments are deleted, so it may be lower than `through`.
+    /// Returns the new [`base`](Log::base). Only whole segments are deleted, so it may be lower
+    /// than `through`.
     ///
     /// # Errors
-    /// [`LogError::Full`] if `LOG` cannot be replaced; no segment was deleted, and the call can be retried. [`LogError::Io`] poisons the log.
+    /// [`LogError::Full`] if `LOG` cannot be replaced; no segment was deleted, and the call can be
+    /// retried. [`LogError::Io`] poisons the log.
     ///
     /// # Panics
     /// If no snapshot covers `through`.
@@ -66,34 +71,52 @@ impl<D: Disk> Log<D> {
         if let Some(newest) = newest {
             snapshot_selection::remove_quarantined(self.dir.disk(), newest)?;
         }
-        assert!(self.index.base().index <= self.index.last().index, "the last entry is not before the base");
+        assert!(
+            self.index.base().index <= self.index.last().index,
+            "the last entry is not before the base"
+        );
         Ok(self.index.base())
     }
 
-    /// Finds the newest segment with which the log can begin after compaction. Returns its position in `summaries`, and the new base:
-    /// the entry that was last in the log when the segment was created.
+    /// Finds the newest segment with which the log can begin after compaction. Returns its position
+    /// in `summaries`, and the new base: the entry that was last in the log when the segment was
+    /// created.
     ///
-    /// Truncations make two checks necessary. The new base must still be in the log. And no segment that is kept may hold an
-    /// entry at or below the index of the new base.
+    /// Truncations make two checks necessary. The new base must still be in the log. And no segment
+    /// that is kept may hold an entry at or below the index of the new base.
     fn first_to_keep(&self, through: Index) -> Option<(usize, EntryId)> {
         let mut lowest = None;
         for (place, summary) in self.summaries.iter().enumerate().skip(1).rev() {
             lowest = [lowest, summary.lowest].into_iter().flatten().min();
             let base = summary.previous;
-            let is_present =
-                base.index >= self.index.base().index && self.index.term_at(base.index) == base.term;
-            if base.index <= through && is_present && lowest.is_none_or(|lowest| lowest > base.index) {
+            let is_present = base.index >= self.index.base().index
+                && self.index.term_at(base.index) == base.term;
+            if base.index <= through
+                && is_present
+                && lowest.is_none_or(|lowest| lowest > base.index)
+            {
                 return Some((place, base));
             }
         }
         None
     }
 
-    /// Installs a snapshot from a peer, and returns whether the log holds the snapshot's last entry. If so, the log keeps the later entries, because this node has acknowledged them, and drops the earlier ones, damaged or not. If not, all entries are removed, and an empty log with `hard_state` begins in a new segment.
+    /// Installs a snapshot from a peer, and returns whether the log holds the snapshot's last
+    /// entry. If so, the log keeps the later entries, because this node has acknowledged them, and
+    /// drops the earlier ones, damaged or not. If not, all entries are removed, and an empty log
+    /// with `hard_state` begins in a new segment.
     ///
-    /// If the disk has no space for the new segment, the old log stays in use: it still has space for term and vote. A repeated attempt, or the next startup, completes the install.
-    pub(crate) fn install(&mut self, meta: &SnapshotMeta, hard_state: HardState) -> Result<bool, LogError> {
-        assert!(hard_state.term >= meta.last.term, "the term of a node is at least that of its last entry");
+    /// If the disk has no space for the new segment, the old log stays in use: it still has space
+    /// for term and vote. A repeated attempt, or the next startup, completes the install.
+    pub(crate) fn install(
+        &mut self,
+        meta: &SnapshotMeta,
+        hard_state: HardState,
+    ) -> Result<bool, LogError> {
+        assert!(
+            hard_state.term >= meta.last.term,
+            "the term of a node is at least that of its last entry"
+        );
         incoming::adopt(self.dir.disk(), meta)?;
         let within = (self.index.base().index..=self.index.last().index).contains(&meta.last.index);
         if within && self.index.term_at(meta.last.index) == meta.last.term {
@@ -101,17 +124,25 @@ impl<D: Disk> Log<D> {
             assert!(self.base() == meta.last, "the log continues after the snapshot");
             return Ok(true);
         }
-        let reset =
-            LogReset { base: meta.last, segment: self.end.segment + 1, batch: self.next_batch, hard_state };
+        let reset = LogReset {
+            base: meta.last,
+            segment: self.end.segment + 1,
+            batch: self.next_batch,
+            hard_state,
+        };
         let begun = reset_log(self.dir.disk(), &self.options, reset);
         if matches!(begun, Err(LogError::Full { .. })) {
-            // Remove the new segment of the failed install. That is safe, because `LOG` does not refer to it yet.
+            // Remove the new segment of the failed install. That is safe, because `LOG` does not
+            // refer to it yet.
             let _ = self.dir.disk().remove(&segment_name(reset.segment));
         }
         let (file, len) = begun?;
         for summary in self.summaries.drain(..) {
             let name = segment_name(summary.segment);
-            self.dir.disk().remove(&name).map_err(|error| LogError::io("cannot remove", &name, error))?;
+            self.dir
+                .disk()
+                .remove(&name)
+                .map_err(|error| LogError::io("cannot remove", &name, error))?;
         }
         self.file = file;
         self.segment_len = len;

@@ -6,24 +6,27 @@ use quorate_raft::types::{EntryId, Index, Term};
 
 use crate::format::segment::Position;
 
-/// Maps entries to their terms and file positions. It takes 32 bytes per 16 KiB of log (2 MiB per GiB) and per truncation.
+/// Maps entries to their terms and file positions. It takes 32 bytes per 16 KiB of log (2 MiB per
+/// GiB) and per truncation.
 #[derive(Clone, Debug)]
 pub(crate) struct LogIndex {
-    /// Ranges of entries with their file positions. Invariant: consecutive from `base.index + 1` to `last.index`, none empty.
+    /// Ranges of entries with their file positions. Invariant: consecutive from `base.index + 1` to
+    /// `last.index`, none empty.
     extents: Vec<Extent>,
     /// The first entry of each term. Invariant: terms and indices strictly increase.
     term_starts: Vec<EntryId>,
     base: EntryId,
     last: EntryId,
-    /// Whether the next entry must start a new extent, because truncated entries or damaged bytes precede it in the file.
+    /// Whether the next entry must start a new extent, because truncated entries or damaged bytes
+    /// precede it in the file.
     needs_new_extent: bool,
-    /// The entries whose ids are known and whose bytes are lost. Invariant: each is above `base` and at most `last`,
-    /// and has its own `Extent`, whose file position is unused.
+    /// The entries whose ids are known and whose bytes are lost. Invariant: each is above `base`
+    /// and at most `last`, and has its own `Extent`, whose file position is unused.
     damaged: BTreeSet<Index>,
 }
 
-/// Consecutive entries whose records follow each other in one segment, without the record of any other entry between
-/// them.
+/// Consecutive entries whose records follow each other in one segment, without the record of any
+/// other entry between them.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Extent {
     pub(crate) first: Index,
@@ -60,8 +63,8 @@ impl LogIndex {
         &self.term_starts
     }
 
-    /// The reason why the entry `id` cannot be appended: its index is compacted, it would leave a gap, or its term is
-    /// lower than that of the previous entry. `None` if it can be appended.
+    /// The reason why the entry `id` cannot be appended: its index is compacted, it would leave a
+    /// gap, or its term is lower than that of the previous entry. `None` if it can be appended.
     pub(crate) fn append_error(&self, id: EntryId) -> Option<&'static str> {
         if id.index <= self.base.index {
             return Some("entry is at or before the start of the log");
@@ -69,15 +72,20 @@ impl LogIndex {
         if id.index > self.last.index.next() {
             return Some("entry leaves a gap in the log");
         }
-        (self.term_at(id.index.prev()) > id.term).then_some("entry has a lower term than its predecessor")
+        (self.term_at(id.index.prev()) > id.term)
+            .then_some("entry has a lower term than its predecessor")
     }
 
-    /// Adds an entry whose record is at `position`. Entries with this index or a higher one are truncated.
+    /// Adds an entry whose record is at `position`. Entries with this index or a higher one are
+    /// truncated.
     ///
     /// # Panics
     /// If [`LogIndex::append_error`] gives a reason.
     pub(crate) fn append(&mut self, id: EntryId, position: Position) {
-        assert!(self.append_error(id).is_none(), "entries are consecutive and their terms never decrease");
+        assert!(
+            self.append_error(id).is_none(),
+            "entries are consecutive and their terms never decrease"
+        );
         if id.index <= self.last.index {
             self.truncate(id.index);
         }
@@ -89,7 +97,9 @@ impl LogIndex {
             {
                 extent.last = id.index;
             }
-            Some(_) | None => self.extents.push(Extent { first: id.index, last: id.index, position }),
+            Some(_) | None => {
+                self.extents.push(Extent { first: id.index, last: id.index, position })
+            }
         }
         self.needs_new_extent = false;
         if self.term_starts.last().is_none_or(|start| start.term < id.term) {
@@ -102,7 +112,8 @@ impl LogIndex {
         );
     }
 
-    /// Adds an entry of which only the id is known. It counts as part of the log, but it cannot be read.
+    /// Adds an entry of which only the id is known. It counts as part of the log, but it cannot be
+    /// read.
     pub(crate) fn append_damaged(&mut self, id: EntryId, position: Position) {
         self.needs_new_extent = true;
         self.append(id, position);
@@ -110,16 +121,18 @@ impl LogIndex {
         self.damaged.insert(id.index);
     }
 
-    /// Notes that damaged bytes follow the last entry in the file. The next entry then gets its own file position, so that reads skip the damage.
+    /// Notes that damaged bytes follow the last entry in the file. The next entry then gets its own
+    /// file position, so that reads skip the damage.
     pub(crate) fn interrupt(&mut self) {
         self.needs_new_extent = true;
     }
 
-    /// Records that a new copy of the entry `id` is at `position`. If the entry was damaged, reads use the copy from now
-    /// on. Returns false if the log holds no such entry.
+    /// Records that a new copy of the entry `id` is at `position`. If the entry was damaged, reads
+    /// use the copy from now on. Returns false if the log holds no such entry.
     pub(crate) fn repair(&mut self, id: EntryId, position: Position) -> bool {
-        let is_present =
-            id.index > self.base.index && id.index <= self.last.index && self.term_at(id.index) == id.term;
+        let is_present = id.index > self.base.index
+            && id.index <= self.last.index
+            && self.term_at(id.index) == id.term;
         if is_present && self.damaged.remove(&id.index) {
             let at = self.extents.partition_point(|extent| extent.last < id.index);
             let extent = &mut self.extents[at];
@@ -137,7 +150,8 @@ impl LogIndex {
         self.damaged.iter().map(|index| EntryId { term: self.term_at(*index), index: *index })
     }
 
-    /// The extents that contain `from..=through`, stopping after `max_len` extents or before the first damaged entry. Empty if `from` is damaged or not in the log.
+    /// The extents that contain `from..=through`, stopping after `max_len` extents or before the
+    /// first damaged entry. Empty if `from` is damaged or not in the log.
     pub(crate) fn extents(&self, from: Index, through: Index, max_len: usize) -> Vec<Extent> {
         let damaged = self.damaged.range(from..).next();
         let through = damaged.map_or(through, |damaged| through.min(damaged.prev()));

@@ -1,6 +1,7 @@
 //! The open log: appending, syncing and segment rotation.
 //!
-//! `index` locates entries, `read` reads them back, `compaction` deletes old segments, and `preallocate` prepares the next one.
+//! `index` locates entries, `read` reads them back, `compaction` deletes old segments, and
+//! `preallocate` prepares the next one.
 
 pub(crate) mod compaction;
 pub(crate) mod index;
@@ -36,14 +37,16 @@ pub struct WriteRequest<'a> {
     pub number: WriteNumber,
     /// Term and vote, if they changed.
     pub hard_state: Option<HardState>,
-    /// A snapshot from a peer, already durable on this disk. The log installs the snapshot before it writes any entries of this write. If the log
-    /// holds the snapshot's last entry, the entries after that entry are kept. Otherwise the log drops all its entries and continues after the
+    /// A snapshot from a peer, already durable on this disk. The log installs the snapshot before
+    /// it writes any entries of this write. If the log holds the snapshot's last entry, the entries
+    /// after that entry are kept. Otherwise the log drops all its entries and continues after the
     /// snapshot.
     pub install: Option<&'a SnapshotMeta>,
-    /// Intact copies of damaged entries, in ascending order. Each copy must have the id of the entry that it replaces. Later
-    /// reads return the copies; nothing is truncated.
+    /// Intact copies of damaged entries, in ascending order. Each copy must have the id of the
+    /// entry that it replaces. Later reads return the copies; nothing is truncated.
     pub repaired: &'a [Entry],
-    /// Entries to append. If the log already holds the index of the first one, it is truncated there.
+    /// Entries to append. If the log already holds the index of the first one, it is truncated
+    /// there.
     pub entries: &'a [Entry],
 }
 
@@ -61,7 +64,8 @@ impl<'a> From<&'a Write> for WriteRequest<'a> {
 
 /// The write-ahead log of one node.
 ///
-/// The log is append-only: even a truncation just appends an entry with a lower index. After an I/O error it is *poisoned*, and every further write fails.
+/// The log is append-only: even a truncation just appends an entry with a lower index. After an I/O
+/// error it is *poisoned*, and every further write fails.
 ///
 /// # Examples
 ///
@@ -97,9 +101,11 @@ pub struct Log<D: Disk> {
     /// The last segment, the only one that is written to.
     pub(crate) file: D::File,
     pub(crate) segment_len: u64,
-    /// Where the next batch is written. Invariant: a sector boundary in the last segment, after all written batches.
+    /// Where the next batch is written. Invariant: a sector boundary in the last segment, after all
+    /// written batches.
     pub(crate) end: Position,
-    /// Everything before this position is durable. Invariant: at most `end`, and in the same segment.
+    /// Everything before this position is durable. Invariant: at most `end`, and in the same
+    /// segment.
     pub(crate) durable: Position,
     pub(crate) next_batch: u64,
     /// The number of the first batch in the last segment.
@@ -113,14 +119,16 @@ pub struct Log<D: Disk> {
     pub(crate) hard_state: HardState,
     /// The number of the last write that the log has completed. The write may not be synced yet.
     written: WriteNumber,
-    /// The last entry that the newest installed snapshot covers. It prevents a second install of that snapshot when a write is
-    /// retried after the disk was full.
+    /// The last entry that the newest installed snapshot covers. It prevents a second install of
+    /// that snapshot when a write is retried after the disk was full.
     installed: Option<EntryId>,
-    /// Whether a snapshot install is incomplete: the snapshot has its final file name, but the disk had no space for the new log segment.
+    /// Whether a snapshot install is incomplete: the snapshot has its final file name, but the disk
+    /// had no space for the new log segment.
     install_pending: bool,
     /// Bytes written to the disk since the log was opened.
     pub(crate) written_bytes: u64,
-    /// Whether a write or sync has failed. Once set, it stays set, because a later sync could succeed although data was lost.
+    /// Whether a write or sync has failed. Once set, it stays set, because a later sync could
+    /// succeed although data was lost.
     pub(crate) poisoned: bool,
     /// Whether anything was written since the log was opened.
     changed: bool,
@@ -128,14 +136,16 @@ pub struct Log<D: Disk> {
 }
 
 impl<D: Disk> Log<D> {
-    /// Opens the log in `dir`, and recovers it after a crash. If there is no log yet, creates a new log that begins with `options.bootstrap`. The
-    /// returned state is durable.
+    /// Opens the log in `dir`, and recovers it after a crash. If there is no log yet, creates a new
+    /// log that begins with `options.bootstrap`. The returned state is durable.
     ///
     /// # Errors
-    /// - [`LogError::Corrupt`] if data is lost and the log cannot identify the lost entries. If `options.allow_damage` is false, any damage to a
-    ///   segment or to the newest snapshot causes this error.
-    /// - [`LogError::ClusterMismatch`], [`LogError::NewerFormat`] or [`LogError::LevelTooNew`] if the files belong to another cluster or need a newer
-    ///   binary. Nothing on the disk was changed.
+    /// - [`LogError::Corrupt`] if data is lost and the log cannot identify the lost entries. If
+    ///   `options.allow_damage` is false, any damage to a segment or to the newest snapshot causes
+    ///   this error.
+    /// - [`LogError::ClusterMismatch`], [`LogError::NewerFormat`] or [`LogError::LevelTooNew`] if
+    ///   the files belong to another cluster or need a newer binary. Nothing on the disk was
+    ///   changed.
     /// - [`LogError::Io`] if a disk operation fails.
     ///
     /// # Panics
@@ -184,13 +194,16 @@ impl<D: Disk> Log<D> {
         Ok((log, stored))
     }
 
-    /// Writes `requests`, normally as one batch with one system call. They are not durable until [`Log::sync`] returns.
+    /// Writes `requests`, normally as one batch with one system call. They are not durable until
+    /// [`Log::sync`] returns.
     ///
     /// # Errors
-    /// [`LogError::Full`] if a request does not fit on the disk. The requests before it were written (see [`Log::written`]), and the rest were not. Any other error poisons the log.
+    /// [`LogError::Full`] if a request does not fit on the disk. The requests before it were
+    /// written (see [`Log::written`]), and the rest were not. Any other error poisons the log.
     ///
     /// # Panics
-    /// If write numbers do not increase, if entries leave a gap or their terms decrease, or if the batch exceeds 1 GiB.
+    /// If write numbers do not increase, if entries leave a gap or their terms decrease, or if the
+    /// batch exceeds 1 GiB.
     pub fn write(&mut self, requests: &[WriteRequest<'_>]) -> Result<(), LogError> {
         self.check_healthy()?;
         let mut written = self.written;
@@ -199,8 +212,8 @@ impl<D: Disk> Log<D> {
             written = request.number;
         }
         match self.write_parts(requests) {
-            // The disk has no space for all writes together, so retry them one by one. The first ones may still fit, for example
-            // a vote, for which each segment reserves space.
+            // The disk has no space for all writes together, so retry them one by one. The first
+            // ones may still fit, for example a vote, for which each segment reserves space.
             Err(LogError::Full { .. }) if requests.len() > 1 => {
                 let before = self.written;
                 let mut rest = requests.iter().filter(|request| request.number > before);
@@ -215,7 +228,8 @@ impl<D: Disk> Log<D> {
         self.written
     }
 
-    /// Performs the writes in `requests`, in order. If a write installs a snapshot, the earlier writes and the later writes go into separate batches.
+    /// Performs the writes in `requests`, in order. If a write installs a snapshot, the earlier
+    /// writes and the later writes go into separate batches.
     fn write_parts(&mut self, requests: &[WriteRequest<'_>]) -> Result<(), LogError> {
         let mut rest = requests;
         while let Some(place) = rest.iter().position(|request| request.install.is_some()) {
@@ -228,8 +242,8 @@ impl<D: Disk> Log<D> {
                 let installed = self.install(meta, request.hard_state.unwrap_or(self.hard_state));
                 self.install_pending = matches!(installed, Err(LogError::Full { .. }));
                 self.poisoned = installed.is_err() && !self.install_pending;
-                // If the snapshot replaced the whole log, `install` has already written the hard state into the header of the new segment. Do not
-                // write it again.
+                // If the snapshot replaced the whole log, `install` has already written the hard
+                // state into the header of the new segment. Do not write it again.
                 hard_state = hard_state.filter(|_| matches!(installed, Ok(true)));
                 installed?;
                 self.installed = Some(meta.last);
@@ -240,7 +254,8 @@ impl<D: Disk> Log<D> {
         self.write_batch(rest)
     }
 
-    /// Writes the entries and the hard state of `requests` to the log. The caller handles snapshot installs.
+    /// Writes the entries and the hard state of `requests` to the log. The caller handles snapshot
+    /// installs.
     fn write_batch(&mut self, requests: &[WriteRequest<'_>]) -> Result<(), LogError> {
         let written = requests.last().map_or(self.written, |request| request.number);
         if requests.iter().all(|request| request.hard_state.is_none() && !has_entries(request)) {
@@ -259,7 +274,8 @@ impl<D: Disk> Log<D> {
             self.hard_state = request.hard_state.unwrap_or(self.hard_state);
             for entry in request.repaired {
                 let offset = *offsets.next().expect("the encoder records an offset for each entry");
-                let is_present = self.index.repair(entry.id, Position { segment: self.end.segment, offset });
+                let is_present =
+                    self.index.repair(entry.id, Position { segment: self.end.segment, offset });
                 assert!(is_present, "a repaired entry is in the log");
             }
             for (place, entry) in request.entries.iter().enumerate() {
@@ -271,7 +287,10 @@ impl<D: Disk> Log<D> {
                 }
                 let offset = *offsets.next().expect("the encoder records an offset for each entry");
                 self.index.append(entry.id, Position { segment: self.end.segment, offset });
-                self.summaries.back_mut().expect("there is always a last segment").note(entry.id.index);
+                self.summaries
+                    .back_mut()
+                    .expect("there is always a last segment")
+                    .note(entry.id.index);
             }
         }
         let bytes = self.encoder.bytes();
@@ -286,13 +305,17 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Makes all writes so far durable, and returns the proof that releases their [`Barrier`](quorate_raft::ready::Barrier)s.
+    /// Makes all writes so far durable, and returns the proof that releases their
+    /// [`Barrier`](quorate_raft::ready::Barrier)s.
     ///
     /// # Errors
     /// Any error poisons the log.
     pub fn sync(&mut self) -> Result<Durable, LogError> {
         self.check_healthy()?;
-        assert!(self.durable.segment == self.end.segment, "earlier segments were synced during rotation");
+        assert!(
+            self.durable.segment == self.end.segment,
+            "earlier segments were synced during rotation"
+        );
         if self.durable < self.end {
             if let Err(error) = self.dir.disk().sync(&self.file) {
                 self.poisoned = true;
@@ -304,9 +327,11 @@ impl<D: Disk> Log<D> {
         Ok(Durable::attest(self.written))
     }
 
-    /// Returns the size of the file to [prepare](PreallocatedSegment::prepare) for the next segment, if now is the time to do so.
+    /// Returns the size of the file to [prepare](PreallocatedSegment::prepare) for the next
+    /// segment, if now is the time to do so.
     ///
-    /// That happens once per segment, when it is half full, and only if batches are small. Preallocation is an optimization: if no file is ready in time, the log allocates one itself.
+    /// That happens once per segment, when it is half full, and only if batches are small.
+    /// Preallocation is an optimization: if no file is ready in time, the log allocates one itself.
     pub fn preallocation_due(&mut self) -> Option<u64> {
         let batches = self.next_batch - self.first_batch;
         let is_due = self.end.offset >= self.segment_len / 2
@@ -318,7 +343,8 @@ impl<D: Disk> Log<D> {
         })
     }
 
-    /// Hands the prepared file for the next segment to the log. `preallocated` is `None` if the disk had no space for the file.
+    /// Hands the prepared file for the next segment to the log. `preallocated` is `None` if the
+    /// disk had no space for the file.
     ///
     /// # Panics
     /// If the log has not asked for it.
@@ -327,7 +353,8 @@ impl<D: Disk> Log<D> {
         self.next_file = preallocated.map_or(NextFile::NoSpace, NextFile::Ready);
     }
 
-    /// Syncs the log and records where it ends, so that the next [`Log::open`] can detect even the loss of the last batch. A log that is simply dropped is recovered as after a crash.
+    /// Syncs the log and records where it ends, so that the next [`Log::open`] can detect even the
+    /// loss of the last batch. A log that is simply dropped is recovered as after a crash.
     ///
     /// # Errors
     /// If syncing or writing `CLOSED` fails.
@@ -370,8 +397,9 @@ impl<D: Disk> Log<D> {
         self.index.last()
     }
 
-    /// Plans a read of the entries `from..=through`, up to about `max_bytes` bytes but at least one entry. `None` if `from` is
-    /// damaged or not in the log. Another thread may carry out the plan while this log continues to write.
+    /// Plans a read of the entries `from..=through`, up to about `max_bytes` bytes but at least one
+    /// entry. `None` if `from` is damaged or not in the log. Another thread may carry out the plan
+    /// while this log continues to write.
     pub fn plan(&self, from: Index, through: Index, max_bytes: usize) -> Option<ReadPlan> {
         let extents = self.index.extents(from, through, MAX_EXTENTS);
         if extents.is_empty() {
@@ -390,7 +418,9 @@ impl<D: Disk> Log<D> {
         self.dir.disk()
     }
 
-    /// Called before the first change since the log was opened: removes `CLOSED`, which describes the log as it was. The removal is made durable even if the file is gone already, because an earlier start may have removed it and crashed before the sync.
+    /// Called before the first change since the log was opened: removes `CLOSED`, which describes
+    /// the log as it was. The removal is made durable even if the file is gone already, because an
+    /// earlier start may have removed it and crashed before the sync.
     pub(crate) fn begin_changes(&mut self) -> Result<(), LogError> {
         if !self.changed {
             let removed = closed::remove(self.dir.disk());
@@ -422,18 +452,22 @@ impl<D: Disk> Log<D> {
         self.encoder.finish();
     }
 
-    /// Whether the encoded batch fits into the segment. Entries leave space for hard state at the end of the segment,
-    /// so that the node can still vote when the disk has no space for another segment. Every batch leaves space for
-    /// the seal.
+    /// Whether the encoded batch fits into the segment. Entries leave space for hard state at the
+    /// end of the segment, so that the node can still vote when the disk has no space for another
+    /// segment. Every batch leaves space for the seal.
     fn fits(&self, requests: &[WriteRequest<'_>]) -> bool {
-        let reserve =
-            if requests.iter().any(has_entries) { reserve_bytes(self.segment_len) } else { SECTOR as u64 };
+        let reserve = if requests.iter().any(has_entries) {
+            reserve_bytes(self.segment_len)
+        } else {
+            SECTOR as u64
+        };
         self.end.offset + self.encoder.bytes().len() as u64 + reserve <= self.segment_len
     }
 
     /// Moves to a new segment that is large enough for the encoded batch.
     ///
-    /// The old segment is synced, the new one is created, and only then is the old one sealed. A crash at any point leaves no gap, and the seal lets recovery notice a missing last segment.
+    /// The old segment is synced, the new one is created, and only then is the old one sealed. A
+    /// crash at any point leaves no gap, and the seal lets recovery notice a missing last segment.
     fn rotate(&mut self) -> Result<(), LogError> {
         let _ = self.sync()?;
         let needed = (SECTOR + self.encoder.bytes().len()) as u64;
@@ -459,7 +493,8 @@ impl<D: Disk> Log<D> {
             self.poisoned = true;
             return Err(LogError::io("cannot seal", &segment_name(self.end.segment), error));
         }
-        // Counts two sectors: the header of the new segment, and the seal that ends the old segment.
+        // Counts two sectors: the header of the new segment, and the seal that ends the old
+        // segment.
         self.written_bytes += 2 * SECTOR as u64;
         self.summaries.push_back(SegmentSummary {
             segment: header.segment,
@@ -475,7 +510,10 @@ impl<D: Disk> Log<D> {
     }
 
     fn seal(&self, next_segment: u64) -> std::io::Result<()> {
-        assert!(self.end.offset + SECTOR as u64 <= self.segment_len, "space for the seal is reserved");
+        assert!(
+            self.end.offset + SECTOR as u64 <= self.segment_len,
+            "space for the seal is reserved"
+        );
         let seed = Seed::new(self.options.cluster, self.end.segment);
         let sector = seal(seed, self.end.offset, self.options.group, next_segment);
         self.dir.disk().write_at(&self.file, &sector, self.end.offset)?;
@@ -488,17 +526,19 @@ fn has_entries(request: &WriteRequest<'_>) -> bool {
     !request.entries.is_empty() || !request.repaired.is_empty()
 }
 
-/// The space that entries leave free at the end of a segment of this length, in bytes: one sector for the seal, and
-/// space for hard state.
+/// The space that entries leave free at the end of a segment of this length, in bytes: one sector
+/// for the seal, and space for hard state.
 fn reserve_bytes(segment_len: u64) -> u64 {
     let sector = SECTOR as u64;
-    // Up to an eighth of the segment is reserved for hard state (term and vote). One vote takes two sectors (1 KiB), so the reserve is sufficient in
-    // segments of 8 KiB or more.
+    // Up to an eighth of the segment is reserved for hard state (term and vote). One vote takes two
+    // sectors (1 KiB), so the reserve is sufficient in segments of 8 KiB or more.
     sector + (segment_len / 8).min(HARD_STATE_RESERVE_BYTES) / sector * sector
 }
 
-/// The next segment is pre-zeroed only if the average batch is smaller than this many bytes. Pre-zeroing makes each
-/// sync about 150 µs shorter, and takes about 2 ms of processor time for each MiB.
+/// The next segment is pre-zeroed only if the average batch is smaller than this many bytes.
+/// Pre-zeroing makes each sync about 150 µs shorter, and takes about 2 ms of processor time for
+/// each MiB.
 const SMALL_BATCH_BYTES: u64 = 48 << 10;
-/// The maximum space that a segment reserves for hard state, in bytes: enough for 64 votes. The reserve lets a node vote when its disk is full.
+/// The maximum space that a segment reserves for hard state, in bytes: enough for 64 votes. The
+/// reserve lets a node vote when its disk is full.
 const HARD_STATE_RESERVE_BYTES: u64 = 64 << 10;

@@ -12,12 +12,14 @@ use crate::format::record::{self, Decoded, Record, RecordHeader, RecordKind, SEC
 use crate::format::segment::segment_name;
 use crate::log::index::Extent;
 
-/// The file positions of a range of entries. Another thread may read them while the log is written: stored bytes never
-/// change (even a truncation only appends records), and each read uses its own file offset.
+/// The file positions of a range of entries. Another thread may read them while the log is written:
+/// stored bytes never change (even a truncation only appends records), and each read uses its own
+/// file offset.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReadPlan {
     pub(crate) cluster: ClusterId,
-    /// The ranges of entries to read, with their file positions. Invariant: consecutive; the first range holds `from`.
+    /// The ranges of entries to read, with their file positions. Invariant: consecutive; the first
+    /// range holds `from`.
     pub(crate) extents: Vec<Extent>,
     pub(crate) from: Index,
     pub(crate) through: Index,
@@ -25,11 +27,13 @@ pub struct ReadPlan {
 }
 
 impl ReadPlan {
-    /// Reads and checks the entries of this `ReadPlan`. Returns as many entries as fit into its byte limit, but at least one.
+    /// Reads and checks the entries of this `ReadPlan`. Returns as many entries as fit into its
+    /// byte limit, but at least one.
     ///
     /// # Errors
-    /// [`LogError::Compacted`] if the entries were compacted after this `ReadPlan` was created. [`LogError::Corrupt`] if the disk no longer holds the
-    /// bytes that were written. [`LogError::Io`] if a disk operation fails.
+    /// [`LogError::Compacted`] if the entries were compacted after this `ReadPlan` was created.
+    /// [`LogError::Corrupt`] if the disk no longer holds the bytes that were written.
+    /// [`LogError::Io`] if a disk operation fails.
     pub fn read<D: Disk>(&self, disk: &D) -> Result<Vec<Entry>, LogError> {
         let mut collected = Collected { entries: Vec::new(), bytes: 0 };
         let mut segment: Option<SegmentReader<'_, D>> = None;
@@ -45,7 +49,8 @@ impl ReadPlan {
         Ok(collected.entries)
     }
 
-    /// Reads one range of entries (`extent`) from `segment` into `collected`. Returns false if the size limit `self.max_bytes` is reached.
+    /// Reads one range of entries (`extent`) from `segment` into `collected`. Returns false if the
+    /// size limit `self.max_bytes` is reached.
     fn read_extent<D: Disk>(
         &self,
         segment: &mut SegmentReader<'_, D>,
@@ -59,13 +64,16 @@ impl ReadPlan {
                 offset = (offset + 1).next_multiple_of(SECTOR as u64);
                 continue;
             };
-            // A repair record always starts its own extent, so one in the middle belongs to another extent.
+            // A repair record always starts its own extent, so one in the middle belongs to another
+            // extent.
             let skips = found.header.kind.is_repair() && offset != extent.position.offset;
             let entry = entry_of(&found.header, segment.chunk.slice(found.body.clone()));
             let entry = entry.map_err(|reason| segment.corrupt(offset, reason))?;
             if let Some(entry) = entry.filter(|_| !skips) {
                 if entry.id.index != expected {
-                    return Err(segment.corrupt(offset, "found a different entry than was written here"));
+                    return Err(
+                        segment.corrupt(offset, "found a different entry than was written here")
+                    );
                 }
                 expected = expected.next();
                 if entry.id.index >= self.from && !collected.push(entry, self.max_bytes) {
@@ -93,7 +101,11 @@ struct SegmentReader<'a, D: Disk> {
 }
 
 impl<'a, D: Disk> SegmentReader<'a, D> {
-    fn open(disk: &'a D, cluster: ClusterId, number: u64) -> Result<SegmentReader<'a, D>, LogError> {
+    fn open(
+        disk: &'a D,
+        cluster: ClusterId,
+        number: u64,
+    ) -> Result<SegmentReader<'a, D>, LogError> {
         let failed = |error| LogError::io("cannot read", &segment_name(number), error);
         let file = match disk.open(&segment_name(number)) {
             Ok(file) => file,
@@ -116,7 +128,8 @@ impl<'a, D: Disk> SegmentReader<'a, D> {
         })
     }
 
-    /// Reads the record at the file offset `offset`; `None` if the rest of the sector is empty. Positions in the result refer to `self.chunk`.
+    /// Reads the record at the file offset `offset`; `None` if the rest of the sector is empty.
+    /// Positions in the result refer to `self.chunk`.
     fn record_at(&mut self, offset: u64) -> Result<Option<Record>, LogError> {
         let mut at = offset.checked_sub(self.chunk_at).and_then(|at| usize::try_from(at).ok());
         let mut needed = 0;
@@ -125,13 +138,17 @@ impl<'a, D: Disk> SegmentReader<'a, D> {
                 match record::decode(&self.chunk, at, self.seed, self.chunk_at) {
                     Decoded::Record(record) => return Ok(Some(record)),
                     Decoded::Nothing if !offset.is_multiple_of(SECTOR as u64) => return Ok(None),
-                    // The buffer holds only a part of the record, so read more. That may take two reads: one for the length, one
-                    // for the whole record.
-                    Decoded::Incomplete(more) if more > needed && offset + more as u64 <= self.len => {
+                    // The buffer holds only a part of the record, so read more. That may take two
+                    // reads: one for the length, one for the whole record.
+                    Decoded::Incomplete(more)
+                        if more > needed && offset + more as u64 <= self.len =>
+                    {
                         needed = more
                     }
                     Decoded::Incomplete(_) | Decoded::Nothing => {
-                        return Err(self.corrupt(offset, "an entry that was written here is missing"));
+                        return Err(
+                            self.corrupt(offset, "an entry that was written here is missing")
+                        );
                     }
                     Decoded::Invalid(reason) => return Err(self.corrupt(offset, reason)),
                 }
@@ -146,8 +163,8 @@ impl<'a, D: Disk> SegmentReader<'a, D> {
     /// Reads the next chunk from `offset` on: `needed` bytes at least, if the file is long enough.
     fn load(&mut self, offset: u64, needed: usize) -> Result<(), LogError> {
         let failed = |error| LogError::io("cannot read", &segment_name(self.number), error);
-        self.chunk =
-            read_chunk(self.disk, &self.file, offset, needed.max(self.chunk_bytes)).map_err(failed)?;
+        self.chunk = read_chunk(self.disk, &self.file, offset, needed.max(self.chunk_bytes))
+            .map_err(failed)?;
         self.chunk_at = offset;
         self.chunk_bytes = (self.chunk_bytes * 2).min(MAX_CHUNK_BYTES);
         Ok(())
@@ -164,7 +181,8 @@ struct Collected {
 }
 
 impl Collected {
-    /// Adds `entry` to the result of the read, or returns false if the result would exceed `max_bytes`. The first entry is always added.
+    /// Adds `entry` to the result of the read, or returns false if the result would exceed
+    /// `max_bytes`. The first entry is always added.
     fn push(&mut self, entry: Entry, max_bytes: usize) -> bool {
         self.bytes += entry_bytes(&entry.payload);
         if self.bytes > max_bytes && !self.entries.is_empty() {
@@ -175,21 +193,26 @@ impl Collected {
     }
 }
 
-/// Decodes the entry in a record (an original or a repaired copy); `None` if the record holds no entry. The bytes of a command are not copied.
+/// Decodes the entry in a record (an original or a repaired copy); `None` if the record holds no
+/// entry. The bytes of a command are not copied.
 pub(crate) fn entry_of(header: &RecordHeader, mut body: Bytes) -> Result<Option<Entry>, String> {
     let payload = match header.kind {
         RecordKind::Noop | RecordKind::RepairedNoop if body.is_empty() => Payload::Noop,
-        RecordKind::Noop | RecordKind::RepairedNoop => return Err("no-op entry has a body".to_owned()),
+        RecordKind::Noop | RecordKind::RepairedNoop => {
+            return Err("no-op entry has a body".to_owned());
+        }
         RecordKind::Command | RecordKind::RepairedCommand => Payload::Command(body),
         RecordKind::Membership | RecordKind::RepairedMembership => {
-            let membership =
-                Membership::decode(&mut body).map_err(|error| format!("invalid membership: {error}"))?;
+            let membership = Membership::decode(&mut body)
+                .map_err(|error| format!("invalid membership: {error}"))?;
             if !body.is_empty() {
                 return Err("trailing bytes after a membership".to_owned());
             }
             Payload::Membership(Arc::new(membership))
         }
-        RecordKind::Start | RecordKind::HardState | RecordKind::Footer | RecordKind::Seal => return Ok(None),
+        RecordKind::Start | RecordKind::HardState | RecordKind::Footer | RecordKind::Seal => {
+            return Ok(None);
+        }
     };
     let (id, timestamp_ms, uptime_ms) =
         (EntryId::new(header.term, header.index), header.timestamp_ms, header.uptime_ms);
@@ -219,8 +242,8 @@ pub(crate) fn read_chunk<D: Disk>(
     Ok(Bytes::from(chunk))
 }
 
-/// Fills `buffer` from `offset` on. Returns the number of bytes read, which is smaller than the buffer only at the
-/// end of the file.
+/// Fills `buffer` from `offset` on. Returns the number of bytes read, which is smaller than the
+/// buffer only at the end of the file.
 pub(crate) fn fill<D: Disk>(
     disk: &D,
     file: &D::File,
@@ -237,7 +260,8 @@ pub(crate) fn fill<D: Disk>(
     Ok(filled)
 }
 
-/// The size of the first read from a segment, in bytes. It is small because most callers need only one entry.
+/// The size of the first read from a segment, in bytes. It is small because most callers need only
+/// one entry.
 const MIN_CHUNK_BYTES: usize = 16 << 10;
 /// The largest read from a segment in bytes, unless a single record is larger.
 const MAX_CHUNK_BYTES: usize = 64 << 10;

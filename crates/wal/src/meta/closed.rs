@@ -1,6 +1,8 @@
-//! `CLOSED` records where the log ended at a clean shutdown, and exists only while the node is stopped.
+//! `CLOSED` records where the log ended at a clean shutdown, and exists only while the node is
+//! stopped.
 //!
-//! Without it, recovery cannot tell a lost last batch from one that a crash interrupted. There are two copies in different directories. If both are lost, the log is recovered as after a crash.
+//! Without it, recovery cannot tell a lost last batch from one that a crash interrupted. There are
+//! two copies in different directories. If both are lost, the log is recovered as after a crash.
 
 use bytes::{Buf, BufMut};
 use quorate_raft::entry::HardState;
@@ -30,7 +32,8 @@ pub(crate) struct ShutdownRecord {
 }
 
 impl ShutdownRecord {
-    /// Writes both copies of `CLOSED` durably, including the list of known peers. The log must be synced before.
+    /// Writes both copies of `CLOSED` durably, including the list of known peers. The log must be
+    /// synced before.
     pub(crate) fn write<D: Disk>(&self, disk: &D) -> Result<(), LogError> {
         let mut body = self.cluster.0.to_vec();
         body.put_u32_le(self.group.0);
@@ -54,11 +57,15 @@ impl ShutdownRecord {
         Ok(())
     }
 
-    /// Reads both copies of `CLOSED`. If one is missing or damaged, returns the other with a warning about the damage.
+    /// Reads both copies of `CLOSED`. If one is missing or damaged, returns the other with a
+    /// warning about the damage.
     ///
     /// # Errors
-    /// If the two copies contradict each other, or if `PEERS` lacks a peer that was known when the node was stopped.
-    pub(crate) fn read<D: Disk>(disk: &D) -> Result<Option<(ShutdownRecord, Option<Warning>)>, LogError> {
+    /// If the two copies contradict each other, or if `PEERS` lacks a peer that was known when the
+    /// node was stopped.
+    pub(crate) fn read<D: Disk>(
+        disk: &D,
+    ) -> Result<Option<(ShutdownRecord, Option<Warning>)>, LogError> {
         let [one, other] = NAMES.map(|name| (name, small_file::read(disk, name, CLOSED_MAGIC)));
         let mut warning = None;
         let (name, body) = match (one, other) {
@@ -103,7 +110,8 @@ impl ShutdownRecord {
         Ok(Some((shutdown_record, warning)))
     }
 
-    /// Checks that `found`, the state of the log after recovery, equals the state that was recorded at the clean shutdown (case D19).
+    /// Checks that `found`, the state of the log after recovery, equals the state that was recorded
+    /// at the clean shutdown (case D19).
     pub(crate) fn check(&self, found: &ShutdownRecord) -> Result<(), LogError> {
         if self == found {
             return Ok(());
@@ -117,7 +125,10 @@ impl ShutdownRecord {
                 shutdown_record.next_batch.saturating_sub(1),
                 shutdown_record.last,
                 shutdown_record.hard_state.term,
-                shutdown_record.hard_state.vote.map_or_else(|| "none".to_owned(), |node| node.to_string())
+                shutdown_record
+                    .hard_state
+                    .vote
+                    .map_or_else(|| "none".to_owned(), |node| node.to_string())
             )
         };
         let reason = format!(
@@ -134,7 +145,9 @@ pub(crate) fn remove<D: Disk>(disk: &D) -> Result<(), LogError> {
     for (name, directory) in NAMES.into_iter().zip(["", SEGMENT_DIR]) {
         let failed = |error| LogError::io("cannot remove", name, error);
         match disk.remove(name) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(error)),
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                return Err(failed(error));
+            }
             Ok(()) | Err(_) => {}
         }
         disk.sync_dir(directory).map_err(failed)?;
@@ -142,7 +155,8 @@ pub(crate) fn remove<D: Disk>(disk: &D) -> Result<(), LogError> {
     Ok(())
 }
 
-/// The name of the file that records a clean shutdown, in the data directory. A second copy is in the directory of the segments.
+/// The name of the file that records a clean shutdown, in the data directory. A second copy is in
+/// the directory of the segments.
 pub(crate) const CLOSED_FILE: &str = "CLOSED";
 const NAMES: [&str; 2] = [CLOSED_FILE, "wal/CLOSED"];
 const CLOSED_MAGIC: [u8; 8] = *b"QRTEEND\n";

@@ -7,7 +7,8 @@ use crate::error::LogError;
 use crate::format::segment::SEGMENT_DIR;
 use crate::snapshot::file::SNAPSHOT_DIR;
 
-/// A data directory, locked against every other process until this value or the [`crate::Log`] that owns it is dropped.
+/// A data directory, locked against every other process until this value or the [`crate::Log`] that
+/// owns it is dropped.
 #[derive(Debug)]
 pub struct DataDir<D: Disk> {
     disk: D,

@@ -1,9 +1,12 @@
-//! Node identity. `NODE` names the owner of the data directory, and `PEERS` records this node's start counter and the peers it has met.
+//! Node identity. `NODE` names the owner of the data directory, and `PEERS` records this node's
+//! start counter and the peers it has met.
 //!
 //! Together they let peers notice when a node has lost its memory of votes and entries:
 //!
-//! - Each data directory has a random *incarnation*. A new incarnation means that the directory was wiped, and a replaced one can never come back.
-//! - Each process start has a [`StartId`]. An older one means that the directory was restored from a copy.
+//! - Each data directory has a random *incarnation*. A new incarnation means that the directory was
+//!   wiped, and a replaced one can never come back.
+//! - Each process start has a [`StartId`]. An older one means that the directory was restored from
+//!   a copy.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +33,8 @@ pub struct Owner {
     pub node: NodeId,
 }
 
-/// The durable identity of one node: cluster, node id, and the random incarnation of this data directory.
+/// The durable identity of one node: cluster, node id, and the random incarnation of this data
+/// directory.
 #[derive(Debug)]
 pub struct Identity<D: Disk> {
     disk: D,
@@ -74,13 +78,19 @@ impl NodeRecord {
         while !body.is_empty() {
             cluster.founders.insert(take_node(&mut body)?, body.get_u64_le());
         }
-        Ok(Some(NodeRecord { node, incarnation, cluster: (cluster.id != ClusterId::NIL).then_some(cluster) }))
+        Ok(Some(NodeRecord {
+            node,
+            incarnation,
+            cluster: (cluster.id != ClusterId::NIL).then_some(cluster),
+        }))
     }
 
-    /// Reads `NODE`. If the directory is empty, first stores `fresh` (128 random bits) as the incarnation of `node`, without a cluster.
+    /// Reads `NODE`. If the directory is empty, first stores `fresh` (128 random bits) as the
+    /// incarnation of `node`, without a cluster.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] if the directory holds data but no identity. [`LogError::Full`], [`LogError::Io`].
+    /// [`LogError::Corrupt`] if the directory holds data but no identity. [`LogError::Full`],
+    /// [`LogError::Io`].
     pub fn open_or_create<D: Disk>(
         dir: &DataDir<D>,
         node: NodeId,
@@ -91,7 +101,8 @@ impl NodeRecord {
             check_directory_is_new(dir.disk())?;
         }
         if let Some(found) = found.filter(|found| found.cluster.is_some() || found.node == node) {
-            // The previous process may have died between the rename and the sync of the directory; `DataDir::open` has synced it since.
+            // The previous process may have died between the rename and the sync of the directory;
+            // `DataDir::open` has synced it since.
             return Ok(found);
         }
         let record = NodeRecord { node, incarnation: fresh, cluster: None };
@@ -106,7 +117,11 @@ impl NodeRecord {
     ///
     /// # Panics
     /// If the node has a cluster already.
-    pub fn bootstrap<D: Disk>(&self, dir: &DataDir<D>, cluster: &ClusterRecord) -> Result<(), LogError> {
+    pub fn bootstrap<D: Disk>(
+        &self,
+        dir: &DataDir<D>,
+        cluster: &ClusterRecord,
+    ) -> Result<(), LogError> {
         assert!(self.cluster.is_none(), "a directory never changes its cluster");
         write_identity(dir.disk(), self.node, cluster, self.incarnation)
     }
@@ -134,12 +149,14 @@ pub struct PeerIdentity {
     pub rolled_back: bool,
 }
 
-/// The content of `PEERS`: the id of this node's current run, and the identities of its known peers.
+/// The content of `PEERS`: the id of this node's current run, and the identities of its known
+/// peers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct PeersFile {
     /// The id of this node's current start (one run of the process): a number and a random value.
     start: StartId,
-    /// Whether a peer may have seen the current start id. A restart increments the counter only then; otherwise repeated restarts of an old copy would hide its age.
+    /// Whether a peer may have seen the current start id. A restart increments the counter only
+    /// then; otherwise repeated restarts of an old copy would hide its age.
     shown: bool,
     /// The incarnation and the newest start of each known peer.
     peers: BTreeMap<NodeId, (u128, StartId)>,
@@ -148,12 +165,14 @@ struct PeersFile {
 }
 
 impl<D: Disk + Clone> Identity<D> {
-    /// Reads the identity in the directory, or creates one with the incarnation `fresh` (128 random bits). Also returns
-    /// whether it was created. The number of this start is durable before any peer sees it.
+    /// Reads the identity in the directory, or creates one with the incarnation `fresh` (128 random
+    /// bits). Also returns whether it was created. The number of this start is durable before any
+    /// peer sees it.
     ///
     /// # Errors
-    /// [`LogError::ClusterMismatch`] and [`LogError::NodeMismatch`] if the directory has another owner; [`LogError::Tombstoned`]; [`LogError::Diverged`];
-    /// [`LogError::Corrupt`] if one of the two files is damaged.
+    /// [`LogError::ClusterMismatch`] and [`LogError::NodeMismatch`] if the directory has another
+    /// owner; [`LogError::Tombstoned`]; [`LogError::Diverged`]; [`LogError::Corrupt`] if one of the
+    /// two files is damaged.
     pub fn open_or_create(
         dir: &DataDir<D>,
         expected: Owner,
@@ -190,7 +209,8 @@ impl<D: Disk + Clone> Identity<D> {
             Identity { disk, expected, record, incarnation, peers_file, returned: BTreeMap::new() };
         if identity.peers_file.shown {
             match identity.raise_start_above(identity.peers_file.start.number, value_of(fresh)) {
-                // If the disk is too full to store a new `StartId`, the node reuses the previous one. Peers accept an unchanged `StartId`.
+                // If the disk is too full to store a new `StartId`, the node reuses the previous
+                // one. Peers accept an unchanged `StartId`.
                 Ok(()) | Err(LogError::Full { .. }) => {}
                 Err(error) => return Err(error),
             }
@@ -203,14 +223,17 @@ impl<D: Disk + Clone> Identity<D> {
         &self.record
     }
 
-    /// The default options for this node's log. Only a founder's log begins with the initial members. Any other node may have had a log before, so it starts as rolled back.
+    /// The default options for this node's log. Only a founder's log begins with the initial
+    /// members. Any other node may have had a log before, so it starts as rolled back.
     pub fn log_options(&self) -> LogOptions {
         let is_founder = self.record.is_founder(self.expected.node, self.incarnation);
-        let bootstrap = is_founder.then(|| Membership::from_voters(self.record.founders.keys().copied()));
+        let bootstrap =
+            is_founder.then(|| Membership::from_voters(self.record.founders.keys().copied()));
         LogOptions { rolled_back: !is_founder, ..LogOptions::new(self.record.id, bootstrap) }
     }
 
-    /// Durably marks the directory's state as different from the quorum's, so that no node can start from it again.
+    /// Durably marks the directory's state as different from the quorum's, so that no node can
+    /// start from it again.
     ///
     /// # Errors
     /// [`LogError::Full`] or [`LogError::Io`].
@@ -218,16 +241,18 @@ impl<D: Disk + Clone> Identity<D> {
         small_file::replace(&self.disk, DIVERGED_FILE, DIVERGED_MAGIC, &[])
     }
 
-    /// The id of this node's current start (one run of the process). The node sends it to its peers in the handshake.
+    /// The id of this node's current start (one run of the process). The node sends it to its peers
+    /// in the handshake.
     pub fn start(&self) -> StartId {
         self.peers_file.start
     }
 
-    /// Durably raises this node's start number above `known`, with `value` as the random part of the new `StartId`. Changes
-    /// nothing if the number is above `known` already.
+    /// Durably raises this node's start number above `known`, with `value` as the random part of
+    /// the new `StartId`. Changes nothing if the number is above `known` already.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] if `known` is the highest possible number. [`LogError::Full`], [`LogError::Io`].
+    /// [`LogError::Corrupt`] if `known` is the highest possible number. [`LogError::Full`],
+    /// [`LogError::Io`].
     pub fn raise_start_above(&mut self, known: u64, value: u64) -> Result<(), LogError> {
         if known < self.peers_file.start.number {
             return Ok(());
@@ -260,17 +285,21 @@ impl<D: Disk + Clone> Identity<D> {
 
     /// Decides whether to accept a peer that has connected to this node.
     ///
-    /// Anyone can connect, so a new incarnation is accepted only after [`Identity::admit_outbound`] has found it at the peer's address.
+    /// Anyone can connect, so a new incarnation is accepted only after [`Identity::admit_outbound`]
+    /// has found it at the peer's address.
     ///
     /// # Errors
-    /// [`LogError::RetiredIncarnation`] if a later incarnation has replaced this one. Otherwise as [`Identity::remember`].
+    /// [`LogError::RetiredIncarnation`] if a later incarnation has replaced this one. Otherwise as
+    /// [`Identity::remember`].
     pub fn admit_inbound(&mut self, node: NodeId, claim: PeerIdentity) -> Result<(), LogError> {
         self.admit(node, claim, false)
     }
 
-    /// Decides whether to accept a peer that this node has dialed, and that may have come back with a new data directory.
+    /// Decides whether to accept a peer that this node has dialed, and that may have come back with
+    /// a new data directory.
     ///
-    /// A new incarnation replaces the known one only once it is no longer rolled back. Until then it has promised nothing, so the old directory may still come back.
+    /// A new incarnation replaces the known one only once it is no longer rolled back. Until then
+    /// it has promised nothing, so the old directory may still come back.
     ///
     /// # Errors
     /// As [`Identity::admit_inbound`].
@@ -280,17 +309,27 @@ impl<D: Disk + Clone> Identity<D> {
 
     fn admit(&mut self, node: NodeId, claim: PeerIdentity, dialed: bool) -> Result<(), LogError> {
         let PeerIdentity { incarnation, start, rolled_back } = claim;
-        let Some(known) = self.peers_file.peers.get(&node).copied().filter(|known| known.0 != incarnation)
+        let Some(known) =
+            self.peers_file.peers.get(&node).copied().filter(|known| known.0 != incarnation)
         else {
             return self.remember(node, incarnation, start);
         };
-        if self.peers_file.retired.iter().any(|(peer, retired)| (*peer, retired.0) == (node, incarnation)) {
+        if self
+            .peers_file
+            .retired
+            .iter()
+            .any(|(peer, retired)| (*peer, retired.0) == (node, incarnation))
+        {
             return Err(LogError::RetiredIncarnation { node });
         }
         if dialed {
             self.returned.insert(node, incarnation);
         } else if self.returned.get(&node) != Some(&incarnation) {
-            return Err(LogError::IncarnationMismatch { node, known: known.0, presented: incarnation });
+            return Err(LogError::IncarnationMismatch {
+                node,
+                known: known.0,
+                presented: incarnation,
+            });
         }
         if rolled_back {
             return self.remember(node, known.0, known.1);
@@ -302,7 +341,8 @@ impl<D: Disk + Clone> Identity<D> {
         self.update(peers_file)
     }
 
-    /// Updates a known peer. A full disk is no reason to refuse it, so the update is then kept in memory only.
+    /// Updates a known peer. A full disk is no reason to refuse it, so the update is then kept in
+    /// memory only.
     fn update(&mut self, peers_file: PeersFile) -> Result<(), LogError> {
         match self.replace(peers_file.clone()) {
             Err(LogError::Full { .. }) => self.peers_file = peers_file,
@@ -311,11 +351,21 @@ impl<D: Disk + Clone> Identity<D> {
         Ok(())
     }
 
-    /// Durably records the incarnation and the `StartId` that a peer sent in a handshake. Also records that the peer now knows this node's `StartId`. Writes `PEERS` only if something is new.
+    /// Durably records the incarnation and the `StartId` that a peer sent in a handshake. Also
+    /// records that the peer now knows this node's `StartId`. Writes `PEERS` only if something is
+    /// new.
     ///
     /// # Errors
-    /// [`LogError::IncarnationMismatch`] if the peer is known with another incarnation, and [`LogError::StaleStart`] if a newer start is known: nothing changes. [`LogError::TooManyPeers`] if [`MAX_PEERS_LEN`] are known. [`LogError::Full`], [`LogError::Io`].
-    pub fn remember(&mut self, node: NodeId, incarnation: u128, start: StartId) -> Result<(), LogError> {
+    /// [`LogError::IncarnationMismatch`] if the peer is known with another incarnation, and
+    /// [`LogError::StaleStart`] if a newer start is known: nothing changes.
+    /// [`LogError::TooManyPeers`] if [`MAX_PEERS_LEN`] are known. [`LogError::Full`],
+    /// [`LogError::Io`].
+    pub fn remember(
+        &mut self,
+        node: NodeId,
+        incarnation: u128,
+        start: StartId,
+    ) -> Result<(), LogError> {
         let known = self.peers_file.peers.get(&node).copied();
         match known {
             Some((known, _)) if known != incarnation => {
@@ -367,7 +417,8 @@ fn value_of(fresh: u128) -> u64 {
     fresh as u64
 }
 
-/// Durably records the node and the cluster to which a new data directory belongs. Writes `PEERS` (with no peers yet) before `NODE`, so a crash cannot leave `NODE` without `PEERS`.
+/// Durably records the node and the cluster to which a new data directory belongs. Writes `PEERS`
+/// (with no peers yet) before `NODE`, so a crash cannot leave `NODE` without `PEERS`.
 pub(crate) fn write_identity<D: Disk>(
     disk: &D,
     node: NodeId,
@@ -385,7 +436,8 @@ pub(crate) fn write_identity<D: Disk>(
     NodeRecord { node, incarnation, cluster: Some(cluster.clone()) }.write(disk)
 }
 
-/// The owner of a data directory, as `NODE` says; `None` if the directory belongs to no cluster. Takes no lock.
+/// The owner of a data directory, as `NODE` says; `None` if the directory belongs to no cluster.
+/// Takes no lock.
 ///
 /// # Errors
 /// If the file is damaged or cannot be read.
@@ -394,13 +446,18 @@ pub fn owner_of<D: Disk + Clone>(disk: &D) -> Result<Option<Owner>, LogError> {
     Ok(found.and_then(|found| Some(Owner { cluster: found.cluster?.id, node: found.node })))
 }
 
-/// Fails if the directory has a log or known peers but no `NODE`. That file is written first, so it must have been lost.
+/// Fails if the directory has a log or known peers but no `NODE`. That file is written first, so it
+/// must have been lost.
 fn check_directory_is_new<D: Disk>(disk: &D) -> Result<(), LogError> {
-    let names = disk.list("").map_err(|error| LogError::io("cannot list", "the data directory", error))?;
-    let segments = disk.list(SEGMENT_DIR).map_err(|error| LogError::io("cannot list", SEGMENT_DIR, error))?;
+    let names =
+        disk.list("").map_err(|error| LogError::io("cannot list", "the data directory", error))?;
+    let segments =
+        disk.list(SEGMENT_DIR).map_err(|error| LogError::io("cannot list", SEGMENT_DIR, error))?;
     let peers_file = has_known_peers(disk)?;
-    let left = names.into_iter().find(|name| name == MANIFEST_FILE || (peers_file && name == PEERS_FILE));
-    let left = left.or_else(|| segments.into_iter().next().map(|name| format!("{SEGMENT_DIR}/{name}")));
+    let left =
+        names.into_iter().find(|name| name == MANIFEST_FILE || (peers_file && name == PEERS_FILE));
+    let left =
+        left.or_else(|| segments.into_iter().next().map(|name| format!("{SEGMENT_DIR}/{name}")));
     let Some(left) = left else { return Ok(()) };
     let reason = format!(
         "file is missing, but there is a log ({left}); restore the file, or empty the directory so that the node copies its data from its peers"
@@ -408,13 +465,15 @@ fn check_directory_is_new<D: Disk>(disk: &D) -> Result<(), LogError> {
     Err(LogError::corrupt(NODE_FILE, 0, reason))
 }
 
-/// Whether this node has known peers. A node connects to peers only after its log was opened. So a directory with peers
-/// and without a log belongs to a node that has lost its votes and entries, not to a new node.
+/// Whether this node has known peers. A node connects to peers only after its log was opened. So a
+/// directory with peers and without a log belongs to a node that has lost its votes and entries,
+/// not to a new node.
 pub(crate) fn has_known_peers<D: Disk>(disk: &D) -> Result<bool, LogError> {
     Ok(peers_body(disk)?.is_some_and(|peers| !peers.is_empty()))
 }
 
-/// Reads the encoded list of peers from `PEERS`; `None` if there is no such file. Does not check the cluster id and the node id in the file.
+/// Reads the encoded list of peers from `PEERS`; `None` if there is no such file. Does not check
+/// the cluster id and the node id in the file.
 pub(crate) fn peers_body<D: Disk>(disk: &D) -> Result<Option<Vec<u8>>, LogError> {
     let Some(mut body) = small_file::read(disk, PEERS_FILE, PEERS_MAGIC)? else { return Ok(None) };
     if body.len() < PEERS_HEADER_LEN {
@@ -423,7 +482,8 @@ pub(crate) fn peers_body<D: Disk>(disk: &D) -> Result<Option<Vec<u8>>, LogError>
     Ok(Some(body.split_off(PEERS_HEADER_LEN)))
 }
 
-/// Fails if `PEERS` is an older copy: if it lacks a peer of `known`, or has a different incarnation or an older start for that peer.
+/// Fails if `PEERS` is an older copy: if it lacks a peer of `known`, or has a different incarnation
+/// or an older start for that peer.
 pub(crate) fn check_peers_not_stale<D: Disk>(disk: &D, known: &[u8]) -> Result<(), LogError> {
     let found = peers_body(disk)?.unwrap_or_default();
     let store = |peer: &[u8]| peer.get(..PEER_ID_LEN).map(<[u8]>::to_vec);
@@ -431,7 +491,9 @@ pub(crate) fn check_peers_not_stale<D: Disk>(disk: &D, known: &[u8]) -> Result<(
         peer.get(PEER_ID_LEN..).filter(|rest| rest.len() >= 8).map(|mut rest| rest.get_u64_le())
     };
     let is_known = |peer: &[u8]| {
-        found.chunks(PEER_LEN).any(|other| store(other) == store(peer) && starts(other) >= starts(peer))
+        found
+            .chunks(PEER_LEN)
+            .any(|other| store(other) == store(peer) && starts(other) >= starts(peer))
     };
     let missing = known.chunks(PEER_LEN).find(|peer| !is_known(peer));
     if missing.is_some() {
@@ -441,7 +503,8 @@ pub(crate) fn check_peers_not_stale<D: Disk>(disk: &D, known: &[u8]) -> Result<(
     Ok(())
 }
 
-/// Encodes the owner of the data directory: cluster id and node id. The bodies of the files NODE and PEERS begin with these bytes.
+/// Encodes the owner of the data directory: cluster id and node id. The bodies of the files NODE
+/// and PEERS begin with these bytes.
 fn encode_owner(expected: Owner) -> Vec<u8> {
     let mut body = expected.cluster.0.to_vec();
     body.put_u64_le(expected.node.get());
@@ -481,13 +544,15 @@ fn decode_peers_file(mut body: &[u8], expected: Owner) -> Result<PeersFile, LogE
         }
         let node = NodeId::checked(peer.get_u64_le()).ok_or_else(out_of_range)?;
         let incarnation = peer.get_u128_le();
-        let earlier = peers.insert(node, (incarnation, take_start(&mut peer).ok_or_else(out_of_range)?));
+        let earlier =
+            peers.insert(node, (incarnation, take_start(&mut peer).ok_or_else(out_of_range)?));
         retired.extend(earlier.map(|earlier| (node, earlier)));
     }
     Ok(PeersFile { start, shown, peers, retired })
 }
 
-/// Decodes a `StartId`; `None` if its number is too high. The caller must ensure that `body` has at least 16 bytes.
+/// Decodes a `StartId`; `None` if its number is too high. The caller must ensure that `body` has at
+/// least 16 bytes.
 fn take_start(body: &mut &[u8]) -> Option<StartId> {
     let start = StartId { number: body.get_u64_le(), value: body.get_u64_le() };
     (start.number <= MAX_NUMBER).then_some(start)
@@ -504,7 +569,8 @@ const NODE_MAGIC: [u8; 8] = *b"QRTENOD\n";
 pub(crate) const PEERS_FILE: &str = "PEERS";
 const PEERS_MAGIC: [u8; 8] = *b"QRTEPEE\n";
 const OWNER_LEN: usize = 24;
-/// The length of the fields before the first peer in `PEERS`: cluster id, node id, this node's `StartId`, and the flag `shown`.
+/// The length of the fields before the first peer in `PEERS`: cluster id, node id, this node's
+/// `StartId`, and the flag `shown`.
 const PEERS_HEADER_LEN: usize = OWNER_LEN + 16 + 1;
 /// The length of a peer's id and incarnation.
 const PEER_ID_LEN: usize = 24;

@@ -7,7 +7,8 @@ use crate::disk::Disk;
 use crate::error::LogError;
 use crate::format::small_file;
 
-/// The contents of `LOG`. If the segments are lost, this file prevents a start with an empty log, which could help to elect a second leader.
+/// The contents of `LOG`. If the segments are lost, this file prevents a start with an empty log,
+/// which could help to elect a second leader.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Manifest {
     pub(crate) cluster: ClusterId,
@@ -28,7 +29,11 @@ impl Manifest {
         let Some(manifest) = Manifest::read_any(disk)? else { return Ok(None) };
         if manifest.cluster != cluster {
             let file = MANIFEST_FILE.to_owned();
-            return Err(LogError::ClusterMismatch { file, found: manifest.cluster, expected: cluster });
+            return Err(LogError::ClusterMismatch {
+                file,
+                found: manifest.cluster,
+                expected: cluster,
+            });
         }
         if manifest.group != group {
             return Err(LogError::corrupt(MANIFEST_FILE, 0, "the log belongs to another group"));
@@ -38,7 +43,9 @@ impl Manifest {
 
     /// Reads `LOG` without checking to which cluster it belongs.
     pub(crate) fn read_any<D: Disk>(disk: &D) -> Result<Option<Manifest>, LogError> {
-        let Some(body) = small_file::read(disk, MANIFEST_FILE, MANIFEST_MAGIC)? else { return Ok(None) };
+        let Some(body) = small_file::read(disk, MANIFEST_FILE, MANIFEST_MAGIC)? else {
+            return Ok(None);
+        };
         let mut fields = &body[..];
         if fields.len() != MANIFEST_LEN {
             return Err(LogError::corrupt(MANIFEST_FILE, 0, "file has the wrong length"));

@@ -1,4 +1,5 @@
-//! `TOMBSTONE` marks the directory of a cluster that lost its quorum and was replaced. No node may start from it, because its vote could revive the old cluster alongside the new one.
+//! `TOMBSTONE` marks the directory of a cluster that lost its quorum and was replaced. No node may
+//! start from it, because its vote could revive the old cluster alongside the new one.
 
 use bytes::{Buf, BufMut};
 use quorate_raft::types::{ClusterId, NodeId};
@@ -7,7 +8,8 @@ use crate::disk::Disk;
 use crate::error::LogError;
 use crate::format::small_file;
 
-/// Marks a data directory whose cluster was replaced after a lost quorum, and names the replacement.
+/// Marks a data directory whose cluster was replaced after a lost quorum, and names the
+/// replacement.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Tombstone {
     /// The id of the cluster that replaces the old cluster after the loss of its quorum.
@@ -24,7 +26,9 @@ impl Tombstone {
     /// # Errors
     /// If the file is damaged or cannot be read.
     pub fn read<D: Disk>(disk: &D) -> Result<Option<Tombstone>, LogError> {
-        let Some(body) = small_file::read(disk, TOMBSTONE_FILE, TOMBSTONE_MAGIC)? else { return Ok(None) };
+        let Some(body) = small_file::read(disk, TOMBSTONE_FILE, TOMBSTONE_MAGIC)? else {
+            return Ok(None);
+        };
         let damaged = |reason: &str| LogError::corrupt(TOMBSTONE_FILE, 0, reason);
         let mut fields = &body[..];
         if fields.len() < 24 {
@@ -32,13 +36,15 @@ impl Tombstone {
         }
         let mut cluster = ClusterId([0; 16]);
         fields.copy_to_slice(&mut cluster.0);
-        let founder =
-            NodeId::checked(fields.get_u64_le()).ok_or_else(|| damaged("node id is out of range"))?;
-        let token = String::from_utf8(fields.to_vec()).map_err(|_| damaged("token is not valid UTF-8"))?;
+        let founder = NodeId::checked(fields.get_u64_le())
+            .ok_or_else(|| damaged("node id is out of range"))?;
+        let token =
+            String::from_utf8(fields.to_vec()).map_err(|_| damaged("token is not valid UTF-8"))?;
         Ok(Some(Tombstone { cluster, founder, token }))
     }
 
-    /// Writes `TOMBSTONE` durably. From then on, every node refuses to start with this data directory.
+    /// Writes `TOMBSTONE` durably. From then on, every node refuses to start with this data
+    /// directory.
     ///
     /// # Errors
     /// [`LogError::Io`].

@@ -1,4 +1,5 @@
-//! The steps of opening a log: check everything, repair what a crash left behind, finish an interrupted snapshot install, or create a new log.
+//! The steps of opening a log: check everything, repair what a crash left behind, finish an
+//! interrupted snapshot install, or create a new log.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -36,18 +37,24 @@ pub struct LogOptions {
     pub cluster: ClusterId,
     /// The Raft group; always 0 today.
     pub group: GroupId,
-    /// The size of a new segment: a multiple of 512, from 4 KiB to 1 GiB. Compaction frees whole segments, and recovery holds one in memory. A larger batch gets a larger segment. Default: 16 MiB.
+    /// The size of a new segment: a multiple of 512, from 4 KiB to 1 GiB. Compaction frees whole
+    /// segments, and recovery holds one in memory. A larger batch gets a larger segment. Default:
+    /// 16 MiB.
     pub segment_bytes: u64,
-    /// How much of the end of the log to return in [`Stored::tail`]. The last entry is always returned, unless it is damaged. Default: 64 MiB.
+    /// How much of the end of the log to return in [`Stored::tail`]. The last entry is always
+    /// returned, unless it is damaged. Default: 64 MiB.
     pub max_window_bytes: usize,
-    /// The members of a new cluster, written as the first entry of a new log. `None` for a node that joins an
-    /// existing cluster. Ignored if the log exists.
+    /// The members of a new cluster, written as the first entry of a new log. `None` for a node
+    /// that joins an existing cluster. Ignored if the log exists.
     pub bootstrap: Option<Membership>,
-    /// Whether a new log starts with [`HardState::rolled_back`] set, because the node may have had another log before. Ignored if the log exists.
+    /// Whether a new log starts with [`HardState::rolled_back`] set, because the node may have had
+    /// another log before. Ignored if the log exists.
     pub rolled_back: bool,
-    /// Whether to open a log that has lost the bytes of some entries ([`Stored::damaged`]) or its snapshot ([`Stored::snapshot_lost`]). Default: false, which makes any damage an error.
+    /// Whether to open a log that has lost the bytes of some entries ([`Stored::damaged`]) or its
+    /// snapshot ([`Stored::snapshot_lost`]). Default: false, which makes any damage an error.
     pub allow_damage: bool,
-    /// The highest feature level that this binary supports. A log whose snapshot has a higher level is refused before anything on the disk changes.
+    /// The highest feature level that this binary supports. A log whose snapshot has a higher level
+    /// is refused before anything on the disk changes.
     pub max_level: Level,
 }
 
@@ -88,7 +95,10 @@ pub(crate) fn open<D: Disk + Clone>(
 ) -> Result<(OpenedLog<D::File>, Stored), LogError> {
     let in_bounds = (MIN_SEGMENT_BYTES..=MAX_SEGMENT_BYTES as u64).contains(&options.segment_bytes);
     assert!(in_bounds, "segment_bytes must be between 4 KiB and 1 GiB");
-    assert!(options.segment_bytes.is_multiple_of(SECTOR as u64), "segment_bytes must be a multiple of 512");
+    assert!(
+        options.segment_bytes.is_multiple_of(SECTOR as u64),
+        "segment_bytes must be a multiple of 512"
+    );
     let LogOptions { cluster, group, max_window_bytes, allow_damage, max_level, .. } = *options;
     let manifest = Manifest::read(disk, cluster, group)?;
     let (closed, warning) = ShutdownRecord::read(disk)?.unzip();
@@ -106,8 +116,15 @@ pub(crate) fn open<D: Disk + Clone>(
     }
     let base = manifest.map_or(EntryId::ZERO, |manifest| manifest.base);
     let durable_prefix = DurablePrefix::read(disk, closed)?;
-    let recovery =
-        RecoveryOptions { cluster, group, max_window_bytes, base, closed, durable_prefix, allow_damage };
+    let recovery = RecoveryOptions {
+        cluster,
+        group,
+        max_window_bytes,
+        base,
+        closed,
+        durable_prefix,
+        allow_damage,
+    };
     let mut recovered = replay_segments(disk, recovery, &segments)?;
     if manifest.is_none() && (segments.len() > 1 || recovered.replay.batches > 1) {
         let reason = "file is missing, but the log is not new";
@@ -117,10 +134,10 @@ pub(crate) fn open<D: Disk + Clone>(
         closed.check(&recovered.shutdown_record(recovery))?;
     }
     let snapshots = SnapshotOptions { cluster, group, chunk_bytes: 1, max_level };
-    let mut selection = SnapshotSelection::find(disk, &snapshots, &recovered.replay.index, allow_damage)?;
+    let mut selection =
+        SnapshotSelection::find(disk, &snapshots, &recovered.replay.index, allow_damage)?;
     if closed.is_some() && selection.unfinished {
-        let reason =
-            "the log lacks the last entry of the newest snapshot, but the node was shut down cleanly";
+        let reason = "the log lacks the last entry of the newest snapshot, but the node was shut down cleanly";
         return Err(LogError::corrupt(SEGMENT_DIR, 0, reason));
     }
     // All checks that can refuse the log have passed. Only the code below changes files.
@@ -129,8 +146,8 @@ pub(crate) fn open<D: Disk + Clone>(
     }
     selection.quarantine(disk)?;
     if selection.snapshot.is_some() {
-        // Sync the snapshot directory, because its last sync may have failed or been interrupted. The file name of the chosen
-        // snapshot must be durable before older snapshots are removed.
+        // Sync the snapshot directory, because its last sync may have failed or been interrupted.
+        // The file name of the chosen snapshot must be durable before older snapshots are removed.
         let synced = disk.sync_dir(SNAPSHOT_DIR);
         synced.map_err(|error| LogError::io("cannot sync", SNAPSHOT_DIR, error))?;
     }
@@ -165,7 +182,8 @@ pub(crate) fn open<D: Disk + Clone>(
     Ok((opened, stored))
 }
 
-/// Called if `LOG` is missing. Fails if other files show that this node had a log before. See case D14 in `docs/log-format.md`.
+/// Called if `LOG` is missing. Fails if other files show that this node had a log before. See case
+/// D14 in `docs/log-format.md`.
 fn check_log_is_new<D: Disk>(disk: &D, closed: Option<ShutdownRecord>) -> Result<(), LogError> {
     let reason = if closed.is_some() {
         "file is missing, but this node had a log when it was last stopped"
@@ -188,8 +206,8 @@ pub(crate) struct LogReset {
     pub(crate) hard_state: HardState,
 }
 
-/// Completes an install that a crash interrupted: the log starts again after the received snapshot. If the snapshot has
-/// a higher term than the node, the node takes that term and clears its vote.
+/// Completes an install that a crash interrupted: the log starts again after the received snapshot.
+/// If the snapshot has a higher term than the node, the node takes that term and clears its vote.
 fn finish_install<D: Disk>(
     disk: &D,
     options: &LogOptions,
@@ -198,22 +216,34 @@ fn finish_install<D: Disk>(
     meta: &SnapshotMeta,
 ) -> Result<(D::File, Recovered), LogError> {
     let (base, found) = (meta.last, recovered.replay.hard_state);
-    let hard_state =
-        if found.term >= meta.term { found } else { HardState { term: meta.term, vote: None, ..found } };
-    let reset =
-        LogReset { base, segment: recovered.end.segment + 1, batch: recovered.replay.next_batch, hard_state };
+    let hard_state = if found.term >= meta.term {
+        found
+    } else {
+        HardState { term: meta.term, vote: None, ..found }
+    };
+    let reset = LogReset {
+        base,
+        segment: recovered.end.segment + 1,
+        batch: recovered.replay.next_batch,
+        hard_state,
+    };
     let (file, _) = reset_log(disk, options, reset)?;
     for summary in &recovered.replay.summaries {
         let name = segment_name(summary.segment);
         disk.remove(&name).map_err(|error| LogError::io("cannot remove", &name, error))?;
     }
-    let recovered =
-        replay_segments(disk, RecoveryOptions { base, closed: None, ..recovery }, &[reset.segment])?;
+    let recovered = replay_segments(
+        disk,
+        RecoveryOptions { base, closed: None, ..recovery },
+        &[reset.segment],
+    )?;
     assert!(recovered.replay.index.last() == base, "there is no gap between snapshot and log");
     Ok((file, recovered))
 }
 
-/// Starts an empty log after a snapshot: creates a segment without a predecessor, then records it in `LOG` as the first segment. After a crash between the two steps, the next startup removes the segment. Returns the file and the length of the segment.
+/// Starts an empty log after a snapshot: creates a segment without a predecessor, then records it
+/// in `LOG` as the first segment. After a crash between the two steps, the next startup removes the
+/// segment. Returns the file and the length of the segment.
 pub(crate) fn reset_log<D: Disk>(
     disk: &D,
     options: &LogOptions,
@@ -236,9 +266,14 @@ pub(crate) fn reset_log<D: Disk>(
     Ok((file, segment_bytes))
 }
 
-/// The numbers of the existing segments, in order. Fails if the first one or one in the middle is missing (case D7).
-pub(crate) fn list_segments<D: Disk>(disk: &D, manifest: Option<&Manifest>) -> Result<Vec<u64>, LogError> {
-    let names = disk.list(SEGMENT_DIR).map_err(|error| LogError::io("cannot list", SEGMENT_DIR, error))?;
+/// The numbers of the existing segments, in order. Fails if the first one or one in the middle is
+/// missing (case D7).
+pub(crate) fn list_segments<D: Disk>(
+    disk: &D,
+    manifest: Option<&Manifest>,
+) -> Result<Vec<u64>, LogError> {
+    let names =
+        disk.list(SEGMENT_DIR).map_err(|error| LogError::io("cannot list", SEGMENT_DIR, error))?;
     let mut segments: Vec<u64> = names.iter().filter_map(|name| segment_of_name(name)).collect();
     segments.sort_unstable();
     let first = manifest.map_or(FIRST_SEGMENT, |manifest| manifest.first_segment);
@@ -257,27 +292,34 @@ pub(crate) fn list_segments<D: Disk>(disk: &D, manifest: Option<&Manifest>) -> R
         }
     }
     if manifest.is_some() && segments.is_empty() {
-        return Err(LogError::corrupt(&segment_name(first), 0, "segment is missing; the log was lost"));
+        return Err(LogError::corrupt(
+            &segment_name(first),
+            0,
+            "segment is missing; the log was lost",
+        ));
     }
     Ok(segments)
 }
 
-/// Whether the header of the segment says that it has no predecessor, because a snapshot install created it. Used to find the
-/// empty segment that an interrupted install left behind. Returns false for a damaged header, which recovery reports later.
+/// Whether the header of the segment says that it has no predecessor, because a snapshot install
+/// created it. Used to find the empty segment that an interrupted install left behind. Returns
+/// false for a damaged header, which recovery reports later.
 fn has_no_predecessor<D: Disk>(disk: &D, segment: u64) -> Result<bool, LogError> {
     let name = segment_name(segment);
     let bytes = disk.open(&name).and_then(|file| read_chunk(disk, &file, 0, SECTOR));
     let bytes = bytes.map_err(|error| LogError::io("cannot read", &name, error))?;
-    let header = bytes.first_chunk::<SECTOR>().and_then(|sector| SegmentHeader::decode(&name, sector).ok());
+    let header =
+        bytes.first_chunk::<SECTOR>().and_then(|sector| SegmentHeader::decode(&name, sector).ok());
     Ok(header.is_some_and(|header| header.previous_end == NO_PREDECESSOR))
 }
 
-/// Removes temporary files that a crash left, and segments that no longer belong to the log. The removal need not be durable, because the log never
-/// uses these files.
+/// Removes temporary files that a crash left, and segments that no longer belong to the log. The
+/// removal need not be durable, because the log never uses these files.
 fn remove_unfinished<D: Disk>(disk: &D, segments: &[u64]) -> Result<(), LogError> {
     let failed = |error| LogError::io("cannot clean up", SEGMENT_DIR, error);
     for name in disk.list(SEGMENT_DIR).map_err(failed)? {
-        let unfinished = name.strip_suffix(TMP_SUFFIX).is_some_and(|name| segment_of_name(name).is_some());
+        let unfinished =
+            name.strip_suffix(TMP_SUFFIX).is_some_and(|name| segment_of_name(name).is_some());
         let path = format!("{SEGMENT_DIR}/{name}");
         if unfinished
             || path == PREALLOCATED_FILE
@@ -310,7 +352,10 @@ fn write_bootstrap<D: Disk>(
     recovered: &Recovered,
 ) -> Result<(), LogError> {
     let Some(membership) = &options.bootstrap else { return Ok(()) };
-    assert!(recovered.end.offset == SECTOR as u64, "the first entry directly follows the segment header");
+    assert!(
+        recovered.end.offset == SECTOR as u64,
+        "the first entry directly follows the segment header"
+    );
     let mut encoder = Encoder::new(options.group, Seed::new(options.cluster, FIRST_SEGMENT));
     encoder.begin(
         Seed::new(options.cluster, FIRST_SEGMENT),
@@ -331,8 +376,8 @@ fn write_bootstrap<D: Disk>(
     disk.sync(file).map_err(failed)
 }
 
-/// Builds the state from which the Raft core starts. If the snapshot covers damaged entries, the log is compacted through the
-/// last of them, so they need no repair.
+/// Builds the state from which the Raft core starts. If the snapshot covers damaged entries, the
+/// log is compacted through the last of them, so they need no repair.
 fn stored(recovered: &mut Recovered, selection: SnapshotSelection) -> Stored {
     let SnapshotSelection { snapshot, lost, .. } = selection;
     let covered = snapshot.as_ref().map_or(Index(0), |meta| meta.last.index);
@@ -347,7 +392,8 @@ fn stored(recovered: &mut Recovered, selection: SnapshotSelection) -> Stored {
     if let Some(newest) = tail.last() {
         assert!(newest.id == index.last(), "the newest entry in memory is the last of the log");
     }
-    let tail: Vec<Entry> = tail.into_iter().filter(|entry| entry.id.index > index.base().index).collect();
+    let tail: Vec<Entry> =
+        tail.into_iter().filter(|entry| entry.id.index > index.base().index).collect();
     Stored {
         hard_state: recovered.replay.hard_state,
         snapshot_lost: lost,

@@ -1,4 +1,6 @@
-//! Rebuilds the log from its segments. [`replay_segments`] reads and checks everything without writing, and [`repair`] then cleans up after a crash. Labels such as D4 refer to the cases in `docs/log-format.md`.
+//! Rebuilds the log from its segments. [`replay_segments`] reads and checks everything without
+//! writing, and [`repair`] then cleans up after a crash. Labels such as D4 refer to the cases in
+//! `docs/log-format.md`.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -13,7 +15,8 @@ use crate::error::{LogError, Warning};
 use crate::format::batch::{HARD_STATE_LEN, seal, take_hard_state};
 use crate::format::record::{RecordHeader, RecordKind, SECTOR, Seed, is_zero};
 use crate::format::segment::{
-    FIRST_SEGMENT, MAX_SEGMENT_BYTES, Position, SEGMENT_DIR, SegmentHeader, SegmentSummary, segment_name,
+    FIRST_SEGMENT, MAX_SEGMENT_BYTES, Position, SEGMENT_DIR, SegmentHeader, SegmentSummary,
+    segment_name,
 };
 use crate::log::index::LogIndex;
 use crate::log::read::{ENTRY_OVERHEAD_BYTES, entry_bytes, entry_of, fill};
@@ -32,11 +35,13 @@ pub(crate) struct RecoveryOptions {
     /// The end of the log at the last clean shutdown, from `CLOSED`.
     pub(crate) closed: Option<ShutdownRecord>,
     pub(crate) durable_prefix: DurablePrefix,
-    /// Whether to accept a log with damaged entries, provided that their ids (term and index) are still known.
+    /// Whether to accept a log with damaged entries, provided that their ids (term and index) are
+    /// still known.
     pub(crate) allow_damage: bool,
 }
 
-/// The result of reading all log segments with [`replay_segments`]: the recovered state, the end of the log, and the parts to repair after a crash.
+/// The result of reading all log segments with [`replay_segments`]: the recovered state, the end of
+/// the log, and the parts to repair after a crash.
 pub(crate) struct Recovered {
     pub(crate) replay: Replay,
     /// The header of the last segment.
@@ -45,11 +50,13 @@ pub(crate) struct Recovered {
     pub(crate) end: Position,
     /// Where the last damaged batch of the last segment ends, if there is one.
     pub(crate) damaged_through: Option<Position>,
-    /// The last batches of the log, which may not have been synced: their offset in the last segment, and their bytes. `repair` writes them again.
+    /// The last batches of the log, which may not have been synced: their offset in the last
+    /// segment, and their bytes. `repair` writes them again.
     unsynced: (u64, Vec<u8>),
     /// The sectors of the torn tail.
     cut: Vec<Range<usize>>,
-    /// Where to rewrite the previous segment's seal. Set if the last segment is empty, because a crash may have interrupted the rotation.
+    /// Where to rewrite the previous segment's seal. Set if the last segment is empty, because a
+    /// crash may have interrupted the rotation.
     seal: Option<Position>,
 }
 
@@ -65,7 +72,8 @@ pub(crate) struct Replay {
     pub(crate) summaries: VecDeque<SegmentSummary>,
     /// The number of batches that were read.
     pub(crate) batches: u64,
-    /// Each batch records the position up to which the log was durable when the batch was written. This field is the highest such position read so far.
+    /// Each batch records the position up to which the log was durable when the batch was written.
+    /// This field is the highest such position read so far.
     durable: Position,
     options: RecoveryOptions,
     /// The damaged batches found so far. They are searched later for a misdirected write.
@@ -73,7 +81,8 @@ pub(crate) struct Replay {
     window: RecentEntries,
 }
 
-/// The newest entries that recovery has read, up to a limit in bytes. A damaged entry is stored as `None`.
+/// The newest entries that recovery has read, up to a limit in bytes. A damaged entry is stored as
+/// `None`.
 struct RecentEntries {
     max_bytes: usize,
     bytes: usize,
@@ -107,7 +116,8 @@ pub(crate) fn replay_segments<D: Disk>(
         let (previous, lowest) = (header.previous, None);
         replay.summaries.push_back(SegmentSummary { segment: *segment, previous, lowest });
         let seed = Seed::new(options.cluster, *segment);
-        let content = SegmentBytes { file: &file, segment: *segment, group: options.group, seed, bytes };
+        let content =
+            SegmentBytes { file: &file, segment: *segment, group: options.group, seed, bytes };
         if !before_sealed && !is_zero(&bytes[SECTOR..]) {
             let before = before.expect("only a segment that was read can lack its seal");
             let reason = "segment is not sealed, but the next one is in use"; // Case D10 in docs/log-format.md.
@@ -116,13 +126,19 @@ pub(crate) fn replay_segments<D: Disk>(
         let end = replay.read_segment(&content, is_last)?;
         let position = Position { segment: *segment, offset: end.at as u64 };
         if is_last {
-            let from = if replay.durable.segment == *segment { replay.durable.offset } else { SECTOR as u64 };
+            let from = if replay.durable.segment == *segment {
+                replay.durable.offset
+            } else {
+                SECTOR as u64
+            };
             let from = usize::try_from(from).unwrap_or(end.at).clamp(SECTOR, end.at);
             let seal = before.filter(|_| end.at == SECTOR);
             let unsynced = (from as u64, bytes[from..end.at].to_vec());
             let damaged = replay.damaged_batches.last().filter(|damaged| damaged.file == file);
-            let damaged_through = damaged
-                .map(|batch| Position { segment: *segment, offset: (batch.at + batch.bytes.len()) as u64 });
+            let damaged_through = damaged.map(|batch| Position {
+                segment: *segment,
+                offset: (batch.at + batch.bytes.len()) as u64,
+            });
             return Ok(Recovered {
                 replay,
                 header,
@@ -141,8 +157,9 @@ pub(crate) fn replay_segments<D: Disk>(
 
 /// Durably repairs the damage from a crash, and opens the last segment. Runs before any new write.
 ///
-/// The last batches of the log may not be durable, so they are written again, byte for byte. A sync alone is not enough: after a failed sync, the
-/// operating system may mark unwritten pages as clean, and later syncs skip those pages.
+/// The last batches of the log may not be durable, so they are written again, byte for byte. A sync
+/// alone is not enough: after a failed sync, the operating system may mark unwritten pages as
+/// clean, and later syncs skip those pages.
 pub(crate) fn repair<D: Disk>(
     disk: &D,
     options: RecoveryOptions,
@@ -172,12 +189,14 @@ pub(crate) fn repair<D: Disk>(
         disk.write_at(&file, &vec![0; range.len()], range.start as u64).map_err(failed)?;
     }
     disk.sync(&file).map_err(failed)?;
-    disk.sync_dir(SEGMENT_DIR).map_err(|error| LogError::io("cannot repair", SEGMENT_DIR, error))?;
+    disk.sync_dir(SEGMENT_DIR)
+        .map_err(|error| LogError::io("cannot repair", SEGMENT_DIR, error))?;
     Ok(file)
 }
 
 impl Recovered {
-    /// Describes where the recovered log ends, for a comparison with `CLOSED` of the last clean shutdown.
+    /// Describes where the recovered log ends, for a comparison with `CLOSED` of the last clean
+    /// shutdown.
     pub(crate) fn shutdown_record(&self, options: RecoveryOptions) -> ShutdownRecord {
         ShutdownRecord {
             cluster: options.cluster,
@@ -190,7 +209,8 @@ impl Recovered {
         }
     }
 
-    /// Takes the newest entries that recovery kept in memory. If some of them are damaged, returns only the entries after the last damaged one.
+    /// Takes the newest entries that recovery kept in memory. If some of them are damaged, returns
+    /// only the entries after the last damaged one.
     pub(crate) fn take_tail(&mut self) -> Vec<Entry> {
         let window = &mut self.replay.window;
         window.bytes = 0;
@@ -214,15 +234,19 @@ impl Replay {
             summaries: VecDeque::new(),
             batches: 0,
             durable: Position { segment: 0, offset: 0 },
-            window: RecentEntries { max_bytes: options.max_window_bytes, bytes: 0, entries: VecDeque::new() },
+            window: RecentEntries {
+                max_bytes: options.max_window_bytes,
+                bytes: 0,
+                entries: VecDeque::new(),
+            },
         }
     }
 
-    /// Checks that the header of a segment matches the log that was read before it (case D9). The check fails for an
-    /// older copy of a segment and for a segment of another log.
+    /// Checks that the header of a segment matches the log that was read before it (case D9). The
+    /// check fails for an older copy of a segment and for a segment of another log.
     ///
-    /// If compaction has removed all earlier segments, only `header.previous` can be checked. The batch number and the hard state
-    /// are then taken from the header.
+    /// If compaction has removed all earlier segments, only `header.previous` can be checked. The
+    /// batch number and the hard state are then taken from the header.
     fn check_follows(
         &mut self,
         file: &str,
@@ -254,7 +278,11 @@ impl Replay {
         }
     }
 
-    fn read_segment(&mut self, segment: &SegmentBytes<'_>, is_last: bool) -> Result<SegmentEnd, LogError> {
+    fn read_segment(
+        &mut self,
+        segment: &SegmentBytes<'_>,
+        is_last: bool,
+    ) -> Result<SegmentEnd, LogError> {
         let mut at = SECTOR;
         loop {
             match segment.scan(at) {
@@ -264,17 +292,25 @@ impl Replay {
                 }
                 Scanned::Seal(next) => {
                     if is_last || next != segment.segment + 1 {
-                        let reason = format!("the log continues in {}, which is missing", segment_name(next)); // Case D7 in docs/log-format.md.
+                        let reason = format!(
+                            "the log continues in {}, which is missing",
+                            segment_name(next)
+                        ); // Case D7 in docs/log-format.md.
                         return Err(segment.damage(at, reason));
                     }
                     if !is_zero(&segment.bytes[at + SECTOR..]) {
-                        return Err(segment.damage(at + SECTOR, "unexpected data after the segment's seal"));
+                        return Err(
+                            segment.damage(at + SECTOR, "unexpected data after the segment's seal")
+                        );
                     }
                     return Ok(SegmentEnd { at, sealed: true, cut: Vec::new() });
                 }
-                // A crash during rotation leaves a segment unsealed. That is damage only if the next segment is in use (case D10).
+                // A crash during rotation leaves a segment unsealed. That is damage only if the
+                // next segment is in use (case D10).
                 Scanned::BrokenBatch(broken)
-                    if !is_last && broken.case == BatchFault::NoStart && is_zero(&segment.bytes[at..]) =>
+                    if !is_last
+                        && broken.case == BatchFault::NoStart
+                        && is_zero(&segment.bytes[at..]) =>
                 {
                     return Ok(SegmentEnd { at, sealed: false, cut: Vec::new() });
                 }
@@ -288,7 +324,10 @@ impl Replay {
                             Err(damage) => damage,
                         }
                     } else {
-                        segment.damage(broken.at, format!("{}, but a later segment follows", broken.reason))
+                        segment.damage(
+                            broken.at,
+                            format!("{}, but a later segment follows", broken.reason),
+                        )
                     };
                     let Some(batch) = segment.salvage(at, &broken) else {
                         let cut = self.stray_sectors(segment, at).ok_or(damage)?;
@@ -296,24 +335,33 @@ impl Replay {
                     };
                     self.apply(segment, at, &batch)?;
                     let bytes = Bytes::copy_from_slice(&segment.bytes[at..batch.end]);
-                    self.damaged_batches.push(DamagedBatch { file: segment.file.to_owned(), at, bytes });
+                    self.damaged_batches.push(DamagedBatch {
+                        file: segment.file.to_owned(),
+                        at,
+                        bytes,
+                    });
                     at = batch.end;
                 }
             }
         }
     }
 
-    /// Finds stray data after the end of a cleanly closed log. Returns the non-empty sectors from offset `at` on. Recovery may overwrite these
-    /// sectors with zeros.
+    /// Finds stray data after the end of a cleanly closed log. Returns the non-empty sectors from
+    /// offset `at` on. Recovery may overwrite these sectors with zeros.
     ///
     /// Returns `None` in each of these cases:
     ///
     /// - The option `allow_damage` is off, so the log must have no damage.
     /// - The log was not closed cleanly at `at`.
     /// - One of the sectors holds the start record or the footer of a batch.
-    fn stray_sectors(&mut self, segment: &SegmentBytes<'_>, at: usize) -> Option<Vec<Range<usize>>> {
+    fn stray_sectors(
+        &mut self,
+        segment: &SegmentBytes<'_>,
+        at: usize,
+    ) -> Option<Vec<Range<usize>>> {
         let here = Position { segment: segment.segment, offset: at as u64 };
-        if !self.options.allow_damage || self.options.closed.is_none_or(|closed| closed.end != here) {
+        if !self.options.allow_damage || self.options.closed.is_none_or(|closed| closed.end != here)
+        {
             return None;
         }
         let mut cut: Vec<Range<usize>> = Vec::new();
@@ -335,22 +383,31 @@ impl Replay {
         self.warnings.push(Warning { file: segment.file.to_owned(), offset: at as u64, reason });
     }
 
-    fn apply(&mut self, segment: &SegmentBytes<'_>, at: usize, batch: &Batch) -> Result<(), LogError> {
+    fn apply(
+        &mut self,
+        segment: &SegmentBytes<'_>,
+        at: usize,
+        batch: &Batch,
+    ) -> Result<(), LogError> {
         if let Some((at, reason)) = batch.defects.first().filter(|_| !self.options.allow_damage) {
             return Err(segment.damage(*at, reason.clone()));
         }
         if batch.header.number != self.next_batch {
-            let reason = format!("found batch {}, expected batch {}", batch.header.number, self.next_batch); // Case D5 in docs/log-format.md.
+            let reason =
+                format!("found batch {}, expected batch {}", batch.header.number, self.next_batch); // Case D5 in docs/log-format.md.
             return Err(segment.damage(at, reason));
         }
         let here = Position { segment: segment.segment, offset: at as u64 };
         if batch.header.durable > here {
-            return Err(segment.damage(at, "batch claims to have been durable before it was written"));
+            return Err(
+                segment.damage(at, "batch claims to have been durable before it was written")
+            );
         }
         for (place, reason) in &batch.defects {
             self.note(segment, *place, reason.clone());
         }
-        // Copy the batch out of the segment buffer. Entries are slices of the copy, so they do not keep the whole segment in memory.
+        // Copy the batch out of the segment buffer. Entries are slices of the copy, so they do not
+        // keep the whole segment in memory.
         let bytes = Bytes::copy_from_slice(&segment.bytes[at..batch.end - SECTOR]);
         for item in &batch.items {
             match item {
@@ -390,7 +447,8 @@ impl Replay {
                 return Err(segment.damage(at, "hard state record has the wrong length"));
             }
             let hard_state = take_hard_state(&mut body);
-            self.hard_state = hard_state.ok_or_else(|| segment.damage(at, "term or vote is out of range"))?;
+            self.hard_state =
+                hard_state.ok_or_else(|| segment.damage(at, "term or vote is out of range"))?;
             return Ok(());
         }
         let entry = entry_of(header, body).map_err(|reason| segment.damage(at, reason))?;
@@ -410,8 +468,14 @@ impl Replay {
         Ok(())
     }
 
-    /// Truncates the recovered log before the entry `id` is appended: removes all entries from `id.index` on.
-    fn truncate_for(&mut self, segment: &SegmentBytes<'_>, at: usize, id: EntryId) -> Result<(), LogError> {
+    /// Truncates the recovered log before the entry `id` is appended: removes all entries from
+    /// `id.index` on.
+    fn truncate_for(
+        &mut self,
+        segment: &SegmentBytes<'_>,
+        at: usize,
+        id: EntryId,
+    ) -> Result<(), LogError> {
         if let Some(why) = self.index.append_error(id) {
             return Err(segment.damage(at, why)); // Case D8 in docs/log-format.md.
         }
@@ -423,7 +487,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Adds a new copy of an entry that an earlier start found damaged. Ignored if the log no longer holds the entry.
+    /// Adds a new copy of an entry that an earlier start found damaged. Ignored if the log no
+    /// longer holds the entry.
     fn repair(&mut self, entry: Entry, place: Position) {
         let (index, last) = (entry.id.index, self.index.last().index);
         if !self.index.repair(entry.id, place) {
@@ -448,15 +513,16 @@ impl RecentEntries {
         }
     }
 
-    /// Appends an entry to the in-memory window; `None` stands for a damaged entry. Removes the oldest entries if the window exceeds its size limit.
+    /// Appends an entry to the in-memory window; `None` stands for a damaged entry. Removes the
+    /// oldest entries if the window exceeds its size limit.
     fn push(&mut self, entry: Option<Entry>) {
         self.bytes += slot_bytes(entry.as_ref());
         self.entries.push_back(entry);
         self.shrink();
     }
 
-    /// Replaces the placeholder of a damaged entry by the repaired `entry`, if the placeholder is still in memory. `distance` is
-    /// the number of entries after it in the log.
+    /// Replaces the placeholder of a damaged entry by the repaired `entry`, if the placeholder is
+    /// still in memory. `distance` is the number of entries after it in the log.
     fn fill(&mut self, distance: u64, entry: Entry) {
         let len = self.entries.len();
         let at = usize::try_from(distance).ok().and_then(|distance| len.checked_sub(1 + distance));
@@ -488,8 +554,13 @@ pub(crate) fn read_whole<D: Disk>(disk: &D, file: &str) -> Result<Bytes, LogErro
     Ok(Bytes::from(buffer))
 }
 
-/// Reads a whole file into a reusable buffer. Fails if the file is larger than the maximum segment size.
-fn read_into<'b, D: Disk>(disk: &D, file: &str, buffer: &'b mut Vec<u8>) -> Result<&'b [u8], LogError> {
+/// Reads a whole file into a reusable buffer. Fails if the file is larger than the maximum segment
+/// size.
+fn read_into<'b, D: Disk>(
+    disk: &D,
+    file: &str,
+    buffer: &'b mut Vec<u8>,
+) -> Result<&'b [u8], LogError> {
     let failed = |error| LogError::io("cannot read", file, error);
     let handle = disk.open(file).map_err(failed)?;
     let len = disk.len(&handle).map_err(failed)?;
@@ -504,8 +575,8 @@ fn read_into<'b, D: Disk>(disk: &D, file: &str, buffer: &'b mut Vec<u8>) -> Resu
     Ok(&buffer[..filled])
 }
 
-/// Checks that a segment's header has the expected cluster, group and segment number, and that the file has the length stated in the header. See case
-/// D4 in `docs/log-format.md`.
+/// Checks that a segment's header has the expected cluster, group and segment number, and that the
+/// file has the length stated in the header. See case D4 in `docs/log-format.md`.
 fn check_header(
     file: &str,
     bytes: &[u8],
@@ -524,7 +595,8 @@ fn check_header(
         });
     }
     if header.segment != segment {
-        let reason = format!("file is named as segment {segment} but contains segment {}", header.segment);
+        let reason =
+            format!("file is named as segment {segment} but contains segment {}", header.segment);
         return Err(LogError::corrupt(file, 0, reason));
     }
     if header.group != options.group {

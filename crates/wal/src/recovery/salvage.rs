@@ -1,6 +1,8 @@
-//! Extracts what is still readable from a damaged batch (Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018).
+//! Extracts what is still readable from a damaged batch (Alagappan et al., "Protocol-Aware Recovery
+//! for Consensus-Based Storage", FAST 2018).
 //!
-//! Either the start record or the footer tells where the batch ends, and the footer lists its entries and hard state. Whatever cannot be read is reported as lost, never guessed.
+//! Either the start record or the footer tells where the batch ends, and the footer lists its
+//! entries and hard state. Whatever cannot be read is reported as lost, never guessed.
 
 use quorate_raft::types::EntryId;
 
@@ -9,7 +11,8 @@ use crate::format::record::{self, Decoded, HEADER_LEN, RecordKind, SECTOR, is_ze
 use crate::recovery::scan::{Batch, BatchFault, BrokenBatch, Item, SegmentBytes};
 
 impl SegmentBytes<'_> {
-    /// Returns the readable part of the damaged batch at offset `at`. `None` if the end of the batch or the ids of its entries cannot be determined.
+    /// Returns the readable part of the damaged batch at offset `at`. `None` if the end of the
+    /// batch or the ids of its entries cannot be determined.
     pub(crate) fn salvage(&self, at: usize, broken: &BrokenBatch) -> Option<Batch> {
         assert!(at.is_multiple_of(SECTOR), "a batch starts at a sector boundary");
         let mut batch = match broken.case {
@@ -32,15 +35,19 @@ impl SegmentBytes<'_> {
     }
 
     fn header_at(&self, at: usize) -> Option<BatchHeader> {
-        self.batch_header_at(at, at).filter(|(kind, _)| *kind == RecordKind::Start).map(|(_, header)| header)
+        self.batch_header_at(at, at)
+            .filter(|(kind, _)| *kind == RecordKind::Start)
+            .map(|(_, header)| header)
     }
 
-    /// Searches for the footer of the batch at `at`, whose start record is lost. `None` unless the next footer in the segment belongs to that batch.
+    /// Searches for the footer of the batch at `at`, whose start record is lost. `None` unless the
+    /// next footer in the segment belongs to that batch.
     fn footer_of(&self, at: usize) -> Option<(usize, Footer)> {
         let mut footer_at = at + SECTOR;
         while footer_at < self.bytes.len() {
             if let Some(footer) = self.footer_at(footer_at) {
-                let own = footer.start == at as u64 && footer_offset(at, footer.header) == Some(footer_at);
+                let own = footer.start == at as u64
+                    && footer_offset(at, footer.header) == Some(footer_at);
                 return own.then_some((footer_at, footer));
             }
             footer_at += SECTOR;
@@ -48,7 +55,8 @@ impl SegmentBytes<'_> {
         None
     }
 
-    /// Salvages a batch whose footer is lost, with the help of its start record. `None` unless all records are intact.
+    /// Salvages a batch whose footer is lost, with the help of its start record. `None` unless all
+    /// records are intact.
     fn salvage_from_start(&self, at: usize, header: BatchHeader) -> Option<Batch> {
         let footer_at = footer_offset(at, header)?;
         let (mut items, runs) = self.walk(at, at + header.records_len as usize, header).ok()?;
@@ -64,7 +72,8 @@ impl SegmentBytes<'_> {
         })
     }
 
-    /// Salvages a batch with the help of its intact footer, which lists the entries. Keeps every record that can be read.
+    /// Salvages a batch with the help of its intact footer, which lists the entries. Keeps every
+    /// record that can be read.
     fn salvage_from_footer(&self, at: usize, footer_at: usize, footer: Footer) -> Option<Batch> {
         let mut walk = Walk {
             segment: self,
@@ -85,7 +94,14 @@ impl SegmentBytes<'_> {
         }
         items.push(Item::Gap);
         let (header, hard_state) = (footer.header, Some(footer.hard_state));
-        Some(Batch { header, runs: footer.runs, hard_state, items, end: footer_at + SECTOR, defects })
+        Some(Batch {
+            header,
+            runs: footer.runs,
+            hard_state,
+            items,
+            end: footer_at + SECTOR,
+            defects,
+        })
     }
 }
 
@@ -99,7 +115,8 @@ struct Walk<'a, 'b> {
     next: usize,
     items: Vec<Item>,
     defects: Vec<(usize, String)>,
-    /// The number of bytes whose checksum was computed, to bound the cost of a search through damaged bytes.
+    /// The number of bytes whose checksum was computed, to bound the cost of a search through
+    /// damaged bytes.
     checked_bytes: usize,
 }
 
@@ -114,7 +131,8 @@ impl Walk<'_, '_> {
                 continue;
             }
             if in_sync {
-                self.defects.push((offset, "a record listed in the batch footer is damaged".to_owned()));
+                self.defects
+                    .push((offset, "a record listed in the batch footer is damaged".to_owned()));
                 self.items.push(Item::Gap);
             }
             (offset, in_sync) = (offset + record::ALIGN, false);
@@ -122,15 +140,16 @@ impl Walk<'_, '_> {
         self.mark_lost_up_to(self.ids.len());
     }
 
-    /// Whether to try to decode a record at offset `offset`: the bytes look like a record header, and the search is still within its cost limit.
+    /// Whether to try to decode a record at offset `offset`: the bytes look like a record header,
+    /// and the search is still within its cost limit.
     fn may_decode(&self, offset: usize) -> bool {
         let bytes = &self.segment.bytes[offset..self.records_end];
         let max_bytes = MAX_SEARCH_FACTOR * (self.segment.bytes.len() + SECTOR);
         self.checked_bytes < max_bytes && record::may_begin(bytes, self.segment.group)
     }
 
-    /// Adds the record at offset `offset` to the salvaged batch, if the record is intact and belongs to the batch. Returns the
-    /// offset of the next record.
+    /// Adds the record at offset `offset` to the salvaged batch, if the record is intact and
+    /// belongs to the batch. Returns the offset of the next record.
     fn take(&mut self, offset: usize) -> Option<usize> {
         let body = &self.segment.bytes[..self.records_end];
         let len = u32::from_le_bytes(body.get(offset + 4..offset + 8)?.try_into().ok()?) as usize;
@@ -172,8 +191,8 @@ fn footer_offset(at: usize, header: BatchHeader) -> Option<usize> {
 /// Expands `runs` into single entry ids; `None` if there are more ids than the batch has space for.
 fn ids_of(runs: &[Run], header: BatchHeader) -> Option<Vec<EntryId>> {
     let count = runs.iter().try_fold(0_u64, |count, run| count.checked_add(run.len))?;
-    let fits =
-        count < u64::from(header.records) && count * HEADER_LEN as u64 <= u64::from(header.records_len);
+    let fits = count < u64::from(header.records)
+        && count * HEADER_LEN as u64 <= u64::from(header.records_len);
     let of = |run: &Run| {
         let EntryId { term, index } = run.first;
         (0..run.len).map(move |ahead| EntryId { term, index: index.plus(ahead) })
@@ -182,6 +201,7 @@ fn ids_of(runs: &[Run], header: BatchHeader) -> Option<Vec<EntryId>> {
     (fits && in_range).then(|| runs.iter().flat_map(of).collect())
 }
 
-/// Limits the search for intact records in a damaged batch: the number of bytes to checksum, as a multiple of the segment size.
-/// Without a limit, data that looks like many record headers would make the search very slow.
+/// Limits the search for intact records in a damaged batch: the number of bytes to checksum, as a
+/// multiple of the segment size. Without a limit, data that looks like many record headers would
+/// make the search very slow.
 const MAX_SEARCH_FACTOR: usize = 8;

@@ -1,4 +1,5 @@
-//! Reads a segment batch by batch, and checks whether each batch is intact. `docs/log-format.md` lists the kinds of damage.
+//! Reads a segment batch by batch, and checks whether each batch is intact. `docs/log-format.md`
+//! lists the kinds of damage.
 
 use quorate_raft::entry::HardState;
 use quorate_raft::types::{EntryId, GroupId};
@@ -34,10 +35,11 @@ pub(crate) enum Scanned {
 pub(crate) struct Batch {
     pub(crate) header: BatchHeader,
     pub(crate) runs: Vec<Run>,
-    /// Term and vote at the end of the batch, from the footer. `None` if the footer is lost; such a batch is accepted only if all
-    /// its records are intact.
+    /// Term and vote at the end of the batch, from the footer. `None` if the footer is lost; such a
+    /// batch is accepted only if all its records are intact.
     pub(crate) hard_state: Option<HardState>,
-    /// The records of the batch in order, without the start record, and with markers for damaged records.
+    /// The records of the batch in order, without the start record, and with markers for damaged
+    /// records.
     pub(crate) items: Vec<Item>,
     /// Where the next batch begins.
     pub(crate) end: usize,
@@ -68,8 +70,8 @@ pub(crate) struct BrokenBatch {
     pub(crate) reason: String,
 }
 
-/// The ways in which a batch can be invalid, as numbered in `docs/log-format.md`. A crash can cause the first three if
-/// the batch was not synced; it cannot cause the others.
+/// The ways in which a batch can be invalid, as numbered in `docs/log-format.md`. A crash can cause
+/// the first three if the batch was not synced; it cannot cause the others.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum BatchFault {
     /// The first sector is all zeros (case T1).
@@ -78,9 +80,11 @@ pub(crate) enum BatchFault {
     NoFooter,
     /// There are more all-zero sectors than the footer declares (case T3).
     RecordsLost,
-    /// The first sector has data but no valid start record (case D1, or R2 if a footer names the batch).
+    /// The first sector has data but no valid start record (case D1, or R2 if a footer names the
+    /// batch).
     StartBroken,
-    /// The footer's sector has data but not this batch's footer (case D2, or R3 if all records are intact).
+    /// The footer's sector has data but not this batch's footer (case D2, or R3 if all records are
+    /// intact).
     FooterBroken,
     /// No sector is missing, but the records do not match the intact footer (case R1).
     RecordsBroken,
@@ -119,7 +123,13 @@ impl SegmentBytes<'_> {
             }
             Decoded::Record(record) => match self.start_of(first, &record) {
                 Some(header) => header,
-                None => return broken(BatchFault::StartBroken, at, "expected the start record of a batch"),
+                None => {
+                    return broken(
+                        BatchFault::StartBroken,
+                        at,
+                        "expected the start record of a batch",
+                    );
+                }
             },
             Decoded::Invalid(reason) => return broken(BatchFault::StartBroken, at, reason),
             Decoded::Nothing | Decoded::Incomplete(_) => {
@@ -132,7 +142,11 @@ impl SegmentBytes<'_> {
         };
         let footer_at = at + (header.records_len as usize).next_multiple_of(SECTOR);
         let Some(sector) = self.sector(footer_at) else {
-            return broken(BatchFault::StartBroken, at, "batch extends beyond the end of the segment");
+            return broken(
+                BatchFault::StartBroken,
+                at,
+                "batch extends beyond the end of the segment",
+            );
         };
         if is_zero(sector) {
             return broken(BatchFault::NoFooter, footer_at, "batch is incomplete (no footer)");
@@ -156,11 +170,17 @@ impl SegmentBytes<'_> {
         }
     }
 
-    /// Decodes a batch's start record or footer from the sector at offset `at`. Returns `None` if the sector holds neither, or is damaged.
+    /// Decodes a batch's start record or footer from the sector at offset `at`. Returns `None` if
+    /// the sector holds neither, or is damaged.
     ///
-    /// The checksum of a record includes the record's offset. This function verifies the checksum with the offset `as_if_at`, so the caller can
-    /// detect a sector that was written to the wrong place.
-    pub(crate) fn batch_header_at(&self, at: usize, as_if_at: usize) -> Option<(RecordKind, BatchHeader)> {
+    /// The checksum of a record includes the record's offset. This function verifies the checksum
+    /// with the offset `as_if_at`, so the caller can detect a sector that was written to the wrong
+    /// place.
+    pub(crate) fn batch_header_at(
+        &self,
+        at: usize,
+        as_if_at: usize,
+    ) -> Option<(RecordKind, BatchHeader)> {
         let sector = self.sector(at)?;
         let Decoded::Record(record) = record::decode(sector, 0, self.seed, as_if_at as u64) else {
             return None;
@@ -173,7 +193,9 @@ impl SegmentBytes<'_> {
             | RecordKind::Membership
             | RecordKind::HardState
             | RecordKind::Seal => return None,
-            RecordKind::RepairedNoop | RecordKind::RepairedCommand | RecordKind::RepairedMembership => {
+            RecordKind::RepairedNoop
+            | RecordKind::RepairedCommand
+            | RecordKind::RepairedMembership => {
                 return None;
             }
         };
@@ -193,12 +215,15 @@ impl SegmentBytes<'_> {
             return None;
         }
         let header = BatchHeader::take(&mut &sector[record.body.clone()])?;
-        (header.records_len as usize >= HEADER_LEN + BATCH_HEADER_LEN && header.records > 0).then_some(header)
+        (header.records_len as usize >= HEADER_LEN + BATCH_HEADER_LEN && header.records > 0)
+            .then_some(header)
     }
 
     pub(crate) fn footer_at(&self, at: usize) -> Option<Footer> {
         let sector = self.sector(at)?;
-        let Decoded::Record(record) = record::decode(sector, 0, self.seed, at as u64) else { return None };
+        let Decoded::Record(record) = record::decode(sector, 0, self.seed, at as u64) else {
+            return None;
+        };
         if record.header.kind != RecordKind::Footer || record.header.group != self.group {
             return None;
         }
@@ -219,16 +244,23 @@ impl SegmentBytes<'_> {
         }
     }
 
-    /// Reads the records between the start record and the footer of a batch. Fails unless they match the footer exactly.
-    fn records(&self, at: usize, footer_at: usize, footer: &Footer) -> Result<Vec<Item>, BrokenBatch> {
+    /// Reads the records between the start record and the footer of a batch. Fails unless they
+    /// match the footer exactly.
+    fn records(
+        &self,
+        at: usize,
+        footer_at: usize,
+        footer: &Footer,
+    ) -> Result<Vec<Item>, BrokenBatch> {
         let broken = |offset, reason: &str| {
             let lost = zero_sectors(&self.bytes[at..footer_at]) > footer.zero_sectors;
             let case = if lost { BatchFault::RecordsLost } else { BatchFault::RecordsBroken };
             BrokenBatch { case, at: offset, reason: reason.to_owned() }
         };
         let records_end = at + footer.header.records_len as usize;
-        let (records, runs) =
-            self.walk(at, records_end, footer.header).map_err(|(offset, reason)| broken(offset, reason))?;
+        let (records, runs) = self
+            .walk(at, records_end, footer.header)
+            .map_err(|(offset, reason)| broken(offset, reason))?;
         if runs != footer.runs {
             return Err(broken(at, "batch footer does not match the entries"));
         }
@@ -238,8 +270,8 @@ impl SegmentBytes<'_> {
         Ok(records)
     }
 
-    /// Parses the records of a batch. Returns all records except the start record, and the ids of the entries as ranges of one term each. Fails if a
-    /// record is missing or damaged.
+    /// Parses the records of a batch. Returns all records except the start record, and the ids of
+    /// the entries as ranges of one term each. Fails if a record is missing or damaged.
     pub(crate) fn walk(
         &self,
         at: usize,
@@ -247,7 +279,8 @@ impl SegmentBytes<'_> {
         header: BatchHeader,
     ) -> Result<Walked, (usize, &'static str)> {
         let body = &self.bytes[..records_end];
-        // Each record takes at least `HEADER_LEN` bytes. That limits the allocation even if the record count is wrong.
+        // Each record takes at least `HEADER_LEN` bytes. That limits the allocation even if the
+        // record count is wrong.
         let max_records = (header.records_len as usize / HEADER_LEN).min(header.records as usize);
         let mut records: Vec<Item> = Vec::with_capacity(max_records);
         let mut runs: Vec<Run> = Vec::new();
@@ -283,11 +316,13 @@ impl SegmentBytes<'_> {
     }
 }
 
-/// Adds `id` to `runs`, the ranges of consecutive entries of one term: extends the last range if possible, else begins a new one.
+/// Adds `id` to `runs`, the ranges of consecutive entries of one term: extends the last range if
+/// possible, else begins a new one.
 fn count_run(runs: &mut Vec<Run>, id: EntryId) {
     match runs.last_mut() {
         Some(run)
-            if run.first.term == id.term && run.first.index.0.checked_add(run.len) == Some(id.index.0) =>
+            if run.first.term == id.term
+                && run.first.index.0.checked_add(run.len) == Some(id.index.0) =>
         {
             run.len += 1
         }

@@ -1,5 +1,5 @@
-//! Chooses the snapshot from which a node starts. Also decides whether the log can be opened if a snapshot is damaged or missing.
-//! `docs/log-format.md` lists the possible cases.
+//! Chooses the snapshot from which a node starts. Also decides whether the log can be opened if a
+//! snapshot is damaged or missing. `docs/log-format.md` lists the possible cases.
 
 use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::types::{EntryId, Index};
@@ -18,7 +18,8 @@ pub(crate) struct SnapshotSelection {
     pub(crate) snapshot: Option<SnapshotMeta>,
     /// Whether the snapshot came from a peer and a crash interrupted its install.
     pub(crate) unfinished: bool,
-    /// The last entry that a lost snapshot is known to have covered. `None` unless the log is compacted and no usable snapshot is left.
+    /// The last entry that a lost snapshot is known to have covered. `None` unless the log is
+    /// compacted and no usable snapshot is left.
     pub(crate) lost: Option<EntryId>,
     /// Snapshots that cannot be used: damaged, or they end before the log begins.
     unusable: Vec<(EntryId, Origin)>,
@@ -26,8 +27,9 @@ pub(crate) struct SnapshotSelection {
 }
 
 impl SnapshotSelection {
-    /// Finds the newest intact snapshot that leaves no gap before the log. Changes nothing. With `allow_damage`, damaged
-    /// snapshots are skipped, and it is not an error if no snapshot is left.
+    /// Finds the newest intact snapshot that leaves no gap before the log. Changes nothing. With
+    /// `allow_damage`, damaged snapshots are skipped, and it is not an error if no snapshot is
+    /// left.
     pub(crate) fn find<D: Disk + Clone>(
         disk: &D,
         options: &SnapshotOptions,
@@ -57,17 +59,24 @@ impl SnapshotSelection {
                 Err(error) => return Err(error),
             };
             if last.index < base.index {
-                let reason = format!("the snapshot ends with {last}, but the log begins after {base}");
+                let reason =
+                    format!("the snapshot ends with {last}, but the log begins after {base}");
                 if !allow_damage {
                     return Err(LogError::corrupt(&file_name(last, origin), 0, reason)); // Rule R6 in docs/log-format.md.
                 }
-                selection.warnings.push(Warning { file: file_name(last, origin), offset: 0, reason });
+                selection.warnings.push(Warning {
+                    file: file_name(last, origin),
+                    offset: 0,
+                    reason,
+                });
                 selection.unusable.push((last, origin));
                 continue;
             }
             selection.unfinished = !holds(index, last);
-            if selection.unfinished && (last.index == base.index || !selection.unusable.is_empty()) {
-                let reason = format!("the log does not contain {last}, the last entry of this snapshot"); // Case D18 in docs/log-format.md.
+            if selection.unfinished && (last.index == base.index || !selection.unusable.is_empty())
+            {
+                let reason =
+                    format!("the log does not contain {last}, the last entry of this snapshot"); // Case D18 in docs/log-format.md.
                 return Err(LogError::corrupt(&file_name(last, origin), 0, reason));
             }
             selection.snapshot = Some(meta);
@@ -86,7 +95,9 @@ impl SnapshotSelection {
         Ok(selection)
     }
 
-    /// Renames unusable snapshots so that they are not read again. They are kept for investigation until a newer snapshot exists. The renames need not be durable, because the next startup would repeat them.
+    /// Renames unusable snapshots so that they are not read again. They are kept for investigation
+    /// until a newer snapshot exists. The renames need not be durable, because the next startup
+    /// would repeat them.
     pub(crate) fn quarantine<D: Disk>(&self, disk: &D) -> Result<(), LogError> {
         for (last, origin) in &self.unusable {
             let name = file_name(*last, *origin);
@@ -97,8 +108,8 @@ impl SnapshotSelection {
     }
 }
 
-/// Removes the unusable snapshots (files `*.quarantined`) that end at or before the entry `newest`. Called when a newer
-/// snapshot is durable.
+/// Removes the unusable snapshots (files `*.quarantined`) that end at or before the entry `newest`.
+/// Called when a newer snapshot is durable.
 pub(crate) fn remove_quarantined<D: Disk>(disk: &D, newest: EntryId) -> Result<(), LogError> {
     for (last, origin) in list_quarantined(disk)? {
         if last.index <= newest.index {
@@ -122,8 +133,9 @@ fn verify<D: Disk + Clone>(
     Ok(meta)
 }
 
-/// Checks that the log is consistent with a snapshot that this node took. The snapshot's last entry, `last`, must be in the log or already compacted.
-/// The check also works for a damaged snapshot, because `last` comes from the file name. See case D18 in `docs/log-format.md`.
+/// Checks that the log is consistent with a snapshot that this node took. The snapshot's last
+/// entry, `last`, must be in the log or already compacted. The check also works for a damaged
+/// snapshot, because `last` comes from the file name. See case D18 in `docs/log-format.md`.
 fn check_taken(last: EntryId, index: &LogIndex) -> Result<(), LogError> {
     if last.index < index.base().index || holds(index, last) {
         return Ok(());
@@ -136,7 +148,8 @@ fn check_taken(last: EntryId, index: &LogIndex) -> Result<(), LogError> {
 }
 
 fn holds(index: &LogIndex, id: EntryId) -> bool {
-    (index.base().index..=index.last().index).contains(&id.index) && index.term_at(id.index) == id.term
+    (index.base().index..=index.last().index).contains(&id.index)
+        && index.term_at(id.index) == id.term
 }
 
 fn newer(one: EntryId, other: EntryId) -> EntryId {
@@ -150,8 +163,13 @@ fn quarantined_local<D: Disk>(disk: &D) -> Result<Vec<EntryId>, LogError> {
 }
 
 fn list_quarantined<D: Disk>(disk: &D) -> Result<Vec<(EntryId, Origin)>, LogError> {
-    let names = disk.list(SNAPSHOT_DIR).map_err(|error| LogError::io("cannot list", SNAPSHOT_DIR, error))?;
-    Ok(names.iter().filter_map(|name| snapshot::parse_name(name.strip_suffix(QUARANTINE_SUFFIX)?)).collect())
+    let names = disk
+        .list(SNAPSHOT_DIR)
+        .map_err(|error| LogError::io("cannot list", SNAPSHOT_DIR, error))?;
+    Ok(names
+        .iter()
+        .filter_map(|name| snapshot::parse_name(name.strip_suffix(QUARANTINE_SUFFIX)?))
+        .collect())
 }
 
 const QUARANTINE_SUFFIX: &str = ".quarantined";

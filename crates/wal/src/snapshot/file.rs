@@ -11,7 +11,9 @@
 //!    length of the metadata (4), metadata (a SnapshotMeta), zero padding, CRC-32C of the header (4)
 //! ```
 //!
-//! The chunks are also the unit of transfer between nodes, and both sender and receiver verify them. Each checksum is seeded with the cluster id, the snapshot's last entry and the chunk number, so a misplaced chunk or one from another snapshot fails it.
+//! The chunks are also the unit of transfer between nodes, and both sender and receiver verify
+//! them. Each checksum is seeded with the cluster id, the snapshot's last entry and the chunk
+//! number, so a misplaced chunk or one from another snapshot fails it.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_raft::level::Level;
@@ -33,16 +35,19 @@ pub struct SnapshotOptions {
     /// The length of a chunk in the snapshots that this node takes, in bytes: at least 1, at most
     /// [`MAX_CHUNK_BYTES`]. A snapshot from a peer keeps its own length.
     pub chunk_bytes: usize,
-    /// The highest feature level that this binary supports. A snapshot of a higher level is refused when its header is read. A caller that does not use the state passes `Level::MAX`.
+    /// The highest feature level that this binary supports. A snapshot of a higher level is refused
+    /// when its header is read. A caller that does not use the state passes `Level::MAX`.
     pub max_level: Level,
 }
 
 /// The origin of a snapshot.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Origin {
-    /// This node took the snapshot from its own state. So its log held all entries that the snapshot covers.
+    /// This node took the snapshot from its own state. So its log held all entries that the
+    /// snapshot covers.
     Taken,
-    /// The snapshot came from a peer. Until the snapshot is installed, the log may lack entries that the snapshot covers.
+    /// The snapshot came from a peer. Until the snapshot is installed, the log may lack entries
+    /// that the snapshot covers.
     Received,
 }
 
@@ -70,9 +75,12 @@ impl<D: Disk + Clone> SnapshotFile<D> {
     /// Opens the newest snapshot in the directory, if there is one.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`], [`LogError::ClusterMismatch`] or [`LogError::NewerFormat`] if the header is not valid;
-    /// [`LogError::LevelTooNew`]; [`LogError::Io`].
-    pub fn newest(disk: &D, options: &SnapshotOptions) -> Result<Option<SnapshotFile<D>>, LogError> {
+    /// [`LogError::Corrupt`], [`LogError::ClusterMismatch`] or [`LogError::NewerFormat`] if the
+    /// header is not valid; [`LogError::LevelTooNew`]; [`LogError::Io`].
+    pub fn newest(
+        disk: &D,
+        options: &SnapshotOptions,
+    ) -> Result<Option<SnapshotFile<D>>, LogError> {
         let Some((last, origin)) = list(disk)?.pop() else { return Ok(None) };
         SnapshotFile::open_as(disk, options, last, origin).map(Some)
     }
@@ -93,8 +101,13 @@ impl<D: Disk + Clone> SnapshotFile<D> {
     /// Opens a backup: a snapshot file outside of a data directory. It may belong to any cluster.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] if the file is not a backup, is incomplete, or has a damaged header; [`LogError::NewerFormat`], [`LogError::LevelTooNew`], [`LogError::Io`].
-    pub fn open_backup(disk: &D, name: &str, max_level: Level) -> Result<SnapshotFile<D>, LogError> {
+    /// [`LogError::Corrupt`] if the file is not a backup, is incomplete, or has a damaged header;
+    /// [`LogError::NewerFormat`], [`LogError::LevelTooNew`], [`LogError::Io`].
+    pub fn open_backup(
+        disk: &D,
+        name: &str,
+        max_level: Level,
+    ) -> Result<SnapshotFile<D>, LogError> {
         let failed = |error| LogError::io("cannot read", name, error);
         let file = disk.open(name).map_err(failed)?;
         let len = disk.len(&file).map_err(failed)?;
@@ -113,8 +126,9 @@ impl<D: Disk + Clone> SnapshotFile<D> {
         let header = Header::read(disk, &file, name, &options)?;
         let whole = header.file_bytes();
         if len != whole {
-            let reason =
-                format!("the file has {len} bytes, but the complete backup has {whole}; copy it again");
+            let reason = format!(
+                "the file has {len} bytes, but the complete backup has {whole}; copy it again"
+            );
             return Err(LogError::corrupt(name, len.min(whole), reason));
         }
         Ok(SnapshotFile { disk: disk.clone(), file, name: name.to_owned(), header, cluster })
@@ -156,16 +170,18 @@ impl<D: Disk + Clone> SnapshotFile<D> {
         self.header.name()
     }
 
-    /// The number of chunks in which the snapshot is stored and sent. The header counts as one chunk.
+    /// The number of chunks in which the snapshot is stored and sent. The header counts as one
+    /// chunk.
     pub fn chunks(&self) -> u64 {
         1 + self.header.chunks()
     }
 
-    /// The bytes of chunk `number` as they are in the file: chunk 0 is the header, the others hold the state, each
-    /// with length and checksum. `None` after the last chunk.
+    /// The bytes of chunk `number` as they are in the file: chunk 0 is the header, the others hold
+    /// the state, each with length and checksum. `None` after the last chunk.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] if the disk no longer holds the bytes that were written; [`LogError::Io`].
+    /// [`LogError::Corrupt`] if the disk no longer holds the bytes that were written;
+    /// [`LogError::Io`].
     pub fn chunk(&self, number: u64) -> Result<Option<Bytes>, LogError> {
         let Some((offset, len)) = self.header.chunk_range(number) else { return Ok(None) };
         let bytes = read_chunk(&self.disk, &self.file, offset, len)
@@ -190,7 +206,8 @@ impl<D: Disk + Clone> SnapshotFile<D> {
         self.verify_checksum(check)
     }
 
-    /// Compares `check` with the checksum in the header of the snapshot file. The caller computes `check` over all data chunks of the file.
+    /// Compares `check` with the checksum in the header of the snapshot file. The caller computes
+    /// `check` over all data chunks of the file.
     fn verify_checksum(&self, check: u32) -> Result<(), LogError> {
         if check == self.header.check {
             return Ok(());
@@ -198,15 +215,15 @@ impl<D: Disk + Clone> SnapshotFile<D> {
         Err(LogError::corrupt(&self.name, 0, "snapshot chunks do not match the header"))
     }
 
-    /// Returns a reader for the state machine's data in this snapshot. The reader verifies the checksum of each chunk of the file before it returns
-    /// bytes from that chunk.
+    /// Returns a reader for the state machine's data in this snapshot. The reader verifies the
+    /// checksum of each chunk of the file before it returns bytes from that chunk.
     pub fn into_reader(self) -> SnapshotReader<D> {
         SnapshotReader { file: self, next: 1, rest: Bytes::new(), check: 0 }
     }
 }
 
-/// Reads the state of a snapshot from beginning to end. An error of kind `InvalidData` means damage and holds the
-/// [`LogError`].
+/// Reads the state of a snapshot from beginning to end. An error of kind `InvalidData` means damage
+/// and holds the [`LogError`].
 pub struct SnapshotReader<D: Disk> {
     file: SnapshotFile<D>,
     next: u64,
@@ -223,7 +240,8 @@ impl<D: Disk> std::fmt::Debug for SnapshotReader<D> {
 impl<D: Disk + Clone> std::io::Read for SnapshotReader<D> {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         if self.rest.is_empty() {
-            let damaged = |error: LogError| std::io::Error::new(std::io::ErrorKind::InvalidData, error);
+            let damaged =
+                |error: LogError| std::io::Error::new(std::io::ErrorKind::InvalidData, error);
             let chunk = self.file.chunk(self.next).map_err(|error| {
                 if let LogError::Io { source, .. } = error { source } else { damaged(error) }
             })?;
@@ -255,7 +273,8 @@ impl Header {
         SnapshotId { last: self.meta.last, bytes: self.file_bytes(), checksum: self.check }
     }
 
-    /// The file offset and the length of chunk `number` of the snapshot. The length includes the chunk's length field and checksum.
+    /// The file offset and the length of chunk `number` of the snapshot. The length includes the
+    /// chunk's length field and checksum.
     pub(crate) fn chunk_range(&self, number: u64) -> Option<(u64, usize)> {
         if number == 0 {
             return Some((0, self.header_len as usize));
@@ -265,14 +284,21 @@ impl Header {
             return None;
         }
         let chunk_bytes = u64::from(self.chunk_bytes);
-        let offset = u64::from(self.header_len) + before * (CHUNK_HEADER_BYTES as u64 + chunk_bytes);
+        let offset =
+            u64::from(self.header_len) + before * (CHUNK_HEADER_BYTES as u64 + chunk_bytes);
         let len = chunk_bytes.min(self.content_bytes - before * chunk_bytes);
         let len = usize::try_from(len).expect("a chunk is at most a few MiB");
         Some((offset, CHUNK_HEADER_BYTES + len))
     }
 
-    /// Checks one chunk of the snapshot and returns its payload; `None` if the length or the checksum of the chunk is wrong.
-    pub(crate) fn check_chunk(&self, cluster: ClusterId, number: u64, chunk: &Bytes) -> Option<Bytes> {
+    /// Checks one chunk of the snapshot and returns its payload; `None` if the length or the
+    /// checksum of the chunk is wrong.
+    pub(crate) fn check_chunk(
+        &self,
+        cluster: ClusterId,
+        number: u64,
+        chunk: &Bytes,
+    ) -> Option<Bytes> {
         let (_, len) = self.chunk_range(number)?;
         if chunk.len() != len || number == 0 {
             return None;
@@ -304,8 +330,13 @@ impl Header {
         out.freeze()
     }
 
-    /// Decodes and checks a snapshot header that was received from a peer or read from a file. `name` is the file name for errors.
-    pub(crate) fn decode(name: &str, bytes: &Bytes, options: &SnapshotOptions) -> Result<Header, LogError> {
+    /// Decodes and checks a snapshot header that was received from a peer or read from a file.
+    /// `name` is the file name for errors.
+    pub(crate) fn decode(
+        name: &str,
+        bytes: &Bytes,
+        options: &SnapshotOptions,
+    ) -> Result<Header, LogError> {
         let damage = |reason: &str| LogError::corrupt(name, 0, reason);
         if bytes.len() < HEADER_FIXED_BYTES + 4 || !bytes.starts_with(MAGIC) {
             return Err(damage("not a snapshot file"));
@@ -317,7 +348,11 @@ impl Header {
             return Err(damage("snapshot header checksum mismatch"));
         }
         if found > FORMAT_VERSION {
-            return Err(LogError::NewerFormat { file: name.to_owned(), found, max: FORMAT_VERSION });
+            return Err(LogError::NewerFormat {
+                file: name.to_owned(),
+                found,
+                max: FORMAT_VERSION,
+            });
         }
         let group = GroupId(fields.get_u32_le());
         let mut cluster = ClusterId([0; 16]);
@@ -378,7 +413,12 @@ pub(crate) fn header_len(meta: &SnapshotMeta) -> u32 {
 }
 
 /// Computes the checksum of one chunk of a snapshot.
-pub(crate) fn chunk_checksum(cluster: ClusterId, last: EntryId, number: u64, content: &[u8]) -> u32 {
+pub(crate) fn chunk_checksum(
+    cluster: ClusterId,
+    last: EntryId,
+    number: u64,
+    content: &[u8],
+) -> u32 {
     let words = [last.term.0, last.index.0, number].map(u64::to_le_bytes);
     let seed = crc32c::crc32c_append(crc32c::crc32c(&cluster.0), words.as_flattened());
     crc32c::crc32c_append(seed, content)
@@ -389,10 +429,14 @@ pub(crate) fn extend_checksum(check: u32, chunk: &[u8]) -> u32 {
     crc32c::crc32c_append(check, &chunk[..CHUNK_HEADER_BYTES])
 }
 
-/// Lists the snapshots on the disk, the newest last. If two end with the same entry, the snapshot that was received from a peer comes last.
+/// Lists the snapshots on the disk, the newest last. If two end with the same entry, the snapshot
+/// that was received from a peer comes last.
 pub(crate) fn list<D: Disk>(disk: &D) -> Result<Vec<(EntryId, Origin)>, LogError> {
-    let names = disk.list(SNAPSHOT_DIR).map_err(|error| LogError::io("cannot list", SNAPSHOT_DIR, error))?;
-    let mut found: Vec<(EntryId, Origin)> = names.iter().filter_map(|name| parse_name(name)).collect();
+    let names = disk
+        .list(SNAPSHOT_DIR)
+        .map_err(|error| LogError::io("cannot list", SNAPSHOT_DIR, error))?;
+    let mut found: Vec<(EntryId, Origin)> =
+        names.iter().filter_map(|name| parse_name(name)).collect();
     found.sort_by_key(|(last, origin)| (last.index, last.term, *origin));
     Ok(found)
 }
@@ -415,18 +459,21 @@ pub(crate) fn parse_name(name: &str) -> Option<(EntryId, Origin)> {
     let (index, term) = digits.split_once('-')?;
     let number = |digits: &str| u64::from_str_radix(digits, 16).ok();
     let id = EntryId::new(number(term)?, number(index)?);
-    (file_name(id, origin).strip_prefix(SNAPSHOT_DIR)?.strip_prefix('/')? == name).then_some((id, origin))
+    (file_name(id, origin).strip_prefix(SNAPSHOT_DIR)?.strip_prefix('/')? == name)
+        .then_some((id, origin))
 }
 
 /// The directory of the snapshots.
 pub(crate) const SNAPSHOT_DIR: &str = "snapshot";
-/// The maximum length of one chunk of a snapshot, in bytes. A chunk must fit into one network frame.
+/// The maximum length of one chunk of a snapshot, in bytes. A chunk must fit into one network
+/// frame.
 pub const MAX_CHUNK_BYTES: usize = 4 << 20;
 /// The size of the prefix of each snapshot chunk, in bytes: a length field and a checksum.
 pub(crate) const CHUNK_HEADER_BYTES: usize = 8;
 /// The longest header of a snapshot, in bytes.
 pub(crate) const MAX_HEADER_BYTES: usize = 64 << 10;
-/// The maximum size of the state in a snapshot, in bytes. The limit prevents an overflow when file offsets are computed.
+/// The maximum size of the state in a snapshot, in bytes. The limit prevents an overflow when file
+/// offsets are computed.
 const MAX_CONTENT_BYTES: u64 = 1 << 60;
 const HEADER_FIXED_BYTES: usize = 56;
 /// The offset of the cluster id in the header.

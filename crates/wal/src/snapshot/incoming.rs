@@ -1,6 +1,7 @@
 //! Receives a snapshot from a peer, chunk by chunk, into a temporary file.
 //!
-//! Each chunk is verified on arrival. Chunks survive a restart, so an interrupted transfer resumes where it stopped. The file gets a snapshot's name when the log installs it.
+//! Each chunk is verified on arrival. Chunks survive a restart, so an interrupted transfer resumes
+//! where it stopped. The file gets a snapshot's name when the log installs it.
 
 use std::io;
 
@@ -10,7 +11,9 @@ use quorate_raft::snapshot::{SnapshotId, SnapshotMeta};
 use crate::disk::Disk;
 use crate::error::LogError;
 use crate::log::read::read_chunk;
-use crate::snapshot::file::{Header, Origin, SNAPSHOT_DIR, SnapshotOptions, extend_checksum, file_name};
+use crate::snapshot::file::{
+    Header, Origin, SNAPSHOT_DIR, SnapshotOptions, extend_checksum, file_name,
+};
 
 /// An incomplete snapshot from a peer. There is at most one.
 #[derive(Debug)]
@@ -19,28 +22,40 @@ pub struct IncomingSnapshot<D: Disk> {
     file: D::File,
     options: SnapshotOptions,
     header: Header,
-    /// The number of the next snapshot chunk to receive. Invariant: all earlier chunks are in the file and were checked.
+    /// The number of the next snapshot chunk to receive. Invariant: all earlier chunks are in the
+    /// file and were checked.
     next: u64,
     check: u32,
 }
 
 impl<D: Disk + Clone> IncomingSnapshot<D> {
-    /// Begins to receive a snapshot; `first` is its header. Chunks of the same snapshot from an earlier attempt are
-    /// kept. Chunks of any other snapshot are removed, so that two snapshots are never mixed.
+    /// Begins to receive a snapshot; `first` is its header. Chunks of the same snapshot from an
+    /// earlier attempt are kept. Chunks of any other snapshot are removed, so that two snapshots
+    /// are never mixed.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`], [`LogError::ClusterMismatch`], [`LogError::NewerFormat`], [`LogError::LevelTooNew`] if
-    /// this node cannot use a snapshot with this header: nothing has changed. [`LogError::Full`]: the chunks of an
-    /// earlier attempt are kept. [`LogError::Io`].
-    pub fn begin(disk: &D, options: SnapshotOptions, first: &Bytes) -> Result<IncomingSnapshot<D>, LogError> {
+    /// [`LogError::Corrupt`], [`LogError::ClusterMismatch`], [`LogError::NewerFormat`],
+    /// [`LogError::LevelTooNew`] if this node cannot use a snapshot with this header: nothing has
+    /// changed. [`LogError::Full`]: the chunks of an earlier attempt are kept. [`LogError::Io`].
+    pub fn begin(
+        disk: &D,
+        options: SnapshotOptions,
+        first: &Bytes,
+    ) -> Result<IncomingSnapshot<D>, LogError> {
         let header = Header::decode(INCOMING_FILE, first, &options)?;
         let failed = |error| LogError::io_or_full("cannot write", INCOMING_FILE, error);
         match disk.open(INCOMING_FILE) {
             Ok(file) => {
                 let front = read_chunk(disk, &file, 0, first.len()).map_err(failed)?;
                 if front == *first {
-                    let mut incoming =
-                        IncomingSnapshot { disk: disk.clone(), file, options, header, next: 1, check: 0 };
+                    let mut incoming = IncomingSnapshot {
+                        disk: disk.clone(),
+                        file,
+                        options,
+                        header,
+                        next: 1,
+                        check: 0,
+                    };
                     incoming.resume(first)?;
                     return Ok(incoming);
                 }
@@ -54,8 +69,9 @@ impl<D: Disk + Clone> IncomingSnapshot<D> {
         Ok(IncomingSnapshot { disk: disk.clone(), file, options, header, next: 1, check: 0 })
     }
 
-    /// Resumes a snapshot transfer: keeps the intact chunks at the beginning of the temporary file, and writes them again. The
-    /// rewrite is needed after a failed sync, when the page cache may hold bytes that no later sync would write to the disk.
+    /// Resumes a snapshot transfer: keeps the intact chunks at the beginning of the temporary file,
+    /// and writes them again. The rewrite is needed after a failed sync, when the page cache may
+    /// hold bytes that no later sync would write to the disk.
     fn resume(&mut self, first: &Bytes) -> Result<(), LogError> {
         let failed = |error| LogError::io_or_full("cannot write", INCOMING_FILE, error);
         self.disk.write_at(&self.file, first, 0).map_err(failed)?;
@@ -77,7 +93,8 @@ impl<D: Disk + Clone> IncomingSnapshot<D> {
         self.header.name()
     }
 
-    /// The number of the next snapshot chunk to receive; equal to [`IncomingSnapshot::chunks`] if the snapshot is complete.
+    /// The number of the next snapshot chunk to receive; equal to [`IncomingSnapshot::chunks`] if
+    /// the snapshot is complete.
     pub fn next(&self) -> u64 {
         self.next
     }
@@ -87,7 +104,8 @@ impl<D: Disk + Clone> IncomingSnapshot<D> {
         1 + self.header.chunks()
     }
 
-    /// Stores the next chunk of the incoming snapshot. Returns false and changes nothing if `chunk` is out of order or damaged.
+    /// Stores the next chunk of the incoming snapshot. Returns false and changes nothing if `chunk`
+    /// is out of order or damaged.
     ///
     /// # Errors
     /// [`LogError::Full`]: request the chunk again when there is space. [`LogError::Io`].
@@ -105,10 +123,12 @@ impl<D: Disk + Clone> IncomingSnapshot<D> {
         Ok(true)
     }
 
-    /// Makes the complete snapshot durable in its temporary file. After that the protocol may decide to install it.
+    /// Makes the complete snapshot durable in its temporary file. After that the protocol may
+    /// decide to install it.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] if the chunks do not match the header: the file was removed. [`LogError::Io`].
+    /// [`LogError::Corrupt`] if the chunks do not match the header: the file was removed.
+    /// [`LogError::Io`].
     ///
     /// # Panics
     /// If a chunk is missing.
@@ -126,19 +146,22 @@ impl<D: Disk + Clone> IncomingSnapshot<D> {
     }
 }
 
-/// Durably renames the completely received snapshot to its final name. From then on the install must be completed: after a crash, the next startup completes it.
+/// Durably renames the completely received snapshot to its final name. From then on the install
+/// must be completed: after a crash, the next startup completes it.
 pub(crate) fn adopt<D: Disk>(disk: &D, meta: &SnapshotMeta) -> Result<(), LogError> {
     let failed = |error| LogError::io("cannot install", INCOMING_FILE, error);
     let name = file_name(meta.last, Origin::Received);
     match disk.rename(INCOMING_FILE, &name) {
-        // The snapshot already has its final name: an earlier attempt to install it renamed it, and then failed because the disk was full.
+        // The snapshot already has its final name: an earlier attempt to install it renamed it, and
+        // then failed because the disk was full.
         Err(error) if error.kind() == io::ErrorKind::NotFound && disk.open(&name).is_ok() => {}
         renamed => renamed.map_err(failed)?,
     }
     disk.sync_dir(SNAPSHOT_DIR).map_err(failed)
 }
 
-/// Renames a locally written snapshot file to `INCOMING_FILE`. The log can then install the snapshot as if it came from a peer.
+/// Renames a locally written snapshot file to `INCOMING_FILE`. The log can then install the
+/// snapshot as if it came from a peer.
 pub(crate) fn stage_as_incoming<D: Disk>(disk: &D, meta: &SnapshotMeta) -> Result<(), LogError> {
     let renamed = disk.rename(&file_name(meta.last, Origin::Taken), INCOMING_FILE);
     renamed.map_err(|error| LogError::io("cannot rename", INCOMING_FILE, error))
@@ -154,5 +177,6 @@ pub fn remove<D: Disk>(disk: &D) -> Result<(), LogError> {
     }
 }
 
-/// The temporary file for a snapshot that is being received. Its directory entry need not be synced before the snapshot is complete.
+/// The temporary file for a snapshot that is being received. Its directory entry need not be synced
+/// before the snapshot is complete.
 const INCOMING_FILE: &str = "snapshot/incoming.part";

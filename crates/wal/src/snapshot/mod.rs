@@ -1,6 +1,7 @@
 //! Snapshot files.
 //!
-//! `file` defines the format and reads it, `writer` creates a snapshot of this node's state, and `incoming` assembles one from the chunks that a peer sends.
+//! `file` defines the format and reads it, `writer` creates a snapshot of this node's state, and
+//! `incoming` assembles one from the chunks that a peer sends.
 
 pub(crate) mod file;
 pub mod incoming;

@@ -1,4 +1,5 @@
-//! Writes a snapshot of this node's state atomically: a crash leaves either the whole snapshot or none. Compact the log only after [`SnapshotWriter::finish`] has returned.
+//! Writes a snapshot of this node's state atomically: a crash leaves either the whole snapshot or
+//! none. Compact the log only after [`SnapshotWriter::finish`] has returned.
 
 use std::io;
 
@@ -9,18 +10,20 @@ use crate::disk::Disk;
 use crate::error::LogError;
 use crate::format::segment::TMP_SUFFIX;
 use crate::snapshot::file::{
-    CHUNK_HEADER_BYTES, Header, MAX_CHUNK_BYTES, Origin, SNAPSHOT_DIR, SnapshotOptions, chunk_checksum,
-    extend_checksum, file_name, header_len,
+    CHUNK_HEADER_BYTES, Header, MAX_CHUNK_BYTES, Origin, SNAPSHOT_DIR, SnapshotOptions,
+    chunk_checksum, extend_checksum, file_name, header_len,
 };
 
-/// A snapshot being written. Stream the state into it through [`io::Write`], which buffers at most one chunk, and then call [`finish`](SnapshotWriter::finish).
+/// A snapshot being written. Stream the state into it through [`io::Write`], which buffers at most
+/// one chunk, and then call [`finish`](SnapshotWriter::finish).
 #[derive(Debug)]
 pub struct SnapshotWriter<D: Disk> {
     disk: D,
     file: D::File,
     options: SnapshotOptions,
     header: Header,
-    /// The buffer for the next chunk of snapshot data to write. Its first bytes are reserved for the length and the checksum of the chunk.
+    /// The buffer for the next chunk of snapshot data to write. Its first bytes are reserved for
+    /// the length and the checksum of the chunk.
     chunk: Vec<u8>,
     /// How many chunks of snapshot data have been written to the file.
     chunks: u64,
@@ -28,8 +31,8 @@ pub struct SnapshotWriter<D: Disk> {
 }
 
 impl<D: Disk + Clone> SnapshotWriter<D> {
-    /// Begins a snapshot with this metadata. Only one is written at a time: the temporary file of an earlier one is
-    /// removed.
+    /// Begins a snapshot with this metadata. Only one is written at a time: the temporary file of
+    /// an earlier one is removed.
     ///
     /// # Errors
     /// [`LogError::Full`] if the disk has no space, else [`LogError::Io`].
@@ -41,8 +44,14 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
         options: SnapshotOptions,
         meta: SnapshotMeta,
     ) -> Result<SnapshotWriter<D>, LogError> {
-        assert!((1..=MAX_CHUNK_BYTES).contains(&options.chunk_bytes), "a chunk fits into one frame");
-        assert!(meta.membership_index <= meta.last.index, "a snapshot covers the membership that it carries");
+        assert!(
+            (1..=MAX_CHUNK_BYTES).contains(&options.chunk_bytes),
+            "a chunk fits into one frame"
+        );
+        assert!(
+            meta.membership_index <= meta.last.index,
+            "a snapshot covers the membership that it carries"
+        );
         let tmp_name = format!("{}{TMP_SUFFIX}", file_name(meta.last, Origin::Taken));
         let failed = |error| failed(&tmp_name, error);
         for name in disk.list(SNAPSHOT_DIR).map_err(failed)? {
@@ -66,8 +75,8 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
     /// Makes the snapshot durable under its final name.
     ///
     /// # Errors
-    /// [`LogError::Full`] if the disk has no space: there is no snapshot, and nothing else has changed.
-    /// [`LogError::Io`] is fatal, as for the log.
+    /// [`LogError::Full`] if the disk has no space: there is no snapshot, and nothing else has
+    /// changed. [`LogError::Io`] is fatal, as for the log.
     pub fn finish(self) -> Result<SnapshotId, LogError> {
         let (disk, tmp_name) = (self.disk.clone(), self.tmp_name.clone());
         let finished = self.complete();
@@ -82,11 +91,13 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
     /// # Errors
     /// [`LogError::Io`]: the next [`SnapshotWriter::begin`] removes the file.
     pub fn discard(self) -> Result<(), LogError> {
-        self.disk.remove(&self.tmp_name).map_err(|error| LogError::io("cannot remove", &self.tmp_name, error))
+        self.disk
+            .remove(&self.tmp_name)
+            .map_err(|error| LogError::io("cannot remove", &self.tmp_name, error))
     }
 
-    /// The [`LogError`] for an error that the state machine returned while it wrote its state: [`LogError::Full`] if
-    /// the disk has no space.
+    /// The [`LogError`] for an error that the state machine returned while it wrote its state:
+    /// [`LogError::Full`] if the disk has no space.
     pub fn failure(&self, error: io::Error) -> LogError {
         failed(&self.tmp_name, error)
     }
@@ -116,8 +127,10 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
         header.put_u32_le(len);
         header.put_u32_le(check);
         self.header.content_bytes += u64::from(len);
-        let (offset, _) =
-            self.header.chunk_range(number).expect("the chunk is counted in the length of the state");
+        let (offset, _) = self
+            .header
+            .chunk_range(number)
+            .expect("the chunk is counted in the length of the state");
         self.disk.write_at(&self.file, &self.chunk, offset)?;
         self.header.check = extend_checksum(self.header.check, &self.chunk);
         self.chunks = number;

@@ -1,8 +1,13 @@
-//! Creates the log of a new cluster from a backup, or from the log of a cluster that has permanently lost its quorum.
+//! Creates the log of a new cluster from a backup, or from the log of a cluster that has
+//! permanently lost its quorum.
 //!
-//! Every checksum depends on the cluster id, so the snapshot and entries are verified and rewritten into an empty directory. The source is not modified. `NODE` is written last, so no node can start from an incomplete copy.
+//! Every checksum depends on the cluster id, so the snapshot and entries are verified and rewritten
+//! into an empty directory. The source is not modified. `NODE` is written last, so no node can
+//! start from an incomplete copy.
 //!
-//! The new log ends with an entry that holds the new membership. All earlier memberships are replaced by it too; otherwise a joining node would reject the log, because the step from the old members to the new ones is not a legal change.
+//! The new log ends with an entry that holds the new membership. All earlier memberships are
+//! replaced by it too; otherwise a joining node would reject the log, because the step from the old
+//! members to the new ones is not a legal change.
 
 use std::io;
 use std::sync::Arc;
@@ -31,9 +36,11 @@ pub struct BootstrapPlan {
     pub owner: Owner,
     /// The random incarnation of the new directory.
     pub incarnation: u128,
-    /// The initial hard state of the new cluster's first node: the term of `entry`, and a vote for itself.
+    /// The initial hard state of the new cluster's first node: the term of `entry`, and a vote for
+    /// itself.
     pub hard_state: HardState,
-    /// The membership entry that lists the members of the new cluster. It is appended after all copied entries.
+    /// The membership entry that lists the members of the new cluster. It is appended after all
+    /// copied entries.
     pub entry: Entry,
     /// The length of a segment, in bytes.
     pub segment_bytes: u64,
@@ -41,31 +48,37 @@ pub struct BootstrapPlan {
     pub chunk_bytes: usize,
 }
 
-/// Creates the log of a new cluster in the empty directory `target`. Copies the whole log `source`, appends the membership entry `plan.entry`, and
-/// makes the result durable. `stored` must be the value that `Log::open` returned together with `source`.
+/// Creates the log of a new cluster in the empty directory `target`. Copies the whole log `source`,
+/// appends the membership entry `plan.entry`, and makes the result durable. `stored` must be the
+/// value that `Log::open` returned together with `source`.
 ///
 /// # Errors
-/// [`LogError::Full`] if the disk has no space. [`LogError::Corrupt`] if damage in `source` is found while copying. After any error the target directory
-/// is unusable.
+/// [`LogError::Full`] if the disk has no space. [`LogError::Corrupt`] if damage in `source` is
+/// found while copying. After any error the target directory is unusable.
 ///
 /// # Panics
 /// - If `target` is not empty.
 /// - If `source` has lost data.
 /// - If `plan.entry` is not a membership entry.
-/// - If `plan.entry` does not directly follow the last entry of `source`, or does not have a higher term.
+/// - If `plan.entry` does not directly follow the last entry of `source`, or does not have a higher
+///   term.
 pub fn bootstrap_from_log<S: Disk + Clone, T: Disk + Clone>(
     source: &Log<S>,
     stored: &Stored,
     target: &T,
     plan: &BootstrapPlan,
 ) -> Result<(), LogError> {
-    assert!(stored.damaged.is_empty() && stored.snapshot_lost.is_none(), "the source log must be intact");
+    assert!(
+        stored.damaged.is_empty() && stored.snapshot_lost.is_none(),
+        "the source log must be intact"
+    );
     let mut new = NewLog::create(target, plan)?;
     if let Some(meta) = &stored.snapshot {
         let cluster = source.options.cluster;
         let options = SnapshotOptions { cluster, ..plan.snapshot_options() };
         let file = SnapshotFile::open(source.disk(), &options, meta.last)?;
-        let file = file.expect("the log was opened with this snapshot, and the directory is locked");
+        let file =
+            file.expect("the log was opened with this snapshot, and the directory is locked");
         new.install(file, meta)?;
     }
     while new.log.last() < source.last() {
@@ -84,15 +97,15 @@ pub fn bootstrap_from_log<S: Disk + Clone, T: Disk + Clone>(
     new.finish()
 }
 
-/// Creates a log from the state in `backup`, in an empty directory, and appends the entry with the new members, durably.
-/// The whole backup is checked.
+/// Creates a log from the state in `backup`, in an empty directory, and appends the entry with the
+/// new members, durably. The whole backup is checked.
 ///
 /// # Errors
 /// As [`bootstrap_from_log`].
 ///
 /// # Panics
-/// If the target is not empty, or if the entry is not a membership in a later term directly after the last entry of
-/// the backup.
+/// If the target is not empty, or if the entry is not a membership in a later term directly after
+/// the last entry of the backup.
 pub fn bootstrap_from_backup<S: Disk + Clone, T: Disk + Clone>(
     backup: SnapshotFile<S>,
     target: &T,
@@ -122,8 +135,10 @@ struct NewLog<'a, T: Disk> {
 
 impl<'a, T: Disk + Clone> NewLog<'a, T> {
     fn create(target: &'a T, plan: &'a BootstrapPlan) -> Result<NewLog<'a, T>, LogError> {
-        let options =
-            LogOptions { segment_bytes: plan.segment_bytes, ..LogOptions::new(plan.owner.cluster, None) };
+        let options = LogOptions {
+            segment_bytes: plan.segment_bytes,
+            ..LogOptions::new(plan.owner.cluster, None)
+        };
         let (log, found) = Log::open(DataDir::open(target.clone())?, options)?;
         assert!(
             found.last == EntryId::ZERO && found.snapshot.is_none(),
@@ -160,14 +175,16 @@ impl<'a, T: Disk + Clone> NewLog<'a, T> {
         let copied = io::copy(&mut file.into_reader(), &mut writer);
         copied.map_err(|error| {
             let damage = error.downcast::<LogError>();
-            damage.unwrap_or_else(|error| LogError::io_or_full("cannot copy", "the snapshot", error))
+            damage
+                .unwrap_or_else(|error| LogError::io_or_full("cannot copy", "the snapshot", error))
         })?;
         writer.finish()?;
         incoming::stage_as_incoming(self.target, meta)?;
         self.write(WriteRequest { hard_state: Some(hard_state), install: Some(meta), ..EMPTY })
     }
 
-    /// Appends the entry with the new members. Writes `NODE` last, so that no node starts on an incomplete directory.
+    /// Appends the entry with the new members. Writes `NODE` last, so that no node starts on an
+    /// incomplete directory.
     fn finish(mut self) -> Result<(), LogError> {
         let BootstrapPlan { owner, incarnation, hard_state, entry, .. } = self.plan;
         let last = self.log.last();
@@ -184,7 +201,12 @@ impl<'a, T: Disk + Clone> NewLog<'a, T> {
 }
 
 /// A write without content.
-const EMPTY: WriteRequest<'static> =
-    WriteRequest { number: WriteNumber(0), hard_state: None, install: None, repaired: &[], entries: &[] };
+const EMPTY: WriteRequest<'static> = WriteRequest {
+    number: WriteNumber(0),
+    hard_state: None,
+    install: None,
+    repaired: &[],
+    entries: &[],
+};
 /// The size of the buffer while the log is copied, in bytes.
 const MAX_COPY_BYTES: usize = 4 << 20;

@@ -1,4 +1,5 @@
-//! Inspects a stopped node's data directory for `quorate log inspect`, without locking or modifying it.
+//! Inspects a stopped node's data directory for `quorate log inspect`, without locking or modifying
+//! it.
 
 use std::fmt;
 
@@ -22,7 +23,8 @@ use crate::recovery::tail::{self, DurablePrefix};
 use crate::snapshot;
 use crate::snapshot::file::{SnapshotFile, SnapshotOptions};
 
-/// A finding about the log; `Display` gives one line. It never shows a payload, only its length and checksum.
+/// A finding about the log; `Display` gives one line. It never shows a payload, only its length and
+/// checksum.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finding {
     /// The file's name within the data directory.
@@ -35,7 +37,8 @@ pub struct Finding {
     pub state: FindingState,
 }
 
-/// The severity of a finding: whether the inspected data is intact, and if not, whether the node can still start.
+/// The severity of a finding: whether the inspected data is intact, and if not, whether the node
+/// can still start.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum FindingState {
     /// The inspected part of the log is intact.
@@ -74,7 +77,8 @@ pub struct Totals {
     pub hard_states: u64,
     /// The number of entries whose ids are known and whose bytes are lost.
     pub lost_entries: u64,
-    /// The number of reported problems that are repairable: the node can still start ([`FindingState::Repairable`]).
+    /// The number of reported problems that are repairable: the node can still start
+    /// ([`FindingState::Repairable`]).
     pub repairables: u64,
     /// The number of findings that are [`FindingState::Damaged`].
     pub damages: u64,
@@ -97,7 +101,8 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Reads the whole log and passes each finding to `on_finding`, ordered by files and offsets. The last findings describe the log as a whole, as a start would see it.
+/// Reads the whole log and passes each finding to `on_finding`, ordered by files and offsets. The
+/// last findings describe the log as a whole, as a start would see it.
 ///
 /// # Errors
 /// [`LogError::Io`] if the directory cannot be read. Damage is a finding, not an error.
@@ -125,7 +130,8 @@ pub fn inspect<D: Disk + Clone>(
         inspection.segment(disk, *segment, segments.last() == Some(segment))?;
     }
     inspection.snapshots(disk)?;
-    let segments = inspection.report_error(list_segments(disk, manifest.as_ref()))?.unwrap_or_default();
+    let segments =
+        inspection.report_error(list_segments(disk, manifest.as_ref()))?.unwrap_or_default();
     if !segments.is_empty() {
         inspection.check_log(disk, manifest, &segments)?;
     }
@@ -137,7 +143,8 @@ struct Inspection<'a> {
     detail: Detail,
     on_finding: &'a mut dyn FnMut(&Finding),
     totals: Totals,
-    /// The files and offsets of reported damage, so that the check of the whole log does not report them again.
+    /// The files and offsets of reported damage, so that the check of the whole log does not report
+    /// them again.
     damages: Vec<(String, u64)>,
     owner: Option<(ClusterId, GroupId)>,
     closed: Option<ShutdownRecord>,
@@ -158,8 +165,8 @@ impl Inspection<'_> {
         (self.on_finding)(&Finding { file: file.to_owned(), offset, what, state });
     }
 
-    /// Returns the value of `result`. If `result` reports a damaged, foreign or too new file, emits a finding and returns `None`.
-    /// Other errors are returned and end the inspection.
+    /// Returns the value of `result`. If `result` reports a damaged, foreign or too new file, emits
+    /// a finding and returns `None`. Other errors are returned and end the inspection.
     fn report_error<T>(&mut self, result: Result<T, LogError>) -> Result<Option<T>, LogError> {
         match result {
             Ok(found) => Ok(Some(found)),
@@ -169,12 +176,18 @@ impl Inspection<'_> {
                 Ok(None)
             }
             Err(LogError::ClusterMismatch { file, found, .. }) => {
-                self.report(&file, 0, FindingState::Damaged, format!("belongs to another cluster, {found}"));
+                self.report(
+                    &file,
+                    0,
+                    FindingState::Damaged,
+                    format!("belongs to another cluster, {found}"),
+                );
                 Ok(None)
             }
             Err(LogError::NewerFormat { file, found, .. }) => {
                 self.totals.newer += 1;
-                let what = format!("has the newer format version {found}; inspect it with a newer binary");
+                let what =
+                    format!("has the newer format version {found}; inspect it with a newer binary");
                 self.report(&file, 0, FindingState::Newer, what);
                 Ok(None)
             }
@@ -182,7 +195,8 @@ impl Inspection<'_> {
         }
     }
 
-    /// Reports the node and the cluster to which the data directory belongs, and the number of known peers.
+    /// Reports the node and the cluster to which the data directory belongs, and the number of
+    /// known peers.
     fn identity<D: Disk + Clone>(&mut self, disk: &D) -> Result<(), LogError> {
         match self.report_error(identity::owner_of(disk))? {
             Some(Some(Owner { cluster, node })) => {
@@ -246,7 +260,8 @@ impl Inspection<'_> {
         Ok(())
     }
 
-    /// Checks the log and the snapshots together, as a starting node does, and reports the findings.
+    /// Checks the log and the snapshots together, as a starting node does, and reports the
+    /// findings.
     fn check_log<D: Disk + Clone>(
         &mut self,
         disk: &D,
@@ -273,8 +288,9 @@ impl Inspection<'_> {
         }
         let index = &recovered.replay.index;
         let snapshots = SnapshotOptions { cluster, group, chunk_bytes: 1, max_level: Level::MAX };
-        let selection =
-            self.report_error(SnapshotSelection::find(disk, &snapshots, index, true))?.unwrap_or_default();
+        let selection = self
+            .report_error(SnapshotSelection::find(disk, &snapshots, index, true))?
+            .unwrap_or_default();
         for note in recovered.replay.warnings.iter().chain(&selection.warnings) {
             self.report(&note.file, note.offset, FindingState::Repairable, note.reason.clone());
         }
@@ -283,7 +299,8 @@ impl Inspection<'_> {
         for id in index.damaged().filter(|id| id.index > covered) {
             self.totals.lost_entries += 1;
             let what = format!("entry {id} is lost on this node; a peer may have a copy");
-            // Bypass `report`, which would merge these findings because they share a file and offset.
+            // Bypass `report`, which would merge these findings because they share a file and
+            // offset.
             let state = FindingState::Repairable;
             (self.on_finding)(&Finding { file: SEGMENT_DIR.to_owned(), offset: 0, what, state });
         }
@@ -293,7 +310,8 @@ impl Inspection<'_> {
         Ok(())
     }
 
-    /// Reads and checks each snapshot completely. If a snapshot is damaged, the method `check_log` decides later whether the node can still start.
+    /// Reads and checks each snapshot completely. If a snapshot is damaged, the method `check_log`
+    /// decides later whether the node can still start.
     fn snapshots<D: Disk + Clone>(&mut self, disk: &D) -> Result<(), LogError> {
         let Some((cluster, group)) = self.owner else { return Ok(()) };
         let options = SnapshotOptions { cluster, group, chunk_bytes: 1, max_level: Level::MAX };
@@ -316,8 +334,9 @@ impl Inspection<'_> {
             let (bytes, chunks) = (found.name().bytes, found.chunks() - 1);
             let level = found.meta().level;
             self.totals.level = self.totals.level.pointwise_max(level);
-            let what =
-                format!("snapshot up to entry {last}: {bytes} bytes, {chunks} chunks, feature level {level}");
+            let what = format!(
+                "snapshot up to entry {last}: {bytes} bytes, {chunks} chunks, feature level {level}"
+            );
             self.report(&name, 0, FindingState::Good, what);
         }
         Ok(())
@@ -327,9 +346,15 @@ impl Inspection<'_> {
         let file = segment_name(segment);
         let Some(bytes) = self.report_error(read_whole(disk, &file))? else { return Ok(()) };
         self.totals.segments += 1;
-        let header = bytes.first_chunk::<SECTOR>().map(|sector| SegmentHeader::decode(&file, sector));
+        let header =
+            bytes.first_chunk::<SECTOR>().map(|sector| SegmentHeader::decode(&file, sector));
         let Some(header) = header else {
-            self.report(&file, 0, FindingState::Damaged, "file is shorter than a segment header".to_owned());
+            self.report(
+                &file,
+                0,
+                FindingState::Damaged,
+                "file is shorter than a segment header".to_owned(),
+            );
             return Ok(());
         };
         let Some(header) = self.report_error(header)? else { return Ok(()) };
@@ -361,8 +386,8 @@ impl Inspection<'_> {
                     return self.report(segment.file, at as u64, FindingState::Good, what);
                 }
                 Scanned::BrokenBatch(broken) => {
-                    let nothing =
-                        broken.case == BatchFault::NoStart && is_zero(segment.bytes.get(at..).unwrap_or(&[]));
+                    let nothing = broken.case == BatchFault::NoStart
+                        && is_zero(segment.bytes.get(at..).unwrap_or(&[]));
                     if nothing {
                         return;
                     }
@@ -375,8 +400,9 @@ impl Inspection<'_> {
         }
     }
 
-    /// Handles a broken batch at offset `at` of the segment, and adds any damage to the inspection report. Returns the offset at which the scan
-    /// continues, or `None` if the scan of this segment is finished.
+    /// Handles a broken batch at offset `at` of the segment, and adds any damage to the inspection
+    /// report. Returns the offset at which the scan continues, or `None` if the scan of this
+    /// segment is finished.
     fn broken(
         &mut self,
         segment: &SegmentBytes<'_>,
@@ -386,7 +412,8 @@ impl Inspection<'_> {
     ) -> Option<usize> {
         let here = Position { segment: segment.segment, offset: at as u64 };
         if is_last && self.closed.is_some_and(|closed| closed.end == here) {
-            // At the last clean shutdown, the log ended at this offset. Any stray bytes after it are reported later, by the check of the whole log.
+            // At the last clean shutdown, the log ended at this offset. Any stray bytes after it
+            // are reported later, by the check of the whole log.
             return None;
         }
         if is_last && tail::classify(segment, at, broken, self.durable_prefix).is_ok() {
@@ -402,9 +429,12 @@ impl Inspection<'_> {
             return Some(batch.end);
         }
         self.report(segment.file, broken.at as u64, FindingState::Damaged, broken.reason.clone());
-        // Skip the damaged batch: search for the next intact batch, or for the end marker of the segment.
+        // Skip the damaged batch: search for the next intact batch, or for the end marker of the
+        // segment.
         let later = (at + SECTOR..segment.bytes.len()).step_by(SECTOR);
-        later.into_iter().find(|at| matches!(segment.scan(*at), Scanned::Batch(_) | Scanned::Seal(_)))
+        later
+            .into_iter()
+            .find(|at| matches!(segment.scan(*at), Scanned::Batch(_) | Scanned::Seal(_)))
     }
 
     fn batch(&mut self, segment: &SegmentBytes<'_>, at: usize, batch: &Batch) {
@@ -413,7 +443,11 @@ impl Inspection<'_> {
             .runs
             .iter()
             .map(|run| {
-                format!("{}..={}", run.first, run.first.index.0.saturating_add(run.len).saturating_sub(1))
+                format!(
+                    "{}..={}",
+                    run.first,
+                    run.first.index.0.saturating_add(run.len).saturating_sub(1)
+                )
             })
             .collect();
         let what = format!(
@@ -434,7 +468,12 @@ impl Inspection<'_> {
                 self.totals.entries += 1;
             }
             if self.detail == Detail::Records {
-                self.report(segment.file, *place as u64, FindingState::Good, show_record(record, body));
+                self.report(
+                    segment.file,
+                    *place as u64,
+                    FindingState::Good,
+                    show_record(record, body),
+                );
             }
         }
     }
@@ -458,7 +497,10 @@ fn show_record(record: &Record, mut body: &[u8]) -> String {
         RecordKind::Start | RecordKind::Footer | RecordKind::Seal => "frame",
     };
     let checksum = crc32c::crc32c(body);
-    format!("{kind} {id}, {len} bytes, crc32c {checksum:08x}, timestamp {} ms", record.header.timestamp_ms)
+    format!(
+        "{kind} {id}, {len} bytes, crc32c {checksum:08x}, timestamp {} ms",
+        record.header.timestamp_ms
+    )
 }
 
 fn show_hard_state(HardState { term, vote, rolled_back }: HardState) -> String {

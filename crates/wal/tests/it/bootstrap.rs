@@ -1,5 +1,6 @@
-//! Tests the recovery from a lost quorum, which copies the log from an old data directory into the directory of a new cluster. A crash at any point leaves
-//! the old directory unchanged. A node can start on the new directory only if the copy is complete. Known bug T22.
+//! Tests the recovery from a lost quorum, which copies the log from an old data directory into the
+//! directory of a new cluster. A crash at any point leaves the old directory unchanged. A node can
+//! start on the new directory only if the copy is complete. Known bug T22.
 
 use std::sync::Arc;
 
@@ -23,8 +24,8 @@ pub(crate) const NEW: ClusterId = ClusterId(*b"the cluster then");
 const OLD: Owner = Owner { cluster: CLUSTER, node: NodeId::new(2) };
 const FOUNDER: Owner = Owner { cluster: NEW, node: NodeId::new(2) };
 
-/// Creates the data directory of node 2, with 60 entries in three terms and a torn tail. If `snapshot` is true, a snapshot covers
-/// the first 30 entries and the log is compacted.
+/// Creates the data directory of node 2, with 60 entries in three terms and a torn tail. If
+/// `snapshot` is true, a snapshot covers the first 30 entries and the log is compacted.
 fn survivor(snapshot: bool) -> SimDisk {
     let disk = SimDisk::new(Rng::new(7));
     let dir = DataDir::open(disk.clone()).unwrap();
@@ -54,7 +55,8 @@ fn plan(stored: &Stored) -> BootstrapPlan {
     plan_after(stored.last)
 }
 
-/// The parameters for creating a new one-node cluster from an old log or a backup. `last` is the last old entry; the new membership entry follows it.
+/// The parameters for creating a new one-node cluster from an old log or a backup. `last` is the
+/// last old entry; the new membership entry follows it.
 pub(crate) fn plan_after(last: EntryId) -> BootstrapPlan {
     let id = EntryId { term: Term(9), index: last.index.next() };
     let members = Membership { max_used_id: 3, ..Membership::from_voters([FOUNDER.node]) };
@@ -73,7 +75,8 @@ pub(crate) fn plan_after(last: EntryId) -> BootstrapPlan {
     }
 }
 
-/// Opens the data directory that the recovery created for the new cluster. A starting node opens its directory in the same way.
+/// Opens the data directory that the recovery created for the new cluster. A starting node opens
+/// its directory in the same way.
 pub(crate) fn start(disk: &SimDisk) -> Result<Stored, LogError> {
     let dir = DataDir::open(disk.clone())?;
     let (identity, _) = Identity::open_or_create(&dir, FOUNDER, 1)?;
@@ -98,16 +101,19 @@ fn entries<D: Disk>(log: &Log<D>) -> Vec<Entry> {
 fn new_log_has_the_old_entries_and_then_the_new_membership() {
     for snapshot in [false, true] {
         let old = survivor(snapshot);
-        let before: Vec<_> = old.names().iter().map(|name| (name.clone(), old.contents(name))).collect();
+        let before: Vec<_> =
+            old.names().iter().map(|name| (name.clone(), old.contents(name))).collect();
         let (source, mut stored) = look(&old).unwrap();
         assert!(stored.last.index.0 >= 60, "what was acknowledged is there");
-        // Simulate a hostile member that raised the term of the old cluster to a huge value. The new cluster must not inherit that term. Known bug Q07.
+        // Simulate a hostile member that raised the term of the old cluster to a huge value. The
+        // new cluster must not inherit that term. Known bug Q07.
         stored.snapshot = stored.snapshot.map(|meta| SnapshotMeta { term: Term(1 << 61), ..meta });
         let new = SimDisk::new(Rng::new(8));
         bootstrap_from_log(&source, &stored, &new, &plan(&stored)).unwrap();
         let held = entries(&source);
         drop(source);
-        let after: Vec<_> = old.names().iter().map(|name| (name.clone(), old.contents(name))).collect();
+        let after: Vec<_> =
+            old.names().iter().map(|name| (name.clone(), old.contents(name))).collect();
         assert_eq!(before, after, "the old directory is as it was");
 
         new.crash_losing_all();
@@ -115,15 +121,20 @@ fn new_log_has_the_old_entries_and_then_the_new_membership() {
         assert_eq!(found.hard_state, vote(9, 2));
         assert_eq!(found.last, EntryId { term: Term(9), index: stored.last.index.next() });
         let (_, members) = found.memberships.last().unwrap();
-        assert_eq!((members.voters.len(), members.highest_id()), (1, 3), "alone, and no id comes again");
+        assert_eq!(
+            (members.voters.len(), members.highest_id()),
+            (1, 3),
+            "alone, and no id comes again"
+        );
         let options = LogOptions { segment_bytes: 4096, ..LogOptions::new(NEW, None) };
         let (log, _) = Log::open(DataDir::open(new.clone()).unwrap(), options).unwrap();
         let copied = entries(&log);
         let held = &held[held.len() + 1 - copied.len()..];
         for (copied, held) in copied.iter().zip(held) {
             assert_eq!(copied.id, held.id);
-            // The new cluster copies the old cluster's log, but every membership entry in the copy must list the new cluster's members. Otherwise a
-            // joining node would see an invalid membership change and refuse the log. Known bug Q25.
+            // The new cluster copies the old cluster's log, but every membership entry in the copy
+            // must list the new cluster's members. Otherwise a joining node would see an invalid
+            // membership change and refuse the log. Known bug Q25.
             match &copied.payload {
                 Payload::Membership(named) => assert_eq!(named, members),
                 Payload::Noop | Payload::Command(_) => assert_eq!(copied, held),
@@ -226,7 +237,8 @@ fn tombstone_prevents_startup() {
     assert!(look(&disk).is_ok(), "what it holds can still be seen");
 }
 
-/// An `Overlay` is an in-memory copy-on-write layer over a disk. It must behave like a normal disk, and must never change the disk below it.
+/// An `Overlay` is an in-memory copy-on-write layer over a disk. It must behave like a normal disk,
+/// and must never change the disk below it.
 #[test]
 fn overlay_behaves_like_a_disk_and_changes_nothing() {
     for seed in 0..200 {
@@ -237,7 +249,8 @@ fn overlay_behaves_like_a_disk_and_changes_nothing() {
             let bytes: Vec<u8> = (0..len).map(|_| u8::try_from(rng.below(256)).unwrap()).collect();
             below.overwrite(name, &bytes);
         }
-        let before: Vec<_> = below.names().iter().map(|name| (name.clone(), below.contents(name))).collect();
+        let before: Vec<_> =
+            below.names().iter().map(|name| (name.clone(), below.contents(name))).collect();
         let (real, overlay) = (below.fork(Rng::new(seed)), Overlay::new(below.clone()));
         for _ in 0..40 {
             let mut same = rng.clone();
@@ -245,7 +258,8 @@ fn overlay_behaves_like_a_disk_and_changes_nothing() {
             assert_eq!(change(&overlay, &mut same), shown, "seed {seed}");
             rng = same;
         }
-        let after: Vec<_> = below.names().iter().map(|name| (name.clone(), below.contents(name))).collect();
+        let after: Vec<_> =
+            below.names().iter().map(|name| (name.clone(), below.contents(name))).collect();
         assert_eq!(before, after, "seed {seed}");
     }
 }
@@ -266,7 +280,9 @@ fn change<D: Disk>(disk: &D, rng: &mut Rng) -> String {
         5 => disk.open(name).and_then(|file| disk.allocate(&file, at)).map(|()| String::new()),
         6 => {
             let bytes = vec![u8::try_from(at % 250).unwrap() + 1; usize::try_from(len).unwrap()];
-            disk.open(name).and_then(|file| disk.write_at(&file, &bytes, at)).map(|()| String::new())
+            disk.open(name)
+                .and_then(|file| disk.write_at(&file, &bytes, at))
+                .map(|()| String::new())
         }
         _ => disk.open(name).and_then(|file| {
             let mut bytes = vec![0; usize::try_from(len).unwrap()];

@@ -1,5 +1,6 @@
-//! Golden tests for the exact bytes of a data directory in format version 0. The golden files of each release are kept and must stay
-//! readable. `QUORATE_GOLDEN=update` regenerates the files; use it only for an intended change of the format.
+//! Golden tests for the exact bytes of a data directory in format version 0. The golden files of
+//! each release are kept and must stay readable. `QUORATE_GOLDEN=update` regenerates the files; use
+//! it only for an intended change of the format.
 
 use std::path::PathBuf;
 
@@ -69,14 +70,20 @@ fn a_directory_of_format_0_opens_and_is_written_the_same() {
     let old = SimDisk::new(Rng::new(2));
     for name in FILES {
         let bytes = std::fs::read(golden(name)).unwrap();
-        assert!(disk.contents(name).unwrap() == bytes, "{name} is written in another form than format 0");
+        assert!(
+            disk.contents(name).unwrap() == bytes,
+            "{name} is written in another form than format 0"
+        );
         old.overwrite(name, &bytes);
     }
     let names = disk.names();
     assert!(names.iter().all(|name| FILES.contains(&name.as_str()) || name == "LOCK"), "{names:?}");
     let stored = stored_on(&old);
     let snapshot = Some(covers(EntryId::new(1, 4)));
-    assert_eq!(stored, Stored { snapshot, ..Stored::from_entries(vote(2, 0), stored.tail.clone()) });
+    assert_eq!(
+        stored,
+        Stored { snapshot, ..Stored::from_entries(vote(2, 0), stored.tail.clone()) }
+    );
     let entries = [commands(1, 2..=3), vec![command(1, 4, 600)], commands(2, 5..=6)].concat();
     assert_eq!(stored.tail[1..], entries);
     assert_eq!(newest(&old), Some((EntryId::new(1, 4), state(EntryId::new(1, 4), 1000))));

@@ -45,7 +45,8 @@ fn a_directory_belongs_to_one_process_at_a_time_and_to_its_owner_only() {
     let (mut log, _) = open(&disk, 4096).unwrap();
     persist(&mut log, 1, None, &commands(1, 2..=30)).unwrap();
     assert!(matches!(DataDir::open(disk.clone()), Err(LogError::InUse)));
-    let mode = |name: &str| std::fs::metadata(path.join(name)).unwrap().permissions().mode() & 0o777;
+    let mode =
+        |name: &str| std::fs::metadata(path.join(name)).unwrap().permissions().mode() & 0o777;
     assert_eq!((mode(""), mode("wal"), mode("LOG")), (0o700, 0o700, 0o600));
     assert_eq!(mode("wal/0000000000000002.seg"), 0o600);
     assert_eq!(log.last(), EntryId::new(1, 30));

@@ -1,5 +1,6 @@
-//! Checks that the Rust, Python and TypeScript clients behave alike, even when the leader is killed, and that their README examples print the
-//! documented output. The tests control each non-Rust client through a small driver program, which reads calls as JSON lines.
+//! Checks that the Rust, Python and TypeScript clients behave alike, even when the leader is
+//! killed, and that their README examples print the documented output. The tests control each
+//! non-Rust client through a small driver program, which reads calls as JSON lines.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -12,7 +13,8 @@ use quorate_api::instance::CreateInstance;
 use quorate_api::proposal::{Expect, Propose};
 use quorate_api::take::Take;
 use quorate_client::{
-    ClientConfig, ClientError, DefinitionFormat, Endpoint, ListQuery, RequestId, Watch, WriteOptions,
+    ClientConfig, ClientError, DefinitionFormat, Endpoint, ListQuery, RequestId, Watch,
+    WriteOptions,
 };
 use quorate_e2e::fault::process::signal;
 use quorate_e2e::{Cluster, http};
@@ -39,7 +41,8 @@ fn directory(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../clients").join(name)
 }
 
-/// The client library under test: the Rust client in this process, or the Python or TypeScript client in a child process.
+/// The client library under test: the Rust client in this process, or the Python or TypeScript
+/// client in a child process.
 pub(crate) enum Driver {
     Rust(quorate_client::Client, Box<Option<Watch>>),
     Other(Child, ChildStdin, BufReader<ChildStdout>),
@@ -60,7 +63,8 @@ impl Driver {
         Driver::Other(child, stdin, BufReader::new(stdout))
     }
 
-    /// Makes a call through the client. Returns the response, or `{"code", "applied"}` for an error.
+    /// Makes a call through the client. Returns the response, or `{"code", "applied"}` for an
+    /// error.
     pub(crate) async fn call(&mut self, call: &str, mut fields: Value) -> Value {
         let (_, stdin, stdout) = match self {
             Driver::Rust(client, watch) => return call_rust(client, watch, call, &fields).await,
@@ -102,7 +106,8 @@ async fn call_rust(
     args: &Value,
 ) -> Value {
     let text = |name: &str| args[name].as_str().unwrap_or_default().to_owned();
-    let (machine, id, event) = (text("machine"), text("id"), args["event"].as_str().map(str::to_owned));
+    let (machine, id, event) =
+        (text("machine"), text("id"), args["event"].as_str().map(str::to_owned));
     let key = args["key"].as_str().map(|key| RequestId::Key(key.to_owned()));
     let options = WriteOptions::default().with_request_id(key.unwrap_or_else(RequestId::random));
     match call {
@@ -115,16 +120,24 @@ async fn call_rust(
             *client = quorate_client::Client::new(config).unwrap();
             Value::Null
         }
-        "apply" => to_json(client.apply(&machine, DefinitionFormat::Toml, text("definition")).await),
+        "apply" => {
+            to_json(client.apply(&machine, DefinitionFormat::Toml, text("definition")).await)
+        }
         "create" => {
-            let create = serde_json::from_value(json!({ "id": id, "context": args["context"] })).unwrap();
+            let create =
+                serde_json::from_value(json!({ "id": id, "context": args["context"] })).unwrap();
             to_json(client.create(&machine, &create, &options).await)
         }
         "propose" => {
-            let expect =
-                args["revision"].as_u64().map(|revision| Expect { revision: Some(revision), state: None });
-            let propose =
-                Propose { event, expect, data: args["data"].as_object().cloned(), ..Propose::default() };
+            let expect = args["revision"]
+                .as_u64()
+                .map(|revision| Expect { revision: Some(revision), state: None });
+            let propose = Propose {
+                event,
+                expect,
+                data: args["data"].as_object().cloned(),
+                ..Propose::default()
+            };
             to_json(client.propose(&machine, &id, &propose, &options).await)
         }
         "propose_all" => {
@@ -182,7 +195,8 @@ async fn check_client(language: &str) {
     check_operations(&mut Driver::start(language, &cluster.endpoints()), &mut cluster).await;
 }
 
-/// Regression test: when the leader stopped during `propose_all`, the result was too short, or its items were out of order.
+/// Regression test: when the leader stopped during `propose_all`, the result was too short, or its
+/// items were out of order.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs python3 and node"]
 async fn a_batch_has_one_result_per_line_when_the_leader_stops_or_pauses() {
@@ -192,8 +206,10 @@ async fn a_batch_has_one_result_per_line_when_the_leader_stops_or_pauses() {
             let leader = cluster.leader().unwrap();
             let endpoints = [0, 1, 2].map(|step| cluster.endpoint((leader + step) % 3)).join(",");
             let mut client = Driver::start(language, &endpoints);
-            // The lines of one instance are applied one after the other, so the batch lasts long enough for the fault.
-            let events = [None].into_iter().chain(["start", "stop", "reset"].map(Some).into_iter().cycle());
+            // The lines of one instance are applied one after the other, so the batch lasts long
+            // enough for the fault.
+            let events =
+                [None].into_iter().chain(["start", "stop", "reset"].map(Some).into_iter().cycle());
             let line = |event| {
                 (0..10).map(move |id| json!({ "machine": "lifecycle", "id": id.to_string(), "event": event }))
             };
@@ -206,7 +222,8 @@ async fn a_batch_has_one_result_per_line_when_the_leader_stops_or_pauses() {
                 signal(pid, fault).unwrap();
             });
             let results = client.call("propose_all", json!({ "lines": lines })).await;
-            let results = results.as_array().unwrap_or_else(|| panic!("{language}, {fault}: {results}"));
+            let results =
+                results.as_array().unwrap_or_else(|| panic!("{language}, {fault}: {results}"));
             assert_eq!(results.len(), lines.len(), "{language}, {fault}");
             for (number, (result, line)) in results.iter().zip(&lines).enumerate() {
                 let expected = (&line["event"], &json!(number / 10 + 1));
@@ -228,8 +245,9 @@ async fn check_operations(client: &mut Driver, cluster: &mut Cluster) {
     let rust_client = connect_with_retries(&cluster.endpoints());
     let mut first = rust_client.watch(EventFilter::default());
     let create = |id: usize| json!({ "machine": "job", "id": id.to_string(), "context": { "url": "u" }, "key": format!("k{id}") });
-    // Get a position in the change feed before any job exists: create an unrelated instance and watch for its event. Repeat
-    // until an event arrives, because the watch misses events while it is still connecting.
+    // Get a position in the change feed before any job exists: create an unrelated instance and
+    // watch for its event. Repeat until an event arrives, because the watch misses events while it
+    // is still connecting.
     let mut event = None;
     while event.is_none() {
         let create = CreateInstance::default();
@@ -256,14 +274,21 @@ async fn check_operations(client: &mut Driver, cluster: &mut Cluster) {
             );
         }
     }
-    let rejected = client.call("propose", json!({ "machine": "job", "id": "1", "event": "finish" })).await;
-    assert_eq!((&rejected["outcome"], &rejected["code"]), (&json!("rejected"), &json!("no_transition")));
+    let rejected =
+        client.call("propose", json!({ "machine": "job", "id": "1", "event": "finish" })).await;
+    assert_eq!(
+        (&rejected["outcome"], &rejected["code"]),
+        (&json!("rejected"), &json!("no_transition"))
+    );
     let conflict = json!({ "machine": "job", "id": "1", "event": "start", "revision": 7 });
     assert_eq!(client.call("propose", conflict).await["code"], "conflict");
     let unknown = client.call("get", json!({ "machine": "jobs", "id": "1" })).await;
     assert_eq!(unknown, json!({ "code": "machine_not_found", "applied": "no" }));
     let taken = client
-        .call("take", json!({ "machine": "job", "state": "Queued", "event": "start", "wait_ms": 5000 }))
+        .call(
+            "take",
+            json!({ "machine": "job", "state": "Queued", "event": "start", "wait_ms": 5000 }),
+        )
         .await;
     assert_eq!((&taken["outcome"], &taken["id"]), (&json!("taken"), &json!("0")), "{taken}");
     let nothing = json!({ "machine": "job", "state": "Running", "event": "finish", "wait_ms": 0 });
@@ -274,16 +299,23 @@ async fn check_operations(client: &mut Driver, cluster: &mut Cluster) {
     let responses = client.call("propose_all", json!({ "machine": "job", "lines": lines })).await;
     let outcomes: Vec<_> =
         responses.as_array().unwrap().iter().map(|response| &response["outcome"]).collect();
-    assert_eq!((outcomes.len(), outcomes[0], outcomes[19]), (20, &json!("rejected"), &json!("committed")));
+    assert_eq!(
+        (outcomes.len(), outcomes[0], outcomes[19]),
+        (20, &json!("rejected"), &json!("committed"))
+    );
     let rows = client.call("list", json!({ "machine": "job", "state": "Running" })).await;
     assert_eq!(rows.as_array().unwrap().len(), 19);
     let counts = client.call("count", json!({ "machine": "job" })).await;
-    assert_eq!((&counts["Queued"], &counts["Running"], &counts["Done"]), (&json!(10), &json!(19), &json!(1)));
+    assert_eq!(
+        (&counts["Queued"], &counts["Running"], &counts["Done"]),
+        (&json!(10), &json!(19), &json!(1))
+    );
 
     // The watch must deliver each change once and in order, even if its node dies in between.
     let mut watch = async |count: u64| {
-        let events =
-            client.call("watch", json!({ "machine": "job", "position": position, "count": count })).await;
+        let events = client
+            .call("watch", json!({ "machine": "job", "position": position, "count": count }))
+            .await;
         events.as_array().unwrap_or_else(|| panic!("{events}")).clone()
     };
     let mut events = watch(20).await;
@@ -293,7 +325,8 @@ async fn check_operations(client: &mut Driver, cluster: &mut Cluster) {
     let leader = cluster.leader().unwrap();
     cluster.kill(leader).unwrap();
     events.extend(watch(31).await);
-    let mut positions: Vec<_> = events.iter().map(|event| event["position"].as_str().unwrap()).collect();
+    let mut positions: Vec<_> =
+        events.iter().map(|event| event["position"].as_str().unwrap()).collect();
     let created = events.iter().filter(|event| event["outcome"] == "created").count();
     positions.dedup();
     assert_eq!((events.len(), positions.len(), created), (51, 51, 30), "{events:?}");
@@ -308,14 +341,16 @@ fn the_readme_examples_print_the_documented_output() {
         let mut cluster = Cluster::start(1).unwrap();
         cluster.wait_ready(0).unwrap();
         let page = std::fs::read_to_string(directory(language).join("README.md")).unwrap();
-        let mut blocks = page.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap().1);
+        let mut blocks =
+            page.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap().1);
         let (example, expected) = (blocks.next().unwrap(), blocks.next().unwrap());
         let example = example.replace("127.0.0.1:7480", &cluster.endpoint(0));
         let module = format!("\"{}\"", directory(language).join("quorate.js").display());
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(name);
         std::fs::write(&file, example.replace("\"quorate\"", &module)).unwrap();
-        let output = Command::new(program).arg(&file).env("PYTHONPATH", directory(language)).output();
+        let output =
+            Command::new(program).arg(&file).env("PYTHONPATH", directory(language)).output();
         let output = output.unwrap_or_else(|error| panic!("cannot run {program}: {error}"));
         let stdout = String::from_utf8_lossy(&output.stdout);
         assert_eq!(stdout, expected, "{}", String::from_utf8_lossy(&output.stderr));

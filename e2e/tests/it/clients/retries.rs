@@ -1,4 +1,5 @@
-//! One table of retry scenarios for the Rust, Python and TypeScript clients, with default settings. Scripted endpoints play the nodes.
+//! One table of retry scenarios for the Rust, Python and TypeScript clients, with default settings.
+//! Scripted endpoints play the nodes.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -13,12 +14,15 @@ use crate::clients::conformance::Driver;
 
 struct Scenario {
     name: &'static str,
-    /// The calls, separated by commas. `batch a b` proposes to the instances `a` and `b`; `batch 1001` to that many different instances; `batch 5 of 100 x` adds 100 times `x` to the data of each line.
+    /// The calls, separated by commas. `batch a b` proposes to the instances `a` and `b`;
+    /// `batch 1001` to that many different instances; `batch 5 of 100 x` adds 100 times `x` to the
+    /// data of each line.
     calls: &'static str,
-    /// The script of each endpoint: one step for each request, and the last step repeats. An empty script is a port without a listener.
-    /// See [`Node::respond`] for the steps.
+    /// The script of each endpoint: one step for each request, and the last step repeats. An empty
+    /// script is a port without a listener. See [`Node::respond`] for the steps.
     endpoints: &'static [&'static [&'static str]],
-    /// The result of each call: `ok`, `rejected` or the commit status of the error. A batch has one word for each line, in brackets; runs are written `ok*9`.
+    /// The result of each call: `ok`, `rejected` or the commit status of the error. A batch has one
+    /// word for each line, in brackets; runs are written `ok*9`.
     results: &'static str,
     /// The numbers of the batch lines in each request, or `""` if they are not checked.
     sent: &'static str,
@@ -65,7 +69,8 @@ const SCENARIOS: &[Scenario] = &[
     // Batches.
     scenario("lines that time out", "batch a b a c", &[&["lines timed_out ok not_ready ok complete", "ok"]], "[ok*4]", "1 2 3 4|1 3"),
     scenario("an invalid line", "batch a b", &[&["lines invalid_argument ok complete"]], "[no ok]", "1 2"),
-    // `fetch` of Node 20.20.2 reports no error for this cut, because the chunked response has `Connection: close`.
+    // `fetch` of Node 20.20.2 reports no error for this cut, because the chunked response has
+    // `Connection: close`.
     scenario("a broken connection", "batch a b c", &[&["lines ok hang_up", "ok"]], "[ok*3]", "1 2 3|2 3"),
     scenario("a cut within a line", "batch a b c", &[&["lines ok half", "ok"]], "[ok*3]", "1 2 3|2 3"),
     scenario("no end line", "batch a b c", &[&["lines ok", "ok"]], "[ok*3]", "1 2 3|2 3"),
@@ -115,11 +120,14 @@ async fn check(language: &str) {
     let mut failed = Vec::new();
     for scenario in SCENARIOS {
         let log = Arc::new((Mutex::new(Log::default()), Condvar::new()));
-        let nodes: Vec<_> = scenario.endpoints.iter().map(|script| Node::start(script, &log)).collect();
+        let nodes: Vec<_> =
+            scenario.endpoints.iter().map(|script| Node::start(script, &log)).collect();
         let endpoints: Vec<_> = nodes.iter().map(|(address, _)| address.to_string()).collect();
         // Only the scenario that waits for the client to give up changes a setting.
         let timeout_ms = scenario.name.starts_with("giving up").then_some(3_000);
-        driver.call("connect", json!({ "endpoints": endpoints.join(","), "timeout_ms": timeout_ms })).await;
+        driver
+            .call("connect", json!({ "endpoints": endpoints.join(","), "timeout_ms": timeout_ms }))
+            .await;
         let mut results = Vec::new();
         for call in scenario.calls.split(',') {
             log.0.lock().unwrap().keys.clear();
@@ -127,7 +135,9 @@ async fn check(language: &str) {
         }
         let (results, log) = (results.join(","), log.0.lock().unwrap());
         let sent = if scenario.sent.is_empty() { String::new() } else { log.sent.join("|") };
-        if (&*results, &*sent, log.key_changed) != (scenario.results, scenario.sent, false) || log.oversized {
+        if (&*results, &*sent, log.key_changed) != (scenario.results, scenario.sent, false)
+            || log.oversized
+        {
             failed.push(format!(
                 "{}: {results}; sent: {sent}; key changed: {}; oversized: {}",
                 scenario.name, log.key_changed, log.oversized
@@ -141,13 +151,20 @@ async fn check(language: &str) {
 async fn run(driver: &mut Driver, call: &str) -> String {
     let word = |result: &Value| match result["outcome"].as_str() {
         Some("committed") => "ok".to_owned(),
-        other => other.or(result["applied"].as_str()).map_or_else(|| result.to_string(), str::to_owned),
+        other => {
+            other.or(result["applied"].as_str()).map_or_else(|| result.to_string(), str::to_owned)
+        }
     };
     if call == "watch" {
-        let changes =
-            driver.call(call, json!({ "machine": "m", "position": "00000007-3.0", "count": 2 })).await;
+        let changes = driver
+            .call(call, json!({ "machine": "m", "position": "00000007-3.0", "count": 2 }))
+            .await;
         let Some(changes) = changes.as_array() else { return word(&changes) };
-        return changes.iter().map(|change| change["index"].to_string()).collect::<Vec<_>>().join(" ");
+        return changes
+            .iter()
+            .map(|change| change["index"].to_string())
+            .collect::<Vec<_>>()
+            .join(" ");
     }
     let Some(ids) = call.strip_prefix("batch ") else {
         let fields = match call {
@@ -165,17 +182,19 @@ async fn run(driver: &mut Driver, call: &str) -> String {
         Ok(count) => (0..count).map(|id| id.to_string()).collect(),
         Err(_) => ids.split(' ').map(str::to_owned).collect(),
     };
-    // The event of a line is its number, and the node echoes it. So a result at the wrong position is visible.
+    // The event of a line is its number, and the node echoes it. So a result at the wrong position
+    // is visible.
     let lines = ids
         .iter()
         .zip(1..)
         .map(|(id, n): (_, u32)| json!({ "machine": "m", "id": id, "event": n.to_string(), "data": data }));
     let result = driver.call("propose_all", json!({ "lines": lines.collect::<Vec<_>>() })).await;
     let Some(results) = result.as_array() else { return word(&result) };
-    let words = results.iter().zip(1..).map(|(result, number): (_, u32)| match result["event"].as_str() {
-        Some(event) if event != number.to_string() => "misaligned".to_owned(),
-        _ => word(result),
-    });
+    let words =
+        results.iter().zip(1..).map(|(result, number): (_, u32)| match result["event"].as_str() {
+            Some(event) if event != number.to_string() => "misaligned".to_owned(),
+            _ => word(result),
+        });
     let words: Vec<_> = words.collect();
     let runs = words.chunk_by(|a, b| a == b).map(|run| match run.len() {
         1 => run[0].clone(),
@@ -203,7 +222,8 @@ struct Node {
 }
 
 impl Node {
-    /// Returns the address. If the script is empty, also returns the socket that keeps other programs from listening there.
+    /// Returns the address. If the script is empty, also returns the socket that keeps other
+    /// programs from listening there.
     fn start(
         script: &'static [&str],
         log: &Arc<(Mutex<Log>, Condvar)>,
@@ -234,7 +254,8 @@ impl Node {
         let head: Vec<_> =
             lines.take_while(|line| !line.is_empty()).map(|line| line.to_lowercase()).collect();
         let header = |name: &str| head.iter().find_map(|line| line.strip_prefix(name));
-        let mut body = vec![0; header("content-length: ").map_or(0, |length| length.parse().unwrap())];
+        let mut body =
+            vec![0; header("content-length: ").map_or(0, |length| length.parse().unwrap())];
         reader.read_exact(&mut body).ok()?;
         let mut keys = Vec::new();
         if head.first()?.contains(" /v1/proposals") {
@@ -250,7 +271,8 @@ impl Node {
         keys.extend(header("idempotency-key: ").map(|key| (String::new(), key.to_owned())));
         let mut log = self.log.0.lock().unwrap();
         for (event, key) in keys {
-            log.key_changed |= log.keys.insert(event, key.clone()).is_some_and(|before| before != key);
+            log.key_changed |=
+                log.keys.insert(event, key.clone()).is_some_and(|before| before != key);
         }
         log.oversized |= oversized;
         log.sent.push(events.join(" "));
@@ -258,8 +280,14 @@ impl Node {
         Some(events)
     }
 
-    /// Performs a step of the script. A step that is not listed here is the name of a response: see [`response`].
-    fn respond(&self, stream: &mut TcpStream, step: &str, events: &[String]) -> std::io::Result<()> {
+    /// Performs a step of the script. A step that is not listed here is the name of a response: see
+    /// [`response`].
+    fn respond(
+        &self,
+        stream: &mut TcpStream,
+        step: &str,
+        events: &[String],
+    ) -> std::io::Result<()> {
         let (status, kind, body) = match step.split_once(' ').unwrap_or((step, "")) {
             ("hang_up", _) => return Ok(()),
             ("silence", _) => return stream.read(&mut [0]).map(drop),
@@ -272,16 +300,27 @@ impl Node {
             ("lines", words) => return stream_lines(stream, words, events, Duration::ZERO),
             ("ok" | "trickle", _) if !events.is_empty() => {
                 let pause = Duration::from_millis(if step == "trickle" { 40 } else { 0 });
-                return stream_lines(stream, &("ok ".repeat(events.len()) + "complete"), events, pause);
+                return stream_lines(
+                    stream,
+                    &("ok ".repeat(events.len()) + "complete"),
+                    events,
+                    pause,
+                );
             }
-            ("feed", words) => (200, "text/event-stream", words.split(' ').map(feed_event).collect()),
+            ("feed", words) => {
+                (200, "text/event-stream", words.split(' ').map(feed_event).collect())
+            }
             ("bad_gateway", _) => (502, "text/html", "<html>bad gateway</html>\n".to_owned()),
             ("html", _) => (200, "text/html", "<html>hello</html>\n".to_owned()),
             (name, _) => {
                 let (status, body) = response(name, "e");
                 (
                     status,
-                    if body.contains("applied") { "application/problem+json" } else { "application/json" },
+                    if body.contains("applied") {
+                        "application/problem+json"
+                    } else {
+                        "application/json"
+                    },
                     body,
                 )
             }
@@ -291,7 +330,8 @@ impl Node {
     }
 }
 
-/// The server-sent event for `KIND:INDEX`. An `unknown` event looks like a change, except for its name.
+/// The server-sent event for `KIND:INDEX`. An `unknown` event looks like a change, except for its
+/// name.
 fn feed_event(word: &str) -> String {
     let (kind, index) = word.split_once(':').unwrap();
     let position = format!("00000007-{index}.0");
@@ -301,13 +341,17 @@ fn feed_event(word: &str) -> String {
     match kind {
         "change" => format!("id: {position}\ndata: {change}\n\n"),
         "position" => {
-            format!("event: position\nid: {position}\ndata: {}\n\n", json!({ "position": position }))
+            format!(
+                "event: position\nid: {position}\ndata: {}\n\n",
+                json!({ "position": position })
+            )
         }
         _ => format!("event: future\ndata: {change}\n\nevent: other\ndata: not JSON\n\n"),
     }
 }
 
-/// Streams a batch response. Each word is the response to the next line, or one of the faults and end lines below.
+/// Streams a batch response. Each word is the response to the next line, or one of the faults and
+/// end lines below.
 fn stream_lines(
     stream: &mut TcpStream,
     words: &str,
@@ -320,7 +364,8 @@ fn stream_lines(
     stream.write_all(head.as_bytes())?;
     for (index, word) in words.split(' ').enumerate() {
         let text = match word.split_once(':').unwrap_or((word, "")) {
-            // A client library may drop received bytes that it has not delivered when the connection breaks, so give it time.
+            // A client library may drop received bytes that it has not delivered when the
+            // connection breaks, so give it time.
             ("hang_up", _) => {
                 std::thread::sleep(Duration::from_millis(500));
                 return Ok(());
@@ -330,7 +375,10 @@ fn stream_lines(
             ("half", _) => format!(r#"{{"line":{},"outcome":"comm"#, index + 1),
             ("complete", _) => format!("{}\n", json!({ "complete": true, "responses": index })),
             ("end", code) => {
-                format!("{{\"complete\":false,\"responses\":{index},\"error\":{}}}\n", response(code, "").1)
+                format!(
+                    "{{\"complete\":false,\"responses\":{index},\"error\":{}}}\n",
+                    response(code, "").1
+                )
             }
             _ => format!(
                 "{{\"line\":{},{}\n",
@@ -347,14 +395,24 @@ fn stream_lines(
 /// The status and the body of an outcome or of the error with this code.
 fn response(name: &str, event: &str) -> (u16, String) {
     let problem = |status, applied| {
-        (status, json!({ "code": name, "detail": "d", "hint": "h", "applied": applied }).to_string())
+        (
+            status,
+            json!({ "code": name, "detail": "d", "hint": "h", "applied": applied }).to_string(),
+        )
     };
     let entry = r#""revision":2,"version":1,"index":9,"term":1"#;
     match name {
-        "ok" => (200, format!(r#"{{"outcome":"committed","event":"{event}","from":"A","to":"B",{entry}}}"#)),
+        "ok" => (
+            200,
+            format!(r#"{{"outcome":"committed","event":"{event}","from":"A","to":"B",{entry}}}"#),
+        ),
         "none" => (200, r#"{"outcome":"none","after":1}"#.to_owned()),
-        "rejected" => (409, format!(r#"{{"outcome":"rejected","code":"final","detail":"d",{entry}}}"#)),
-        "rejected_early" => (413, r#"{"outcome":"rejected","code":"too_large","detail":"d"}"#.to_owned()),
+        "rejected" => {
+            (409, format!(r#"{{"outcome":"rejected","code":"final","detail":"d",{entry}}}"#))
+        }
+        "rejected_early" => {
+            (413, r#"{"outcome":"rejected","code":"too_large","detail":"d"}"#.to_owned())
+        }
         "invalid_argument" => problem(400, "no"),
         "unauthenticated" => problem(401, "no"),
         "forbidden" => problem(403, "no"),

@@ -1,4 +1,5 @@
-//! The watch of the Python and TypeScript clients leaves a node that no longer serves it, and fails when no node is left.
+//! The watch of the Python and TypeScript clients leaves a node that no longer serves it, and fails
+//! when no node is left.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -62,7 +63,9 @@ fn check(language: &str, command: &mut Command) {
     let mut script = Script(command.spawn().unwrap());
     let stdout = BufReader::new(script.0.stdout.take().unwrap());
     let (sender, lines) = mpsc::sync_channel(1_000);
-    std::thread::spawn(move || stdout.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
+    std::thread::spawn(move || {
+        stdout.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+    });
     let next = || loop {
         let line = lines.recv_timeout(LINE_TIMEOUT).unwrap();
         if !line.starts_with("early") {

@@ -1,5 +1,6 @@
-//! Tests with wall clocks that jump by hours: first only on the leader, then on all nodes. The timestamps of log entries follow the clocks of a
-//! quorum, so one wrong clock must have no effect. Timestamps must never decrease, and the results for clients must not depend on them.
+//! Tests with wall clocks that jump by hours: first only on the leader, then on all nodes. The
+//! timestamps of log entries follow the clocks of a quorum, so one wrong clock must have no effect.
+//! Timestamps must never decrease, and the results for clients must not depend on them.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -10,11 +11,12 @@ use crate::faults::single_node::{SOME_WRITES, start_load, verify};
 use crate::workload::history::{Change, changes_so_far};
 use crate::workload::load::{Load, connect_with_retries};
 
-/// The tolerated difference between log timestamps and the system time. It covers the clock skew that nodes accept, and
-/// delays of a slow test host.
+/// The tolerated difference between log timestamps and the system time. It covers the clock skew
+/// that nodes accept, and delays of a slow test host.
 const TOLERANCE: Duration = Duration::from_secs(60);
 
-/// Returns all changes of all instances, in log order. Skips an instance if its creation has not completed yet.
+/// Returns all changes of all instances, in log order. Skips an instance if its creation has not
+/// completed yet.
 async fn all_changes(cluster: &Cluster, load: &Load) -> Vec<Change> {
     let client = connect_with_retries(&cluster.endpoint(0));
     let mut log = Vec::new();
@@ -25,7 +27,8 @@ async fn all_changes(cluster: &Cluster, load: &Load) -> Vec<Change> {
     log
 }
 
-/// Sets the clocks of `nodes` ahead of the system time by `hours`. Then kills the leader, waits until writes succeed again, and restarts the killed node.
+/// Sets the clocks of `nodes` ahead of the system time by `hours`. Then kills the leader, waits
+/// until writes succeed again, and restarts the killed node.
 async fn jump(cluster: &mut Cluster, load: &Load, nodes: &[usize], hours: i32) {
     for node in nodes {
         cluster.clocks().unwrap().set(*node, hours).unwrap();
@@ -61,7 +64,10 @@ async fn log_time_follows_a_quorum_of_clocks_and_never_decreases() {
     jump(&mut cluster, &load, &[0, 1, 2], 5).await;
     let (last, now) = times(&cluster, &load).await;
     let wanted = now + Duration::from_hours(5);
-    assert!(last.abs_diff(wanted) < TOLERANCE, "log time did not follow the clocks: {last:?} at {now:?}");
+    assert!(
+        last.abs_diff(wanted) < TOLERANCE,
+        "log time did not follow the clocks: {last:?} at {now:?}"
+    );
     jump(&mut cluster, &load, &[0, 1, 2], -11).await;
     for pair in all_changes(&cluster, &load).await.windows(2) {
         let (before, after) = (&pair[0], &pair[1]);

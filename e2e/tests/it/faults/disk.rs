@@ -1,4 +1,5 @@
-//! Tests of full disks and power failures. Each test puts the data of nodes on a small, separate file system.
+//! Tests of full disks and power failures. Each test puts the data of nodes on a small, separate
+//! file system.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,8 +15,8 @@ use crate::workload::load::connect_with;
 
 /// Small log files, so that a node creates new ones often.
 const SETTINGS: &str = "[limits]\nmax_command_bytes = \"64KiB\"\nsegment_bytes = \"256KiB\"\n";
-/// A node with a full disk must refuse a write within this time. The value is below the timeouts of the client (3 s) and the
-/// node (10 s), so a timeout cannot be mistaken for a refusal.
+/// A node with a full disk must refuse a write within this time. The value is below the timeouts of
+/// the client (3 s) and the node (10 s), so a timeout cannot be mistaken for a refusal.
 const REJECTION_LIMIT: Duration = Duration::from_millis(2_500);
 /// The number of power failures. Each one happens at another moment.
 const OUTAGES: usize = 3;
@@ -28,8 +29,9 @@ fn cluster_on(disk: &TestDisk, nodes: std::ops::Range<usize>) -> Cluster {
     Cluster::start_with(options).unwrap()
 }
 
-/// Fills the disk until more than half of `nodes` keep reporting a full disk, and returns the nodes that do. Filling once is not enough, because
-/// nodes free space. The remaining nodes may never report a full disk: without commits, they do not use up their preallocated log files.
+/// Fills the disk until more than half of `nodes` keep reporting a full disk, and returns the nodes
+/// that do. Filling once is not enough, because nodes free space. The remaining nodes may never
+/// report a full disk: without commits, they do not use up their preallocated log files.
 fn keep_full(cluster: &Cluster, disk: &TestDisk, nodes: std::ops::Range<usize>) -> Vec<usize> {
     let start = Instant::now();
     let is_full = |node: &usize| {
@@ -45,11 +47,13 @@ fn keep_full(cluster: &Cluster, disk: &TestDisk, nodes: std::ops::Range<usize>) 
     full
 }
 
-/// Checks that `node`, whose disk is full, refuses a write at once. The error must name the full disk and say that the write was not accepted.
+/// Checks that `node`, whose disk is full, refuses a write at once. The error must name the full
+/// disk and say that the write was not accepted.
 async fn assert_rejects_writes(cluster: &Cluster, node: usize) {
     let client = connect_with(&cluster.endpoint(node), RetryPolicy::never());
     let start = Instant::now();
-    let refused = client.create("lifecycle", &CreateInstance::default(), &WriteOptions::default()).await;
+    let refused =
+        client.create("lifecycle", &CreateInstance::default(), &WriteOptions::default()).await;
     let took = start.elapsed();
     let Err(error @ ClientError::NotAccepted { .. }) = refused else {
         panic!("node {} must refuse: {refused:?}", node + 1)
@@ -59,8 +63,8 @@ async fn assert_rejects_writes(cluster: &Cluster, node: usize) {
     assert!(took < REJECTION_LIMIT, "the rejection took {took:?}");
 }
 
-/// Fills the disk of one node. Checks that this node refuses writes, while another node leads and writes continue. Then frees space, and checks that
-/// the node recovers without a restart.
+/// Fills the disk of one node. Checks that this node refuses writes, while another node leads and
+/// writes continue. Then frees space, and checks that the node recovers without a restart.
 async fn check_full_disk(disk: TestDisk) {
     let mut cluster = cluster_on(&disk, 0..1);
     let (load, _) = start_load(&cluster).await;

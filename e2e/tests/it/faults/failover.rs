@@ -1,4 +1,5 @@
-//! A killed leader is replaced without an election timeout, and reset connections cause no election.
+//! A killed leader is replaced without an election timeout, and reset connections cause no
+//! election.
 //!
 //! The election timeout is an hour, so nothing depends on the speed of the host: every election in
 //! these tests is caused by a refused connection.
@@ -8,8 +9,7 @@ use quorate_e2e::{Cluster, ClusterOptions, Network, http, wait_until};
 use crate::workload::load::Load;
 
 const FIRST_ELECTION: &str = "[limits]\nsegment_bytes = \"4MiB\"\n[timeouts]\nelection = \"2s\"\n";
-const NO_ELECTION: &str =
-    "[limits]\nsegment_bytes = \"4MiB\"\n[timeouts]\nelection = \"1h\"\nproposal = \"1h\"\nread = \"1h\"\n";
+const NO_ELECTION: &str = "[limits]\nsegment_bytes = \"4MiB\"\n[timeouts]\nelection = \"1h\"\nproposal = \"1h\"\nread = \"1h\"\n";
 
 /// Starts three nodes that have a leader and an election timeout of an hour.
 fn start(network: Network) -> Cluster {
@@ -31,7 +31,8 @@ fn start(network: Network) -> Cluster {
 fn wait_connected(cluster: &Cluster) {
     let is_connected = |node| {
         let metrics = http::get(cluster.api(node), "/metrics").unwrap_or_default();
-        let is_up = |line: &&str| line.starts_with("quorate_peer_connected{") && line.ends_with(" 1");
+        let is_up =
+            |line: &&str| line.starts_with("quorate_peer_connected{") && line.ends_with(" 1");
         metrics.lines().filter(is_up).count() == 2
     };
     wait_until("all nodes are connected", || (0..3).all(is_connected)).unwrap();

@@ -1,5 +1,6 @@
-//! Tests in which an attacker sends messages to the peer ports of real servers. `QUORATE_HOSTILE_SECONDS` sets the duration
-//! (default: 3), and `QUORATE_HOSTILE_SEED` the random seed.
+//! Tests in which an attacker sends messages to the peer ports of real servers.
+//! `QUORATE_HOSTILE_SECONDS` sets the duration (default: 3), and `QUORATE_HOSTILE_SEED` the random
+//! seed.
 
 use std::time::{Duration, Instant};
 
@@ -15,17 +16,20 @@ use crate::workload::load::Load;
 #[cfg(target_os = "linux")]
 fn peak_memory_mib(cluster: &Cluster) -> u64 {
     let peak_kib = |node| {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(node).ok()?)).ok()?;
+        let status =
+            std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(node).ok()?)).ok()?;
         let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
         line.split_whitespace().next()?.parse::<u64>().ok()
     };
     (0..2).map(|node| peak_kib(node).unwrap()).sum::<u64>() / 1024
 }
 
-/// Regression test: one hostile message could stop every node, or make elections impossible forever (Q07).
+/// Regression test: one hostile message could stop every node, or make elections impossible forever
+/// (Q07).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hostile_member_cannot_stop_the_cluster() {
-    let (seconds, seed) = (env_number("QUORATE_HOSTILE_SECONDS", 3), env_number("QUORATE_HOSTILE_SEED", 1));
+    let (seconds, seed) =
+        (env_number("QUORATE_HOSTILE_SECONDS", 3), env_number("QUORATE_HOSTILE_SEED", 1));
     let mut cluster = Cluster::start(3).unwrap();
     let load = Load::start(&cluster, 2);
     load.progress(100).await;
@@ -43,31 +47,40 @@ async fn a_hostile_member_cannot_stop_the_cluster() {
     let (mut entropy, mut sent) = (Entropy::new(seed), 0);
     while start.elapsed() < duration || (0..2).any(|node| refused(node) == 0) {
         assert!(start.elapsed() < duration + TIMEOUT, "invalid messages are not counted");
-        sent += hostile.send_until(look, &mut entropy, Instant::now() + Duration::from_millis(500)).await;
+        sent += hostile
+            .send_until(look, &mut entropy, Instant::now() + Duration::from_millis(500))
+            .await;
     }
     hostile.end().await;
     let served = load.progress(1).await;
     println!(
         "seed {seed}: {sent} messages in {seconds} s; served {served:?} after the hostile member was cut off"
     );
-    // The limit allows for the frames that two nodes buffer for the attacker's four connections (docs/limits.md).
+    // The limit allows for the frames that two nodes buffer for the attacker's four connections
+    // (docs/limits.md).
     #[cfg(target_os = "linux")]
-    assert!(peak_memory_mib(&cluster) < before_mib + 512, "a peer can make a node hold too much memory");
+    assert!(
+        peak_memory_mib(&cluster) < before_mib + 512,
+        "a peer can make a node hold too much memory"
+    );
     load.progress(100).await;
-    // The cluster cannot distinguish the attacker from the node whose identity it stole, so the operator removes that node.
+    // The cluster cannot distinguish the attacker from the node whose identity it stole, so the
+    // operator removes that node.
     cluster.remove(2).unwrap();
     load.progress(100).await;
     load.stop().await.verify(&cluster).await;
 }
 
-/// Regression test: handshakes, checksums and decoding ran on the thread of the main loop, so heavy peer traffic delayed heartbeats (Q09).
+/// Regression test: handshakes, checksums and decoding ran on the thread of the main loop, so heavy
+/// peer traffic delayed heartbeats (Q09).
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn peer_traffic_is_not_decoded_on_the_event_loop() {
-    let cluster = Cluster::start_with(ClusterOptions { size: 1, ..ClusterOptions::default() }).unwrap();
+    let cluster =
+        Cluster::start_with(ClusterOptions { size: 1, ..ClusterOptions::default() }).unwrap();
     let process = cluster.pid(0).unwrap().to_string();
-    let owner =
-        quorate_wal::RealDisk::open(cluster.data_dir(0)).and_then(|disk| quorate_wal::owner_of(&disk));
+    let owner = quorate_wal::RealDisk::open(cluster.data_dir(0))
+        .and_then(|disk| quorate_wal::owner_of(&disk));
     let name = owner.unwrap().unwrap().cluster;
     let identity = quorate_transport::Identity {
         cluster: name,
@@ -84,7 +97,8 @@ async fn peer_traffic_is_not_decoded_on_the_event_loop() {
             "the server does not read: {:?}",
             hostile.links[0].1[0].status()
         );
-        // Send a large frame of an unknown kind. The node reads and checks the whole frame before it closes the connection.
+        // Send a large frame of an unknown kind. The node reads and checks the whole frame before
+        // it closes the connection.
         let _ = hostile.links[0].1[0].try_send(Frame { kind: 200, body: body.clone() });
         tokio::time::sleep(Duration::from_millis(1)).await;
     }

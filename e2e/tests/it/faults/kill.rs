@@ -1,5 +1,5 @@
-//! Random nodes are killed with SIGKILL under load, for twenty seconds or for `E2E_LONG` minutes. Afterwards every
-//! acknowledged proposal must be on every node exactly once.
+//! Random nodes are killed with SIGKILL under load, for twenty seconds or for `E2E_LONG` minutes.
+//! Afterwards every acknowledged proposal must be on every node exactly once.
 
 use std::time::{Duration, Instant};
 
@@ -20,13 +20,16 @@ async fn acknowledged_writes_survive_random_kills() {
     let mut cluster = Cluster::start(3).unwrap();
     let load = Load::start(&cluster, CLIENTS);
 
-    let long = env_number("E2E_LONG").map_or(Duration::from_secs(20), |long| Duration::from_secs(60 * long));
+    let long = env_number("E2E_LONG")
+        .map_or(Duration::from_secs(20), |long| Duration::from_secs(60 * long));
     let mut kills = 0;
     let killing = tokio::task::spawn_blocking(move || {
         let start = Instant::now();
-        // The seed fixes which nodes are killed and the pauses between kills. Runs still differ, because the timing of real processes varies.
+        // The seed fixes which nodes are killed and the pauses between kills. Runs still differ,
+        // because the timing of real processes varies.
         let mut random = Random::new(1);
-        // On a slow host, the loop runs longer than planned, until it has killed a node `MIN_KILLS` times.
+        // On a slow host, the loop runs longer than planned, until it has killed a node `MIN_KILLS`
+        // times.
         while start.elapsed() < long || kills < MIN_KILLS {
             let victim = random.below(3);
             cluster.kill(victim).unwrap();
@@ -43,6 +46,9 @@ async fn acknowledged_writes_survive_random_kills() {
     let result = load.stop().await;
     let total = result.total();
     println!("{kills} kills, {total} proposals acknowledged");
-    assert!(total >= MIN_ACKNOWLEDGED, "too few writes for a meaningful test: {total} acknowledged");
+    assert!(
+        total >= MIN_ACKNOWLEDGED,
+        "too few writes for a meaningful test: {total} acknowledged"
+    );
     result.verify(&cluster).await;
 }

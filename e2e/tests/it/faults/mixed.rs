@@ -1,8 +1,9 @@
 //! Every kind of fault, in random order and under load. The cluster must make progress whenever a
 //! majority is healthy, and end with each acknowledged write exactly once on every node.
 //!
-//! One test uses proxies, another one network namespaces, which lose whole packets. `E2E_LONG=30 cargo test -p quorate-e2e
-//! --test it mixed -- --ignored --nocapture` runs for 30 minutes; `E2E_SEED=7` chooses another order.
+//! One test uses proxies, another one network namespaces, which lose whole packets. `E2E_LONG=30
+//! cargo test -p quorate-e2e --test it mixed -- --ignored
+//! --nocapture` runs for 30 minutes; `E2E_SEED=7` chooses another order.
 
 use std::time::{Duration, Instant};
 
@@ -56,10 +57,12 @@ const FAULTS: [Fault; 11] = [
     Fault::DiskFull,
 ];
 
-/// The faults that can be injected with `network`. Only proxies can delay bytes or reset connections.
+/// The faults that can be injected with `network`. Only proxies can delay bytes or reset
+/// connections.
 fn kinds(network: Network) -> Vec<Fault> {
-    let is_supported =
-        |fault: &Fault| network == Network::Mesh || !matches!(fault, Fault::Link(Link::Delay | Link::Reset));
+    let is_supported = |fault: &Fault| {
+        network == Network::Mesh || !matches!(fault, Fault::Link(Link::Delay | Link::Reset))
+    };
     FAULTS.into_iter().filter(is_supported).collect()
 }
 
@@ -69,8 +72,8 @@ enum Undo {
     Continue,
     Heal,
     Detach(DiskFaultInjector),
-    /// Undoes an injected fsync error: the test starts the node again. The node stops itself after such an error, but it may not have stopped yet. In
-    /// that case the test kills it first.
+    /// Undoes an injected fsync error: the test starts the node again. The node stops itself after
+    /// such an error, but it may not have stopped yet. In that case the test kills it first.
     Replace(DiskFaultInjector),
 }
 
@@ -119,7 +122,8 @@ fn inject(cluster: &mut Cluster, node: usize, fault: Fault) -> Undo {
             return Undo::Detach(disk(delay));
         }
         Fault::SyncError => return Undo::Replace(disk(DiskFault::SyncError)),
-        // A node with a full disk pauses its writes and resumes them by itself, so it needs no restart.
+        // A node with a full disk pauses its writes and resumes them by itself, so it needs no
+        // restart.
         Fault::DiskFull => return Undo::Detach(disk(DiskFault::Full)),
     }
     Undo::Heal
@@ -150,14 +154,18 @@ async fn writes_survive_mixed_faults() {
 #[test]
 #[ignore = "needs strace, network namespaces and iproute2"]
 fn writes_survive_mixed_faults_with_packet_loss() {
-    run_isolated("faults::mixed::writes_survive_mixed_faults_with_packet_loss", || mixed(Network::Net));
+    run_isolated("faults::mixed::writes_survive_mixed_faults_with_packet_loss", || {
+        mixed(Network::Net)
+    });
 }
 
-/// Injects faults round by round, each kind at least once, and then checks all acknowledged proposals.
+/// Injects faults round by round, each kind at least once, and then checks all acknowledged
+/// proposals.
 async fn mixed(network: Network) {
     let kinds = kinds(network);
     let (seed, long) = (env_number("E2E_SEED").unwrap_or(1), env_number("E2E_LONG").unwrap_or(0));
-    // A node notices an injected full disk only when it allocates a log file. Small log files make that happen soon.
+    // A node notices an injected full disk only when it allocates a log file. Small log files make
+    // that happen soon.
     let settings = "[limits]\nmax_command_bytes = \"64KiB\"\nsegment_bytes = \"256KiB\"\n";
     let options = ClusterOptions { network, settings, ..ClusterOptions::default() };
     let mut cluster = Cluster::start_with(options).unwrap();
@@ -165,8 +173,8 @@ async fn mixed(network: Network) {
     load.progress(SOME_WRITES).await;
     let (mut random, clock, mut round) = (Random::new(seed), Instant::now(), 0);
     while round < kinds.len() || clock.elapsed() < Duration::from_secs(60 * long) {
-        // The rounds cycle through the kinds of fault. The faulty node is random, and is the leader in two of three rounds
-        // on average. In some rounds, a second node gets a random fault too.
+        // The rounds cycle through the kinds of fault. The faulty node is random, and is the leader
+        // in two of three rounds on average. In some rounds, a second node gets a random fault too.
         let leader = cluster.wait_leader(0, |_| true).unwrap();
         let drawn = [leader, random.below(3)][random.below(2)];
         let first = (drawn, kinds[round % kinds.len()]);

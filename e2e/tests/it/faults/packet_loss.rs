@@ -8,14 +8,18 @@ use quorate_e2e::fault::net::{Host, Namespaces, enter_namespaces};
 use quorate_e2e::{Cluster, Network, TIMEOUT, http};
 
 use crate::faults::single_node::{
-    FEW_WRITES, Heal, check_leader_is_replaced, check_slow_follower, start_load, three_nodes, verify,
+    FEW_WRITES, Heal, check_leader_is_replaced, check_slow_follower, start_load, three_nodes,
+    verify,
 };
 
-/// Runs the calling test again in a child process, inside new Linux namespaces. Only the child executes `body`. `test` is the full name of the test.
+/// Runs the calling test again in a child process, inside new Linux namespaces. Only the child
+/// executes `body`. `test` is the full name of the test.
 pub(crate) fn run_isolated<F: Future<Output = ()>>(test: &str, body: impl FnOnce() -> F) {
     match enter_namespaces(test).unwrap() {
         Namespaces::Inside => {
-            let long = Duration::from_secs(60 * crate::workload::random::env_number("E2E_LONG").unwrap_or(0));
+            let long = Duration::from_secs(
+                60 * crate::workload::random::env_number("E2E_LONG").unwrap_or(0),
+            );
             let bounded = async { tokio::time::timeout(MAX_RUN + long, body()).await };
             let ended = tokio::runtime::Runtime::new().unwrap().block_on(bounded);
             ended.unwrap();
@@ -24,13 +28,18 @@ pub(crate) fn run_isolated<F: Future<Output = ()>>(test: &str, body: impl FnOnce
             let (out, err) =
                 (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
             println!("{out}\n{err}");
-            assert!(output.status.success(), "the test failed inside its namespaces: {}", output.status);
+            assert!(
+                output.status.success(),
+                "the test failed inside its namespaces: {}",
+                output.status
+            );
             assert!(out.contains("1 passed"), "no test of this name ran inside");
         }
     }
 }
 
-/// The time limit for a test that runs in its own Linux namespaces. It must be long enough for the test that uses a large state.
+/// The time limit for a test that runs in its own Linux namespaces. It must be long enough for the
+/// test that uses a large state.
 const MAX_RUN: Duration = Duration::from_secs(20 * 60);
 
 /// Sends an HTTP request that creates the instance `id` over an open connection.
@@ -41,7 +50,8 @@ fn send_create(stream: &mut TcpStream, id: &str) {
         stream.peer_addr().unwrap(),
         body.len()
     );
-    // Head and body go in one write: Nagle's algorithm would delay a second small packet until the first is acknowledged.
+    // Head and body go in one write: Nagle's algorithm would delay a second small packet until the
+    // first is acknowledged.
     stream.write_all((head + &body).as_bytes()).unwrap();
 }
 
@@ -69,7 +79,8 @@ fn exists(cluster: &Cluster, node: usize, id: &str) -> bool {
     http::get(cluster.api(node), &path).unwrap().starts_with("HTTP/1.1 200")
 }
 
-/// Checks the test network itself: packets are lost in one direction only, the sender gets no error, and TCP retransmits after the fault.
+/// Checks the test network itself: packets are lost in one direction only, the sender gets no
+/// error, and TCP retransmits after the fault.
 #[test]
 #[ignore = "needs network namespaces and iproute2"]
 fn packets_are_dropped_one_way_and_retransmitted() {
@@ -84,11 +95,18 @@ fn packets_are_dropped_one_way_and_retransmitted() {
         send_create(&mut first, "response-lost");
         let start = Instant::now();
         while !exists(&cluster, 1, "response-lost") {
-            assert!(start.elapsed() < TIMEOUT, "the request must arrive; only responses are dropped");
+            assert!(
+                start.elapsed() < TIMEOUT,
+                "the request must arrive; only responses are dropped"
+            );
         }
         assert!(is_silent(&mut first), "the response is dropped");
         let refused = connect(Duration::from_millis(500)).unwrap_err();
-        assert_eq!(refused.kind(), ErrorKind::TimedOut, "a dropped packet must not look like a refusal");
+        assert_eq!(
+            refused.kind(),
+            ErrorKind::TimedOut,
+            "a dropped packet must not look like a refusal"
+        );
         cluster.heal().unwrap();
         assert!(read_status_line(&mut first).contains("201"), "TCP retransmits");
 
@@ -123,7 +141,8 @@ fn a_partitioned_leader_is_replaced() {
 #[ignore = "needs network namespaces and iproute2"]
 fn a_leader_that_cannot_send_is_replaced() {
     run_isolated("faults::packet_loss::a_leader_that_cannot_send_is_replaced", || async {
-        let partition = |cluster: &Cluster, leader| cluster.net().unwrap().drop_from(leader).unwrap();
+        let partition =
+            |cluster: &Cluster, leader| cluster.net().unwrap().drop_from(leader).unwrap();
         check_leader_is_replaced(three_nodes(Network::Net), partition).await;
     });
 }
@@ -148,13 +167,18 @@ fn lost_responses_cause_no_duplicates() {
         cluster.net().unwrap().drop_packets(Host::Node(leader), Host::Test).unwrap();
         load.progress(FEW_WRITES).await;
         let other = (leader + 1) % 3;
-        println!("node {} led, now {:?}", leader + 1, cluster.leader_seen_by(other).map(|node| node + 1));
+        println!(
+            "node {} led, now {:?}",
+            leader + 1,
+            cluster.leader_seen_by(other).map(|node| node + 1)
+        );
         cluster.heal().unwrap();
         verify(&cluster, load).await;
     });
 }
 
-/// Packets between the leader and a follower are lost until their TCP connections time out. The nodes reconnect when the network works again.
+/// Packets between the leader and a follower are lost until their TCP connections time out. The
+/// nodes reconnect when the network works again.
 #[test]
 #[ignore = "needs network namespaces and iproute2"]
 fn dead_peer_connections_time_out_and_reconnect() {
@@ -172,7 +196,8 @@ fn dead_peer_connections_time_out_and_reconnect() {
     });
 }
 
-/// A node is killed while the network drops its packets, so its peers never see its connections close. The restarted node must still rejoin.
+/// A node is killed while the network drops its packets, so its peers never see its connections
+/// close. The restarted node must still rejoin.
 #[test]
 #[ignore = "needs network namespaces and iproute2"]
 fn a_node_restarted_during_a_partition_rejoins() {
@@ -202,7 +227,8 @@ fn a_lossy_follower_link_does_not_delay_commits() {
             cluster.net().unwrap().limit_with_loss(follower, 256).unwrap();
             Box::new(move |cluster: &Cluster| {
                 let (start, net) = (Instant::now(), cluster.net().unwrap());
-                // On a slow host, the test's traffic may not saturate the link. So halve the link's bandwidth repeatedly until it drops packets.
+                // On a slow host, the test's traffic may not saturate the link. So halve the link's
+                // bandwidth repeatedly until it drops packets.
                 let mut kilobits = 256;
                 let dropped = loop {
                     std::thread::sleep(Duration::from_millis(200));

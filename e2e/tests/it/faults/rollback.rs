@@ -11,18 +11,21 @@ use crate::workload::load::Load;
 const CLIENTS: usize = 8;
 /// Enough acknowledged writes to show that the cluster makes progress.
 const SOME_WRITES: usize = 50;
-/// How long the leader stays down: several election timeouts, so that an unsafe election could happen. A correct cluster passes for any value.
+/// How long the leader stays down: several election timeouts, so that an unsafe election could
+/// happen. A correct cluster passes for any value.
 const WITHOUT_LEADER: Duration = Duration::from_secs(3);
 
-/// Restoring an older copy of a data directory must not lose an acknowledged write. Only the leader and one follower store the latest writes. That
-/// follower then restarts on an older copy of its data directory, and the leader stops. The follower must not vote: its vote could elect the third node,
-/// which lacks those writes. Known bug Q01.
+/// Restoring an older copy of a data directory must not lose an acknowledged write. Only the leader
+/// and one follower store the latest writes. That follower then restarts on an older copy of its
+/// data directory, and the leader stops. The follower must not vote: its vote could elect the third
+/// node, which lacks those writes. Known bug Q01.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolled_back_data_directory_loses_no_acknowledged_write() {
     let directories = tempfile::tempdir().unwrap();
     let directory = |name: String| directories.path().join(name);
     let data_dirs = (0..3).map(|node| (node, directory(node.to_string()))).collect();
-    let mut cluster = Cluster::start_with(ClusterOptions { data_dirs, ..ClusterOptions::default() }).unwrap();
+    let mut cluster =
+        Cluster::start_with(ClusterOptions { data_dirs, ..ClusterOptions::default() }).unwrap();
     let load = Load::start(&cluster, CLIENTS);
     load.progress(SOME_WRITES).await;
     let leader = cluster.leader().unwrap();
@@ -41,7 +44,9 @@ async fn a_rolled_back_data_directory_loses_no_acknowledged_write() {
     std::fs::remove_dir_all(&data).unwrap();
     std::fs::rename(&copy, &data).unwrap();
     cluster.start_node(restored).unwrap();
-    cluster.wait_log(restored, "data directory is an older copy and lacks acknowledged data").unwrap();
+    cluster
+        .wait_log(restored, "data directory is an older copy and lacks acknowledged data")
+        .unwrap();
     cluster.kill(leader).unwrap();
     cluster.start_node(third).unwrap();
     tokio::time::sleep(WITHOUT_LEADER).await;

@@ -18,7 +18,8 @@ use crate::workload::load::{Load, connect_with_retries};
 pub(crate) const CLIENTS: usize = 8;
 /// Enough acknowledged writes to show that the cluster makes progress.
 pub(crate) const SOME_WRITES: usize = 200;
-/// The number of acknowledgements to wait for while a node hangs. It is small because each client sometimes waits 3 s for that node.
+/// The number of acknowledgements to wait for while a node hangs. It is small because each client
+/// sometimes waits 3 s for that node.
 pub(crate) const FEW_WRITES: usize = 12;
 
 pub(crate) fn three_nodes(network: Network) -> Cluster {
@@ -26,7 +27,8 @@ pub(crate) fn three_nodes(network: Network) -> Cluster {
     Cluster::start_with(options).unwrap()
 }
 
-/// Starts background clients, and waits until some of their writes are acknowledged. Returns the running clients and the leader's index.
+/// Starts background clients, and waits until some of their writes are acknowledged. Returns the
+/// running clients and the leader's index.
 pub(crate) async fn start_load(cluster: &Cluster) -> (Load, usize) {
     let load = Load::start(cluster, CLIENTS);
     load.progress(SOME_WRITES).await;
@@ -40,7 +42,8 @@ pub(crate) async fn verify(cluster: &Cluster, load: Load) {
     load.stop().await.verify(cluster).await;
 }
 
-/// Breaks the network of the leader with `cut`, and checks that another node takes over and that no acknowledged write is lost.
+/// Breaks the network of the leader with `cut`, and checks that another node takes over and that no
+/// acknowledged write is lost.
 pub(crate) async fn check_leader_is_replaced(cluster: Cluster, cut: impl Fn(&Cluster, usize)) {
     let (load, old) = start_load(&cluster).await;
     cut(&cluster, old);
@@ -52,7 +55,9 @@ pub(crate) async fn check_leader_is_replaced(cluster: Cluster, cut: impl Fn(&Clu
     cluster.heal().unwrap();
     cluster.wait_leader(old, |leader| leader != old).unwrap();
     let (from, to, rejoined) = (old + 1, new + 1, start.elapsed());
-    println!("node {to} replaced node {from} after {replaced:?}; the old leader rejoined after {rejoined:?}");
+    println!(
+        "node {to} replaced node {from} after {replaced:?}; the old leader rejoined after {rejoined:?}"
+    );
     verify(&cluster, load).await;
 }
 
@@ -68,8 +73,9 @@ async fn a_leader_that_cannot_receive_is_replaced() {
     check_leader_is_replaced(three_nodes(Network::Mesh), cut).await;
 }
 
-/// Checks that a deposed leader serves no stale data. Pauses the leader until a new leader has acknowledged writes, sends reads to the paused
-/// process, and resumes it. If `is_partitioned` is set, the old leader is also cut off from its peers, so it cannot learn of the new leader.
+/// Checks that a deposed leader serves no stale data. Pauses the leader until a new leader has
+/// acknowledged writes, sends reads to the paused process, and resumes it. If `is_partitioned` is
+/// set, the old leader is also cut off from its peers, so it cannot learn of the new leader.
 async fn check_deposed_leader(is_partitioned: bool) {
     let cluster = three_nodes(Network::Mesh);
     let (load, old) = start_load(&cluster).await;
@@ -83,12 +89,13 @@ async fn check_deposed_leader(is_partitioned: bool) {
     load.progress(FEW_WRITES).await;
     // Every later read must see the writes that are acknowledged by now.
     let busy = load.recorder().latest(CLIENTS);
-    let (reader, rest) = (load.recorder().process(), connect_with_retries(&cluster.endpoint(other)));
+    let (reader, rest) =
+        (load.recorder().process(), connect_with_retries(&cluster.endpoint(other)));
     for id in &busy {
         reader.read(&rest, id).await.unwrap();
     }
-    // The operating system accepts the reads while the process is paused. When the process continues, these reads are its first input, and it still
-    // believes that it leads.
+    // The operating system accepts the reads while the process is paused. When the process
+    // continues, these reads are its first input, and it still believes that it leads.
     let send_read = |id: &String| {
         let process = load.recorder().process();
         process.call(id, Call::Read);
@@ -127,24 +134,34 @@ async fn a_deposed_and_partitioned_leader_serves_no_stale_read() {
 /// Clears a fault.
 pub(crate) type Heal = Box<dyn FnOnce(&Cluster)>;
 
-/// Checks that one slow follower does not delay the clients of the other nodes, and that it catches up afterwards. If
-/// commits waited for the slow follower, [`MANY_WRITES`] writes would take four times as long as the time limit [`SLOW_FOLLOWER_LIMIT`].
-pub(crate) async fn check_slow_follower(cluster: Cluster, slow: impl FnOnce(&Cluster, usize, usize) -> Heal) {
+/// Checks that one slow follower does not delay the clients of the other nodes, and that it catches
+/// up afterwards. If commits waited for the slow follower, [`MANY_WRITES`] writes would take four
+/// times as long as the time limit [`SLOW_FOLLOWER_LIMIT`].
+pub(crate) async fn check_slow_follower(
+    cluster: Cluster,
+    slow: impl FnOnce(&Cluster, usize, usize) -> Heal,
+) {
     let leader = cluster.wait_leader(0, |_| true).unwrap();
     let (other, follower) = ((leader + 1) % 3, (leader + 2) % 3);
     let endpoints = format!("{},{}", cluster.endpoint(leader), cluster.endpoint(other));
     let load = Load::start_at(&endpoints, CLIENTS);
     let before = load.progress(MANY_WRITES).await;
     let heal = slow(&cluster, leader, follower);
-    // Scale the time limit with the duration measured before the fault, and repeat a measurement that other load on the host may have distorted.
+    // Scale the time limit with the duration measured before the fault, and repeat a measurement
+    // that other load on the host may have distorted.
     let limit = SLOW_FOLLOWER_LIMIT.max(4 * before);
     for attempt in 1.. {
         let during = load.progress(MANY_WRITES).await;
-        println!("{MANY_WRITES} acknowledgements took {before:?}, with the slow follower {during:?}");
+        println!(
+            "{MANY_WRITES} acknowledgements took {before:?}, with the slow follower {during:?}"
+        );
         if during < limit {
             break;
         }
-        assert!(attempt < 3, "{MANY_WRITES} acknowledgements took {during:?}, before that {before:?}");
+        assert!(
+            attempt < 3,
+            "{MANY_WRITES} acknowledgements took {during:?}, before that {before:?}"
+        );
     }
     heal(&cluster);
     verify(&cluster, load).await;
@@ -152,13 +169,15 @@ pub(crate) async fn check_slow_follower(cluster: Cluster, slow: impl FnOnce(&Clu
 
 /// The number of acknowledgements whose duration [`check_slow_follower`] measures.
 const MANY_WRITES: usize = 1_000;
-/// The time limit for `MANY_WRITES` writes while one follower is slow. [`check_slow_follower`] raises the limit on a slow test host.
+/// The time limit for `MANY_WRITES` writes while one follower is slow. [`check_slow_follower`]
+/// raises the limit on a slow test host.
 const SLOW_FOLLOWER_LIMIT: Duration = Duration::from_secs(15);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_follower_link_does_not_delay_commits() {
     let cluster = three_nodes(Network::Mesh);
-    // Each write takes about 160 bytes on the link to the follower, so 2 KiB/s allow about 13 writes per second.
+    // Each write takes about 160 bytes on the link to the follower, so 2 KiB/s allow about 13
+    // writes per second.
     let slow = |cluster: &Cluster, leader: usize, follower: usize| {
         cluster.mesh().unwrap().link(leader, follower).set(Rule::rate(2 * 1024));
         Box::new(|cluster: &Cluster| cluster.heal().unwrap()) as Heal
@@ -175,7 +194,8 @@ async fn a_flapping_follower_link_does_not_delay_commits() {
         let stop = Arc::new(AtomicBool::new(false));
         let seen = Arc::clone(&stop);
         let flapping = std::thread::spawn(move || {
-            // Every 30 ms the proxy switches between dropping, forwarding and holding bytes. So the nodes sometimes connect, but no connection lasts.
+            // Every 30 ms the proxy switches between dropping, forwarding and holding bytes. So the
+            // nodes sometimes connect, but no connection lasts.
             let rules = [Rule::Drop, Rule::Forward, Rule::Stall, Rule::Forward, Rule::Drop];
             for (rule, link) in rules.iter().cycle().zip(links.iter().cycle()) {
                 if seen.load(Ordering::Relaxed) {
@@ -198,7 +218,8 @@ async fn a_flapping_follower_link_does_not_delay_commits() {
 #[ignore = "needs strace"]
 async fn a_slow_follower_disk_does_not_delay_commits() {
     let cluster = three_nodes(Network::Loopback);
-    // Delay each fsync of the follower by 500 ms. If commits waited for the follower, each client could make at most two proposals per second.
+    // Delay each fsync of the follower by 500 ms. If commits waited for the follower, each client
+    // could make at most two proposals per second.
     let slow = |cluster: &Cluster, _: usize, follower: usize| {
         let pid = cluster.pid(follower).unwrap();
         let delay = DiskFault::SyncDelay(Duration::from_millis(500));
@@ -221,7 +242,10 @@ async fn check_fsync_failure(victim: impl Fn(usize) -> usize) {
     println!("node {} ended after {:?}", victim + 1, start.elapsed());
     drop(injector);
     assert!(!status.success(), "expected a failure status: {status}");
-    assert!(log.contains("the node stopped because the disk failed: cannot sync"), "unexpected log:\n{log}");
+    assert!(
+        log.contains("the node stopped because the disk failed: cannot sync"),
+        "unexpected log:\n{log}"
+    );
     let led = |leader| leader != victim;
     cluster.wait_leader((victim + 1) % 3, led).unwrap();
     load.progress(SOME_WRITES).await;

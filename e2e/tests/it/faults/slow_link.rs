@@ -1,8 +1,10 @@
-//! A new node receives a large snapshot over a slow link, and becomes a voter. During the transfer, the leader is killed and
-//! restarted, and then the leadership moves once more. The other nodes must continue to serve clients.
+//! A new node receives a large snapshot over a slow link, and becomes a voter. During the transfer,
+//! the leader is killed and restarted, and then the leadership moves once more. The other nodes
+//! must continue to serve clients.
 //!
-//! By default the state has 8 MiB and the link carries 5 Mbit/s. This command uses a larger state and 10 Mbit/s, and takes
-//! about ten minutes: `E2E_STATE_MB=500 cargo test --release -p quorate-e2e --test it slow_link -- --ignored --nocapture`.
+//! By default the state has 8 MiB and the link carries 5 Mbit/s. This command uses a larger state
+//! and 10 Mbit/s, and takes about ten minutes: `E2E_STATE_MB=500 cargo test --release -p
+//! quorate-e2e --test it slow_link -- --ignored --nocapture`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -19,8 +21,7 @@ use crate::workload::history::EVENTS;
 use crate::workload::load::{connect_with_retries, with_key};
 use crate::workload::random::env_number;
 
-const SETTINGS: &str =
-    "[limits]\nmax_command_bytes = \"64KiB\"\nsegment_bytes = \"1MiB\"\nmin_snapshot_log_bytes = \"2MiB\"\n";
+const SETTINGS: &str = "[limits]\nmax_command_bytes = \"64KiB\"\nsegment_bytes = \"1MiB\"\nmin_snapshot_log_bytes = \"2MiB\"\n";
 /// The size of the payload that each instance holds, in bytes.
 const OBJECT_BYTES: usize = 48 << 10;
 /// The size limit of the server's change feed, in bytes.
@@ -33,15 +34,22 @@ const SHORT_MIB: u64 = 8;
 #[test]
 #[ignore = "needs network namespaces and iproute2"]
 fn a_snapshot_transfer_resumes_across_leader_changes() {
-    run_isolated("faults::slow_link::a_snapshot_transfer_resumes_across_leader_changes", || async {
-        let mib = env_number("E2E_STATE_MB").unwrap_or(SHORT_MIB);
-        join_over_slow_link(mib << 20, if mib > SHORT_MIB { 10_000 } else { 5_000 }).await;
-    });
+    run_isolated(
+        "faults::slow_link::a_snapshot_transfer_resumes_across_leader_changes",
+        || async {
+            let mib = env_number("E2E_STATE_MB").unwrap_or(SHORT_MIB);
+            join_over_slow_link(mib << 20, if mib > SHORT_MIB { 10_000 } else { 5_000 }).await;
+        },
+    );
 }
 
 async fn join_over_slow_link(bytes: u64, kilobits: u32) {
-    let options =
-        ClusterOptions { network: Network::Net, joiners: 1, settings: SETTINGS, ..ClusterOptions::default() };
+    let options = ClusterOptions {
+        network: Network::Net,
+        joiners: 1,
+        settings: SETTINGS,
+        ..ClusterOptions::default()
+    };
     let mut cluster = Cluster::start_with(options).unwrap();
     make_state(&cluster, usize::try_from(bytes).unwrap() / OBJECT_BYTES).await;
     let first_leader = cluster.leader().unwrap();
@@ -58,7 +66,9 @@ async fn join_over_slow_link(bytes: u64, kilobits: u32) {
     let probe = LatencyProbe::start(near, "busy");
     let (mut at_kill, mut at_transfer, mut at_vote) = (None, None, None);
     let mut memory_kib = [0; 4];
-    while metric(&cluster, joiner, "quorate_snapshots_installed_total") == 0 || !caught_up(&cluster, joiner) {
+    while metric(&cluster, joiner, "quorate_snapshots_installed_total") == 0
+        || !caught_up(&cluster, joiner)
+    {
         let timeout = Duration::from_secs(60 + 3 * bytes / (125 * u64::from(kilobits)));
         assert!(start.elapsed() < timeout, "the new node did not catch up in time");
         for (node, most) in memory_kib.iter_mut().enumerate() {
@@ -69,13 +79,15 @@ async fn join_over_slow_link(bytes: u64, kilobits: u32) {
             cluster.kill(first_leader).unwrap();
             let other = (first_leader + 1) % 3;
             cluster.wait_leader(other, |leader| leader != first_leader).unwrap();
-            // Does not wait until the node is ready: on a slow host the snapshot transfer would be complete by then.
+            // Does not wait until the node is ready: on a slow host the snapshot transfer would be
+            // complete by then.
             cluster.start_node(first_leader).unwrap();
             at_kill = Some(received);
         }
         if at_transfer.is_none() && received > bytes / 2 {
             let leader = cluster.leader().unwrap();
-            // The leadership does not go to the restarted node, because it may still lack many entries.
+            // The leadership does not go to the restarted node, because it may still lack many
+            // entries.
             let others = [1, 2].map(|step| (leader + step) % 3);
             let to = others.into_iter().find(|node| *node != first_leader).unwrap() + 1;
             let output = cluster.cli(&["cluster", "transfer", &to.to_string()]).unwrap();
@@ -86,7 +98,10 @@ async fn join_over_slow_link(bytes: u64, kilobits: u32) {
     }
     let took = start.elapsed();
     while at_vote.is_none() {
-        assert!(start.elapsed() < took + Duration::from_secs(60), "the new node did not become a voter");
+        assert!(
+            start.elapsed() < took + Duration::from_secs(60),
+            "the new node did not become a voter"
+        );
         at_vote = is_voter(&cluster, joiner).then(|| start.elapsed());
     }
     cluster.wait_ready(first_leader).unwrap();
@@ -103,9 +118,13 @@ async fn join_over_slow_link(bytes: u64, kilobits: u32) {
     println!("proposals meanwhile: {busy}; before: {quiet}");
     println!("peak memory per node: {memory_kib:?} KiB");
     println!("longest pause of apply for a snapshot: {} us", longest_snapshot_pause_us(&cluster));
-    assert!(at_kill.is_some() && at_transfer.is_some(), "the leader must change twice during the transfer");
+    assert!(
+        at_kill.is_some() && at_transfer.is_some(),
+        "the leader must change twice during the transfer"
+    );
     let installed = metric(&cluster, joiner, "quorate_snapshots_installed_total");
-    // On a slow host the log may grow so much during the transfer that the node needs a second snapshot.
+    // On a slow host the log may grow so much during the transfer that the node needs a second
+    // snapshot.
     assert!(installed <= 2, "{installed} snapshots were installed");
     assert!(
         got < installed * max_snapshot_bytes(bytes),
@@ -118,7 +137,8 @@ async fn join_over_slow_link(bytes: u64, kilobits: u32) {
     assert!(most < 4 * bytes + (400 << 20), "memory is bounded: {most}");
 }
 
-/// The largest expected snapshot for `bytes` of payloads. The change feed in the snapshot holds a second copy of the newest payloads.
+/// The largest expected snapshot for `bytes` of payloads. The change feed in the snapshot holds a
+/// second copy of the newest payloads.
 fn max_snapshot_bytes(bytes: u64) -> u64 {
     (bytes + bytes.min(MAX_FEED_BYTES)) * 11 / 10
 }
@@ -137,9 +157,12 @@ async fn make_state(cluster: &Cluster, count: usize) {
                 }
                 let id = format!("large-{number}");
                 let create = CreateInstance { id: Some(id.clone()), ..CreateInstance::default() };
-                let created = client.create("lifecycle", &create, &with_key(format!("create-{id}"))).await;
+                let created =
+                    client.create("lifecycle", &create, &with_key(format!("create-{id}"))).await;
                 created.unwrap();
-                let moved = client.propose("lifecycle", &id, &propose, &with_key(format!("move-{id}"))).await;
+                let moved = client
+                    .propose("lifecycle", &id, &propose, &with_key(format!("move-{id}")))
+                    .await;
                 moved.unwrap();
             }
         })
@@ -149,7 +172,8 @@ async fn make_state(cluster: &Cluster, count: usize) {
     }
 }
 
-/// Makes `node` take a snapshot that covers all instances. To trigger the snapshot, fills the log with large proposals that are rejected.
+/// Makes `node` take a snapshot that covers all instances. To trigger the snapshot, fills the log
+/// with large proposals that are rejected.
 async fn force_snapshot(cluster: &Cluster, node: usize) {
     let made = metric(cluster, node, "quorate_commit_index");
     let started = || cluster.log_text(node).unwrap().matches("pause_us=").count() as u64;
@@ -202,8 +226,10 @@ impl LatencyProbe {
             let (mut latencies, mut number) = (Latencies { took: Vec::new(), failed: 0 }, 0);
             while !stopped.load(Ordering::Relaxed) {
                 number += 1;
-                let create =
-                    CreateInstance { id: Some(format!("{name}-{number}")), ..CreateInstance::default() };
+                let create = CreateInstance {
+                    id: Some(format!("{name}-{number}")),
+                    ..CreateInstance::default()
+                };
                 // The request has a key, so that the client can retry it if its node is killed.
                 let (start, options) = (Instant::now(), with_key(format!("{name}-{number}")));
                 let response = client.create("lifecycle", &create, &options).await;
@@ -225,9 +251,17 @@ impl LatencyProbe {
 
 impl std::fmt::Display for Latencies {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let at = |percent: usize| self.took.get(self.took.len() * percent / 100).copied().unwrap_or_default();
+        let at = |percent: usize| {
+            self.took.get(self.took.len() * percent / 100).copied().unwrap_or_default()
+        };
         let (count, longest) = (self.took.len(), self.took.last().copied().unwrap_or_default());
-        write!(f, "{count}, p50 {:?}, p99 {:?}, longest {longest:?}, {} failed", at(50), at(99), self.failed)
+        write!(
+            f,
+            "{count}, p50 {:?}, p99 {:?}, longest {longest:?}, {} failed",
+            at(50),
+            at(99),
+            self.failed
+        )
     }
 }
 
@@ -260,14 +294,14 @@ fn memory_of(pid: u32) -> u64 {
     line.and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(0)
 }
 
-/// Returns the longest time for which taking a snapshot blocked a state machine, in microseconds. Reads the log output of all nodes.
+/// Returns the longest time for which taking a snapshot blocked a state machine, in microseconds.
+/// Reads the log output of all nodes.
 fn longest_snapshot_pause_us(cluster: &Cluster) -> u64 {
     let logs = (0..cluster.size()).filter_map(|node| cluster.log_text(node).ok());
     let longest = |log: String| -> u64 {
-        let value = log
-            .split("pause_us=")
-            .skip(1)
-            .filter_map(|rest| rest.split(|end: char| !end.is_ascii_digit()).next()?.parse::<u64>().ok());
+        let value = log.split("pause_us=").skip(1).filter_map(|rest| {
+            rest.split(|end: char| !end.is_ascii_digit()).next()?.parse::<u64>().ok()
+        });
         value.max().unwrap_or(0)
     };
     logs.map(longest).max().unwrap_or(0)

@@ -1,4 +1,5 @@
-//! Tests idempotency keys against real server processes, with clocks that jump and clients that flood the cluster.
+//! Tests idempotency keys against real server processes, with clocks that jump and clients that
+//! flood the cluster.
 
 use std::time::{Duration, Instant};
 
@@ -35,7 +36,8 @@ async fn propose(client: &Client, id: &str, event: &str, options: &WriteOptions)
     }
 }
 
-/// The clocks of all nodes jump by more than a day, and the client repeats its request. Known bug Q06.
+/// The clocks of all nodes jump by more than a day, and the client repeats its request. Known bug
+/// Q06.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs libfaketime"]
 async fn a_retry_is_deduplicated_after_all_clocks_jump() {
@@ -49,27 +51,35 @@ async fn a_retry_is_deduplicated_after_all_clocks_jump() {
     for node in 0..3 {
         cluster.clocks().unwrap().set(node, 30).unwrap();
     }
-    // The clocks of all nodes are now 30 hours ahead. Write to a new instance, `witness`, until the log timestamps have advanced by at least a day.
+    // The clocks of all nodes are now 30 hours ahead. Write to a new instance, `witness`, until the
+    // log timestamps have advanced by at least a day.
     create(&client, "lifecycle", "witness").await;
     let time_ms = async |id| client.instance("lifecycle", id).await.unwrap().changed_ms;
     let before_ms = time_ms("job").await;
     let mut events = ["start", "stop", "reset"].into_iter().cycle().enumerate();
     while time_ms("witness").await < before_ms + 24 * 60 * 60 * 1_000 {
         let (round, event) = events.next().unwrap();
-        propose(&client, "witness", event, &keyed(format!("witness-{round}"), Duration::ZERO)).await;
+        propose(&client, "witness", event, &keyed(format!("witness-{round}"), Duration::ZERO))
+            .await;
     }
-    assert_eq!(propose(&client, "job", "start", &start).await, first, "the retry gets the original response");
+    assert_eq!(
+        propose(&client, "job", "start", &start).await,
+        first,
+        "the retry gets the original response"
+    );
 }
 
-/// A client sends thousands of requests that are rejected. Each rejection is large, because it lists 1,000 allowed events. Other requests with
-/// idempotency keys must still succeed. Known bug Q04.
+/// A client sends thousands of requests that are rejected. Each rejection is large, because it
+/// lists 1,000 allowed events. Other requests with idempotency keys must still succeed. Known bug
+/// Q04.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs up to a minute for 150 MB of rejections"]
 async fn rejections_of_one_client_do_not_block_the_keys_of_others() {
     let cluster = Cluster::start(3).unwrap();
     let client = connect_with_retries(&cluster.endpoints());
     let long = "x".repeat(58);
-    let events: String = (0..1_000).map(|number| format!("on.{long}{number:06} = \"B\"\n")).collect();
+    let events: String =
+        (0..1_000).map(|number| format!("on.{long}{number:06} = \"B\"\n")).collect();
     let definition = format!(
         "format = 1\nmachine = \"wide\"\nversion = 1\ninitial = \"A\"\n[states.A]\n{events}[states.B]\non.back = \"A\"\n"
     );
@@ -94,9 +104,10 @@ async fn rejections_of_one_client_do_not_block_the_keys_of_others() {
     create(&client, "lifecycle", "other").await;
 }
 
-/// A client retries a request whose response was evicted from the table of idempotency keys. The request must not be applied again. The error must
-/// report an unknown outcome, because `no` would make the client resend the request with a new key. The test is slow: filling the table
-/// takes 524,288 writes. Known bugs Q02, Q03.
+/// A client retries a request whose response was evicted from the table of idempotency keys. The
+/// request must not be applied again. The error must report an unknown outcome, because `no` would
+/// make the client resend the request with a new key. The test is slow: filling the table takes
+/// 524,288 writes. Known bugs Q02, Q03.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs minutes for half a million writes"]
 async fn a_request_whose_key_was_evicted_is_not_applied_again() {
@@ -106,7 +117,8 @@ async fn a_request_whose_key_was_evicted_is_not_applied_again() {
     let (started, start) = (Instant::now(), "start-the-job".to_owned());
     propose(&client, "job", "start", &keyed(start.clone(), Duration::ZERO)).await;
     // Each batch makes one change to each of `BATCH_LEN` instances. The first batch creates them.
-    let events = std::iter::once(None).chain(["start", "stop", "reset"].map(Some).into_iter().cycle());
+    let events =
+        std::iter::once(None).chain(["start", "stop", "reset"].map(Some).into_iter().cycle());
     for (batch, event) in events.take(MAX_KEYS_LEN / BATCH_LEN).enumerate() {
         let line = |id| Mutation {
             machine: "lifecycle".to_owned(),
@@ -117,17 +129,23 @@ async fn a_request_whose_key_was_evicted_is_not_applied_again() {
         };
         let lines: Vec<_> = (0..BATCH_LEN).map(line).collect();
         for response in client.propose_all(&lines).await.unwrap() {
-            let applied =
-                matches!(response, LineResult::Outcome(Outcome::Created(_) | Outcome::Committed(_)));
+            let applied = matches!(
+                response,
+                LineResult::Outcome(Outcome::Created(_) | Outcome::Committed(_))
+            );
             assert!(applied, "{response:?}");
         }
     }
     let propose = Propose { event: Some("start".to_owned()), ..Propose::default() };
-    let again = client.propose("lifecycle", "job", &propose, &keyed(start, started.elapsed())).await;
+    let again =
+        client.propose("lifecycle", "job", &propose, &keyed(start, started.elapsed())).await;
     let ClientError::Refused { problem, .. } = again.unwrap_err() else {
         panic!("expected request_id_expired")
     };
-    assert_eq!((problem.code, problem.applied), (ProblemCode::RequestIdExpired, WasApplied::Unknown));
+    assert_eq!(
+        (problem.code, problem.applied),
+        (ProblemCode::RequestIdExpired, WasApplied::Unknown)
+    );
     assert_eq!(client.instance("lifecycle", "job").await.unwrap().revision, 2, "it started once");
 }
 

@@ -1,5 +1,5 @@
-//! Tests a job queue. Workers take the oldest job. If a worker dies, its job times out and returns to the queue. Each job is finished exactly once,
-//! although it may start twice.
+//! Tests a job queue. Workers take the oldest job. If a worker dies, its job times out and returns
+//! to the queue. Each job is finished exactly once, although it may start twice.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -53,8 +53,10 @@ async fn every_job_finishes_once_despite_worker_and_leader_crashes() {
             while finished.load(Ordering::Relaxed) < JOBS {
                 assert!(start.elapsed() < TIMEOUT, "only {finished:?} jobs are finished");
                 let Some(taken) = take(&client, Duration::from_secs(1)).await else { continue };
-                if finished.load(Ordering::Relaxed) >= 3 && !has_died.swap(true, Ordering::Relaxed) {
-                    // One worker dies after it has taken a job. The job returns to the queue after two seconds.
+                if finished.load(Ordering::Relaxed) >= 3 && !has_died.swap(true, Ordering::Relaxed)
+                {
+                    // One worker dies after it has taken a job. The job returns to the queue after
+                    // two seconds.
                     return;
                 }
                 finished.fetch_add(usize::from(finish(&client, &taken).await), Ordering::Relaxed);
@@ -79,7 +81,8 @@ async fn every_job_finishes_once_despite_worker_and_leader_crashes() {
     assert_eq!(finished.load(Ordering::Relaxed), JOBS);
     let mut leases_lost = 0;
     for number in 0..JOBS {
-        let page = client.history("job", &format!("{number:03}"), &Default::default()).await.unwrap();
+        let page =
+            client.history("job", &format!("{number:03}"), &Default::default()).await.unwrap();
         let count = |wanted: fn(&HistoryKind) -> bool| {
             page.records.iter().filter(|record| wanted(&record.what)).count()
         };

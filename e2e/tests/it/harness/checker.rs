@@ -7,11 +7,12 @@ use quorate_sim::check::linearizable::history::{Call, InstanceState, Operation, 
 use crate::workload::history::Record;
 use crate::workload::load::Load;
 
-/// The number of acknowledged proposals to wait for. The test needs many recorded responses: it falsifies one at a time, and the linearizability check
-/// must detect each change.
+/// The number of acknowledged proposals to wait for. The test needs many recorded responses: it
+/// falsifies one at a time, and the linearizability check must detect each change.
 const SOME_WRITES: usize = 400;
 
-/// Computes the state of a `lifecycle` instance from its revision. This is possible because the machine cycles through three states.
+/// Computes the state of a `lifecycle` instance from its revision. This is possible because the
+/// machine cycles through three states.
 fn instance_state(revision: u64) -> InstanceState {
     let phase = match revision % 3 {
         1 => Phase::Init,
@@ -21,8 +22,8 @@ fn instance_state(revision: u64) -> InstanceState {
     InstanceState { phase, revision }
 }
 
-/// Looks at the writes to the same instance that completed before `operation` began, and returns the newest state in their responses. The response to
-/// `operation` must not show an older state.
+/// Looks at the writes to the same instance that completed before `operation` began, and returns
+/// the newest state in their responses. The response to `operation` must not show an older state.
 fn known_before(record: &Record, operation: &Operation) -> Option<InstanceState> {
     let others = record.operations().iter().filter(|other| other.object == operation.object);
     let moves = others.filter_map(|other| {
@@ -33,9 +34,13 @@ fn known_before(record: &Record, operation: &Operation) -> Option<InstanceState>
     moves.max_by_key(|state| state.revision)
 }
 
-/// Replaces one recorded response by a wrong one, and asserts that the linearizability check fails. `forge` makes the wrong response, or returns
-/// `None` to try the previous operation.
-fn assert_detected(record: &Record, what: &str, forge: impl Fn(&Record, &Operation) -> Option<Output>) {
+/// Replaces one recorded response by a wrong one, and asserts that the linearizability check fails.
+/// `forge` makes the wrong response, or returns `None` to try the previous operation.
+fn assert_detected(
+    record: &Record,
+    what: &str,
+    forge: impl Fn(&Record, &Operation) -> Option<Output>,
+) {
     let forged = record.operations().iter().enumerate().rev();
     let found = forged.filter(|(_, operation)| operation.completion.is_some());
     let found = found.map(|(position, operation)| (position, forge(record, operation)));
@@ -58,19 +63,27 @@ async fn the_checker_detects_one_forged_response() {
     let record = load.stop().await.verify(&cluster).await;
     assert_detected(&record, "a stale read", |record, operation| {
         let known = known_before(record, operation).filter(|_| operation.call == Call::Read)?;
-        (known.revision > 1).then(|| Output::InstanceState(Some(instance_state(known.revision - 1))))
+        (known.revision > 1)
+            .then(|| Output::InstanceState(Some(instance_state(known.revision - 1))))
     });
-    assert_detected(&record, "an acknowledged instance that a read does not find", |record, operation| {
-        known_before(record, operation).filter(|_| operation.call == Call::Read)?;
-        Some(Output::InstanceState(None))
-    });
+    assert_detected(
+        &record,
+        "an acknowledged instance that a read does not find",
+        |record, operation| {
+            known_before(record, operation).filter(|_| operation.call == Call::Read)?;
+            Some(Output::InstanceState(None))
+        },
+    );
     assert_detected(&record, "a read from the future", |_, operation| {
         let Some(Output::InstanceState(Some(seen))) =
             operation.completion.as_ref().map(|completion| &completion.output)
         else {
             return None;
         };
-        Some(Output::InstanceState(Some(InstanceState { revision: seen.revision + 1_000, ..*seen })))
+        Some(Output::InstanceState(Some(InstanceState {
+            revision: seen.revision + 1_000,
+            ..*seen
+        })))
     });
     assert_detected(&record, "two transitions to the same revision", |record, operation| {
         let state = known_before(record, operation)?;
@@ -83,7 +96,9 @@ async fn the_checker_detects_one_forged_response() {
         moved.then_some(Output::Refused)
     });
     assert_detected(&record, "a rejected proposal that moved the instance", |_, operation| {
-        let Output::Rejected(Some(state)) = operation.completion.as_ref()?.output else { return None };
+        let Output::Rejected(Some(state)) = operation.completion.as_ref()?.output else {
+            return None;
+        };
         Some(Output::Moved(instance_state(state.revision + 1)))
     });
 }

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use quorate_e2e::TIMEOUT;
 use quorate_e2e::fault::proxy::{Mesh, Rule};
 
-/// Starts the proxies for two nodes, and connects node 0 to node 1 through them. Returns the proxies and both ends of the connection.
+/// Starts the proxies for two nodes, and connects node 0 to node 1 through them. Returns the
+/// proxies and both ends of the connection.
 fn connected() -> (Mesh, TcpStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();

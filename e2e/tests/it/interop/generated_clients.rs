@@ -16,12 +16,22 @@ fn openapi_python_client() {
     // The post hooks only format the generated code.
     std::fs::write(dir.path().join("config.yml"), "post_hooks: []\n").unwrap();
     let output = run(python()
-        .args(["-m", "openapi_python_client", "generate", "--path=openapi.json", "--config=config.yml"])
+        .args([
+            "-m",
+            "openapi_python_client",
+            "generate",
+            "--path=openapi.json",
+            "--config=config.yml",
+        ])
         .args(["--meta=none", "--output-path=generated"])
         .current_dir(&dir));
     // The generator skips what it cannot parse. It may only skip media types that it does not
     // implement, such as NDJSON and TOML.
-    assert_eq!(output.matches("WARNING").count(), output.matches("Unsupported content").count(), "{output}");
+    assert_eq!(
+        output.matches("WARNING").count(),
+        output.matches("Unsupported content").count(),
+        "{output}"
+    );
     assert!(!output.contains("Unable to"), "a schema was dropped: {output}");
     run(python().arg(script("openapi_python.py")).arg(cluster.endpoint(0)).current_dir(&dir));
     check_backup(dir.path());
@@ -33,11 +43,18 @@ fn openapi_typescript() {
     let (cluster, dir) = (single_node(), node_project("openapi_typescript.ts"));
     download_openapi(&cluster, dir.path());
     let tool = |name: &str, args: &[&str]| {
-        run(Command::new(installed(&format!("node_modules/.bin/{name}"))).args(args).current_dir(&dir))
+        run(Command::new(installed(&format!("node_modules/.bin/{name}")))
+            .args(args)
+            .current_dir(&dir))
     };
     tool("openapi-typescript", &["openapi.json", "--output", "schema.d.ts"]);
-    tool("tsc", &["--strict", "--target", "es2022", "--module", "nodenext", "openapi_typescript.ts"]);
-    run(Command::new("node").args(["openapi_typescript.js", &cluster.endpoint(0)]).current_dir(&dir));
+    tool(
+        "tsc",
+        &["--strict", "--target", "es2022", "--module", "nodenext", "openapi_typescript.ts"],
+    );
+    run(Command::new("node")
+        .args(["openapi_typescript.js", &cluster.endpoint(0)])
+        .current_dir(&dir));
     check_backup(dir.path());
 }
 

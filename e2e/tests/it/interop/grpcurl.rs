@@ -26,7 +26,8 @@ fn the_health_check_works_through_reflection() {
 fn define_reports_the_errors_in_a_definition() {
     let cluster = single_node();
     let states = json!({ "A": { "on": { "go": "Nowhere", "leave": "Elsewhere" } } });
-    let definition = json!({ "format": 1, "machine": "m", "version": 1, "initial": "A", "states": states });
+    let definition =
+        json!({ "format": 1, "machine": "m", "version": 1, "initial": "A", "states": states });
     let request = json!({ "machine": "m", "definition": definition.to_string() }).to_string();
     let (status, output) =
         process::output(&mut grpcurl(&cluster, "quorate.v1.Quorate/Define", &request)).unwrap();

@@ -24,11 +24,14 @@ impl Proxy {
     /// Writes `config` to `file` in a new directory, and runs `command` there. Placeholders such as
     /// `$listen` are replaced in `config` and `args`.
     fn start(mut command: Command, args: &[&str], file: &str, config: &str) -> Proxy {
-        let (cluster, dir, address) = (single_node(), tempfile::tempdir().unwrap(), free_address().unwrap());
+        let (cluster, dir, address) =
+            (single_node(), tempfile::tempdir().unwrap(), free_address().unwrap());
         let expand = |text: &str| {
             let text = text.replace("$listen", &address).replace("$node", cluster.api(0));
             let (host, port) = address.split_once(':').unwrap();
-            text.replace("$host", host).replace("$port", port).replace("$dir", dir.path().to_str().unwrap())
+            text.replace("$host", host)
+                .replace("$port", port)
+                .replace("$dir", dir.path().to_str().unwrap())
         };
         std::fs::write(dir.path().join(file), expand(config)).unwrap();
         command.args(args.iter().map(|arg| expand(arg))).current_dir(&dir).env("HOME", dir.path());
@@ -55,7 +58,9 @@ impl Proxy {
 
     /// The timeouts are those of Debian's `haproxy.cfg`. HAProxy itself has no defaults for them.
     fn haproxy() -> Proxy {
-        Proxy::haproxy_with("timeout client 50s\ntimeout server 50s\nbind $listen\nserver node $node")
+        Proxy::haproxy_with(
+            "timeout client 50s\ntimeout server 50s\nbind $listen\nserver node $node",
+        )
     }
 
     fn haproxy_with(settings: &str) -> Proxy {
@@ -81,7 +86,10 @@ impl Proxy {
     }
 
     fn check_batches(&self, options: &[&str]) {
-        run(python().arg(script("batches.py")).args([&self.address, self.cluster.api(0)]).args(options));
+        run(python()
+            .arg(script("batches.py"))
+            .args([&self.address, self.cluster.api(0)])
+            .args(options));
     }
 
     fn check_feed(&self) {
@@ -99,7 +107,8 @@ impl Proxy {
 
         let output = self.cluster.cli(&["apply", &definition]).unwrap();
         assert!(output.status.success(), "{output:?}");
-        let args = ["-o", "json", "import", &rows, "--machine", "incident", "--rejected", &rejected];
+        let args =
+            ["-o", "json", "import", &rows, "--machine", "incident", "--rejected", &rejected];
         let output = cli(&endpoint, &args).unwrap();
         assert!(output.status.success(), "{output:?}");
         let report: Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -177,7 +186,10 @@ fn an_idle_grpc_watch_survives_haproxy_and_resumes() {
         "timeout client 15s\ntimeout server 15s\nbind $listen\nserver node $node proto h2",
     );
     let dir = grpc_project();
-    run(python().arg(script("grpc_python.py")).args(["idle-watch", &proxy.address]).current_dir(&dir));
+    run(python()
+        .arg(script("grpc_python.py"))
+        .args(["idle-watch", &proxy.address])
+        .current_dir(&dir));
 }
 
 /// By default, Envoy 1.40 sends the name of its upstream cluster as the host of a health check.
@@ -188,5 +200,8 @@ fn probes_accept_any_host_but_the_api_does_not() {
         let headers = [("Host", "quorate_cluster"), ("User-Agent", "Envoy/HC")];
         http::status(&http::request(cluster.api(0), "GET", path, &headers, "").unwrap())
     };
-    assert_eq!(["/readyz", "/livez", "/v1/machines"].map(status), [Some(200), Some(200), Some(421)]);
+    assert_eq!(
+        ["/readyz", "/livez", "/v1/machines"].map(status),
+        [Some(200), Some(200), Some(421)]
+    );
 }

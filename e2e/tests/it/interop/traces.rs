@@ -40,14 +40,17 @@ struct Receiver(Daemon);
 impl Receiver {
     fn start(address: &str, options: &[&str]) -> Receiver {
         let mut process =
-            Daemon::spawn(python().arg(script("otlp_receiver.py")).arg(address).args(options)).unwrap();
+            Daemon::spawn(python().arg(script("otlp_receiver.py")).arg(address).args(options))
+                .unwrap();
         process.wait_until(|| TcpStream::connect(address).is_ok()).unwrap();
         Receiver(process)
     }
 
     fn spans(&self) -> Vec<Span> {
         let output = self.0.output().unwrap();
-        let lines = output.split_inclusive('\n').filter(|line| line.starts_with('{') && line.ends_with('\n'));
+        let lines = output
+            .split_inclusive('\n')
+            .filter(|line| line.starts_with('{') && line.ends_with('\n'));
         lines.map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
@@ -63,7 +66,13 @@ fn start_cluster(size: usize, env: &[(&str, &str)]) -> Cluster {
     Cluster::start_with(ClusterOptions { size, env, ..ClusterOptions::default() }).unwrap()
 }
 
-fn post(cluster: &Cluster, node: usize, path: &str, headers: &[(&str, &str)], body: &str) -> String {
+fn post(
+    cluster: &Cluster,
+    node: usize,
+    path: &str,
+    headers: &[(&str, &str)],
+    body: &str,
+) -> String {
     let headers = [headers, &[("Content-Type", "application/json")]].concat();
     http::request(cluster.api(node), "POST", path, &headers, body).unwrap()
 }
@@ -79,7 +88,10 @@ fn one_trace_shows_a_proposal_on_three_nodes() {
     let address = free_address().unwrap();
     let receiver = Receiver::start(&address, &[]);
     // The log level must not affect traces.
-    let env = [("QUORATE_TRACES__ENDPOINT", &*format!("http://{address}")), ("QUORATE_LOG__LEVEL", "off")];
+    let env = [
+        ("QUORATE_TRACES__ENDPOINT", &*format!("http://{address}")),
+        ("QUORATE_LOG__LEVEL", "off"),
+    ];
     let cluster = start_cluster(3, &env);
     create(&cluster, "a");
 
@@ -91,8 +103,13 @@ fn one_trace_shows_a_proposal_on_three_nodes() {
             ("traceparent", &*format!("00-{trace}-{CLIENT_SPAN}-01")),
             ("baggage", "tenant=7;ttl=1, user=ann%20b"),
         ];
-        let response =
-            post(&cluster, follower, &format!("{INSTANCES}/a/proposals"), &headers, r#"{"event":"start"}"#);
+        let response = post(
+            &cluster,
+            follower,
+            &format!("{INSTANCES}/a/proposals"),
+            &headers,
+            r#"{"event":"start"}"#,
+        );
         assert!(!response.contains("explain"), "{response}");
         if !matches!(http::status(&response), Some(200 | 409)) {
             continue;
@@ -114,7 +131,8 @@ fn one_trace_shows_a_proposal_on_three_nodes() {
 }
 
 fn check_tree(spans: &[Span], follower: usize, leader: usize) {
-    let children = |parent: &str| spans.iter().filter(|span| span.parent == parent).collect::<Vec<_>>();
+    let children =
+        |parent: &str| spans.iter().filter(|span| span.parent == parent).collect::<Vec<_>>();
     let name = |node: usize| format!("n{}", node + 1);
     assert_eq!(spans.len(), 6, "{spans:#?}");
     assert!(spans.iter().all(|span| span.start <= span.end), "{spans:#?}");
@@ -126,7 +144,10 @@ fn check_tree(spans: &[Span], follower: usize, leader: usize) {
     let [on_leader] = children(&request.id)[..] else { panic!("{spans:#?}") };
     for span in [request, on_leader] {
         assert_eq!(span.resource["service.name"], "quorate");
-        assert_eq!([&span.attributes["baggage.tenant"], &span.attributes["baggage.user"]], ["7", "ann b"]);
+        assert_eq!(
+            [&span.attributes["baggage.tenant"], &span.attributes["baggage.user"]],
+            ["7", "ann b"]
+        );
     }
 
     let mut steps = BTreeMap::new();
@@ -176,7 +197,10 @@ fn the_otel_variables_configure_mutual_tls_headers_compression_and_sampling() {
         [&span.resource["service.name"], &span.resource["deployment.environment.name"]],
         ["orders", "test"]
     );
-    assert!(receiver.spans().iter().all(|span| !span.name.contains("/readyz")), "probes are not traced");
+    assert!(
+        receiver.spans().iter().all(|span| !span.name.contains("/readyz")),
+        "probes are not traced"
+    );
 }
 
 #[test]
@@ -200,11 +224,15 @@ fn buffered_spans_are_exported_at_shutdown() {
 #[test]
 fn without_its_collector_a_node_serves_and_counts_the_lost_spans() {
     let endpoint = format!("http://{}", free_address().unwrap());
-    let cluster =
-        start_cluster(1, &[("QUORATE_TRACES__ENDPOINT", &endpoint), ("QUORATE_TRACES__SAMPLE_ONE_IN", "1")]);
+    let cluster = start_cluster(
+        1,
+        &[("QUORATE_TRACES__ENDPOINT", &endpoint), ("QUORATE_TRACES__SAMPLE_ONE_IN", "1")],
+    );
     create(&cluster, "a");
-    wait_until("spans are dropped", || cluster.metric(0, "quorate_spans_dropped_total").unwrap() > 0)
-        .unwrap();
+    wait_until("spans are dropped", || {
+        cluster.metric(0, "quorate_spans_dropped_total").unwrap() > 0
+    })
+    .unwrap();
     cluster.wait_log(0, "cannot export traces").unwrap();
 }
 

@@ -1,5 +1,5 @@
-//! Tests `quorate import` with a real CSV file of status changes. The numbers of committed and rejected rows must be correct, even if processes are
-//! killed during the import.
+//! Tests `quorate import` with a real CSV file of status changes. The numbers of committed and
+//! rejected rows must be correct, even if processes are killed during the import.
 
 use std::process::{Command, Output, Stdio};
 
@@ -7,14 +7,16 @@ use quorate_e2e::dev::Dev;
 use quorate_e2e::{Cluster, cli, data, quorate};
 use serde_json::Value;
 
-/// The expected result of importing `incidents-sample.csv`, such as the numbers of committed and rejected rows.
+/// The expected result of importing `incidents-sample.csv`, such as the numbers of committed and
+/// rejected rows.
 fn expected() -> Value {
     let text = std::fs::read_to_string(data("incidents-sample-expected.json")).unwrap();
     serde_json::from_str(&text).unwrap()
 }
 
 fn json_output(output: &Output) -> Value {
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let (stdout, stderr) =
+        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "exit {:?}\n{stdout}\n{stderr}", output.status.code());
     serde_json::from_str(&stdout).unwrap_or(Value::Null)
 }
@@ -33,13 +35,18 @@ fn import(endpoints: &str, rejected: &std::path::Path) -> Value {
     json_output(&cli(endpoints, &args).unwrap())
 }
 
-/// Compares the totals of the import, its rejected rows and the number of instances in each state with the expected result.
+/// Compares the totals of the import, its rejected rows and the number of instances in each state
+/// with the expected result.
 fn check(endpoints: &str, report: &Value, rejected: &std::path::Path) {
     let expected = expected();
     assert_eq!(report["committed"], expected["committed"], "{report}");
     assert_eq!(report["rejected"], expected["rejected"], "{report}");
     let rows = std::fs::read_to_string(rejected).unwrap().lines().count();
-    assert_eq!(rows as u64, expected["rejected"].as_u64().unwrap() + 1, "a header and each rejected row");
+    assert_eq!(
+        rows as u64,
+        expected["rejected"].as_u64().unwrap() + 1,
+        "a header and each rejected row"
+    );
     let count = json_output(&cli(endpoints, &["-o", "json", "count", "incident"]).unwrap());
     let states = count["states"].as_object().unwrap().clone();
     let states: serde_json::Map<String, Value> =
@@ -88,7 +95,8 @@ fn an_import_resumes_after_the_dev_cluster_is_killed() {
     let mut running = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     // The import must have begun when the process is killed.
     loop {
-        let count = json_output(&cli(&dev.endpoints, &["-o", "json", "count", "incident"]).unwrap());
+        let count =
+            json_output(&cli(&dev.endpoints, &["-o", "json", "count", "incident"]).unwrap());
         if count["total"].as_u64().unwrap() >= 50 || running.try_wait().unwrap().is_some() {
             break;
         }

@@ -12,8 +12,9 @@ use crate::workload::random::env_number;
 /// Small log files and early snapshots, so that the log is compacted soon.
 const COMPACT_EARLY: &str = "[limits]\nmax_command_bytes = \"64KiB\"\nsegment_bytes = \"256KiB\"\nmin_snapshot_log_bytes = \"64KiB\"\n";
 
-/// All nodes are restarted one at a time with SIGTERM, under load, as for an upgrade. `E2E_LONG=N` repeats that N times. No request fails
-/// after the retries of the client, because a leader hands over before it stops.
+/// All nodes are restarted one at a time with SIGTERM, under load, as for an upgrade. `E2E_LONG=N`
+/// repeats that N times. No request fails after the retries of the client, because a leader hands
+/// over before it stops.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_fails_no_request() {
     let mut cluster = three_nodes(quorate_e2e::Network::Loopback);
@@ -38,16 +39,17 @@ async fn a_rolling_restart_fails_no_request() {
     verify(&cluster, load).await;
 }
 
-/// Tests that a leader with a slow disk is replaced under load. The leader's disk does 20 writes per second, while the other disks do hundreds.
-/// Another node must become leader within ten seconds, and the slow node must not become leader again.
+/// Tests that a leader with a slow disk is replaced under load. The leader's disk does 20 writes
+/// per second, while the other disks do hundreds. Another node must become leader within ten
+/// seconds, and the slow node must not become leader again.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs strace"]
 async fn a_leader_with_a_slow_disk_is_replaced() {
     let cluster = three_nodes(quorate_e2e::Network::Loopback);
     let (load, leader) = start_load(&cluster).await;
     let before = load.progress(SOME_WRITES).await;
-    // A leader transfers leadership only if its disk is slower than those of its peers. So scale the injected delay with the normal fsync time of the
-    // test host.
+    // A leader transfers leadership only if its disk is slower than those of its peers. So scale
+    // the injected delay with the normal fsync time of the test host.
     let own = (0..3).map(|node| sync_time(&cluster, node)).max().unwrap_or_default();
     let latency = before * u32::try_from(CLIENTS).unwrap() / u32::try_from(SOME_WRITES).unwrap();
     let delay = Duration::from_millis(50).max(4 * own).max(latency);
@@ -68,32 +70,42 @@ async fn a_leader_with_a_slow_disk_is_replaced() {
     );
     assert!(took < bound, "it took {took:?}");
     load.progress(10 * SOME_WRITES).await;
-    assert_ne!(cluster.leader_seen_by((leader + 1) % 3), Some(leader), "a node with a slow disk leads again");
+    assert_ne!(
+        cluster.leader_seen_by((leader + 1) % 3),
+        Some(leader),
+        "a node with a slow disk leads again"
+    );
     drop(injector);
     verify(&cluster, load).await;
 }
 
-/// A fourth node joins a cluster that has compacted its log, receives a snapshot, and becomes a voter. Then an old node is removed. `cluster status`,
-/// `/readyz` and that node's log output must report the removal, and the removed node must not disturb the others.
+/// A fourth node joins a cluster that has compacted its log, receives a snapshot, and becomes a
+/// voter. Then an old node is removed. `cluster status`, `/readyz` and that node's log output must
+/// report the removal, and the removed node must not disturb the others.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_joins_by_snapshot_and_another_is_removed() {
     let options = ClusterOptions { settings: COMPACT_EARLY, ..ClusterOptions::default() };
     let mut cluster = Cluster::start_with(options).unwrap();
     let (load, leader) = start_load(&cluster).await;
     let mut proposals = 0;
-    // Waits until all three nodes have compacted their logs, because any of them may lead when the fourth node joins.
+    // Waits until all three nodes have compacted their logs, because any of them may lead when the
+    // fourth node joins.
     while (0..3).any(|node| metric(&cluster, node, "quorate_log_base_index") == 0) {
         assert!(proposals < 50_000, "the logs were not compacted");
         load.progress(SOME_WRITES).await;
         proposals += SOME_WRITES;
     }
     let fourth = cluster.join((leader + 1) % 3).unwrap();
-    // The new node may install more than one snapshot, if the leader compacts its log again in the meantime.
+    // The new node may install more than one snapshot, if the leader compacts its log again in the
+    // meantime.
     let installed = metric(&cluster, fourth, "quorate_snapshots_installed_total");
     assert!(installed >= 1, "compacted entries must arrive as a snapshot");
     wait_status(&cluster, fourth, "4 leader|4 follower").await;
     let output = cluster.log_text(fourth).unwrap();
-    assert!(!output.contains("was removed"), "an earlier membership was mistaken for a removal:\n{output}");
+    assert!(
+        !output.contains("was removed"),
+        "an earlier membership was mistaken for a removal:\n{output}"
+    );
     load.progress(SOME_WRITES).await;
     let old = (leader + 2) % 3;
     cluster.remove(old).unwrap();
@@ -111,13 +123,15 @@ async fn a_node_joins_by_snapshot_and_another_is_removed() {
     verify(&cluster, load).await;
 }
 
-/// Checks that a removed node refuses a request at once and reports its removal, and that `cluster status` then tries the next endpoint. Known bug Q11.
+/// Checks that a removed node refuses a request at once and reports its removal, and that
+/// `cluster status` then tries the next endpoint. Known bug Q11.
 async fn assert_rejects_requests(cluster: &Cluster, removed: usize) {
     let start = Instant::now();
     let response = http::get(cluster.api(removed), "/v1/machines").unwrap();
     assert!(response.contains("removed from the cluster"), "{response}");
     assert!(start.elapsed() < Duration::from_secs(5), "the request took {:?}", start.elapsed());
-    let endpoints = format!("{},{}", cluster.endpoint(removed), cluster.endpoint((removed + 1) % 3));
+    let endpoints =
+        format!("{},{}", cluster.endpoint(removed), cluster.endpoint((removed + 1) % 3));
     let output = quorate_e2e::cli(&endpoints, &["cluster", "status"]).unwrap();
     let (table, warnings) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -128,8 +142,9 @@ async fn assert_rejects_requests(cluster: &Cluster, removed: usize) {
 
 /// The average duration of a sync of this node.
 fn sync_time(cluster: &Cluster, node: usize) -> Duration {
-    let value =
-        |name| metric_text(cluster, node, name).and_then(|value| value.parse::<f64>().ok()).unwrap_or(0.0);
+    let value = |name| {
+        metric_text(cluster, node, name).and_then(|value| value.parse::<f64>().ok()).unwrap_or(0.0)
+    };
     Duration::from_secs_f64(
         value("quorate_fsync_seconds_sum") / value("quorate_fsync_seconds_count").max(1.0),
     )
@@ -146,7 +161,8 @@ fn metric(cluster: &Cluster, node: usize, name: &str) -> u64 {
     metric_text(cluster, node, name).and_then(|value| value.parse().ok()).unwrap_or(0)
 }
 
-/// Waits until `cluster status` on `node` shows a voter that matches `wanted`: alternatives of the form "ID ROLE", separated by `|`.
+/// Waits until `cluster status` on `node` shows a voter that matches `wanted`: alternatives of the
+/// form "ID ROLE", separated by `|`.
 async fn wait_status(cluster: &Cluster, node: usize, wanted: &str) {
     let start = Instant::now();
     loop {
@@ -154,7 +170,9 @@ async fn wait_status(cluster: &Cluster, node: usize, wanted: &str) {
         let table = String::from_utf8_lossy(&output.stdout).into_owned();
         let rows: Vec<String> = table
             .lines()
-            .map(|line| line.trim_start_matches('n').split_whitespace().collect::<Vec<_>>().join(" "))
+            .map(|line| {
+                line.trim_start_matches('n').split_whitespace().collect::<Vec<_>>().join(" ")
+            })
             .collect();
         let shows = |row: &String| {
             wanted

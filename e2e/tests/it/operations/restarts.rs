@@ -30,18 +30,23 @@ impl Writers {
     fn start(cluster: &Cluster) -> Writers {
         let (stop, writes) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())));
         let write = |number: usize| {
-            let (client, stop, writes) =
-                (connect_with_retries(&cluster.endpoints()), Arc::clone(&stop), Arc::clone(&writes));
+            let (client, stop, writes) = (
+                connect_with_retries(&cluster.endpoints()),
+                Arc::clone(&stop),
+                Arc::clone(&writes),
+            );
             tokio::spawn(async move {
                 let id = format!("writer-{number}");
                 let create = CreateInstance { id: Some(id.clone()), ..CreateInstance::default() };
-                let created = client.create("lifecycle", &create, &with_key(format!("create-{id}"))).await;
+                let created =
+                    client.create("lifecycle", &create, &with_key(format!("create-{id}"))).await;
                 created.unwrap();
                 for (position, (event, _)) in EVENTS.iter().cycle().enumerate() {
                     if stop.load(Ordering::Relaxed) {
                         return;
                     }
-                    let propose = Propose { event: Some((*event).to_owned()), ..Propose::default() };
+                    let propose =
+                        Propose { event: Some((*event).to_owned()), ..Propose::default() };
                     let start = Instant::now();
                     let key = with_key(format!("{id}-{position}"));
                     client.propose("lifecycle", &id, &propose, &key).await.unwrap();
@@ -57,7 +62,9 @@ impl Writers {
     fn since(&self, since: Instant) -> (usize, Duration) {
         let writes = self.writes.lock().unwrap();
         let ended = writes.iter().filter(|(ended, _)| *ended >= since);
-        ended.fold((0, Duration::ZERO), |(count, longest), (_, took)| (count + 1, longest.max(*took)))
+        ended.fold((0, Duration::ZERO), |(count, longest), (_, took)| {
+            (count + 1, longest.max(*took))
+        })
     }
 
     /// Waits until more writes were acknowledged.
@@ -84,10 +91,12 @@ fn term(cluster: &Cluster, node: usize) -> u64 {
     value.and_then(|value| value.trim().parse().ok()).unwrap()
 }
 
-/// A follower is killed, and restarted under load after more than four election timeouts. The leader must not change.
+/// A follower is killed, and restarted under load after more than four election timeouts. The
+/// leader must not change.
 ///
-/// With `E2E_RETURNS=10`, the test does ten restarts, each after 10 s of downtime. It then also checks latency: for at least nine of the restarts,
-/// every write must finish within 500 ms. Known bug Q10.
+/// With `E2E_RETURNS=10`, the test does ten restarts, each after 10 s of downtime. It then also
+/// checks latency: for at least nine of the restarts, every write must finish within 500 ms. Known
+/// bug Q10.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_follower_causes_no_election() {
     let long = env_number("E2E_RETURNS");
@@ -96,7 +105,8 @@ async fn a_restarted_follower_causes_no_election() {
     let writers = Writers::start(&cluster);
     writers.progress(100).await;
     let (mut round, mut smooth, returns) = (0, 0, long.unwrap_or(1));
-    // A busy host can cause an election at any time, so the short run repeats a round that had one. An election in three rounds in a row is not a coincidence.
+    // A busy host can cause an election at any time, so the short run repeats a round that had one.
+    // An election in three rounds in a row is not a coincidence.
     let mut retries = if long.is_some() { 0 } else { 2 };
     while round < returns {
         let leader = cluster.wait_leader(0, |_| true).unwrap();
@@ -108,7 +118,10 @@ async fn a_restarted_follower_causes_no_election() {
         cluster.start_node(follower).unwrap();
         tokio::time::sleep(MEASURED).await;
         let (count, longest) = writers.since(start);
-        println!("return {}: {count} writes in {MEASURED:?}, the longest took {longest:?}", round + 1);
+        println!(
+            "return {}: {count} writes in {MEASURED:?}, the longest took {longest:?}",
+            round + 1
+        );
         cluster.wait_ready(follower).unwrap();
         if term(&cluster, leader) == before {
             smooth += u64::from(longest <= Duration::from_millis(500));
@@ -119,31 +132,42 @@ async fn a_restarted_follower_causes_no_election() {
         }
     }
     writers.stop().await;
-    // Check write latency only if `E2E_RETURNS` is set. One restart in ten may have slow writes, because a busy test host also delays writes.
-    assert!(long.is_none() || smooth * 10 >= returns * 9, "{smooth} of {returns} restarts had no slow write");
+    // Check write latency only if `E2E_RETURNS` is set. One restart in ten may have slow writes,
+    // because a busy test host also delays writes.
+    assert!(
+        long.is_none() || smooth * 10 >= returns * 9,
+        "{smooth} of {returns} restarts had no slow write"
+    );
 }
 
-/// No leadership transfer may fail in a rolling restart with read leases. With leases, a node must not vote during the first election timeout after
-/// its start. So each leader must wait until it can transfer leadership to a node that may vote. `E2E_ROLLS=N` repeats the rolling restart N times.
-/// Known bug Q14.
+/// No leadership transfer may fail in a rolling restart with read leases. With leases, a node must
+/// not vote during the first election timeout after its start. So each leader must wait until it
+/// can transfer leadership to a node that may vote. `E2E_ROLLS=N` repeats the rolling restart N
+/// times. Known bug Q14.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_with_leases_always_finds_a_successor() {
-    // A transfer must end within one election timeout, so a long timeout keeps a busy host from failing it.
-    let settings =
-        "[reads]\nmode = \"lease\"\n\n[timeouts]\nelection = \"3s\"\n\n[limits]\nsegment_bytes = \"4MiB\"\n";
-    let mut cluster = Cluster::start_with(ClusterOptions { settings, ..ClusterOptions::default() }).unwrap();
+    // A transfer must end within one election timeout, so a long timeout keeps a busy host from
+    // failing it.
+    let settings = "[reads]\nmode = \"lease\"\n\n[timeouts]\nelection = \"3s\"\n\n[limits]\nsegment_bytes = \"4MiB\"\n";
+    let mut cluster =
+        Cluster::start_with(ClusterOptions { settings, ..ClusterOptions::default() }).unwrap();
     let writers = Writers::start(&cluster);
     writers.progress(100).await;
     let start = Instant::now();
     for _ in 0..env_number("E2E_ROLLS").unwrap_or(1) {
         for _ in 0..cluster.size() {
-            // Always restarts the current leader, so that it must hand over to nodes that may have just started.
+            // Always restarts the current leader, so that it must hand over to nodes that may have
+            // just started.
             let leader = cluster.leader().unwrap();
             let restarted = Instant::now();
             cluster.stop(leader).unwrap();
             cluster.start_node(leader).unwrap();
             cluster.wait_ready(leader).unwrap();
-            println!("node {}: the longest write took {:?}", leader + 1, writers.since(restarted).1);
+            println!(
+                "node {}: the longest write took {:?}",
+                leader + 1,
+                writers.since(restarted).1
+            );
         }
     }
     println!("the longest write of all took {:?}", writers.since(start).1);
@@ -157,7 +181,8 @@ async fn a_rolling_restart_with_leases_always_finds_a_successor() {
     }
 }
 
-/// A node is removed while it is down. After its restart, the peers refuse its connections, and the node tells its callers that it was removed. Known bug Q11.
+/// A node is removed while it is down. After its restart, the peers refuse its connections, and the
+/// node tells its callers that it was removed. Known bug Q11.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_removed_while_down_finds_out_on_restart() {
     let mut cluster = Cluster::start(3).unwrap();

@@ -14,13 +14,17 @@ use quorate_api::proposal::{Expect, Propose};
 use quorate_client::{Client, ListQuery, RequestId, RetryPolicy, WriteOptions, random_id};
 use quorate_sim::check::linearizable::history::{Call, Output};
 
-use crate::workload::history::{EVENTS, Process, Recorder, creation_output, instance_state, proposal_output};
+use crate::workload::history::{
+    EVENTS, Process, Recorder, creation_output, instance_state, proposal_output,
+};
 use crate::workload::load::{connect, connect_with, pause, with_key};
 use crate::workload::random::Random;
 
-/// How many instances the clients share. The number is small, so that clients often change the same instance.
+/// How many instances the clients share. The number is small, so that clients often change the same
+/// instance.
 const SLOTS: usize = 3;
-/// The number of calls before a shared instance is replaced by a new one, so that its history stays short.
+/// The number of calls before a shared instance is replaced by a new one, so that its history stays
+/// short.
 const CALLS_PER_INSTANCE: u64 = 400;
 /// The number of attempts before a client gives up.
 const ATTEMPTS: usize = 2;
@@ -34,7 +38,10 @@ pub(crate) struct Shared {
 impl Shared {
     /// Counts a call, and returns the id of the slot's current instance.
     fn id(&self, slot: usize) -> String {
-        format!("all-{slot}-{}", self.calls[slot].fetch_add(1, Ordering::Relaxed) / CALLS_PER_INSTANCE)
+        format!(
+            "all-{slot}-{}",
+            self.calls[slot].fetch_add(1, Ordering::Relaxed) / CALLS_PER_INSTANCE
+        )
     }
 }
 
@@ -55,15 +62,17 @@ enum Write {
 impl Write {
     async fn send(&self, client: &Client, id: &str, options: &WriteOptions) -> Option<Output> {
         match self {
-            Write::Create(create) => creation_output(&client.create("lifecycle", create, options).await),
+            Write::Create(create) => {
+                creation_output(&client.create("lifecycle", create, options).await)
+            }
             Write::Propose(propose) => {
                 proposal_output(&client.propose("lifecycle", id, propose, options).await)
             }
         }
     }
 
-    /// Sends the write and, if it has a request id, retries it until there is a response, up to `ATTEMPTS` attempts. Returns
-    /// `None` if the result stays unknown.
+    /// Sends the write and, if it has a request id, retries it until there is a response, up to
+    /// `ATTEMPTS` attempts. Returns `None` if the result stays unknown.
     async fn send_with_retry(
         &self,
         id_kind: IdKind,
@@ -77,8 +86,10 @@ impl Write {
                 (IdKind::Key | IdKind::Session, None) => pause().await,
                 (IdKind::No, _) | (_, Some(_)) => break,
             }
-            // If a retry is refused, the result stays unknown, because an earlier attempt may have been applied.
-            output = self.send(client, id, options).await.filter(|output| *output != Output::Refused);
+            // If a retry is refused, the result stays unknown, because an earlier attempt may have
+            // been applied.
+            output =
+                self.send(client, id, options).await.filter(|output| *output != Output::Refused);
         }
         output
     }
@@ -91,12 +102,14 @@ pub(crate) struct Worker {
     /// Tries each endpoint at most once.
     single_attempt: Client,
     process: Process,
-    /// Recorders for requests that list the instances. The history stores such a request as concurrent reads, one per instance. A recorder handles
-    /// only one call at a time, so each instance needs its own recorder.
+    /// Recorders for requests that list the instances. The history stores such a request as
+    /// concurrent reads, one per instance. A recorder handles only one call at a time, so each
+    /// instance needs its own recorder.
     listed: Vec<Process>,
     shared: Arc<Shared>,
     random: Random,
-    /// The last revision that this client saw of a shared instance. Proposals use it as their expected revision, so that some of them match.
+    /// The last revision that this client saw of a shared instance. Proposals use it as their
+    /// expected revision, so that some of them match.
     seen: u64,
     requests: u64,
     session: u128,
@@ -104,7 +117,12 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    pub(crate) fn new(endpoints: &str, number: usize, recorder: &Recorder, shared: Arc<Shared>) -> Worker {
+    pub(crate) fn new(
+        endpoints: &str,
+        number: usize,
+        recorder: &Recorder,
+        shared: Arc<Shared>,
+    ) -> Worker {
         Worker {
             number,
             retrying: connect(endpoints),
@@ -125,7 +143,8 @@ impl Worker {
         let id = self.shared.id(self.random.below(SLOTS));
         let kind = self.random.below(16);
         let single_attempt = self.random.below(4) == 0;
-        let client = if single_attempt { self.single_attempt.clone() } else { self.retrying.clone() };
+        let client =
+            if single_attempt { self.single_attempt.clone() } else { self.retrying.clone() };
         match kind {
             0 => self.create(&client, &id).await,
             1..=8 => self.propose(&client, &id).await,
@@ -141,7 +160,8 @@ impl Worker {
         }
     }
 
-    /// Returns the options for the next write request. The kind of request id is random: a key, a session, or none.
+    /// Returns the options for the next write request. The kind of request id is random: a key, a
+    /// session, or none.
     async fn options(&mut self) -> (IdKind, WriteOptions) {
         let id_kind = [IdKind::Key, IdKind::Session, IdKind::No][self.random.below(3)];
         self.requests += 1;
@@ -150,11 +170,16 @@ impl Worker {
                 if !self.session_is_open {
                     self.session_is_open = self.retrying.open_session(self.session).await.is_ok();
                 }
-                // Acknowledge all earlier requests of the session: the client has received their responses or has given up on them.
+                // Acknowledge all earlier requests of the session: the client has received their
+                // responses or has given up on them.
                 let (session, sequence) = (self.session, self.requests);
                 let request = SessionRequest { session, sequence, acknowledged: sequence - 1 };
                 let options = WriteOptions::default().with_request_id(RequestId::Session(request));
-                if self.session_is_open { (id_kind, options) } else { (IdKind::No, WriteOptions::default()) }
+                if self.session_is_open {
+                    (id_kind, options)
+                } else {
+                    (IdKind::No, WriteOptions::default())
+                }
             }
             IdKind::Key => (id_kind, with_key(format!("all-{}-{}", self.number, self.requests))),
             IdKind::No => (id_kind, WriteOptions::default()),
@@ -177,17 +202,21 @@ impl Worker {
         let propose = Propose { event: Some(name.to_owned()), expect, ..Propose::default() };
         self.process.call(id, Call::Propose { event, revision });
         let output = Write::Propose(propose).send_with_retry(id_kind, client, id, &options).await;
-        if let Some(Output::Moved(instance_state) | Output::Rejected(Some(instance_state))) = &output {
+        if let Some(Output::Moved(instance_state) | Output::Rejected(Some(instance_state))) =
+            &output
+        {
             self.seen = instance_state.revision;
         }
         self.process.complete(output);
     }
 
-    /// Reads the history of an instance, and records the state after its last change as the result of a read.
+    /// Reads the history of an instance, and records the state after its last change as the result
+    /// of a read.
     async fn read_history(&mut self, client: &Client, id: &str) {
         self.process.call(id, Call::Read);
-        let page =
-            client.history("lifecycle", id, &quorate_client::HistoryQuery::default().with_limit(1_000)).await;
+        let page = client
+            .history("lifecycle", id, &quorate_client::HistoryQuery::default().with_limit(1_000))
+            .await;
         let last = page.ok().filter(|page| page.next.is_none()).and_then(|page| {
             page.records.iter().rev().find_map(|record| match &record.what {
                 HistoryKind::Created { to }
@@ -195,13 +224,17 @@ impl Worker {
                 | HistoryKind::TimedOut { to, .. }
                 | HistoryKind::Forced { to, .. }
                 | HistoryKind::Migrated { to } => Some(instance_state(to, record.revision)),
-                HistoryKind::Rejected { .. } | HistoryKind::Deleted { .. } | HistoryKind::Defined => None,
+                HistoryKind::Rejected { .. }
+                | HistoryKind::Deleted { .. }
+                | HistoryKind::Defined => None,
             })
         });
-        self.process.complete(Some(last.map_or(Output::Refused, |last| Output::InstanceState(Some(last)))));
+        self.process
+            .complete(Some(last.map_or(Output::Refused, |last| Output::InstanceState(Some(last)))));
     }
 
-    /// Sends a list request, and records it for the linearizability check as one read of each shared instance.
+    /// Sends a list request, and records it for the linearizability check as one read of each
+    /// shared instance.
     async fn list(&mut self, client: &Client) {
         let ids: Vec<String> = (0..SLOTS).map(|slot| self.shared.id(slot)).collect();
         for (process, id) in self.listed.iter().zip(&ids) {
@@ -211,8 +244,10 @@ impl Worker {
         for (process, id) in self.listed.iter().zip(&ids) {
             let output = page.as_ref().ok().and_then(|page| {
                 let found = page.instances.iter().find(|instance| instance.id == *id);
-                let found = found.map(|instance| instance_state(&instance.state, instance.revision));
-                // The list of instances is paginated. If the instance is not on this first page, record it as absent only when there are no more pages.
+                let found =
+                    found.map(|instance| instance_state(&instance.state, instance.revision));
+                // The list of instances is paginated. If the instance is not on this first page,
+                // record it as absent only when there are no more pages.
                 (found.is_some() || page.cursor.is_none()).then_some(Output::InstanceState(found))
             });
             process.complete(Some(output.unwrap_or(Output::Refused)));

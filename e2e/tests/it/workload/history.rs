@@ -1,8 +1,9 @@
 //! Records client calls and their results, and runs the simulator's linearizability checker on
 //! them.
 //!
-//! The history uses no clock: calls and responses are ordered by a lock in the test process. A call is recorded before it is sent, and a response after
-//! it has arrived. A request and its retries count as one call, which ends with the first response. A call with an unknown result never ends.
+//! The history uses no clock: calls and responses are ordered by a lock in the test process. A call
+//! is recorded before it is sent, and a response after it has arrived. A request and its retries
+//! count as one call, which ends with the first response. A call with an unknown result never ends.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -18,8 +19,9 @@ use quorate_sim::check::linearizable::history::{
 };
 use quorate_sim::check::linearizable::search::{Effort, Verdict, check_history};
 
-/// The most search steps that the linearizability check may take for one instance. It usually needs about one step for each
-/// operation, because the revision numbers in the responses rule out most orders.
+/// The most search steps that the linearizability check may take for one instance. It usually needs
+/// about one step for each operation, because the revision numbers in the responses rule out most
+/// orders.
 const MAX_STEPS: u64 = 10_000_000;
 
 /// A history that many clients write to. Clones share it.
@@ -32,13 +34,16 @@ pub(crate) struct Recorder {
 #[derive(Clone)]
 pub(crate) struct Record {
     history: History,
-    /// When each call started, measured from the start of the recording. Used only in error messages, not in the linearizability check.
+    /// When each call started, measured from the start of the recording. Used only in error
+    /// messages, not in the linearizability check.
     called: Vec<Duration>,
     began: Instant,
-    /// The instance ids. The linearizability check identifies an instance by its position in this list.
+    /// The instance ids. The linearizability check identifies an instance by its position in this
+    /// list.
     ids: Vec<String>,
     numbers: BTreeMap<String, u64>,
-    /// The number of `Process` values created so far. Each represents a caller that makes one call at a time.
+    /// The number of `Process` values created so far. Each represents a caller that makes one call
+    /// at a time.
     processes: u64,
 }
 
@@ -90,7 +95,8 @@ impl Recorder {
     }
 }
 
-/// A caller in the recorded history that makes one call at a time. It is not a process of the operating system.
+/// A caller in the recorded history that makes one call at a time. It is not a process of the
+/// operating system.
 pub(crate) struct Process {
     number: u64,
     recorder: Recorder,
@@ -119,8 +125,12 @@ impl Process {
     pub(crate) async fn read(&self, client: &Client, id: &str) -> Option<Output> {
         self.call(id, Call::Read);
         let output = match client.instance("lifecycle", id).await {
-            Ok(instance) => Output::InstanceState(Some(instance_state(&instance.state, instance.revision))),
-            Err(ClientError::Refused { problem, .. }) if problem.code == ProblemCode::InstanceNotFound => {
+            Ok(instance) => {
+                Output::InstanceState(Some(instance_state(&instance.state, instance.revision)))
+            }
+            Err(ClientError::Refused { problem, .. })
+                if problem.code == ProblemCode::InstanceNotFound =>
+            {
                 Output::InstanceState(None)
             }
             // A read changes nothing, so a failed read can be recorded as refused.
@@ -145,15 +155,18 @@ impl Record {
         self.history.operations()
     }
 
-    /// Replaces the recorded response of the operation at index `position`. Tests use this to verify that the linearizability check detects a wrong response.
+    /// Replaces the recorded response of the operation at index `position`. Tests use this to
+    /// verify that the linearizability check detects a wrong response.
     pub(crate) fn forge(&mut self, position: usize, result: Output) {
         self.history.forge(position, result);
     }
 
-    /// Checks that the history is linearizable. Returns statistics of the check, such as the number of steps.
+    /// Checks that the history is linearizable. Returns statistics of the check, such as the number
+    /// of steps.
     ///
     /// # Errors
-    /// If the history is not linearizable, or the check gives up after `MAX_STEPS` steps. The error message lists all operations on the affected instance.
+    /// If the history is not linearizable, or the check gives up after `MAX_STEPS` steps. The error
+    /// message lists all operations on the affected instance.
     pub(crate) fn verify(&self) -> Result<Effort, String> {
         let (verdict, effort) = check_history(&self.history, MAX_STEPS);
         match verdict {
@@ -198,7 +211,8 @@ impl Record {
 
     /// Formats all recorded operations on one instance for an error message, one per line.
     fn describe(&self, object: Object) -> String {
-        let mut text = String::from("  called at (after) - completed at | process | call | result\n");
+        let mut text =
+            String::from("  called at (after) - completed at | process | call | result\n");
         for (operation, called) in self.operations().iter().zip(&self.called) {
             if operation.object != object {
                 continue;
@@ -208,7 +222,8 @@ impl Record {
                 None => ("never".to_owned(), "unknown".to_owned()),
             };
             let Operation { called_at, process, call, .. } = operation;
-            writeln!(text, "  {called_at} ({called:.3?}) - {at} | {process} | {call:?} | {result}").unwrap();
+            writeln!(text, "  {called_at} ({called:.3?}) - {at} | {process} | {call:?} | {result}")
+                .unwrap();
         }
         text
     }
@@ -240,7 +255,8 @@ pub(crate) struct Change {
     pub(crate) key: Option<String>,
 }
 
-/// Reads the history of an existing instance. Returns its changes, oldest first, and the number of rejected proposals.
+/// Reads the history of an existing instance. Returns its changes, oldest first, and the number of
+/// rejected proposals.
 pub(crate) async fn changes(client: &Client, id: &str) -> (Vec<Change>, usize) {
     changes_so_far(client, id).await.unwrap()
 }
@@ -253,7 +269,9 @@ pub(crate) async fn changes_so_far(client: &Client, id: &str) -> Option<(Vec<Cha
         let mut query = quorate_client::HistoryQuery::default().with_limit(500);
         query.from = from;
         let page = match client.history("lifecycle", id, &query).await {
-            Err(ClientError::Refused { problem, .. }) if problem.code == ProblemCode::InstanceNotFound => {
+            Err(ClientError::Refused { problem, .. })
+                if problem.code == ProblemCode::InstanceNotFound =>
+            {
                 return None;
             }
             page => page.unwrap(),
@@ -271,7 +289,9 @@ pub(crate) async fn changes_so_far(client: &Client, id: &str) -> Option<(Vec<Cha
                     key: record.request_id,
                 }),
                 HistoryKind::Rejected { .. } => rejected += 1,
-                HistoryKind::Deleted { .. } | HistoryKind::Defined => unreachable!("only the feed has these"),
+                HistoryKind::Deleted { .. } | HistoryKind::Defined => {
+                    unreachable!("only the feed has these")
+                }
             }
         }
         from = page.next;
@@ -279,7 +299,8 @@ pub(crate) async fn changes_so_far(client: &Client, id: &str) -> Option<(Vec<Cha
     Some((changes, rejected))
 }
 
-/// Converts the result of a request to create an instance into an `Output` for the linearizability check. Returns `None` if the request's effect is unknown.
+/// Converts the result of a request to create an instance into an `Output` for the linearizability
+/// check. Returns `None` if the request's effect is unknown.
 pub(crate) fn creation_output(result: &Result<Outcome, ClientError>) -> Option<Output> {
     match result {
         Ok(Outcome::Created(created)) => {
@@ -291,11 +312,16 @@ pub(crate) fn creation_output(result: &Result<Outcome, ClientError>) -> Option<O
     }
 }
 
-/// Converts the result of a proposal for the linearizability check; `None` if its effect is unknown.
-pub(crate) fn proposal_output(result: &Result<outcome::ProposalResponse, ClientError>) -> Option<Output> {
+/// Converts the result of a proposal for the linearizability check; `None` if its effect is
+/// unknown.
+pub(crate) fn proposal_output(
+    result: &Result<outcome::ProposalResponse, ClientError>,
+) -> Option<Output> {
     match result {
         Ok(result) => match &result.outcome {
-            Outcome::Committed(moved) => Some(Output::Moved(instance_state(&moved.to, moved.revision))),
+            Outcome::Committed(moved) => {
+                Some(Output::Moved(instance_state(&moved.to, moved.revision)))
+            }
             Outcome::Rejected(rejection) => Some(rejected(rejection)),
             other @ (Outcome::Created(_) | Outcome::Ignored(_)) => {
                 panic!("unexpected for `lifecycle`: {other:?}")
@@ -307,10 +333,13 @@ pub(crate) fn proposal_output(result: &Result<outcome::ProposalResponse, ClientE
 
 fn rejected(rejection: &outcome::Rejection) -> Output {
     let state = rejection.state.as_deref();
-    Output::Rejected(state.zip(rejection.revision).map(|(state, revision)| instance_state(state, revision)))
+    Output::Rejected(
+        state.zip(rejection.revision).map(|(state, revision)| instance_state(state, revision)),
+    )
 }
 
-/// Converts a client error for the linearizability check: `Refused` if the call was not accepted, `None` if it may take effect or has done so.
+/// Converts a client error for the linearizability check: `Refused` if the call was not accepted,
+/// `None` if it may take effect or has done so.
 fn refused(error: &ClientError) -> Option<Output> {
     match error.applied() {
         WasApplied::No => Some(Output::Refused),

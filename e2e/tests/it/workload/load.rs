@@ -22,12 +22,15 @@ use crate::workload::history::{
 };
 use crate::workload::stale_reads::{self, Readers, StaleRead};
 
-/// The number of transitions after which a client creates a new instance. It is low enough that the history of an instance keeps all of them.
+/// The number of transitions after which a client creates a new instance. It is low enough that the
+/// history of an instance keeps all of them.
 const PROPOSALS_PER_INSTANCE: usize = 600;
-/// The timeout of one attempt of a request. It is shorter than the default, so that a client soon switches from a hanging node to another node.
+/// The timeout of one attempt of a request. It is shorter than the default, so that a client soon
+/// switches from a hanging node to another node.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// An instance that only one client writes to, with the idempotency keys of its acknowledged proposals, in order.
+/// An instance that only one client writes to, with the idempotency keys of its acknowledged
+/// proposals, in order.
 pub(crate) struct OwnedInstance {
     id: String,
     keys: Vec<String>,
@@ -47,7 +50,8 @@ pub(crate) struct Load {
 pub(crate) struct Stats {
     /// The number of acknowledged proposals.
     count: AtomicUsize,
-    /// The number of calls for which the client library returned an error despite its own retries. The test then repeats the call.
+    /// The number of calls for which the client library returned an error despite its own retries.
+    /// The test then repeats the call.
     failed: AtomicUsize,
     /// The longest time of a call from its first attempt to its response, in milliseconds.
     slowest_ms: AtomicU64,
@@ -72,7 +76,8 @@ impl Load {
         let (recorder, shared) = (Recorder::new(), Arc::new(Shared::default()));
         let run = |number| {
             let worker = Worker::new(endpoints, number, &recorder, Arc::clone(&shared));
-            let (client, process, stats) = (connect(endpoints), recorder.process(), Arc::clone(&stats));
+            let (client, process, stats) =
+                (connect(endpoints), recorder.process(), Arc::clone(&stats));
             tokio::spawn(Writer { number, client, process, stats }.run(worker, Arc::clone(&stop)))
         };
         let clients = (0..clients).map(run).collect();
@@ -100,7 +105,8 @@ impl Load {
         start.elapsed()
     }
 
-    /// Returns the number of calls that failed after all retries, and the duration of the slowest call.
+    /// Returns the number of calls that failed after all retries, and the duration of the slowest
+    /// call.
     pub(crate) fn failures(&self) -> (usize, Duration) {
         let slowest_ms = self.stats.slowest_ms.load(Ordering::Relaxed);
         (self.stats.failed.load(Ordering::Relaxed), Duration::from_millis(slowest_ms))
@@ -130,8 +136,9 @@ impl LoadResult {
         self.instances.iter().map(|instance| instance.keys.len()).sum()
     }
 
-    /// Checks that the state of every node has exactly the acknowledged proposals, in order. Also reads each instance through each node. Then checks
-    /// that the history of all client calls, including these reads, is linearizable. Returns that history.
+    /// Checks that the state of every node has exactly the acknowledged proposals, in order. Also
+    /// reads each instance through each node. Then checks that the history of all client calls,
+    /// including these reads, is linearizable. Returns that history.
     pub(crate) async fn verify(&self, cluster: &Cluster) -> Record {
         let process = self.recorder.process();
         for node in cluster.members() {
@@ -140,11 +147,16 @@ impl LoadResult {
                 verify(&client, instance).await;
             }
             for id in self.recorder.instances() {
-                assert!(process.read(&client, &id).await.is_some(), "node {} serves reads", node + 1);
+                assert!(
+                    process.read(&client, &id).await.is_some(),
+                    "node {} serves reads",
+                    node + 1
+                );
             }
         }
         let first = cluster.members().first().copied().unwrap();
-        stale_reads::check(&connect_with_retries(&cluster.endpoint(first)), &self.stale_reads).await;
+        stale_reads::check(&connect_with_retries(&cluster.endpoint(first)), &self.stale_reads)
+            .await;
         let record = self.recorder.record();
         record.check();
         record
@@ -165,8 +177,10 @@ impl Writer {
     async fn run(self, mut worker: Worker, stop: Arc<AtomicBool>) -> Vec<OwnedInstance> {
         let mut instances = Vec::new();
         while !stop.load(Ordering::Relaxed) {
-            let mut instance =
-                OwnedInstance { id: format!("job-{}-{}", self.number, instances.len()), keys: Vec::new() };
+            let mut instance = OwnedInstance {
+                id: format!("job-{}-{}", self.number, instances.len()),
+                keys: Vec::new(),
+            };
             self.create(&instance.id).await;
             while instance.keys.len() < PROPOSALS_PER_INSTANCE && !stop.load(Ordering::Relaxed) {
                 let event = EVENTS[instance.keys.len() % EVENTS.len()];
@@ -196,7 +210,8 @@ impl Writer {
         }
     }
 
-    /// Proposes a valid event, and retries with the same key until there is a response. So the event is applied once even if a node is killed.
+    /// Proposes a valid event, and retries with the same key until there is a response. So the
+    /// event is applied once even if a node is killed.
     async fn propose(&self, id: &str, key: &str, (name, event): (&str, Event)) {
         self.process.call(id, Call::Propose { event, revision: None });
         let propose = Propose { event: Some(name.to_owned()), ..Propose::default() };
@@ -227,7 +242,8 @@ impl Writer {
     }
 }
 
-/// Sleeps between two attempts of a request, so that a client does not retry a dead node in a busy loop.
+/// Sleeps between two attempts of a request, so that a client does not retry a dead node in a busy
+/// loop.
 pub(crate) async fn pause() {
     tokio::time::sleep(Duration::from_millis(20)).await;
 }
@@ -261,7 +277,10 @@ async fn verify(client: &Client, instance: &OwnedInstance) {
     let (changes, rejected) = changes(client, id).await;
     assert_eq!(rejected, 0, "{id} at {node}: a proposal was applied twice");
     for (change, revision) in changes.into_iter().zip(1..) {
-        assert_eq!(change.instance_state.revision, revision, "{id} at {node}: a revision is missing");
+        assert_eq!(
+            change.instance_state.revision, revision,
+            "{id} at {node}: a revision is missing"
+        );
         if revision > 1 {
             seen.push(change.key.unwrap());
         }

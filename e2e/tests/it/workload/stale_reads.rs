@@ -1,5 +1,6 @@
-//! Sends stale reads during faults, and checks them. The linearizability check does not apply to stale reads. Instead, each
-//! response includes the node's applied index, and must show exactly the state that the log produces up to that index.
+//! Sends stale reads during faults, and checks them. The linearizability check does not apply to
+//! stale reads. Instead, each response includes the node's applied index, and must show exactly the
+//! state that the log produces up to that index.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +17,8 @@ use crate::workload::history::{Recorder, changes, instance_state};
 
 /// How many of the most recently used instances each reader reads in turn.
 const RECENT_INSTANCES: usize = 4;
-/// The pause between two stale reads on one node. It limits the read rate; correctness does not depend on it.
+/// The pause between two stale reads on one node. It limits the read rate; correctness does not
+/// depend on it.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The result of one stale read.
@@ -35,7 +37,8 @@ pub(crate) struct Readers {
 }
 
 impl Readers {
-    /// Starts one thread for each node in `endpoints`. Each thread keeps sending stale reads to its node.
+    /// Starts one thread for each node in `endpoints`. Each thread keeps sending stale reads to its
+    /// node.
     pub(crate) fn start(endpoints: &[Endpoint], recorder: &Recorder) -> Readers {
         let stop = Arc::new(AtomicBool::new(false));
         let reader = |endpoint: &Endpoint| {

@@ -1,4 +1,5 @@
-//! Tests the counter example end to end, with three processes that each have their own data directory.
+//! Tests the counter example end to end, with three processes that each have their own data
+//! directory.
 
 use std::io::{BufRead, BufReader};
 use std::net::{Ipv4Addr, TcpListener};
@@ -19,14 +20,17 @@ const SOURCE: &str = include_str!("../../src/main.rs");
 #[test]
 fn readme_shows_the_example() {
     let readme = include_str!("../../../../README.md");
-    assert!(readme.contains(SOURCE), "README.md is out of date: copy examples/counter/src/main.rs into it");
+    assert!(
+        readme.contains(SOURCE),
+        "README.md is out of date: copy examples/counter/src/main.rs into it"
+    );
 }
 
 #[test]
 fn three_counters_agree() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    // No outgoing connection uses 127.77.0.1 as its source address, so the ports chosen here stay free until the nodes start. On systems without that
-    // address, use localhost.
+    // No outgoing connection uses 127.77.0.1 as its source address, so the ports chosen here stay
+    // free until the nodes start. On systems without that address, use localhost.
     let own = Ipv4Addr::new(127, 77, 0, 1);
     let host = if TcpListener::bind((own, 0)).is_ok() { own } else { Ipv4Addr::LOCALHOST };
     let listeners: Vec<TcpListener> =
@@ -37,7 +41,10 @@ fn three_counters_agree() {
     let mut nodes: Vec<Process> = (1..=3)
         .map(|id| {
             let mut command = Command::new(env!("CARGO_BIN_EXE_counter"));
-            command.args([&id.to_string(), "5", &peers]).current_dir(dir.path()).stdout(Stdio::piped());
+            command
+                .args([&id.to_string(), "5", &peers])
+                .current_dir(dir.path())
+                .stdout(Stdio::piped());
             Process(command.spawn().expect("the example starts"))
         })
         .collect();
@@ -46,7 +53,10 @@ fn three_counters_agree() {
         .map(|node| {
             let mut lines = BufReader::new(node.0.stdout.take().expect("piped")).lines();
             let mut total = || {
-                let line = lines.next().expect("the example prints two lines").expect("the output is UTF-8");
+                let line = lines
+                    .next()
+                    .expect("the example prints two lines")
+                    .expect("the output is UTF-8");
                 line.rsplit(' ')
                     .next()
                     .and_then(|word| word.parse::<u64>().ok())

@@ -97,22 +97,28 @@ pub(crate) fn issue(
     Ok(directory)
 }
 
-/// Refuses to replace the files in `directory` unless they come from the CA in `dir`. Only such files can be issued again.
+/// Refuses to replace the files in `directory` unless they come from the CA in `dir`. Only such
+/// files can be issued again.
 fn check_renewal(dir: &Path, directory: &Path) -> Result<(), CliError> {
     let ca = |directory: &Path| std::fs::read_to_string(directory.join("ca.crt")).ok();
-    let is_empty = ["ca.crt", "tls.crt", "tls.key"].iter().all(|file| !directory.join(file).exists());
-    if is_empty || ca(dir).zip(ca(directory)).is_some_and(|(own, found)| own.contains(found.trim())) {
+    let is_empty =
+        ["ca.crt", "tls.crt", "tls.key"].iter().all(|file| !directory.join(file).exists());
+    if is_empty || ca(dir).zip(ca(directory)).is_some_and(|(own, found)| own.contains(found.trim()))
+    {
         return Ok(());
     }
     let what = format!("{} contains files from another CA", directory.display());
-    Err(CliError::new(Exit::Error, what).hint("move it away, or choose another directory with --dir"))
+    Err(CliError::new(Exit::Error, what)
+        .hint("move it away, or choose another directory with --dir"))
 }
 
 /// Parses `ID` or `ID=HOST,HOST`.
 fn node(text: &str) -> Result<(u64, Vec<String>), CliError> {
     let (id, hosts) = text.split_once('=').unwrap_or((text, ""));
     let Some(id) = id.parse().ok().filter(|id| *id > 0) else {
-        return Err(CliError::usage(format!("invalid node `{text}`: expected ID=HOST, e.g. 1=10.0.0.1")));
+        return Err(CliError::usage(format!(
+            "invalid node `{text}`: expected ID=HOST, e.g. 1=10.0.0.1"
+        )));
     };
     Ok((id, hosts.split(',').filter(|host| !host.is_empty()).map(str::to_owned).collect()))
 }

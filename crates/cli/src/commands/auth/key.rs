@@ -1,4 +1,5 @@
-//! `quorate key`: manages signing keys, and verifies signatures for `history --verify`. Keys are generated locally; the cluster only gets the public half.
+//! `quorate key`: manages signing keys, and verifies signatures for `history --verify`. Keys are
+//! generated locally; the cluster only gets the public half.
 
 use std::cell::Cell;
 use std::fs::OpenOptions;
@@ -52,15 +53,17 @@ pub(crate) async fn run(context: &mut Context, command: KeyCommand) -> Result<Ex
     Ok(Exit::Ok)
 }
 
-/// Creates a signing key and registers its public key. The key file is created first: if that fails, the cluster is unchanged.
+/// Creates a signing key and registers its public key. The key file is created first: if that
+/// fails, the cluster is unchanged.
 async fn create(context: &mut Context, name: &str, path: &Path) -> Result<(), CliError> {
     let cannot = |error: std::io::Error| {
         CliError::new(Exit::Error, format!("cannot write {}: {error}", path.display()))
             .hint("choose a new file with --file")
     };
-    let mut key =
-        SigningKey::generate(name).map_err(|error| CliError::new(Exit::Error, error.to_string()))?;
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(cannot)?;
+    let mut key = SigningKey::generate(name)
+        .map_err(|error| CliError::new(Exit::Error, error.to_string()))?;
+    let mut file =
+        OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(cannot)?;
     let added = match context.client.add_key(&mut key).await {
         Ok(added) => added,
         Err(error) => {
@@ -92,14 +95,18 @@ pub(crate) fn read(path: &Path) -> Result<SigningKey, CliError> {
     let cannot = |reason: String| CliError::usage(format!("{}: {reason}", path.display()));
     let mut text = String::new();
     let file = std::fs::File::open(path).map_err(|error| cannot(error.to_string()))?;
-    file.take(MAX_FILE_BYTES).read_to_string(&mut text).map_err(|error| cannot(error.to_string()))?;
-    SigningKey::parse(&text)
-        .map_err(|error| cannot(error.to_string()).hint("create one with `quorate key create NAME`"))
+    file.take(MAX_FILE_BYTES)
+        .read_to_string(&mut text)
+        .map_err(|error| cannot(error.to_string()))?;
+    SigningKey::parse(&text).map_err(|error| {
+        cannot(error.to_string()).hint("create one with `quorate key create NAME`")
+    })
 }
 
 /// The default expiry time of a proposal that is signed now, in milliseconds since 1970.
 pub(crate) fn default_until_ms() -> u64 {
-    let until = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default() + VALID_FOR;
+    let until =
+        SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default() + VALID_FOR;
     u64::try_from(until.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -108,12 +115,16 @@ pub(crate) fn verify(page: &HistoryPage, invalid: &Cell<u64>) {
     for record in &page.records {
         if let Err(reason) = signer(&page.machine, &page.id, record) {
             invalid.set(invalid.get() + 1);
-            warn(&format!("the signature of entry {}:{} is INVALID: {reason}", record.term, record.index));
+            warn(&format!(
+                "the signature of entry {}:{} is INVALID: {reason}",
+                record.term, record.index
+            ));
         }
     }
 }
 
-/// The text in the SIGNATURE column of `history --verify`: the signer, "unsigned", or why the signature is invalid.
+/// The text in the SIGNATURE column of `history --verify`: the signer, "unsigned", or why the
+/// signature is invalid.
 pub(crate) fn describe_signature(machine: &str, id: &str, record: &HistoryRecord) -> String {
     match signer(machine, id, record) {
         Ok(Some((name, key))) => format!("signed by {name} with key {key}"),
@@ -122,12 +133,17 @@ pub(crate) fn describe_signature(machine: &str, id: &str, record: &HistoryRecord
     }
 }
 
-/// Verifies the signature of a history record, and checks that the record matches the signed proposal.
-/// Returns the signer's name and public key, or `None` if the record is unsigned.
-fn signer(machine: &str, id: &str, record: &HistoryRecord) -> Result<Option<(String, String)>, &'static str> {
+/// Verifies the signature of a history record, and checks that the record matches the signed
+/// proposal. Returns the signer's name and public key, or `None` if the record is unsigned.
+fn signer(
+    machine: &str,
+    id: &str,
+    record: &HistoryRecord,
+) -> Result<Option<(String, String)>, &'static str> {
     let Some(proof) = &record.signed else { return Ok(None) };
     let key = FromHex::from_hex(&proof.public_key).map_err(|_| "the public key is malformed")?;
-    let signature = FromHex::from_hex(&proof.signature).map_err(|_| "the signature is malformed")?;
+    let signature =
+        FromHex::from_hex(&proof.signature).map_err(|_| "the signature is malformed")?;
     if !verify_signature(&key, &proof.text, &signature) {
         return Err("the signature does not match the text and the key");
     }

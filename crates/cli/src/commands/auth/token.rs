@@ -1,4 +1,5 @@
-//! `quorate token`: manages principals. Tokens are generated locally and the cluster only gets their hash, so no node, log or backup ever contains one.
+//! `quorate token`: manages principals. Tokens are generated locally and the cluster only gets
+//! their hash, so no node, log or backup ever contains one.
 
 use quorate_api::access::{AddPrincipal, Grant, Role};
 use quorate_api::status_codes::Exit;
@@ -16,7 +17,8 @@ pub(crate) enum TokenCommand {
     Create {
         /// The principal's name, as recorded in histories
         name: String,
-        /// reader, proposer, definer or operator (each includes the previous ones), optionally limited to machines whose names start with PREFIX
+        /// reader, proposer, definer or operator (each includes the previous ones), optionally
+        /// limited to machines whose names start with PREFIX
         #[arg(long = "role", required = true, value_name = "ROLE[:PREFIX]")]
         roles: Vec<String>,
         /// Grant the roles to the client certificate with this name instead of creating a token
@@ -48,7 +50,8 @@ pub(crate) async fn run(context: &mut Context, command: TokenCommand) -> Result<
         }
         TokenCommand::List => list(context).await?,
         TokenCommand::Revoke { name } => {
-            let revoked = context.client.revoke_principal(&name).await.map_err(CliError::from_write)?;
+            let revoked =
+                context.client.revoke_principal(&name).await.map_err(CliError::from_write)?;
             match context.output.is_table() {
                 true => context.output.line(&format!("revoked {name} on all nodes"))?,
                 false => context.output.value(&revoked)?,
@@ -66,10 +69,12 @@ async fn create(
 ) -> Result<(), CliError> {
     for role in &roles {
         let grant = role.parse::<Grant>().map_err(|reason| {
-            CliError::usage(reason).hint("use --role ROLE or --role ROLE:PREFIX, e.g. --role proposer:order")
+            CliError::usage(reason)
+                .hint("use --role ROLE or --role ROLE:PREFIX, e.g. --role proposer:order")
         })?;
-        let is_known =
-            |role: &String| Role::ALL.iter().any(|known| role.split(':').next() == Some(known.name()));
+        let is_known = |role: &String| {
+            Role::ALL.iter().any(|known| role.split(':').next() == Some(known.name()))
+        };
         if !roles.iter().any(is_known) {
             let known = Role::ALL.map(Role::name).join(", ");
             warn(&format!(
@@ -91,11 +96,14 @@ async fn create(
     match token {
         Some(token) => {
             context.output.line(&token)?;
-            note("save this token now; it cannot be shown again. Clients read it from QUORATE_TOKEN");
+            note(
+                "save this token now; it cannot be shown again. Clients read it from QUORATE_TOKEN",
+            );
         }
-        None => context
-            .output
-            .line(&format!("granted client certificate {name} the roles: {}", add.roles.join(", ")))?,
+        None => context.output.line(&format!(
+            "granted client certificate {name} the roles: {}",
+            add.roles.join(", ")
+        ))?,
     }
     Ok(())
 }
@@ -104,7 +112,8 @@ async fn create(
 fn failure(error: ClientError, name: &str) -> CliError {
     let failure = CliError::from_write(error);
     if matches!(failure.exit, Exit::Unknown | Exit::Applied) {
-        return failure.hint(format!("run `quorate token revoke {name}` and create the token again"));
+        return failure
+            .hint(format!("run `quorate token revoke {name}` and create the token again"));
     }
     failure
 }
@@ -120,7 +129,8 @@ async fn list(context: &mut Context) -> Result<(), CliError> {
     context.output.table(&["NAME", "BY", "ROLES", "KEY"], rows.collect())
 }
 
-/// A new token of 256 random bits. Its prefix `quorate_` lets secret scanners recognise a leaked token.
+/// A new token of 256 random bits. Its prefix `quorate_` lets secret scanners recognise a leaked
+/// token.
 fn random_token() -> Result<String, CliError> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes)

@@ -14,7 +14,8 @@ pub(crate) struct CountArgs {
 
 pub(crate) async fn run(context: &mut Context, args: CountArgs) -> Result<Exit, CliError> {
     let machine = &args.machine;
-    let count = context.client.count(machine).await.map_err(|error| CliError::from_read(error, machine))?;
+    let count =
+        context.client.count(machine).await.map_err(|error| CliError::from_read(error, machine))?;
     if !context.output.is_table() {
         context.output.value(&count)?;
         return Ok(Exit::Ok);

@@ -4,7 +4,9 @@ use quorate_api::instance::CreateInstance;
 use quorate_api::outcome::{Outcome, RejectionCode};
 use quorate_api::status_codes::Exit;
 
-use crate::commands::instance::write::{NEW_KEY_HINT, WriteArgs, print_rejection, report_rejection};
+use crate::commands::instance::write::{
+    NEW_KEY_HINT, WriteArgs, print_rejection, report_rejection,
+};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::hints::LIST_MACHINES;
@@ -37,7 +39,8 @@ pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit,
             if failure.exit != Exit::Unknown {
                 return Err(failure);
             }
-            let hint = format!("check with `quorate list {machine}`, or {}", WriteArgs::retry_hint(&key));
+            let hint =
+                format!("check with `quorate list {machine}`, or {}", WriteArgs::retry_hint(&key));
             return Err(failure.hint(hint));
         }
     };
@@ -52,7 +55,8 @@ pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit,
                 created.revision.to_string(),
                 entry(created.term, created.index),
             ];
-            let shown = context.output.table(&["INSTANCE", "STATE", "REVISION", "ENTRY"], vec![row]);
+            let shown =
+                context.output.table(&["INSTANCE", "STATE", "REVISION", "ENTRY"], vec![row]);
             shown.map_err(CliError::after_applied)?;
         }
         Outcome::Created(_) | Outcome::Committed(_) | Outcome::Ignored(_) => {}

@@ -31,13 +31,17 @@ pub(crate) async fn run(context: &mut Context, args: DeleteArgs) -> Result<Exit,
     let (key, options) = write.options();
     let Some(id) = id else {
         if force {
-            let hint = format!("use {machine}/ID, or omit --force to delete a machine that has no instances");
+            let hint = format!(
+                "use {machine}/ID, or omit --force to delete a machine that has no instances"
+            );
             return Err(CliError::usage(format!(
                 "--force only applies to instances, but `{target}` is a machine"
             ))
             .hint(hint));
         }
-        return delete_machine(context, &machine, &options).await.map_err(|failure| with_key(failure, &key));
+        return delete_machine(context, &machine, &options)
+            .await
+            .map_err(|failure| with_key(failure, &key));
     };
     let result = match &reason {
         Some(reason) => context.client.force_delete(&machine, &id, reason, &options).await,
@@ -49,7 +53,8 @@ pub(crate) async fn run(context: &mut Context, args: DeleteArgs) -> Result<Exit,
     }
     match &deletion {
         Deletion::Deleted(deleted) if context.output.is_table() => {
-            let row = vec![target.clone(), deleted.state.clone(), entry(deleted.term, deleted.index)];
+            let row =
+                vec![target.clone(), deleted.state.clone(), entry(deleted.term, deleted.index)];
             let shown = context.output.table(&["DELETED", "STATE", "ENTRY"], vec![row]);
             shown.map_err(CliError::after_applied)?;
         }
@@ -71,14 +76,18 @@ async fn delete_machine(
     machine: &str,
     options: &WriteOptions,
 ) -> Result<Exit, CliError> {
-    let deletion = context.client.delete_machine(machine, options).await.map_err(CliError::from_write)?;
+    let deletion =
+        context.client.delete_machine(machine, options).await.map_err(CliError::from_write)?;
     if !context.output.is_table() {
         context.output.value(&deletion).map_err(CliError::after_applied)?;
     }
     match &deletion {
         Deletion::Deleted(deleted) if context.output.is_table() => {
             let row = vec![machine.to_owned(), entry(deleted.term, deleted.index)];
-            context.output.table(&["DELETED", "ENTRY"], vec![row]).map_err(CliError::after_applied)?;
+            context
+                .output
+                .table(&["DELETED", "ENTRY"], vec![row])
+                .map_err(CliError::after_applied)?;
         }
         Deletion::Deleted(_) => {}
         Deletion::Rejected(rejection) => report_rejection(rejection, None),

@@ -17,8 +17,11 @@ pub(crate) struct GetArgs {
 pub(crate) async fn run(context: &mut Context, args: GetArgs) -> Result<Exit, CliError> {
     let GetArgs { target } = args;
     let Target { machine, id } = Target::parse(&target)?;
-    let instance =
-        context.client.instance(&machine, &id).await.map_err(|error| CliError::from_read(error, &machine))?;
+    let instance = context
+        .client
+        .instance(&machine, &id)
+        .await
+        .map_err(|error| CliError::from_read(error, &machine))?;
     if !context.output.is_table() {
         context.output.value(&instance)?;
         return Ok(Exit::Ok);

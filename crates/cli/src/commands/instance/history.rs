@@ -85,16 +85,24 @@ fn history_row(record: &HistoryRecord) -> Vec<String> {
 /// The outcome, event, old state and new state of a record.
 pub(crate) fn change(what: &HistoryKind) -> [String; 4] {
     match what {
-        HistoryKind::Created { to } => ["created".to_owned(), String::new(), String::new(), to.clone()],
+        HistoryKind::Created { to } => {
+            ["created".to_owned(), String::new(), String::new(), to.clone()]
+        }
         HistoryKind::Committed { event, from, to } => {
             ["committed".to_owned(), event.clone(), from.clone(), to.clone()]
         }
         HistoryKind::TimedOut { from, to } => {
             ["timed out".to_owned(), String::new(), from.clone(), to.clone()]
         }
-        HistoryKind::Forced { from, to } => ["forced".to_owned(), String::new(), from.clone(), to.clone()],
-        HistoryKind::Migrated { to } => ["migrated".to_owned(), String::new(), String::new(), to.clone()],
-        HistoryKind::Deleted { from } => ["deleted".to_owned(), String::new(), from.clone(), String::new()],
+        HistoryKind::Forced { from, to } => {
+            ["forced".to_owned(), String::new(), from.clone(), to.clone()]
+        }
+        HistoryKind::Migrated { to } => {
+            ["migrated".to_owned(), String::new(), String::new(), to.clone()]
+        }
+        HistoryKind::Deleted { from } => {
+            ["deleted".to_owned(), String::new(), from.clone(), String::new()]
+        }
         HistoryKind::Defined => ["defined".to_owned(), String::new(), String::new(), String::new()],
         HistoryKind::Rejected { event, to, state, code } => [
             format!("rejected: {}", code.as_str()),

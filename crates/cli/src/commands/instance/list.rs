@@ -39,7 +39,11 @@ pub(crate) async fn run(context: &mut Context, args: ListArgs) -> Result<Exit, C
     let request = async |context: &Context, page_len, cursor| {
         let mut page = query.clone().with_limit(page_len);
         page.cursor = cursor;
-        context.client.list(machine, &page).await.map_err(|error| CliError::from_read(error, machine))
+        context
+            .client
+            .list(machine, &page)
+            .await
+            .map_err(|error| CliError::from_read(error, machine))
     };
     if pages::show(context, limit, None, &head, list_row, request).await?.is_some() {
         note("more instances are available; raise --limit to see them");

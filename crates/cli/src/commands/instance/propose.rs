@@ -1,15 +1,20 @@
-//! `quorate propose`: sends one proposal and shows its outcome and, with `--explain`, its path through the cluster.
+//! `quorate propose`: sends one proposal and shows its outcome and, with `--explain`, its path
+//! through the cluster.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_api::outcome::{ProposalResponse, ExplainStep, Outcome, Rejection, RejectionCode, StepKind};
+use quorate_api::outcome::{
+    ExplainStep, Outcome, ProposalResponse, Rejection, RejectionCode, StepKind,
+};
 use quorate_api::proposal::{Expect, Propose};
 use quorate_api::status_codes::Exit;
 use quorate_client::random_id;
 
 use crate::commands::auth::key;
-use crate::commands::instance::write::{NEW_KEY_HINT, WriteArgs, print_rejection, report_rejection};
+use crate::commands::instance::write::{
+    NEW_KEY_HINT, WriteArgs, print_rejection, report_rejection,
+};
 use crate::context::{Context, Vocabulary};
 use crate::error::CliError;
 use crate::hints::LIST_MACHINES;
@@ -68,7 +73,8 @@ pub(crate) async fn run(context: &mut Context, args: ProposeArgs) -> Result<Exit
     let target = Target::parse(&args.target)?;
     let propose = body(&args)?;
     let (key, mut options) = args.write.options();
-    let traceparent = args.trace.clone().map(|given| if given.is_empty() { new_trace() } else { given });
+    let traceparent =
+        args.trace.clone().map(|given| if given.is_empty() { new_trace() } else { given });
     (options.explain, options.traceparent) = (args.explain, traceparent);
     let Target { machine, id } = &target;
     // A retry must sign the same expiry, so the hint includes `--until`.
@@ -152,7 +158,9 @@ fn print_outcome(context: &mut Context, response: &ProposalResponse) -> Result<(
                 committed.revision.to_string(),
                 entry(committed.term, committed.index),
             ];
-            context.output.table(&["OUTCOME", "EVENT", "FROM", "TO", "REVISION", "ENTRY"], vec![row])
+            context
+                .output
+                .table(&["OUTCOME", "EVENT", "FROM", "TO", "REVISION", "ENTRY"], vec![row])
         }
         Outcome::Ignored(ignored) => {
             let row = vec![
@@ -169,7 +177,8 @@ fn print_outcome(context: &mut Context, response: &ProposalResponse) -> Result<(
     }
 }
 
-/// One step of `--explain` as a table row. The time comes from the clock of the step's node; clocks of two nodes are never compared.
+/// One step of `--explain` as a table row. The time comes from the clock of the step's node; clocks
+/// of two nodes are never compared.
 fn step_row(step: &ExplainStep) -> Vec<String> {
     let what = match &step.step {
         StepKind::Accepted => "received from the client".to_owned(),
@@ -214,21 +223,24 @@ async fn rejection_hint(
     }
 }
 
-/// If the proposal names an event or state that the instance's version of the machine lacks, lists those that it has.
+/// If the proposal names an event or state that the instance's version of the machine lacks, lists
+/// those that it has.
 async fn known_names(
     context: &Context,
     machine: &str,
     propose: &Propose,
     rejection: &Rejection,
 ) -> Option<String> {
-    let definition = tokio::time::timeout(HINT_TIMEOUT, context.definition(machine, rejection.version));
+    let definition =
+        tokio::time::timeout(HINT_TIMEOUT, context.definition(machine, rejection.version));
     let Vocabulary { states, events } = Vocabulary::of(&definition.await.ok()?.ok()?);
     let (kind, name, known) = match &propose.event {
         Some(event) => ("events", event, events),
         None => ("states", propose.to.as_ref()?, states),
     };
     let listed = &known[..known.len().min(MAX_LISTED_NAMES)];
-    (!listed.is_empty() && !known.contains(name)).then(|| format!("known {kind}: {}", listed.join(", ")))
+    (!listed.is_empty() && !known.contains(name))
+        .then(|| format!("known {kind}: {}", listed.join(", ")))
 }
 
 fn allowed(rejection: &Rejection) -> Option<String> {

@@ -55,11 +55,14 @@ pub(crate) async fn run(context: &mut Context, args: TakeArgs) -> Result<Exit, C
                 committed.revision.to_string(),
                 serde_json::Value::Object(taken.context.clone()).to_string(),
             ];
-            let shown = context.output.table(&["INSTANCE", "STATE", "REVISION", "CONTEXT"], vec![row]);
+            let shown =
+                context.output.table(&["INSTANCE", "STATE", "REVISION", "CONTEXT"], vec![row]);
             shown.map_err(CliError::after_applied)?;
         }
         TakeOutcome::Taken(_) => {}
-        TakeOutcome::None { .. } => note(&format!("no instance in state {} accepts this event", take.state)),
+        TakeOutcome::None { .. } => {
+            note(&format!("no instance in state {} accepts this event", take.state))
+        }
         TakeOutcome::Rejected(rejection) => report_rejection(rejection, None),
     }
     Ok(outcome.status_codes().exit)

@@ -13,7 +13,8 @@ use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct TransactArgs {
-    /// A JSON file, or - for stdin: {"steps": [{"machine": "job", "id": "1", "event": "start"}, ...]}
+    /// A JSON file, or - for stdin: {"steps": [{"machine": "job", "id": "1", "event": "start"},
+    /// ...]}
     file: PathBuf,
     #[command(flatten)]
     write: WriteArgs,
@@ -25,7 +26,8 @@ pub(crate) async fn run(context: &mut Context, args: TransactArgs) -> Result<Exi
         Some("-") => std::io::read_to_string(std::io::stdin()),
         _ => std::fs::read_to_string(&file),
     };
-    let text = text.map_err(|error| CliError::usage(format!("cannot read {}: {error}", file.display())))?;
+    let text =
+        text.map_err(|error| CliError::usage(format!("cannot read {}: {error}", file.display())))?;
     let transaction: Transaction = serde_json::from_str(&text).map_err(|error| {
         CliError::usage(format!("{} is not a valid transaction: {error}", file.display()))
             .hint(r#"for example: {"steps":[{"machine":"job","id":"1","event":"start"}]}"#)
@@ -63,7 +65,14 @@ fn step_row((step, outcome): (&Mutation, &Outcome)) -> Vec<String> {
         Outcome::Created(created) => ("created", &created.state, created.revision),
         Outcome::Committed(committed) => ("committed", &committed.to, committed.revision),
         Outcome::Ignored(ignored) => ("ignored", &ignored.state, ignored.revision),
-        Outcome::Rejected(_) => return vec![format!("{}/{}", step.machine, step.id), "rejected".to_owned()],
+        Outcome::Rejected(_) => {
+            return vec![format!("{}/{}", step.machine, step.id), "rejected".to_owned()];
+        }
     };
-    vec![format!("{}/{}", step.machine, step.id), what.to_owned(), state.clone(), revision.to_string()]
+    vec![
+        format!("{}/{}", step.machine, step.id),
+        what.to_owned(),
+        state.clone(),
+        revision.to_string(),
+    ]
 }

@@ -56,20 +56,28 @@ pub(crate) fn with_key(failure: CliError, key: &str) -> CliError {
 pub(crate) const NEW_KEY_HINT: &str = "this key was used for a different request; choose a new key";
 
 /// Prints a rejection to stdout, because it is a result rather than an error.
-pub(crate) fn print_rejection(context: &mut Context, rejection: &Rejection) -> Result<(), CliError> {
+pub(crate) fn print_rejection(
+    context: &mut Context,
+    rejection: &Rejection,
+) -> Result<(), CliError> {
     let row = vec![
         "rejected".to_owned(),
         rejection.code.as_str().to_owned(),
         rejection.state.clone().unwrap_or_default(),
         rejection.allowed.as_ref().map(|allowed| allowed.join(",")).unwrap_or_default(),
         rejection.revision.map(|revision| revision.to_string()).unwrap_or_default(),
-        rejection.term.zip(rejection.index).map(|(term, index)| entry(term, index)).unwrap_or_default(),
+        rejection
+            .term
+            .zip(rejection.index)
+            .map(|(term, index)| entry(term, index))
+            .unwrap_or_default(),
     ];
     context.output.table(&["OUTCOME", "CODE", "STATE", "ALLOWED", "REVISION", "ENTRY"], vec![row])
 }
 
 /// Writes the reason of a rejection to stderr.
 pub(crate) fn report_rejection(rejection: &Rejection, hint: Option<String>) {
-    let failure = CliError::new(Exit::Rejected, format!("{}: {}", rejection.code.as_str(), rejection.detail));
+    let failure =
+        CliError::new(Exit::Rejected, format!("{}: {}", rejection.code.as_str(), rejection.detail));
     CliError { hint, ..failure }.report();
 }

@@ -22,7 +22,8 @@ pub(crate) struct ApplyArgs {
 
 pub(crate) async fn run(context: &mut Context, args: ApplyArgs) -> Result<Exit, CliError> {
     let ApplyArgs { files } = args;
-    let sources = files.iter().map(|path| DefinitionFile::read(path)).collect::<Result<Vec<_>, _>>()?;
+    let sources =
+        files.iter().map(|path| DefinitionFile::read(path)).collect::<Result<Vec<_>, _>>()?;
     sources.iter().for_each(DefinitionFile::print_diagnostics);
     let definitions = sources.iter().map(|source| source.checked.definition.clone());
     let Some(definitions) = definitions.collect::<Option<Vec<Arc<Definition>>>>() else {
@@ -40,7 +41,8 @@ pub(crate) async fn run(context: &mut Context, args: ApplyArgs) -> Result<Exit, 
             .apply(definition.name(), format, source.text)
             .await
             .map_err(|error| CliError::from_write(error).context(source.path.display()))?;
-        // With `jsonl`, print each result at once, so that the user sees the applied definitions even if a later file is refused.
+        // With `jsonl`, print each result at once, so that the user sees the applied definitions
+        // even if a later file is refused.
         if context.output.format == OutputFormat::Jsonl {
             context.output.value(&applied)?;
         }

@@ -1,4 +1,5 @@
-//! `quorate check`: validates definitions without a cluster. Diagnostics go to stderr, and one row per file to stdout.
+//! `quorate check`: validates definitions without a cluster. Diagnostics go to stderr, and one row
+//! per file to stdout.
 
 use std::path::{Path, PathBuf};
 
@@ -21,7 +22,8 @@ pub(crate) struct CheckArgs {
     /// Treat warnings as errors
     #[arg(long)]
     strict: bool,
-    /// Simulate a new instance, e.g. 'pay {"amount":30}, +30m, ann: ship' (+30m advances the clock; ann is the actor)
+    /// Simulate a new instance, e.g. 'pay {"amount":30}, +30m, ann: ship' (+30m advances the clock;
+    /// ann is the actor)
     #[arg(long, value_name = "STEPS")]
     run: Option<String>,
     /// Initial context for --run, as a JSON object
@@ -60,7 +62,8 @@ pub(crate) fn run(output: &mut Output, args: CheckArgs) -> Result<Exit, CliError
             Err(failure) => {
                 failure.report();
                 reports.push(CheckReport::unreadable(path, &failure));
-                // If several files fail, `Exit::Usage` takes priority: it tells scripts that repeating the command cannot help.
+                // If several files fail, `Exit::Usage` takes priority: it tells scripts that
+                // repeating the command cannot help.
                 if unreadable != Some(Exit::Usage) {
                     unreadable = Some(failure.exit);
                 }

@@ -45,7 +45,9 @@ pub(crate) async fn run(
     };
     if Format::of_file_name(source).is_none() {
         quorate_machine::check_name(source).map_err(|reason| {
-            CliError::usage(format!("`{source}` is neither a .toml or .json file nor a machine: {reason}"))
+            CliError::usage(format!(
+                "`{source}` is neither a .toml or .json file nor a machine: {reason}"
+            ))
         })?;
         return print_diagram(&mut Context::new(global)?, source, None, name).await;
     }

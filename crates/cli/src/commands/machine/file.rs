@@ -20,16 +20,20 @@ impl DefinitionFile {
     pub(super) fn read(path: &Path) -> Result<DefinitionFile, CliError> {
         let name = path.to_string_lossy();
         let Some(format) = Format::of_file_name(&name) else {
-            return Err(CliError::usage(format!("{name}: the file name must end in .toml or .json")));
+            return Err(CliError::usage(format!(
+                "{name}: the file name must end in .toml or .json"
+            )));
         };
-        let length = fs::metadata(path).map_err(|error| CliError::file(path, "read", &error))?.len();
+        let length =
+            fs::metadata(path).map_err(|error| CliError::file(path, "read", &error))?.len();
         if length > MAX_SOURCE_BYTES as u64 {
             let what = format!("{name} is too large: {length} bytes (maximum {MAX_SOURCE_BYTES})");
             return Err(CliError::usage(what));
         }
         let bytes = fs::read(path).map_err(|error| CliError::file(path, "read", &error))?;
         let checked = quorate_machine::parse_bytes(&bytes, format);
-        // A lossy conversion is enough: `parse_bytes` reports invalid UTF-8, and then the text is only used to display that error.
+        // A lossy conversion is enough: `parse_bytes` reports invalid UTF-8, and then the text is
+        // only used to display that error.
         let text = String::from_utf8_lossy(&bytes).into_owned();
         Ok(DefinitionFile { path: path.to_owned(), text, format, checked })
     }

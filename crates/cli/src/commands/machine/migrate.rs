@@ -20,14 +20,18 @@ pub(crate) struct MigrateArgs {
 
 pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit, CliError> {
     let (machine, dry_run) = (args.machine.as_str(), args.dry_run);
-    let plan =
-        context.client.migration(machine).await.map_err(|error| CliError::from_read(error, machine))?;
+    let plan = context
+        .client
+        .migration(machine)
+        .await
+        .map_err(|error| CliError::from_read(error, machine))?;
     let is_blocked = plan.rows.iter().any(|row| row.to.is_none());
     if dry_run || is_blocked {
         show(context, &plan)?;
     }
     if is_blocked {
-        let what = "some instances have no target state in the latest version; nothing was migrated";
+        let what =
+            "some instances have no target state in the latest version; nothing was migrated";
         return Err(CliError::new(Exit::Error, what)
             .hint("apply a new version with a `migrate` section for them (see docs/machines.md)"));
     }
@@ -57,12 +61,17 @@ pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit
                     ),
                     false => CliError::from_write(error),
                 };
-                return Err(failure.hint("run the command again to migrate the remaining instances"));
+                return Err(
+                    failure.hint("run the command again to migrate the remaining instances")
+                );
             }
         };
         (moved, failed) = (moved + batch.moved, failed + batch.failed);
         if let Some(failure) = &batch.failure {
-            note(&format!("{machine}/{} was not migrated: {}", failure.id, failure.rejection.detail));
+            note(&format!(
+                "{machine}/{} was not migrated: {}",
+                failure.id, failure.rejection.detail
+            ));
         }
         cursor = batch.cursor;
         if cursor.is_none() {
@@ -98,5 +107,7 @@ fn show(context: &mut Context, plan: &MigrationPlan) -> Result<(), CliError> {
         vec![row.version.to_string(), row.state.clone(), number(row.instances), to]
     };
     let rows = plan.rows.iter().map(row).collect();
-    context.output.table(&["VERSION", "STATE", "INSTANCES", &format!("IN VERSION {}", plan.version)], rows)
+    context
+        .output
+        .table(&["VERSION", "STATE", "INSTANCES", &format!("IN VERSION {}", plan.version)], rows)
 }

@@ -1,4 +1,5 @@
-//! Commands for machine definitions. `quorate machine list` and `show` are in this file; `file` reads the definition files for `apply`, `check` and `diagram`; `simulate` is `check --run`.
+//! Commands for machine definitions. `quorate machine list` and `show` are in this file; `file`
+//! reads the definition files for `apply`, `check` and `diagram`; `simulate` is `check --run`.
 
 pub(crate) mod apply;
 pub(crate) mod check;
@@ -66,7 +67,8 @@ fn machine_row(machine: &MachineSummary) -> Vec<String> {
 }
 
 async fn show(context: &mut Context, name: &str, version: Option<u64>) -> Result<Exit, CliError> {
-    quorate_machine::check_name(name).map_err(|reason| CliError::usage(format!("`{name}`: {reason}")))?;
+    quorate_machine::check_name(name)
+        .map_err(|reason| CliError::usage(format!("`{name}`: {reason}")))?;
     if context.output.is_table() {
         return print_diagram(context, name, version, DiagramFormat::Text).await;
     }

@@ -13,7 +13,8 @@ use crate::output::{Output, OutputFormat};
 /// The id of the temporary instance that `check --run` creates.
 const ID: &str = "simulated";
 
-/// A row of the output of `check --run`: a step and the instance after it. `state` is `None` if the instance does not exist.
+/// A row of the output of `check --run`: a step and the instance after it. `state` is `None` if the
+/// instance does not exist.
 #[derive(Serialize)]
 struct StepResult {
     step: String,
@@ -33,10 +34,11 @@ struct Simulation<'a> {
     actor: Option<String>,
 }
 
-/// Simulates one instance of `definition` without a cluster. `steps` is the value of `--run`: a list of events and waiting times. Prints the state of
-/// the instance after each step.
+/// Simulates one instance of `definition` without a cluster. `steps` is the value of `--run`: a
+/// list of events and waiting times. Prints the state of the instance after each step.
 ///
-/// A rejected event changes nothing, and the simulation continues. The function then returns an error at the end.
+/// A rejected event changes nothing, and the simulation continues. The function then returns an
+/// error at the end.
 pub(super) fn run(
     output: &mut Output,
     definition: &Definition,
@@ -52,7 +54,8 @@ pub(super) fn run(
     };
     let (canonical_json, hash) = (definition.canonical_json().to_owned(), definition.hash());
     simulation.apply(Command::Define { canonical_json, hash });
-    let create = Command::Create { machine: simulation.machine.to_owned(), id: ID.to_owned(), context };
+    let create =
+        Command::Create { machine: simulation.machine.to_owned(), id: ID.to_owned(), context };
     let mut rows = Vec::new();
     let mut rejected = simulation.play("(new)", create, &mut rows);
     for step in split(steps) {
@@ -65,12 +68,15 @@ pub(super) fn run(
             continue;
         }
         let (actor, proposal) = match step.split_once(": ") {
-            Some((actor, proposal)) if !actor.contains('{') => (Some(actor.to_owned()), proposal.trim()),
+            Some((actor, proposal)) if !actor.contains('{') => {
+                (Some(actor.to_owned()), proposal.trim())
+            }
             _ => (None, step),
         };
         simulation.actor = actor;
-        let (event, data) =
-            proposal.split_once(' ').map_or((proposal, None), |(event, data)| (event, Some(data.trim())));
+        let (event, data) = proposal
+            .split_once(' ')
+            .map_or((proposal, None), |(event, data)| (event, Some(data.trim())));
         if let Some(data) = data {
             json_object(&format!("--run: {event}"), data)?;
         }
@@ -126,7 +132,8 @@ impl Simulation<'_> {
         None
     }
 
-    /// Advances the simulated clock by `later_ms`. Adds a row for each timeout that expires meanwhile.
+    /// Advances the simulated clock by `later_ms`. Adds a row for each timeout that expires
+    /// meanwhile.
     fn wait(&mut self, step: &str, later_ms: u64, rows: &mut Vec<StepResult>) {
         let until_ms = self.now_ms.saturating_add(later_ms);
         while let Some(at_ms) = self.registry.wake_at_ms().filter(|at_ms| *at_ms <= until_ms) {

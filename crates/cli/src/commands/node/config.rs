@@ -24,7 +24,9 @@ pub(crate) fn run(
     let settings = settings.into_iter().map(SettingValue::from);
     match output.format {
         OutputFormat::Json => output.value(&settings.collect::<Vec<_>>())?,
-        OutputFormat::Jsonl => settings.into_iter().try_for_each(|setting| output.value(&setting))?,
+        OutputFormat::Jsonl => {
+            settings.into_iter().try_for_each(|setting| output.value(&setting))?
+        }
         OutputFormat::Table => {
             let rows = settings.map(|setting| vec![setting.key, setting.value, setting.origin]);
             output.table(&["SETTING", "VALUE", "FROM"], rows.collect())?;

@@ -1,6 +1,9 @@
-//! `quorate server --join`: asks a member of a running cluster to add this node. Later starts find the cluster in the data directory.
+//! `quorate server --join`: asks a member of a running cluster to add this node. Later starts find
+//! the cluster in the data directory.
 //!
-//! The process may die after the cluster has added the node but before the node has any data. So the node first writes its address to the marker file `JOINING`, and the next run looks for the member with that address.
+//! The process may die after the cluster has added the node but before the node has any data. So
+//! the node first writes its address to the marker file `JOINING`, and the next run looks for the
+//! member with that address.
 
 use std::fs::{DirBuilder, File};
 use std::io::Write;
@@ -20,8 +23,9 @@ use quorate_tls::Tls;
 use crate::error::CliError;
 use crate::output::stderr::note;
 
-/// Handles `--join`: adds this node to the cluster unless it is a member already, and stores its id in `config`.
-/// After a join, returns the peer socket, which is already bound to the port that was announced to the cluster.
+/// Handles `--join`: adds this node to the cluster unless it is a member already, and stores its id
+/// in `config`. After a join, returns the peer socket, which is already bound to the port that was
+/// announced to the cluster.
 pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, CliError> {
     let marker = config.node.data_dir.join(MARKER_FILE);
     let Some(member) = config.cluster.join.clone() else {
@@ -29,7 +33,8 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, CliErro
         return Ok(Listeners::default());
     };
     if config.joined().map_err(|error| CliError::new(Exit::Error, error.to_string()))?.is_some() {
-        // The join is complete, so remove the marker file `JOINING`. A failure to remove it does no harm.
+        // The join is complete, so remove the marker file `JOINING`. A failure to remove it does no
+        // harm.
         let _ = std::fs::remove_file(marker);
         note("this node is already a member; --join is only used to find members that have moved");
         return Ok(Listeners::default());
@@ -39,8 +44,9 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, CliErro
     let address = listener.local_addr();
     let address = address.map_err(|error| CliError::new(Exit::Error, error.to_string()))?;
     let advertised = config.advertised_peer(address).ok_or_else(|| {
-        CliError::usage(format!("other nodes cannot connect to {address}"))
-            .hint("pass a reachable address with --advertise-peer HOST:PORT or --listen-peer HOST:PORT")
+        CliError::usage(format!("other nodes cannot connect to {address}")).hint(
+            "pass a reachable address with --advertise-peer HOST:PORT or --listen-peer HOST:PORT",
+        )
     })?;
     // The join request uses the node's own certificate as its TLS client certificate.
     let tls = config.tls.certs.as_deref().map(Tls::open).transpose()?.map(|tls| tls.api_client());
@@ -55,7 +61,9 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, CliErro
     if let Some(MemberAdded { id, cluster }) = existing_member(&client, &advertised, id).await? {
         note(&format!("rejoining as node {id} of cluster {cluster}, peer address {advertised}"));
         write_marker(&marker, &advertised).map_err(|error| unwritable(config, &error))?;
-        config.join_as(id, &cluster).map_err(|error| CliError::new(Exit::Error, error.to_string()))?;
+        config
+            .join_as(id, &cluster)
+            .map_err(|error| CliError::new(Exit::Error, error.to_string()))?;
         return Ok(Listeners { peer: Some(listener), api: None });
     }
     let understood = Level::supported_with(quorate_machine::MAX_FEATURE_LEVEL);
@@ -70,7 +78,9 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, CliErro
     };
     write_marker(&marker, &add.peer).map_err(|error| unwritable(config, &error))?;
     let added = match client.add_member(&add).await {
-        Err(error) if error.applied() == WasApplied::Unknown => confirm_join(&client, add, error).await?,
+        Err(error) if error.applied() == WasApplied::Unknown => {
+            confirm_join(&client, add, error).await?
+        }
         Err(error @ ClientError::Refused { .. }) => {
             // The join was refused, so remove the marker file `JOINING` if this run created it.
             if previous_address.is_none() {
@@ -80,7 +90,10 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, CliErro
         }
         result => result?,
     };
-    note(&format!("joined as node {} of cluster {}, peer address {advertised}", added.id, added.cluster));
+    note(&format!(
+        "joined as node {} of cluster {}, peer address {advertised}",
+        added.id, added.cluster
+    ));
     config
         .join_as(added.id, &added.cluster)
         .map_err(|error| CliError::new(Exit::Error, error.to_string()))?;
@@ -101,8 +114,10 @@ fn refuse_unfinished(config: &mut ServerConfig, marker: &Path) -> Result<(), Cli
                 "remove cluster.members from the settings, because the node knows the members from its data; set listen.api and listen.peer instead",
             ));
         }
-        // Refuse to start. Without `--join`, this node would create a new cluster, but it may already be a member of the cluster that it tried to join.
-        let what = format!("the data directory {directory} belongs to a node that was joining a cluster");
+        // Refuse to start. Without `--join`, this node would create a new cluster, but it may
+        // already be a member of the cluster that it tried to join.
+        let what =
+            format!("the data directory {directory} belongs to a node that was joining a cluster");
         return Err(CliError::new(Exit::Error, what).hint(
             "start it with --join and the address of a member, as before, or use another data directory",
         ));
@@ -112,8 +127,9 @@ fn refuse_unfinished(config: &mut ServerConfig, marker: &Path) -> Result<(), Cli
 
 /// Binds the socket on which this node listens for peers.
 ///
-/// `previous_address` is the address that this node used in an earlier, interrupted attempt to join. The cluster may have registered that address. So if
-/// `address` has port 0 (any port), the earlier port is tried first.
+/// `previous_address` is the address that this node used in an earlier, interrupted attempt to
+/// join. The cluster may have registered that address. So if `address` has port 0 (any port), the
+/// earlier port is tried first.
 fn bind(address: &str, previous_address: Option<&str>) -> Result<TcpListener, CliError> {
     let port_of = |address: &str| address.rsplit_once(':').map(|(_, port)| port.to_owned());
     if let Some((host, "0")) = address.rsplit_once(':')
@@ -129,7 +145,8 @@ fn bind(address: &str, previous_address: Option<&str>) -> Result<TcpListener, Cl
 /// Writes the address of this node to the file JOINING, with an fsync.
 fn write_marker(note: &Path, address: &str) -> std::io::Result<()> {
     if let Some(directory) = note.parent() {
-        // Create the data directory with access for its owner only. A normal start of a node uses the same permissions.
+        // Create the data directory with access for its owner only. A normal start of a node uses
+        // the same permissions.
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     }
     let mut file = File::create(note)?;
@@ -145,14 +162,17 @@ async fn member_at(client: &Client, peer: &str) -> Result<Option<u64>, ClientErr
     Ok(all.find(|(_, known)| known.as_deref() == Some(peer)).map(|(id, _)| id))
 }
 
-/// Finds this node among the unresponsive members, by address and optionally id. It is there after `cluster add`, an interrupted join or a lost disk. This works without a leader, because the cluster may need this node to elect one.
+/// Finds this node among the unresponsive members, by address and optionally id. It is there after
+/// `cluster add`, an interrupted join or a lost disk. This works without a leader, because the
+/// cluster may need this node to elect one.
 async fn existing_member(
     client: &Client,
     peer: &str,
     id: Option<u64>,
 ) -> Result<Option<MemberAdded>, CliError> {
     let status = status_when_up(client).await?;
-    if let Some(running) = status.members.iter().find(|member| member.peer.as_deref() == Some(peer)) {
+    if let Some(running) = status.members.iter().find(|member| member.peer.as_deref() == Some(peer))
+    {
         let what = format!("the address {peer} belongs to node {}, which is running", running.id);
         return Err(CliError::usage(what).hint("choose another address with --advertise-peer"));
     }
@@ -161,7 +181,8 @@ async fn existing_member(
     Ok(found.zip(status.cluster).map(|(member, cluster)| MemberAdded { id: member.id, cluster }))
 }
 
-/// The status of the cluster. Waits while the member in `--join` is down, because nodes may start in any order.
+/// The status of the cluster. Waits while the member in `--join` is down, because nodes may start
+/// in any order.
 async fn status_when_up(client: &Client) -> Result<ClusterStatus, ClientError> {
     // Waiting does not fix other errors, such as a rejected certificate.
     let is_down = |error: &ClientError| {
@@ -191,7 +212,8 @@ fn unwritable(config: &ServerConfig, error: &std::io::Error) -> CliError {
     )
 }
 
-/// Recovers from a lost response: polls for a member with this node's address, and repeats the request with that member's id. Returns `lost` if none appears.
+/// Recovers from a lost response: polls for a member with this node's address, and repeats the
+/// request with that member's id. Returns `lost` if none appears.
 async fn confirm_join(
     client: &Client,
     mut add: AddMember,
@@ -211,7 +233,8 @@ async fn confirm_join(
     }
 }
 
-/// The name of the marker file for an unfinished join. The file contains the peer address that the node announced to the cluster.
+/// The name of the marker file for an unfinished join. The file contains the peer address that the
+/// node announced to the cluster.
 const MARKER_FILE: &str = "JOINING";
 /// How long to look for this node after a lost response; longer than the leader's own timeout.
 const JOIN_CONFIRM_TIMEOUT: Duration = Duration::from_secs(12);

@@ -1,4 +1,5 @@
-//! `quorate log inspect`: shows a node's log without modifying it. The node should be stopped, or the tail of its log may look torn.
+//! `quorate log inspect`: shows a node's log without modifying it. The node should be stopped, or
+//! the tail of its log may look torn.
 
 use std::path::{Path, PathBuf};
 
@@ -58,8 +59,8 @@ struct TotalsJson {
 pub(crate) fn run(output: &mut Output, command: LogCommand) -> Result<Exit, CliError> {
     let LogCommand::Inspect { dir, entries } = command;
     let directory = data_directory(&dir)?;
-    let disk =
-        RealDisk::read_only(&directory).map_err(|error| CliError::new(Exit::Error, error.to_string()))?;
+    let disk = RealDisk::read_only(&directory)
+        .map_err(|error| CliError::new(Exit::Error, error.to_string()))?;
     let (mut written, mut found) = (Ok(()), Vec::new());
     let mut torn = 0_u64;
     let detail = if entries { Detail::Records } else { Detail::Batches };
@@ -67,7 +68,9 @@ pub(crate) fn run(output: &mut Output, command: LogCommand) -> Result<Exit, CliE
         torn += u64::from(finding.state == FindingState::Torn);
         match output.format {
             OutputFormat::Table if written.is_ok() => written = output.line(&finding.to_string()),
-            OutputFormat::Jsonl if written.is_ok() => written = output.value(&FindingJson::from(finding)),
+            OutputFormat::Jsonl if written.is_ok() => {
+                written = output.value(&FindingJson::from(finding))
+            }
             OutputFormat::Json => found.push(finding.clone()),
             OutputFormat::Table | OutputFormat::Jsonl => {}
         }
@@ -137,7 +140,8 @@ impl<'a> From<&'a Finding> for FindingJson<'a> {
 
 impl From<&Totals> for TotalsJson {
     fn from(totals: &Totals) -> TotalsJson {
-        let Totals { segments, snapshots, batches, entries, hard_states, lost_entries, .. } = *totals;
+        let Totals { segments, snapshots, batches, entries, hard_states, lost_entries, .. } =
+            *totals;
         let Totals { repairables, damages, newer, level, .. } = *totals;
         TotalsJson {
             segments,
@@ -156,9 +160,11 @@ impl From<&Totals> for TotalsJson {
 
 /// Finds the data directory, given itself or its segment directory.
 fn data_directory(dir: &Path) -> Result<PathBuf, CliError> {
-    // A damaged data directory may lack some files, so any one of the files `NODE`, `LOG` and `PEERS` is enough to recognise a data directory.
-    let is_data =
-        |directory: &Path| [IDENTITY, "LOG", "PEERS"].iter().any(|name| directory.join(name).is_file());
+    // A damaged data directory may lack some files, so any one of the files `NODE`, `LOG` and
+    // `PEERS` is enough to recognise a data directory.
+    let is_data = |directory: &Path| {
+        [IDENTITY, "LOG", "PEERS"].iter().any(|name| directory.join(name).is_file())
+    };
     if is_data(dir) {
         return Ok(dir.to_owned());
     }
@@ -169,7 +175,8 @@ fn data_directory(dir: &Path) -> Result<PathBuf, CliError> {
     let nodes = inside.flatten().map(|entry| entry.path()).filter(|path| is_data(path));
     let mut nodes = nodes.map(|path| path.display().to_string()).collect::<Vec<_>>();
     nodes.sort();
-    let what = format!("{} is not a node's data directory: it has no {IDENTITY} file", dir.display());
+    let what =
+        format!("{} is not a node's data directory: it has no {IDENTITY} file", dir.display());
     let failure = CliError::new(Exit::Error, what);
     Err(match nodes.first() {
         Some(node) => {
@@ -182,5 +189,4 @@ fn data_directory(dir: &Path) -> Result<PathBuf, CliError> {
 /// The file with the identity of a node.
 const IDENTITY: &str = "NODE";
 /// The hint for a node that does not start.
-const REPLACE_HINT: &str =
-    "move this directory aside and start the node with an empty one; it will catch up from the other members";
+const REPLACE_HINT: &str = "move this directory aside and start the node with an empty one; it will catch up from the other members";

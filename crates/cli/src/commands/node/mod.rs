@@ -1,4 +1,5 @@
-//! Commands that run a node or work on its files. None of them is a client of a running cluster, except `join`, which implements `server --join`.
+//! Commands that run a node or work on its files. None of them is a client of a running cluster,
+//! except `join`, which implements `server --join`.
 
 pub(crate) mod config;
 mod join;

@@ -1,4 +1,5 @@
-//! `quorate recover`: inspects the surviving nodes of a cluster that has lost its quorum, and with `--into` creates a new cluster from the most up-to-date one.
+//! `quorate recover`: inspects the surviving nodes of a cluster that has lost its quorum, and with
+//! `--into` creates a new cluster from the most up-to-date one.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -27,8 +28,8 @@ pub(crate) struct RecoverArgs {
     give_up: Option<String>,
 }
 
-/// The JSON report that `quorate recover` prints if `--into` is not given. It describes the data directories of the surviving nodes, and the writes that
-/// a recovery may lose.
+/// The JSON report that `quorate recover` prints if `--into` is not given. It describes the data
+/// directories of the surviving nodes, and the writes that a recovery may lose.
 #[derive(Serialize)]
 struct SurveyJson {
     cluster: Option<String>,
@@ -38,7 +39,8 @@ struct SurveyJson {
     loss: String,
     /// Whether it is certain that the recovery loses no write.
     nothing_lost: bool,
-    /// Why no new cluster can be made from these data directories. `None` if the recovery is possible.
+    /// Why no new cluster can be made from these data directories. `None` if the recovery is
+    /// possible.
     refused: Option<String>,
 }
 
@@ -124,8 +126,8 @@ pub(crate) fn show_cluster(
     Ok(Exit::Ok)
 }
 
-/// Prints the state of each surviving node's data directory. If these directories can still be recovered into a new cluster, also prints the
-/// `quorate recover` command for that.
+/// Prints the state of each surviving node's data directory. If these directories can still be
+/// recovered into a new cluster, also prints the `quorate recover` command for that.
 fn print_survey(output: &mut Output, survey: &Survey, dirs: &[PathBuf]) -> Result<Exit, CliError> {
     let refused = survey.check().err().map(|refusal| refusal.to_string());
     let best = survey.best();
@@ -170,7 +172,15 @@ fn row(survivor: &Survivor, best: Option<&NodeData>) -> Vec<String> {
     let directory = survivor.directory.display().to_string();
     let Ok(found) = &survivor.data else {
         let unknown = || String::from("-");
-        return vec![unknown(), unknown(), unknown(), unknown(), unknown(), "unusable".to_owned(), directory];
+        return vec![
+            unknown(),
+            unknown(),
+            unknown(),
+            unknown(),
+            unknown(),
+            "unusable".to_owned(),
+            directory,
+        ];
     };
     let data = match found.damage() {
         Some(_) => "damaged",
@@ -191,8 +201,9 @@ fn row(survivor: &Survivor, best: Option<&NodeData>) -> Vec<String> {
 
 /// The voters. During a change of the membership: the outgoing and the new voters.
 fn voters(found: &NodeData) -> String {
-    let list =
-        |ids: &mut dyn Iterator<Item = u64>| ids.map(|id| id.to_string()).collect::<Vec<_>>().join(",");
+    let list = |ids: &mut dyn Iterator<Item = u64>| {
+        ids.map(|id| id.to_string()).collect::<Vec<_>>().join(",")
+    };
     let membership = &found.membership;
     let now = list(&mut membership.voters.iter().map(|node| node.get()));
     if membership.voters_outgoing.is_empty() {
@@ -212,9 +223,16 @@ fn survivor_json(survivor: &Survivor) -> SurvivorJson {
                 cluster: Some(found.cluster.to_string()),
                 term: Some(found.term().0),
                 last: Some(EntryJson { term: last.term.0, index: last.index.0 }),
-                snapshot: found.snapshot().map(|id| EntryJson { term: id.term.0, index: id.index.0 }),
+                snapshot: found
+                    .snapshot()
+                    .map(|id| EntryJson { term: id.term.0, index: id.index.0 }),
                 voters: found.membership.voters.iter().map(|node| node.get()).collect(),
-                voters_outgoing: found.membership.voters_outgoing.iter().map(|node| node.get()).collect(),
+                voters_outgoing: found
+                    .membership
+                    .voters_outgoing
+                    .iter()
+                    .map(|node| node.get())
+                    .collect(),
                 damage: found.damage().map(|damage| damage.to_string()),
             }
         }

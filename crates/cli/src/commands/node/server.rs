@@ -39,7 +39,8 @@ pub(crate) struct ServerArgs {
     /// Address that other nodes use, if it differs from --listen-peer (port 0 means the same port)
     #[arg(long, value_name = "HOST:PORT")]
     advertise_peer: Option<String>,
-    /// Join a running cluster through the client address of any member; only needed on the first start
+    /// Join a running cluster through the client address of any member; only needed on the first
+    /// start
     #[arg(long, value_name = "HOST:PORT")]
     join: Option<String>,
     /// Allow listening on non-loopback addresses without TLS
@@ -51,7 +52,8 @@ pub(crate) struct ServerArgs {
     /// Log format: text or json
     #[arg(long, value_name = "FORMAT")]
     log_format: Option<String>,
-    /// Let `quorate dev` control this node through stdin: a byte shuts it down gracefully, and closing stdin ends it at once
+    /// Let `quorate dev` control this node through stdin: a byte shuts it down gracefully, and
+    /// closing stdin ends it at once
     #[arg(long, hide = true)]
     attached: bool,
     /// Override any setting, including those without a flag of their own
@@ -77,7 +79,8 @@ pub(crate) async fn run(global: &GlobalArgs, args: &ServerArgs) -> Result<Exit, 
     // After joining, because exported spans carry the node id.
     let _telemetry = init_telemetry(&config).map_err(|error| CliError::usage(error.to_string()))?;
     let scheme = if config.tls.certs.is_some() { "https" } else { "http" };
-    let running = Server::start_on(config, listeners).await.map_err(|error| start_failure(&error))?;
+    let running =
+        Server::start_on(config, listeners).await.map_err(|error| start_failure(&error))?;
     if !args.attached {
         let (api, peer) = (running.api_address(), running.peer_address());
         note(&format!("quorate server: clients {scheme}://{api}, peers {peer}"));
@@ -108,8 +111,8 @@ pub(crate) async fn run(global: &GlobalArgs, args: &ServerArgs) -> Result<Exit, 
     }
 }
 
-/// With `--attached`, the parent process controls the node through stdin. A byte starts a graceful shutdown. The end of
-/// stdin means that the parent has ended, so this process exits at once.
+/// With `--attached`, the parent process controls the node through stdin. A byte starts a graceful
+/// shutdown. The end of stdin means that the parent has ended, so this process exits at once.
 fn read_stdin(stop: oneshot::Sender<()>) {
     let mut stdin = std::io::stdin().lock();
     if matches!(stdin.read(&mut [0]), Ok(1)) {
@@ -121,7 +124,8 @@ fn read_stdin(stop: oneshot::Sender<()>) {
 
 pub(super) fn load(global: &GlobalArgs, args: &ServerArgs) -> Result<ServerConfig, CliError> {
     let default = Path::new(DEFAULT_FILE);
-    let file: Option<PathBuf> = args.config.clone().or_else(|| default.is_file().then(|| default.to_owned()));
+    let file: Option<PathBuf> =
+        args.config.clone().or_else(|| default.is_file().then(|| default.to_owned()));
     ServerConfig::load(file.as_deref(), environment(), &overrides(global, args)?).map_err(invalid)
 }
 
@@ -134,7 +138,8 @@ pub(crate) fn environment() -> impl Iterator<Item = (String, String)> {
 /// The failure for invalid settings.
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 pub(crate) fn invalid(error: ConfigError) -> CliError {
-    CliError::usage(error.to_string()).hint("docs/settings.md describes every setting and how to set it")
+    CliError::usage(error.to_string())
+        .hint("docs/settings.md describes every setting and how to set it")
 }
 
 fn overrides(global: &GlobalArgs, args: &ServerArgs) -> Result<Vec<Override>, CliError> {
@@ -155,19 +160,23 @@ fn overrides(global: &GlobalArgs, args: &ServerArgs) -> Result<Vec<Override>, Cl
         Some(Ok(Override { key: key.to_owned(), value: value?, flag: flag.to_owned() }))
     });
     let free = args.overrides.iter().map(|text| match text.split_once('=') {
-        Some((key, value)) => {
-            Ok(Override { key: key.to_owned(), value: value.to_owned(), flag: format!("--set {key}") })
-        }
+        Some((key, value)) => Ok(Override {
+            key: key.to_owned(),
+            value: value.to_owned(),
+            flag: format!("--set {key}"),
+        }),
         None => Err(CliError::usage(format!("--set {text}: expected KEY=VALUE"))
             .hint("for example: --set listen.api=127.0.0.1:7480")),
     });
     free.chain(named).collect()
 }
 
-/// Warns if other users of the host can change the data directory. A directory that the node creates itself has safe permissions.
+/// Warns if other users of the host can change the data directory. A directory that the node
+/// creates itself has safe permissions.
 pub(crate) fn warn_if_writable(directory: &Path) {
-    let mode =
-        std::fs::metadata(directory).map(|found| found.permissions().mode() & 0o777).unwrap_or_default();
+    let mode = std::fs::metadata(directory)
+        .map(|found| found.permissions().mode() & 0o777)
+        .unwrap_or_default();
     if mode & 0o022 != 0 {
         let directory = directory.display();
         warn(&format!(

@@ -32,10 +32,21 @@ impl Dev {
     pub(crate) fn start_with(nodes: u64, data_dir: &Path, more: &[&str]) -> Dev {
         let nodes = nodes.to_string();
         let data_dir = data_dir.to_string_lossy();
-        let arguments =
-            ["dev", "--nodes", &nodes, "--api-port", "0", "--data-dir", &data_dir, "--output", "jsonl"];
-        let mut child =
-            binary(&[&arguments[..], more].concat()).stdout(Stdio::piped()).spawn().expect("the binary runs");
+        let arguments = [
+            "dev",
+            "--nodes",
+            &nodes,
+            "--api-port",
+            "0",
+            "--data-dir",
+            &data_dir,
+            "--output",
+            "jsonl",
+        ];
+        let mut child = binary(&[&arguments[..], more].concat())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("the binary runs");
         let stdout = child.stdout.take().expect("stdout is piped");
         let mut line = String::new();
         BufReader::new(stdout).read_line(&mut line).expect("dev writes UTF-8");
@@ -54,8 +65,8 @@ impl Dev {
         Run::of(&output)
     }
 
-    /// Waits until all nodes have applied all entries, including the entry that raises the feature level. Right after an
-    /// acknowledged write, a follower may still lack it.
+    /// Waits until all nodes have applied all entries, including the entry that raises the feature
+    /// level. Right after an acknowledged write, a follower may still lack it.
     pub(crate) fn settle(&self) {
         let begin = Instant::now();
         loop {

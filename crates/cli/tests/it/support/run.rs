@@ -12,10 +12,15 @@ pub(crate) struct Run {
     pub(crate) stderr: String,
 }
 
-/// The command that runs `quorate` with `arguments`. Its environment sets only a small segment size, because each node preallocates a segment.
+/// The command that runs `quorate` with `arguments`. Its environment sets only a small segment
+/// size, because each node preallocates a segment.
 pub(crate) fn binary<A: AsRef<OsStr>>(arguments: &[A]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-    command.args(arguments).env_clear().env("QUORATE_LIMITS__SEGMENT_BYTES", "4MiB").stdin(Stdio::null());
+    command
+        .args(arguments)
+        .env_clear()
+        .env("QUORATE_LIMITS__SEGMENT_BYTES", "4MiB")
+        .stdin(Stdio::null());
     command
 }
 
@@ -33,7 +38,8 @@ impl Run {
         }
     }
 
-    /// Checks the exit code, and that the output contains each of `words`. The prefix `out:` or `err:` selects stdout or stderr.
+    /// Checks the exit code, and that the output contains each of `words`. The prefix `out:` or
+    /// `err:` selects stdout or stderr.
     pub(crate) fn check(&self, code: i32, words: &[&str]) -> &Run {
         assert_eq!(self.code, code, "the exit code\n{self:#?}");
         assert!(!self.stderr.contains("panicked"), "{self:#?}");

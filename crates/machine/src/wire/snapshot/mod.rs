@@ -5,8 +5,9 @@
 //! machine  = definition+ name (instance transition+ rejection*)*
 //! ```
 //!
-//! Every item after the version is one of the [`records`], prefixed with its length as a little-endian `u32`. Each history entry and feed event is a
-//! record of its own, so a snapshot streams and no record needs much memory. The snapshot file around it has the checksum.
+//! Every item after the version is one of the [`records`], prefixed with its length as a
+//! little-endian `u32`. Each history entry and feed event is a record of its own, so a snapshot
+//! streams and no record needs much memory. The snapshot file around it has the checksum.
 
 mod records;
 
@@ -18,8 +19,8 @@ use quorate_definition::{Definition, check_id};
 use quorate_replica::state_machine::DecodeError;
 
 use self::records::{
-    EndProto, FeedEventProto, FeedStartProto, InstanceProto, RecordKind, RecordProto, RejectionProto,
-    TransitionProto,
+    EndProto, FeedEventProto, FeedStartProto, InstanceProto, RecordKind, RecordProto,
+    RejectionProto, TransitionProto,
 };
 use super::tables::{PrincipalProto, WebhookProto};
 use super::{decode, encode, required};
@@ -62,7 +63,10 @@ pub(crate) fn write(registry: &Registry, out: &mut dyn Write) -> io::Result<()> 
     }
     if let Some(start) = registry.feed.start {
         let created_ms = registry.feed.created_ms;
-        writer.record(RecordKind::FeedStart(FeedStartProto { start: Some(start.into()), created_ms }))?;
+        writer.record(RecordKind::FeedStart(FeedStartProto {
+            start: Some(start.into()),
+            created_ms,
+        }))?;
     }
     for event in registry.feed.iter() {
         writer.record(RecordKind::FeedEvent(FeedEventProto::new(event)))?;
@@ -89,7 +93,8 @@ impl Writer<'_> {
     fn record(&mut self, kind: RecordKind) -> io::Result<()> {
         self.buffer.clear();
         encode(&RecordProto { kind: Some(kind) }, &mut self.buffer);
-        let length = u32::try_from(self.buffer.len()).ok().filter(|length| *length <= MAX_RECORD_BYTES);
+        let length =
+            u32::try_from(self.buffer.len()).ok().filter(|length| *length <= MAX_RECORD_BYTES);
         let length = length.ok_or_else(|| io::Error::other("snapshot record is too large"))?;
         self.records += 1;
         self.out.write_all(&length.to_le_bytes())?;
@@ -103,15 +108,21 @@ pub(crate) fn read(source: &mut dyn Read, limits: Limits) -> io::Result<Registry
     source.read_exact(&mut header)?;
     let [magic @ .., version] = header;
     if magic == MAGIC && version > VERSION {
-        let message = format!("snapshot format {version} of declared machines requires a newer binary");
+        let message =
+            format!("snapshot format {version} of declared machines requires a newer binary");
         return Err(io::Error::new(io::ErrorKind::Unsupported, message));
     }
     if (magic, version) != (MAGIC, VERSION) {
         return Err(corrupt(DecodeError::new("not a snapshot of declared machines")));
     }
     let registry = Registry::with_limits(limits);
-    let mut restorer =
-        Restorer { registry, machine: String::new(), instance: None, names: BTreeSet::new(), records: 0 };
+    let mut restorer = Restorer {
+        registry,
+        machine: String::new(),
+        instance: None,
+        names: BTreeSet::new(),
+        records: 0,
+    };
     let mut buffer = Vec::new();
     loop {
         let record = read_record(source, &mut buffer)?;
@@ -123,7 +134,10 @@ pub(crate) fn read(source: &mut dyn Read, limits: Limits) -> io::Result<Registry
     }
     let mut registry = restorer.registry;
     registry.indexes = Indexes::of(registry.machines.values().flat_map(|machine| {
-        machine.instances.iter().map(|(id, instance)| (&**machine.definition_of(instance), id, &**instance))
+        machine
+            .instances
+            .iter()
+            .map(|(id, instance)| (&**machine.definition_of(instance), id, &**instance))
     }));
     Ok(registry)
 }
@@ -140,12 +154,14 @@ fn read_record(source: &mut dyn Read, buffer: &mut Vec<u8>) -> io::Result<Record
     decode(buffer).and_then(|record: RecordProto| required(record.kind, "record")).map_err(corrupt)
 }
 
-/// Returns the numbers of definitions and instances in a snapshot, given at least its last 33 bytes.
+/// Returns the numbers of definitions and instances in a snapshot, given at least its last 33
+/// bytes.
 ///
 /// Returns `None` if `last_bytes` is not the end of a registry snapshot.
 pub fn snapshot_totals(last_bytes: &[u8]) -> Option<(u64, u64)> {
-    let end =
-        last_bytes.last_chunk::<{ 4 + END_BYTES as usize }>()?.strip_prefix(&END_BYTES.to_le_bytes())?;
+    let end = last_bytes
+        .last_chunk::<{ 4 + END_BYTES as usize }>()?
+        .strip_prefix(&END_BYTES.to_le_bytes())?;
     let RecordKind::End(end) = decode::<RecordProto>(end).ok()?.kind? else { return None };
     Some((end.definitions, end.instances))
 }
@@ -169,7 +185,9 @@ impl Restorer {
         match record {
             RecordKind::Definition(json) => self.add_definition(&json)?,
             RecordKind::Machine(name) => self.machine = name,
-            RecordKind::Instance(instance) => self.instance = Some(instance.into_entry(self.machine()?)?),
+            RecordKind::Instance(instance) => {
+                self.instance = Some(instance.into_entry(self.machine()?)?)
+            }
             RecordKind::Transition(transition) => {
                 let transition = transition.into_record(self.machine()?)?;
                 required(self.instance.as_mut(), "instance")?.1.transitions.push_back(transition);
@@ -180,16 +198,23 @@ impl Restorer {
             }
             RecordKind::Principal(principal) => {
                 let (name, principal) = principal.into_entry()?;
-                ensure(self.registry.principals.restore(name, principal), "invalid or duplicate principal")?;
+                ensure(
+                    self.registry.principals.restore(name, principal),
+                    "invalid or duplicate principal",
+                )?;
             }
             RecordKind::FeedStart(FeedStartProto { start, created_ms }) => {
                 let feed = &mut self.registry.feed;
                 ensure(feed.start.is_none(), "duplicate start of feed")?;
-                (feed.start, feed.created_ms) = (Some(required(start, "position")?.into()), created_ms);
+                (feed.start, feed.created_ms) =
+                    (Some(required(start, "position")?.into()), created_ms);
             }
             RecordKind::FeedEvent(event) => {
                 let (event, end) = (event.into_event(&mut self.names)?, self.registry.feed.end());
-                ensure(end.is_some_and(|end| end.index <= event.meta.index), "feed event out of order")?;
+                ensure(
+                    end.is_some_and(|end| end.index <= event.meta.index),
+                    "feed event out of order",
+                )?;
                 self.registry.feed.push(event);
             }
             RecordKind::Webhook(webhook) => {
@@ -197,7 +222,10 @@ impl Restorer {
                 ensure(self.registry.webhooks.restore(name, webhook), "duplicate webhook")?;
             }
             RecordKind::End(end) => {
-                ensure(end == totals(&self.registry, self.records), "totals do not match the records")?;
+                ensure(
+                    end == totals(&self.registry, self.records),
+                    "totals do not match the records",
+                )?;
             }
         }
         self.records += 1;
@@ -209,12 +237,15 @@ impl Restorer {
     }
 
     fn add_definition(&mut self, json: &str) -> Result<(), DecodeError> {
-        let definition =
-            Definition::from_canonical_json(json).map_err(|error| DecodeError::new(error.detail))?;
+        let definition = Definition::from_canonical_json(json)
+            .map_err(|error| DecodeError::new(error.detail))?;
         let machine = self.registry.machines.get(definition.name());
-        // The built-in machine is already there. Replacing a version would invalidate the instances that were checked against it.
+        // The built-in machine is already there. Replacing a version would invalidate the instances
+        // that were checked against it.
         match machine.and_then(|machine| machine.versions.get(&definition.version())) {
-            Some(existing) => ensure(existing.hash() == definition.hash(), "conflicting definitions")?,
+            Some(existing) => {
+                ensure(existing.hash() == definition.hash(), "conflicting definitions")?
+            }
             None => self.registry.add_definition(Arc::new(definition)),
         }
         Ok(())
@@ -222,8 +253,9 @@ impl Restorer {
 
     fn finish_instance(&mut self) -> Result<(), DecodeError> {
         let Some((id, instance)) = self.instance.take() else { return Ok(()) };
-        let instance =
-            instance.restore().ok_or_else(|| DecodeError::new("instance does not match its history"))?;
+        let instance = instance
+            .restore()
+            .ok_or_else(|| DecodeError::new("instance does not match its history"))?;
         let definition = Arc::clone(self.machine()?.definition_of(&instance));
         let is_new = check_id(&id).is_ok()
             && self.registry.restore_instance(&definition, id.into(), Arc::new(instance));

@@ -237,7 +237,8 @@ impl InstanceProto {
         }
     }
 
-    /// Returns the id and the instance, still without its history. The context is validated, because expressions rely on the declared types.
+    /// Returns the id and the instance, still without its history. The context is validated,
+    /// because expressions rely on the declared types.
     pub(super) fn into_entry(self, machine: &Machine) -> Result<(String, Instance), DecodeError> {
         let definition = definition(machine, self.version)?;
         if self.context.len() != definition.context().len() {
@@ -245,7 +246,9 @@ impl InstanceProto {
         }
         let context = definition.context().iter().zip(self.context).map(|(field, value)| {
             let value = Data::try_from(value)?;
-            field.check(&value).map_err(|kind| DecodeError::new(format!("context {}", field.error(kind))))?;
+            field
+                .check(&value)
+                .map_err(|kind| DecodeError::new(format!("context {}", field.error(kind))))?;
             Ok(value)
         });
         let instance = Instance {
@@ -300,8 +303,10 @@ impl TryFrom<ValueProto> for Data {
             Some(ValueKind::Int(value)) => Data::Int(value),
             Some(ValueKind::String(value)) => Data::String(value.into()),
             Some(ValueKind::List(ListProto { bools, ints, strings })) => {
-                let items = bools.into_iter().map(Data::Bool).chain(ints.into_iter().map(Data::Int));
-                let items = items.chain(strings.into_iter().map(|value| Data::String(value.into())));
+                let items =
+                    bools.into_iter().map(Data::Bool).chain(ints.into_iter().map(Data::Int));
+                let items =
+                    items.chain(strings.into_iter().map(|value| Data::String(value.into())));
                 Data::list(items.collect()).ok_or_else(|| DecodeError::new("list mixes types"))?
             }
         })
@@ -330,7 +335,9 @@ impl TransitionProto {
         let definition = definition(machine, self.version)?;
         let cause = match required(self.cause, "cause")? {
             CauseKind::Creation(()) => Cause::Creation,
-            CauseKind::Event(event) => Cause::Event(index(event, definition.event_count(), "event")?),
+            CauseKind::Event(event) => {
+                Cause::Event(index(event, definition.event_count(), "event")?)
+            }
             CauseKind::Timeout(()) => Cause::Timeout,
             CauseKind::Force(()) => Cause::Force,
             CauseKind::Migration(()) => Cause::Migration,
@@ -364,7 +371,8 @@ impl RejectionProto {
             state: state(definition(machine, self.version)?, self.state)?,
             version: self.version,
             trigger: required(self.trigger, "event or target state")?.into(),
-            code: code.ok_or_else(|| DecodeError::new(format!("unknown rejection code {}", self.code)))?,
+            code: code
+                .ok_or_else(|| DecodeError::new(format!("unknown rejection code {}", self.code)))?,
             meta: required(self.meta, "metadata")?.try_into()?,
         })
     }
@@ -407,7 +415,8 @@ impl TryFrom<MetaProto> for RecordMeta {
 
 impl FeedEventProto {
     pub(super) fn new(change: &FeedEvent) -> FeedEventProto {
-        let [event, from, to] = change.names.each_ref().map(|name| name.as_deref().map(str::to_owned));
+        let [event, from, to] =
+            change.names.each_ref().map(|name| name.as_deref().map(str::to_owned));
         FeedEventProto {
             kind: change.kind as u32,
             machine: change.machine.to_string(),
@@ -422,7 +431,10 @@ impl FeedEventProto {
     }
 
     /// `names` interns the names of machines, states and events, which many events share.
-    pub(super) fn into_event(self, names: &mut BTreeSet<Arc<str>>) -> Result<FeedEvent, DecodeError> {
+    pub(super) fn into_event(
+        self,
+        names: &mut BTreeSet<Arc<str>>,
+    ) -> Result<FeedEvent, DecodeError> {
         let mut intern = |name: String| {
             names.get(name.as_str()).cloned().unwrap_or_else(|| {
                 let name = Arc::<str>::from(name);

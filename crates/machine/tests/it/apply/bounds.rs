@@ -11,7 +11,9 @@ fn the_memory_limit_stops_creations() {
     let mut driver = Driver::new(Limits { max_bytes: 20_000, ..Limits::default() });
     driver.define(ORDER);
     let created = (0..100)
-        .take_while(|id| create(&mut driver, &id.to_string(), r#"{"customer":"c1"}"#).starts_with("created"))
+        .take_while(|id| {
+            create(&mut driver, &id.to_string(), r#"{"customer":"c1"}"#).starts_with("created")
+        })
         .count();
     assert!((20..60).contains(&created), "{created}");
     assert!(
@@ -73,7 +75,8 @@ fn a_command_stops_before_its_expressions_cost_too_much() {
     assert_eq!(driver.registry.count("heavy").unwrap().states["Never"], 100);
 }
 
-/// The size of a context is limited. Otherwise a list field that grows with each event would make snapshots and answers too large.
+/// The size of a context is limited. Otherwise a list field that grows with each event would make
+/// snapshots and answers too large.
 #[test]
 fn a_context_has_a_limited_size() {
     let mut driver = Driver::new(Limits::default());
@@ -94,10 +97,13 @@ fn a_context_has_a_limited_size() {
     let add = format!("propose notes/1 add data={data}");
     let added = (0..10).take_while(|_| driver.line(&add).starts_with("Open")).count();
     assert_eq!(added, 4);
-    assert!(driver.line(&add).starts_with("invariant_violated: invalid assignment: ctx.all exceeds"));
+    assert!(
+        driver.line(&add).starts_with("invariant_violated: invalid assignment: ctx.all exceeds")
+    );
 }
 
-/// A new version of a machine limits the number of instances in a state. Instances of the old version, which had no limit, also count towards the new limit.
+/// A new version of a machine limits the number of instances in a state. Instances of the old
+/// version, which had no limit, also count towards the new limit.
 #[test]
 fn a_new_limit_counts_the_instances_of_older_versions() {
     let mut driver = driver();

@@ -25,7 +25,8 @@ pub(crate) fn create(driver: &mut Driver, id: &str, context: &str) -> String {
     summary(&driver.apply(&Command::Create { machine, id, context }))
 }
 
-/// Returns the state and the context of an `order` instance, and the minutes between its last transition and the expiry of its timeout.
+/// Returns the state and the context of an `order` instance, and the minutes between its last
+/// transition and the expiry of its timeout.
 pub(crate) fn inspect(driver: &Driver, id: &str) -> (String, String, Option<u64>) {
     let instance = driver.registry.instance("order", id).unwrap();
     let context = serde_json::Value::Object(instance.context).to_string();
@@ -36,7 +37,10 @@ pub(crate) fn inspect(driver: &Driver, id: &str) -> (String, String, Option<u64>
 #[test]
 fn an_order_is_paid_packed_and_shipped() {
     let mut driver = driver();
-    assert_eq!(create(&mut driver, "1", r#"{"customer":"c1","amount":30}"#), "created order/1 New r1");
+    assert_eq!(
+        create(&mut driver, "1", r#"{"customer":"c1","amount":30}"#),
+        "created order/1 New r1"
+    );
     assert_eq!(
         inspect(&driver, "1"),
         ("New".into(), r#"{"amount":30,"attempts":0,"customer":"c1"}"#.into(), Some(15))
@@ -57,7 +61,10 @@ fn an_order_is_paid_packed_and_shipped() {
         (r#"propose order/1 >Paid data={"amount":31}"#, "New -pay-> Paid r2"),
         ("propose order/1 pack", "Paid -pack-> Packing r3"),
         ("propose order/1 ship", "Packing -ship-> Shipped r4"),
-        ("propose order/1 cancel", "final: state \"Shipped\" is final and accepts no events [Shipped r4]"),
+        (
+            "propose order/1 cancel",
+            "final: state \"Shipped\" is final and accepts no events [Shipped r4]",
+        ),
     ] {
         assert_eq!(driver.line(line), expected);
     }
@@ -76,14 +83,19 @@ fn invalid_field_values_are_rejected() {
         (r#"{"customer":null}"#, "customer", "must be a string"),
         (r#"{"customer":"c","amount":-1}"#, "amount", "must be at least 0"),
         (r#"{"customer":"c","amount":1.5}"#, "amount", "must be an integer"),
-        (&format!(r#"{{"customer":"{}"}}"#, "é".repeat(65)), "customer", "must have at most 64 characters"),
+        (
+            &format!(r#"{{"customer":"{}"}}"#, "é".repeat(65)),
+            "customer",
+            "must have at most 64 characters",
+        ),
         (r#"{"customer":"c","colour":"red"}"#, "colour", "is not declared"),
     ] {
         let expected = format!("payload_invalid: context field {field:?} {why}");
         assert_eq!(create(&mut driver, "1", context), expected);
     }
     assert!(
-        create(&mut driver, "1", &format!(r#"{{"customer":"{}"}}"#, "é".repeat(64))).starts_with("created")
+        create(&mut driver, "1", &format!(r#"{{"customer":"{}"}}"#, "é".repeat(64)))
+            .starts_with("created")
     );
 }
 
@@ -94,7 +106,10 @@ fn an_expired_order_cannot_be_paid_even_if_its_timer_has_not_fired() {
     create(&mut driver, "2", r#"{"customer":"c1"}"#);
     driver.clock_offset_ms += 15 * MINUTE_MS;
     let refused = "no_transition";
-    assert!(driver.line(r#"propose order/1 pay data={"amount":5}"#).starts_with("final"), "{refused}");
+    assert!(
+        driver.line(r#"propose order/1 pay data={"amount":5}"#).starts_with("final"),
+        "{refused}"
+    );
     assert_eq!(inspect(&driver, "1").0, "Expired");
     assert_eq!((inspect(&driver, "2").0, driver.fire_timeouts()), ("New".into(), 1));
     assert_eq!((inspect(&driver, "2").0, driver.fire_timeouts()), ("Expired".into(), 0));
@@ -153,7 +168,11 @@ fn take(driver: &mut Driver, state: &str, event: &str, condition: Option<&str>) 
 }
 
 pub(crate) fn delete(driver: &mut Driver, id: &str, force: bool) -> String {
-    summary(&driver.apply(&Command::Delete { machine: "order".to_owned(), id: id.to_owned(), force }))
+    summary(&driver.apply(&Command::Delete {
+        machine: "order".to_owned(),
+        id: id.to_owned(),
+        force,
+    }))
 }
 
 #[test]
@@ -170,7 +189,10 @@ fn a_worker_takes_the_oldest_instance_for_which_its_event_is_possible() {
         take(&mut driver, "Paid", "ship", None),
         "no_transition: event \"ship\" is not allowed in state \"Paid\""
     );
-    assert_eq!(take(&mut driver, "Paid", "pack", Some("ctx.amount > 1 && id != 'x'")), took("b", 2));
+    assert_eq!(
+        take(&mut driver, "Paid", "pack", Some("ctx.amount > 1 && id != 'x'")),
+        took("b", 2)
+    );
     assert_eq!(take(&mut driver, "Paid", "pack", None), took("c", 1));
     assert_eq!(take(&mut driver, "Paid", "pack", None), took("a", 3));
     assert_eq!(take(&mut driver, "Paid", "pack", None), "nothing");
@@ -192,7 +214,8 @@ fn a_worker_takes_the_oldest_instance_for_which_its_event_is_possible() {
     ] {
         assert_eq!(take(&mut driver, state, event, condition), expected);
     }
-    // Advance the clock until the orders in the state `Packing` time out. The next `Take` command must not get any of them.
+    // Advance the clock until the orders in the state `Packing` time out. The next `Take` command
+    // must not get any of them.
     driver.clock_offset_ms += 30 * MINUTE_MS;
     assert_eq!(take(&mut driver, "Packing", "ship", None), "nothing");
     assert_eq!(driver.registry.count("order").unwrap().states["Paid"], 3);
@@ -250,7 +273,8 @@ fn instances_are_deleted_when_final_forced_or_expired() {
     assert_eq!(driver.registry.wake_at_ms(), None);
 }
 
-/// A machine with instance limits: at most two orders in the state `Waiting`, and one order for each customer in `Packing`.
+/// A machine with instance limits: at most two orders in the state `Waiting`, and one order for
+/// each customer in `Packing`.
 const LIMITS: &str = r#"
 format = 1
 machine = "shop"
@@ -280,7 +304,11 @@ fn shop() -> Driver {
 
 fn enter(driver: &mut Driver, id: &str, customer: &str) -> String {
     let context = Some(format!(r#"{{"customer":"{customer}"}}"#));
-    summary(&driver.apply(&Command::Create { machine: "shop".to_owned(), id: id.to_owned(), context }))
+    summary(&driver.apply(&Command::Create {
+        machine: "shop".to_owned(),
+        id: id.to_owned(),
+        context,
+    }))
 }
 
 #[test]
@@ -295,7 +323,8 @@ fn a_state_takes_no_more_instances_than_its_limit() {
     );
     assert_eq!(driver.line("propose shop/1 pack"), "Waiting -pack-> Packing r2");
     assert_eq!(driver.line("propose shop/2 pack"), full);
-    // Restoring a snapshot must rebuild the number of instances in each state, so that a full state still refuses more instances.
+    // Restoring a snapshot must rebuild the number of instances in each state, so that a full state
+    // still refuses more instances.
     let bytes = snapshot_bytes(&driver.registry);
     driver.registry.restore(&mut &bytes[..]).unwrap();
     assert_eq!(driver.line("propose shop/2 pack"), full);
@@ -333,13 +362,17 @@ fn transactions_are_atomic() {
     assert!(transact(&mut driver, vec![]).starts_with("payload_invalid"));
     assert!(snapshot_bytes(&driver.registry) == before && driver.registry.wake_at_ms().is_none());
     assert_eq!(
-        transact(&mut driver, vec![create("1"), go("1 pack"), go("1 ship"), create("2"), go("2 pack")]),
+        transact(
+            &mut driver,
+            vec![create("1"), go("1 pack"), go("1 ship"), create("2"), go("2 pack")]
+        ),
         "created shop/1 Waiting r1; Waiting -pack-> Packing r2; Packing -ship-> Shipped r3; created shop/2 Waiting r1; \
          Waiting -pack-> Packing r2"
     );
     let (before, next_ms) = (snapshot_bytes(&driver.registry), driver.registry.wake_at_ms());
     assert!(
-        transact(&mut driver, vec![go("2 ship"), create("3"), go("1 ship")]).starts_with("step 2: final")
+        transact(&mut driver, vec![go("2 ship"), create("3"), go("1 ship")])
+            .starts_with("step 2: final")
     );
     assert!(snapshot_bytes(&driver.registry) == before && driver.registry.wake_at_ms() == next_ms);
 }

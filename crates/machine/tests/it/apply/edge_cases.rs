@@ -1,4 +1,5 @@
-//! Edge cases of timeouts, takes, transactions and migrations, each of which the other tests once missed.
+//! Edge cases of timeouts, takes, transactions and migrations, each of which the other tests once
+//! missed.
 
 use quorate_machine::{Command, Format, Limits, TakeCommand, parse};
 
@@ -55,7 +56,11 @@ fn force_works_even_if_the_timeout_fails_to_evaluate() {
     let mut driver = plan("{}");
     assert_eq!(driver.line("propose plan/1 !D"), "A -(force)-> D r2");
     driver.fire_timeouts();
-    assert_eq!(driver.registry.instance("plan", "1").unwrap().state, "C", "it does not stay for ever");
+    assert_eq!(
+        driver.registry.instance("plan", "1").unwrap().state,
+        "C",
+        "it does not stay for ever"
+    );
 }
 
 #[test]
@@ -87,7 +92,10 @@ fn a_migration_into_a_final_state_starts_its_retention_and_keeps_the_age() {
     assert_eq!(driver.define(next), "plan 2: new");
     driver.clock_offset_ms += MINUTE_MS;
     let machine = "plan".to_owned();
-    assert_eq!(summary(&driver.apply(&Command::Migrate { machine, after: None })), "1 in version 2, 0 not");
+    assert_eq!(
+        summary(&driver.apply(&Command::Migrate { machine, after: None })),
+        "1 in version 2, 0 not"
+    );
     let now = driver.registry.instance("plan", "1").unwrap();
     let kept = now.deadline_ms == Some(now.changed_ms + 90 * 24 * 60 * MINUTE_MS);
     assert_eq!((kept, now.since_ms == before.since_ms), (true, true));
@@ -109,7 +117,10 @@ fn take_rejects_an_invalid_payload() {
     create(&mut driver, "1", r#"{"customer":"c1","amount":30}"#);
     let mut pay = |data: Option<&str>| {
         let data = data.map(str::to_owned);
-        summary(&driver.apply(&Command::Take(TakeCommand { data, ..take("order", "New", "pay", None) })))
+        summary(
+            &driver
+                .apply(&Command::Take(TakeCommand { data, ..take("order", "New", "pay", None) })),
+        )
     };
     assert!(pay(None).starts_with("payload_invalid"));
     assert_eq!(pay(Some(r#"{"amount":5}"#)), "nothing");
@@ -130,8 +141,8 @@ fn take_over_budget_is_rejected_rather_than_empty() {
     assert!(summary(&driver.apply(&Command::Take(wanted))).starts_with("cost_exceeded"));
 }
 
-/// Regression test: replies to `Take` contained contexts of any size.
-/// A few hundred large replies filled the cache of replies for retries, and evicted the replies of all other clients.
+/// Regression test: replies to `Take` contained contexts of any size. A few hundred large replies
+/// filled the cache of replies for retries, and evicted the replies of all other clients.
 #[test]
 fn the_reply_to_a_take_has_no_large_context() {
     let mut driver = plan(&serde_json::json!({ "l": vec![7; 3_000] }).to_string());
@@ -152,7 +163,8 @@ fn target_state_rejection_names_the_failed_guard() {
     assert_eq!(refused, "guard_failed: guard failed for event \"pay\": ctx.n > 0 [New r1]");
 }
 
-/// Regression test: `migrate` rules were also applied to versions other than `from`, so amounts were multiplied by 100 twice.
+/// Regression test: `migrate` rules were also applied to versions other than `from`, so amounts
+/// were multiplied by 100 twice.
 #[test]
 fn migration_rules_apply_only_to_their_from_version() {
     let mut driver = Driver::new(Limits::default());
@@ -170,7 +182,9 @@ fn migration_rules_apply_only_to_their_from_version() {
     let mut migrate =
         || summary(&driver.apply(&Command::Migrate { machine: "bill".to_owned(), after: None }));
     assert_eq!(migrate(), "2 in version 3, 0 not");
-    let n = |driver: &Driver, id: &str| driver.registry.instance("bill", id).unwrap().context["n"].clone();
+    let n = |driver: &Driver, id: &str| {
+        driver.registry.instance("bill", id).unwrap().context["n"].clone()
+    };
     assert_eq!((n(&driver, "1"), n(&driver, "2")), (300.into(), 3.into()));
     // A dry run of the migration must detect a context value that the new version does not allow.
     driver.define(&version(4, "").replace("max = 500", "max = 299"));
@@ -191,7 +205,8 @@ fn a_fixed_timeout_outside_its_range_is_refused_with_the_range() {
     }
 }
 
-/// Regression test: `null` passed the type check of a timeout, and the first instance to enter the state made `apply` panic on every node.
+/// Regression test: `null` passed the type check of a timeout, and the first instance to enter the
+/// state made `apply` panic on every node.
 #[test]
 fn null_is_not_a_timeout() {
     let source = PLAN.replace("GUARD", "true").replace("ctx.wait * 60000", "null");

@@ -1,4 +1,5 @@
-//! Tests the effect of a proposal on an instance: with examples, and exhaustively for machines with two states and two events.
+//! Tests the effect of a proposal on an instance: with examples, and exhaustively for machines with
+//! two states and two events.
 
 use quorate_api::outcome::RejectionCode;
 use quorate_api::proposal::Expect;
@@ -22,7 +23,8 @@ on.end = "End"
 type = "final"
 "#;
 
-/// Decides the proposal `trigger` for an instance in `state` at revision 7, and compares the decision with `expected`.
+/// Decides the proposal `trigger` for an instance in `state` at revision 7, and compares the
+/// decision with `expected`.
 fn check(state: &str, trigger: &str, expect: (Option<u64>, Option<&str>), expected: &str) {
     let definition = definition(MACHINE);
     let state = definition.state(state).unwrap();
@@ -39,7 +41,11 @@ fn check(state: &str, trigger: &str, expect: (Option<u64>, Option<&str>), expect
         &expect,
     ) {
         Decision::Transition { event, change: step } => {
-            format!("-{}-> {}", event_name(&definition, event.unwrap()), definition.state_name(step.to))
+            format!(
+                "-{}-> {}",
+                event_name(&definition, event.unwrap()),
+                definition.state_name(step.to)
+            )
         }
         Decision::Ignore { event } => format!("ignores {}", event_name(&definition, event)),
         Decision::Reject { reason } => format!("{}: {}", reason.code().as_str(), reason),
@@ -86,13 +92,15 @@ fn preconditions_are_checked_first() {
     );
 }
 
-/// Tests every possible machine with two states and two events. In each state, an event is unhandled, is ignored, or leads to either state.
+/// Tests every possible machine with two states and two events. In each state, an event is
+/// unhandled, is ignored, or leads to either state.
 #[test]
 fn every_small_machine_does_what_its_table_says() {
     let (states, events) = (["p", "q"], ["e", "f"]);
     for code in 0..4usize.pow(4) {
-        let cell =
-            |state: usize, event: usize| code / 4usize.pow(u32::try_from(2 * state + event).unwrap()) % 4;
+        let cell = |state: usize, event: usize| {
+            code / 4usize.pow(u32::try_from(2 * state + event).unwrap()) % 4
+        };
         let mut source = "format = 1\nmachine = \"m\"\nversion = 1\ninitial = \"p\"\n".to_owned();
         for (s, state) in states.iter().enumerate() {
             source += &format!("[states.{state}]\n");
@@ -122,7 +130,8 @@ fn every_small_machine_does_what_its_table_says() {
             }
             for (t, target) in states.iter().enumerate() {
                 let first = (0..2).find(|e| cell(s, *e) == t + 2);
-                let expected = first.map(|e| Some((events[e], *target))).ok_or(RejectionCode::NoTransition);
+                let expected =
+                    first.map(|e| Some((events[e], *target))).ok_or(RejectionCode::NoTransition);
                 assert_eq!(
                     decide(&definition, state, &Trigger::State((*target).to_owned())),
                     expected,

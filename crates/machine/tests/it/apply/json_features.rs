@@ -1,13 +1,15 @@
 //! `apply` must not depend on serde_json's features, which any crate in the build can turn on.
 //!
-//! Each test pins behavior that one feature changes in `serde_json::Value`. Inputs are plain text, so the tests mean the same with any features.
+//! Each test pins behavior that one feature changes in `serde_json::Value`. Inputs are plain text,
+//! so the tests mean the same with any features.
 
 use quorate_machine::{Command, SignedProposal};
 
 use super::contexts::{create, driver};
 use crate::support::propose;
 
-/// With `raw_value`, a `Value` reads the first of these as the number 30. With `arbitrary_precision`, it does so with the second.
+/// With `raw_value`, a `Value` reads the first of these as the number 30. With
+/// `arbitrary_precision`, it does so with the second.
 const MAGIC: [&str; 3] = [
     r#"{"$serde_json::private::RawValue":"30"}"#,
     r#"{"$serde_json::private::Number":"30"}"#,
@@ -33,8 +35,11 @@ fn magic_keys_are_refused() {
         let reply = create(&mut driver, "2", &format!(r#"{{"customer":"c1","amount":{magic}}}"#));
         assert!(reply.starts_with("payload_invalid"), "{reply}");
 
-        // An event without a payload stores its data unread, but a history query would then misread it.
-        for command in [propose(&format!("order/1 cancel data={data}")), Command::Signed(signed(&data))] {
+        // An event without a payload stores its data unread, but a history query would then misread
+        // it.
+        for command in
+            [propose(&format!("order/1 cancel data={data}")), Command::Signed(signed(&data))]
+        {
             let error = command.check().unwrap_err().to_string();
             assert!(error.starts_with("data: reserved key \"$serde_json::private::"), "{error}");
         }
@@ -45,12 +50,14 @@ fn magic_keys_are_refused() {
     );
 }
 
-/// With `arbitrary_precision`, a `Value` accepts `1e999` and reads `-0` as an integer. Without it, it does neither.
+/// With `arbitrary_precision`, a `Value` accepts `1e999` and reads `-0` as an integer. Without it,
+/// it does neither.
 #[test]
 fn numbers_have_one_meaning() {
     let mut driver = driver();
-    let mut amount =
-        |number: &str| create(&mut driver, number, &format!(r#"{{"customer":"c","amount":{number}}}"#));
+    let mut amount = |number: &str| {
+        create(&mut driver, number, &format!(r#"{{"customer":"c","amount":{number}}}"#))
+    };
     assert!(amount("1e999").starts_with("payload_invalid: invalid command"));
     assert!(amount("-0").starts_with("created"));
     for number in ["1.0", "1e2", "9223372036854775808"] {
@@ -67,13 +74,20 @@ fn key_order_has_no_effect() {
 
     create(&mut driver, "1", r#"{"customer":"c1","amount":3}"#);
     let (machine, state, event) = ("order".into(), "New".into(), "cancel".into());
-    let take =
-        quorate_machine::TakeCommand { machine, state, event, condition: None, data: None, roles: None };
+    let take = quorate_machine::TakeCommand {
+        machine,
+        state,
+        event,
+        condition: None,
+        data: None,
+        roles: None,
+    };
     let reply = crate::support::summary(&driver.apply(&Command::Take(take)));
     assert!(reply.ends_with(r#"{"amount":3,"attempts":0,"customer":"c1"}"#), "{reply}");
 }
 
-/// A round trip through `Value` would sort the keys and reformat the number, or not, depending on the features.
+/// A round trip through `Value` would sort the keys and reformat the number, or not, depending on
+/// the features.
 #[test]
 fn signed_data_is_taken_verbatim() {
     let data = r#"{"b": 1.50, "a": 1e2}"#;

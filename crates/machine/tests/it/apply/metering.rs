@@ -1,7 +1,7 @@
 //! The work of one log entry is bounded, whatever the command, the definition and the state.
 //!
-//! The tests count work instead of timing it: the bytes that `apply` allocates (a measure that does not depend on the meter under test), and the
-//! number of instances that one entry handles.
+//! The tests count work instead of timing it: the bytes that `apply` allocates (a measure that does
+//! not depend on the meter under test), and the number of instances that one entry handles.
 
 use quorate_machine::{Command, Limits, Migrated, Reply, TakeCommand};
 use serde_json::json;
@@ -26,7 +26,8 @@ fn create(driver: &mut Driver, ids: std::ops::Range<u64>) {
     ids.for_each(|id| assert!(driver.line(&format!("create m/{id}")).starts_with("created")));
 }
 
-/// Applies a command. Returns its reply as text, and the number of bytes that were allocated meanwhile.
+/// Applies a command. Returns its reply as text, and the number of bytes that were allocated
+/// meanwhile.
 fn measure(driver: &mut Driver, command: &Command) -> (String, u64) {
     let mut reply = String::new();
     let counted = allocation_counter::measure(|| reply = summary(&driver.apply(command)));
@@ -52,7 +53,8 @@ fn migrate(driver: &mut Driver, after: Option<String>) -> Migrated {
     }
 }
 
-/// A machine in which `events` events lead from A to A. Each declares a payload, and only the last one accepts the proposal.
+/// A machine in which `events` events lead from A to A. Each declares a payload, and only the last
+/// one accepts the proposal.
 fn many_events(events: usize) -> Driver {
     let event = |n| {
         let guard = if n + 1 == events { "size(event.l) > 0" } else { "size(event.l) == 0" };
@@ -99,7 +101,8 @@ fn data_is_parsed_once_however_many_instances_are_tried() {
     assert!(for_many < 2 * for_one, "{for_many} bytes for 1,000 instances, {for_one} for one");
 }
 
-/// Regression test: this transaction of 1 MB held up every node for seconds, and again at each restart.
+/// Regression test: this transaction of 1 MB held up every node for seconds, and again at each
+/// restart.
 #[test]
 fn a_transaction_that_tries_too_many_events_is_rejected_and_rolled_back() {
     let mut driver = many_events(100);
@@ -167,7 +170,8 @@ fn a_migration_pays_for_each_version_that_it_passes() {
     let batch = migrate(&mut driver, None);
     assert!((1..20).contains(&batch.moved) && batch.next.is_some(), "{batch:?}");
 
-    // A chain that is too long for one entry fails, and a version with `migrate.from` is the shortcut.
+    // A chain that is too long for one entry fails, and a version with `migrate.from` is the
+    // shortcut.
     (101..=1_000).for_each(|version| define(&mut driver, version, &body));
     let (_, failure) = migrate(&mut driver, None).failure.unwrap();
     assert_eq!(failure.reason.code().as_str(), "cost_exceeded");

@@ -8,7 +8,8 @@ use crate::apply::contexts::{MINUTE_MS, ORDER, create, delete, driver, inspect};
 use crate::store::snapshot::snapshot_bytes;
 use crate::support::{Driver, summary};
 
-/// Version 3 of the machine `order`, which renames a state and replaces the field `amount` with `cents`.
+/// Version 3 of the machine `order`, which renames a state and replaces the field `amount` with
+/// `cents`.
 const NEXT: &str = r#"
 format = 1
 machine = "order"
@@ -49,11 +50,13 @@ fn instances_of_older_versions_move_to_the_newest_one() {
     driver.line("propose order/2 cancel");
     driver.clock_offset_ms += 5 * MINUTE_MS;
     let since_ms = driver.registry.instance("order", "1").unwrap().since_ms;
-    let without =
-        NEXT.replace("assign.cents = \"ctx.amount * 100\"", "").replace("version = 3", "version = 2");
+    let without = NEXT
+        .replace("assign.cents = \"ctx.amount * 100\"", "")
+        .replace("version = 3", "version = 2");
     assert_eq!(driver.define(&without), "order 2: new");
     let rows = driver.registry.migration("order", 0).unwrap().rows;
-    let summary: Vec<_> = rows.iter().map(|row| (&*row.state, row.instances, row.to.as_deref())).collect();
+    let summary: Vec<_> =
+        rows.iter().map(|row| (&*row.state, row.instances, row.to.as_deref())).collect();
     assert_eq!(summary, [("Cancelled", 1, None), ("New", 2, None)]);
     assert_eq!(
         rows[0].error.as_deref(),
@@ -73,7 +76,10 @@ fn instances_of_older_versions_move_to_the_newest_one() {
     assert_eq!(migrate(&mut driver), "3 in version 3, 0 not");
     let moved = driver.registry.instance("order", "1").unwrap();
     assert_eq!((&*moved.state, moved.revision, moved.version), ("Open", 2, 3));
-    assert_eq!(serde_json::Value::Object(moved.context).to_string(), r#"{"cents":3000,"customer":"c1"}"#);
+    assert_eq!(
+        serde_json::Value::Object(moved.context).to_string(),
+        r#"{"cents":3000,"customer":"c1"}"#
+    );
     assert_eq!(moved.deadline_ms, Some(since_ms + 60 * MINUTE_MS), "its timer is not restarted");
     let history = driver.registry.history("order", "1", None, 10).unwrap();
     assert_eq!(history.records.last().unwrap().what, HistoryKind::Migrated { to: "Open".into() });
@@ -105,11 +111,13 @@ fn an_operator_sets_a_state_by_force() {
 fn a_machine_is_deleted_when_its_last_instance_is_gone() {
     let mut driver = driver();
     create(&mut driver, "1", r#"{"customer":"c1"}"#);
-    let mut drop = |machine: &str| summary(&driver.apply(&Command::Drop { machine: machine.to_owned() }));
+    let mut drop =
+        |machine: &str| summary(&driver.apply(&Command::Drop { machine: machine.to_owned() }));
     assert_eq!(drop("order"), "conflict: cannot delete the machine: it still has 1 instance");
     assert!(drop("lifecycle").starts_with("payload_invalid"));
     delete(&mut driver, "1", true);
-    let mut drop = |machine: &str| summary(&driver.apply(&Command::Drop { machine: machine.to_owned() }));
+    let mut drop =
+        |machine: &str| summary(&driver.apply(&Command::Drop { machine: machine.to_owned() }));
     assert_eq!(
         (drop("order"), drop("order").as_str()),
         ("dropped".to_owned(), "machine_not_found: machine \"order\" not found")
@@ -127,13 +135,15 @@ fn timed(driver: &mut Driver, version: u64, state: &str) {
     assert_eq!(driver.define(&text), format!("t {version}: new"));
 }
 
-/// Regression test: an instance that was migrated from `retain = "5s"` to ten years was deleted after five seconds.
+/// Regression test: an instance that was migrated from `retain = "5s"` to ten years was deleted
+/// after five seconds.
 #[test]
 fn the_new_version_decides_how_long_a_running_timer_lasts() {
     let retain = |time: &str| format!("type = \"final\"\nretain = \"{time}\"");
     let timeout = |time: &str| format!("timeout = \"{time}\"\nonTimeout = \"N\"");
     let (forever, no_timeout) = (|| "type = \"final\"".to_owned(), || "on.back = \"N\"".to_owned());
-    // The instance enters A at minute 0. Migrations follow at the minutes 10 and 20. The number is the minute of the deadline after the last one.
+    // The instance enters A at minute 0. Migrations follow at the minutes 10 and 20. The number is
+    // the minute of the deadline after the last one.
     for (versions, expected) in [
         (vec![retain("15m"), retain("3650d")], Some(3_650 * 24 * 60)),
         (vec![retain("3650d"), retain("15m")], Some(15)),
@@ -157,13 +167,18 @@ fn the_new_version_decides_how_long_a_running_timer_lasts() {
             timed(&mut driver, version, state);
             // The definition and the migration take one second each.
             driver.clock_offset_ms += 10 * MINUTE_MS - 2_000;
-            let reply = summary(&driver.apply(&Command::Migrate { machine: "t".to_owned(), after: None }));
+            let reply =
+                summary(&driver.apply(&Command::Migrate { machine: "t".to_owned(), after: None }));
             assert_eq!(reply, format!("1 in version {version}, 0 not"));
             let bytes = snapshot_bytes(&driver.registry);
             driver.registry.restore(&mut &bytes[..]).unwrap();
         }
         let expected_ms = expected.map(|minute| entered_ms + minute * MINUTE_MS);
-        assert_eq!(driver.registry.instance("t", "1").unwrap().deadline_ms, expected_ms, "{versions:?}");
+        assert_eq!(
+            driver.registry.instance("t", "1").unwrap().deadline_ms,
+            expected_ms,
+            "{versions:?}"
+        );
         assert_eq!(driver.registry.wake_at_ms(), expected_ms, "{versions:?}");
     }
 }

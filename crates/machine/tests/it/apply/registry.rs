@@ -1,4 +1,5 @@
-//! Tests of `Registry`: how commands change machine definitions and instances, and which results queries return.
+//! Tests of `Registry`: how commands change machine definitions and instances, and which results
+//! queries return.
 
 use quorate_api::history::{HistoryKind, HistoryRecord};
 use quorate_machine::{Command, Filter, Limits, QueryError, Registry};
@@ -19,8 +20,7 @@ fn job(version: u64, states: &str) -> String {
 }
 
 const V1: &str = "[states.Init]\non.start = \"Old\"\n[states.Old]\non.back = \"Init\"\n";
-const V2: &str =
-    "[states.Init]\non.start = \"Running\"\non.noise = \"ignore\"\n[states.Running]\non.stop = \"Init\"\n";
+const V2: &str = "[states.Init]\non.start = \"Running\"\non.noise = \"ignore\"\n[states.Running]\non.stop = \"Init\"\n";
 
 fn small() -> Limits {
     Limits {
@@ -68,7 +68,11 @@ fn a_version_never_changes_and_versions_rise() {
     assert_eq!(driver.define(&job(1, V1)), "job 1: not newer than 2");
     assert_eq!(driver.define(&job(3, V2)), "job 3: new");
     assert_eq!(driver.define(&job(4, V2)), "job 4: limit 3 reached");
-    assert_eq!(driver.define(&job(2, V1)), "job 2: unchanged", "what is there stays known at the limit");
+    assert_eq!(
+        driver.define(&job(2, V1)),
+        "job 2: unchanged",
+        "what is there stays known at the limit"
+    );
     let versions =
         |version| driver.registry.definition("job", version).map(|definition| definition.version());
     assert_eq!((versions(None), versions(Some(2))), (Ok(3), Ok(2)));
@@ -80,8 +84,10 @@ fn a_version_never_changes_and_versions_rise() {
 fn apply_verifies_the_definition_hash() {
     let mut driver = Driver::new(Limits::default());
     let good = definition(&job(1, V1));
-    let define =
-        |canonical_json: &str, hash| Command::Define { canonical_json: canonical_json.to_owned(), hash };
+    let define = |canonical_json: &str, hash| Command::Define {
+        canonical_json: canonical_json.to_owned(),
+        hash,
+    };
     let changed = good.canonical_json().replace("Old", "New");
     assert_eq!(summary(&driver.apply(&define(&changed, good.hash()))), " 0: hash mismatch");
     let written_otherwise = format!(" {}", good.canonical_json());
@@ -131,7 +137,8 @@ fn an_instance_stays_with_its_version_and_counts_show_every_state() {
 #[test]
 fn an_invalid_command_in_the_log_is_rejected() {
     let mut driver = Driver::new(Limits::default());
-    let create = Command::Create { machine: "lifecycle".to_owned(), id: "a\nb".to_owned(), context: None };
+    let create =
+        Command::Create { machine: "lifecycle".to_owned(), id: "a\nb".to_owned(), context: None };
     assert_eq!(
         summary(&driver.apply(&create)),
         "payload_invalid: invalid command; validate commands before proposing them"
@@ -154,7 +161,12 @@ fn instances_are_listed_page_by_page_in_byte_order() {
     let list = |state: Option<&str>, limit, after| {
         let (rows, next) = driver
             .registry
-            .list("lifecycle", &Filter { state: state.map(str::to_owned), ..Filter::default() }, limit, after)
+            .list(
+                "lifecycle",
+                &Filter { state: state.map(str::to_owned), ..Filter::default() },
+                limit,
+                after,
+            )
             .unwrap();
         let ids: Vec<&str> = rows.iter().map(|row| row.id.as_str()).collect();
         format!("{} > {}", ids.join(","), next.as_deref().unwrap_or("end"))
@@ -190,11 +202,13 @@ fn a_search_for_a_rare_state_stops_and_is_continued() {
     driver.line(&format!("propose lifecycle/{last} start"));
     let (rows, next) = driver.registry.list("lifecycle", &in_state("Running"), 10, None).unwrap();
     assert!(rows.is_empty());
-    let (rows, next) = driver.registry.list("lifecycle", &in_state("Running"), 10, next.as_deref()).unwrap();
+    let (rows, next) =
+        driver.registry.list("lifecycle", &in_state("Running"), 10, next.as_deref()).unwrap();
     assert_eq!((rows.len(), rows[0].id.as_str(), next), (1, last.as_str(), None));
 }
 
-/// A page of a history in one line: the records, the next revision, and the number of deleted rejections.
+/// A page of a history in one line: the records, the next revision, and the number of deleted
+/// rejections.
 fn history(registry: &Registry, from: Option<u64>, limit: usize) -> String {
     let page = match registry.history("lifecycle", "7", from, limit) {
         Ok(page) => page,
@@ -225,8 +239,14 @@ fn history_is_ordered_and_reports_evictions() {
     driver.line("propose lifecycle/7 start");
     let all = "created 1 (no_transition 1) start 2 (no_transition 2) > None, 0 forgotten";
     assert_eq!(history(&driver.registry, None, 10), all);
-    assert_eq!(history(&driver.registry, Some(1), 1), "created 1 (no_transition 1) > Some(2), 0 forgotten");
-    assert_eq!(history(&driver.registry, Some(2), 1), "start 2 (no_transition 2) > None, 0 forgotten");
+    assert_eq!(
+        history(&driver.registry, Some(1), 1),
+        "created 1 (no_transition 1) > Some(2), 0 forgotten"
+    );
+    assert_eq!(
+        history(&driver.registry, Some(2), 1),
+        "start 2 (no_transition 2) > None, 0 forgotten"
+    );
     assert_eq!(history(&driver.registry, Some(3), 1), " > None, 0 forgotten", "nothing yet");
 
     driver.line("propose lifecycle/7 reset");
@@ -252,7 +272,8 @@ fn history_keeps_metadata_within_its_byte_limit() {
         r#""index":2,"term":1,"time_ms":2000,"actor":"ann","data":"{\"a\":1}"}"#
     );
     assert_eq!(json, expected);
-    // The history holds 10 bytes, and the next record adds 14. That exceeds the limit of 20 bytes, so the oldest records are deleted.
+    // The history holds 10 bytes, and the next record adds 14. That exceeds the limit of 20 bytes,
+    // so the oldest records are deleted.
     driver.line(r#"propose lifecycle/7 stop data={"a":12345}"#);
     assert_eq!(history(&driver.registry, None, 10), "stop 3 > None, 0 forgotten");
     driver.line("propose lifecycle/7 reset data={\"b\":\"longer-than-all-the-bytes\"}");

@@ -18,9 +18,12 @@ fn rejected(driver: &mut Driver, line: &str) -> Rejected {
 fn ordinary_rejections_list_the_allowed_events_without_a_lookup() {
     let mut driver = driver();
     create(&mut driver, "1", r#"{"customer":"c1"}"#);
-    for line in
-        ["propose order/1 ship", "propose order/1 pay", "propose order/1 cancel rev=9", "create order/1"]
-    {
+    for line in [
+        "propose order/1 ship",
+        "propose order/1 pay",
+        "propose order/1 cancel rev=9",
+        "create order/1",
+    ] {
         let rejected = rejected(&mut driver, line);
         assert!(!rejected.needs_lookup(), "{line}");
         assert_eq!(Rejection::from(rejected).allowed.unwrap(), ["cancel", "pay"], "{line}");
@@ -31,8 +34,9 @@ fn ordinary_rejections_list_the_allowed_events_without_a_lookup() {
 fn a_long_list_of_allowed_events_is_looked_up_instead_of_stored() {
     let mut driver = Driver::new(Limits::default());
     let events: String = (0..100).map(|event| format!("on.e{event:060} = \"A\"\n")).collect();
-    driver
-        .define(&format!("format = 1\nmachine = \"m\"\nversion = 1\ninitial = \"A\"\n[states.A]\n{events}"));
+    driver.define(&format!(
+        "format = 1\nmachine = \"m\"\nversion = 1\ninitial = \"A\"\n[states.A]\n{events}"
+    ));
     driver.line("create m/1");
     let rejected = rejected(&mut driver, "create m/1");
     assert!(rejected.needs_lookup() && rejected.instance.as_ref().unwrap().allowed.is_none());

@@ -1,9 +1,11 @@
-//! Signed proposals in `apply`, without the checks of the server: a tampered proposal has no effect even if it reaches the log.
+//! Signed proposals in `apply`, without the checks of the server: a tampered proposal has no effect
+//! even if it reaches the log.
 
 use quorate_api::proposal::{Expect, Propose};
 use quorate_api::signed::{PURPOSE, SignedText, to_hex};
 use quorate_machine::{
-    AccessChange, Command, Hash, Limits, Principal, PublicKey, Registry, SignedProposal, verify_signature,
+    AccessChange, Command, Hash, Limits, Principal, PublicKey, Registry, SignedProposal,
+    verify_signature,
 };
 use quorate_replica::request::RequestId;
 use quorate_replica::state_machine::StateMachine;
@@ -22,7 +24,8 @@ fn public(seed: u8) -> [u8; 32] {
     pair(seed).public_key().as_ref().try_into().unwrap()
 }
 
-/// Builds the text to sign: the principal `ann` proposes the event `start` to the instance `lifecycle/7`.
+/// Builds the text to sign: the principal `ann` proposes the event `start` to the instance
+/// `lifecycle/7`.
 fn start() -> SignedText {
     let data = serde_json::from_str(r#"{"why":"night"}"#).unwrap();
     let expect = Some(Expect { revision: Some(1), state: None });
@@ -50,7 +53,8 @@ fn sign(text: &SignedText, seed: u8) -> SignedProposal {
     SignedProposal { text, signature }
 }
 
-/// Applies a signed proposal. As on a real node, the request id is derived from the signer and the idempotency key in the signed text.
+/// Applies a signed proposal. As on a real node, the request id is derived from the signer and the
+/// idempotency key in the signed text.
 fn apply(driver: &mut Driver, signed: &SignedProposal) -> String {
     driver.request_id = signed.parse().ok().map(|statement| statement.request_id());
     let reply = driver.apply(&Command::Signed(signed.clone()));
@@ -63,7 +67,8 @@ fn change_key(driver: &mut Driver, name: &str, key: Option<u8>) -> String {
     summary(&driver.apply(&Command::Access(AccessChange::Key { name: name.to_owned(), key })))
 }
 
-/// A registry with two principals: `ann` may propose to `lifecycle` and signs with key 1; `bob` is a reader and signs with key 2.
+/// A registry with two principals: `ann` may propose to `lifecycle` and signs with key 1; `bob` is
+/// a reader and signs with key 2.
 fn cluster() -> Driver {
     let mut driver = Driver::new(Limits::default());
     for (name, seed, role) in [("ann", 1, "proposer:life"), ("bob", 2, "reader")] {
@@ -77,7 +82,8 @@ fn cluster() -> Driver {
     driver
 }
 
-/// A client may send its retry to a node with a newer version of Quorate. That node must compute the same request id.
+/// A client may send its retry to a node with a newer version of Quorate. That node must compute
+/// the same request id.
 #[test]
 fn the_request_id_of_a_signed_proposal_never_changes() {
     let key = "252b2e6afcd6f1efcbc60774122f587b1e639c4785f15cd7c7dbbbe4c548be3e";
@@ -89,7 +95,8 @@ fn tampered_proposals_have_no_effect() {
     let mut driver = cluster();
     let before = snapshot_bytes(&driver.registry);
     let good = sign(&start(), 1);
-    // Tamper with each field of the signed text in turn. The registry must reject every changed proposal.
+    // Tamper with each field of the signed text in turn. The registry must reject every changed
+    // proposal.
     for (from, to) in [
         ("proposal 1", "proposal 2"),
         ("c1", "c2"),
@@ -107,10 +114,12 @@ fn tampered_proposals_have_no_effect() {
         let signed = SignedProposal { text: good.text.replacen(from, to, 1), ..good.clone() };
         assert_ne!(signed, good, "{from}");
         let summary = apply(&mut driver, &signed);
-        let refused = summary.contains("invalid signature") || summary.starts_with("payload_invalid");
+        let refused =
+            summary.contains("invalid signature") || summary.starts_with("payload_invalid");
         assert!(refused, "{from} -> {to}: {summary}");
     }
-    // Even without tampering, a signed proposal must be rejected if its key, cluster, signer, expiry or format is wrong.
+    // Even without tampering, a signed proposal must be rejected if its key, cluster, signer,
+    // expiry or format is wrong.
     let with = |change: &dyn Fn(&mut SignedText), seed| {
         let mut text = start();
         change(&mut text);
@@ -157,7 +166,11 @@ fn replays_are_rejected_after_the_cached_reply_expires() {
 fn the_history_proves_a_transition_after_a_restart_and_without_the_key() {
     let mut driver = cluster();
     assert_eq!(change_key(&mut driver, "ann", Some(1)), "Done", "a retry");
-    assert_eq!(change_key(&mut driver, "ann", Some(3)), "AlreadyExists", "no key is replaced by mistake");
+    assert_eq!(
+        change_key(&mut driver, "ann", Some(3)),
+        "AlreadyExists",
+        "no key is replaced by mistake"
+    );
     assert_eq!(change_key(&mut driver, "cat", Some(3)), "Unknown");
     let signed = sign(&start(), 1);
     apply(&mut driver, &signed);

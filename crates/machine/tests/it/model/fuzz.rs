@@ -2,7 +2,9 @@
 //! `QUORATE_FUZZ_CASES=1000000 cargo test --release -p quorate-machine --test it model::fuzz`.
 
 use quorate_api::proposal::Expect;
-use quorate_machine::{Command, Filter, Format, ProposeCommand, Registry, TakeCommand, Trigger, parse};
+use quorate_machine::{
+    Command, Filter, Format, ProposeCommand, Registry, TakeCommand, Trigger, parse,
+};
 use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::state_machine::{Context, StateMachine};
 use serde_json::{Value, json};
@@ -19,10 +21,14 @@ fn random_expressions_and_payloads_never_panic() {
     assert!(accepted * 3 > cases, "only {accepted} of {cases} definitions were valid");
 }
 
-/// Defines a machine with random expressions and sends it random data. Returns whether the definition was valid.
+/// Defines a machine with random expressions and sends it random data. Returns whether the
+/// definition was valid.
 fn play(random: &mut Random) -> bool {
-    let (guard, amount, name) =
-        (expression(random, "bool", 4), expression(random, "int", 4), expression(random, "string", 3));
+    let (guard, amount, name) = (
+        expression(random, "bool", 4),
+        expression(random, "int", 4),
+        expression(random, "string", 3),
+    );
     let mut text = json!({
         "format": 1, "machine": "m", "version": 1, "initial": "A",
         "context": {
@@ -57,7 +63,8 @@ fn play(random: &mut Random) -> bool {
     apply(&mut registry, Command::Define { canonical_json, hash });
     for id in ["1", "2", "3", "4"] {
         let (machine, id) = (definition.name().to_owned(), id.to_owned());
-        let context = Some(json!({ "n": number(random), "l": vec![number(random); 3] }).to_string());
+        let context =
+            Some(json!({ "n": number(random), "l": vec![number(random); 3] }).to_string());
         apply(&mut registry, Command::Create { machine: machine.clone(), id: id.clone(), context });
         let trigger = Trigger::Event("go".to_owned());
         let data = Some(json!({ "x": any_value(random), "s": name }).to_string());
@@ -70,8 +77,12 @@ fn play(random: &mut Random) -> bool {
     let (machine, condition) = (definition.name().to_owned(), Some(expression(random, "bool", 4)));
     let filter = Filter { condition: condition.clone(), ..Filter::default() };
     let _ = registry.list(&machine, &filter, 10, None);
-    let (state, event, data) = ("A".to_owned(), "go".to_owned(), Some(json!({ "x": 1 }).to_string()));
-    apply(&mut registry, Command::Take(TakeCommand { machine, state, event, condition, data, roles: None }));
+    let (state, event, data) =
+        ("A".to_owned(), "go".to_owned(), Some(json!({ "x": 1 }).to_string()));
+    apply(
+        &mut registry,
+        Command::Take(TakeCommand { machine, state, event, condition, data, roles: None }),
+    );
     true
 }
 
@@ -93,7 +104,16 @@ fn any_value(random: &mut Random) -> Value {
 /// A random expression of the type `kind`. Most results are valid.
 fn expression(random: &mut Random, kind: &str, depth: u32) -> String {
     let leaf = match kind {
-        "int" => random.pick(&["0", "7", "-1", "9223372036854775807", "ctx.n", "now", "ctx.o", "ctx.l[1]"]),
+        "int" => random.pick(&[
+            "0",
+            "7",
+            "-1",
+            "9223372036854775807",
+            "ctx.n",
+            "now",
+            "ctx.o",
+            "ctx.l[1]",
+        ]),
         "bool" => random.pick(&["true", "false", "has(ctx.o)", "ctx.n == null", "7 in ctx.l"]),
         "string" => random.pick(&["'a'", "\"\"", "ctx.t", "id", "state", "actor", "'é🦀'"]),
         _ => random.pick(&["ctx.l", "[]", "[1, 2, 3]"]),
@@ -111,9 +131,13 @@ fn expression(random: &mut Random, kind: &str, depth: u32) -> String {
         ("int", _) => format!("({int} {} {other})", random.pick(&["+", "-", "*", "/", "%"])),
         ("bool", 0) => format!("!{bool}"),
         ("bool", 1) => format!("{int} in {list}"),
-        ("bool", 2) => format!("{text}.{}({text})", random.pick(&["contains", "startsWith", "endsWith"])),
+        ("bool", 2) => {
+            format!("{text}.{}({text})", random.pick(&["contains", "startsWith", "endsWith"]))
+        }
         ("bool", 3) => format!("({bool} {} {bool})", random.pick(&["&&", "||", "==", "!="])),
-        ("bool", _) => format!("({int} {} {other})", random.pick(&["<", "<=", ">", ">=", "==", "!="])),
+        ("bool", _) => {
+            format!("({int} {} {other})", random.pick(&["<", "<=", ">", ">=", "==", "!="]))
+        }
         ("string", _) => format!("({text} + {text})"),
         _ => format!("({list} + [{int}])"),
     }

@@ -10,17 +10,19 @@ use crate::support::Driver;
 
 #[test]
 fn a_real_log_of_incidents_ends_in_the_states_that_an_independent_program_computed() {
-    let rows = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../e2e/data/incidents-sample.csv"));
+    let rows =
+        Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../e2e/data/incidents-sample.csv"));
     check(rows, "incident.toml");
-    // This second definition adds a guard, a context and a timeout. It must give the same results as `incident.toml`, such as the number of instances
-    // in each state.
+    // This second definition adds a guard, a context and a timeout. It must give the same results
+    // as `incident.toml`, such as the number of instances in each state.
     check(rows, "incident-counted.toml");
 }
 
 fn check(rows: &Path, definition: &str) {
     let read = |path: &Path| std::fs::read_to_string(path).unwrap();
     let expected: serde_json::Value =
-        serde_json::from_str(&read(&rows.with_file_name("incidents-sample-expected.json"))).unwrap();
+        serde_json::from_str(&read(&rows.with_file_name("incidents-sample-expected.json")))
+            .unwrap();
     let mut driver = Driver::new(Limits::default());
     assert_eq!(driver.define(&read(&rows.with_file_name(definition))), "incident 1: new");
 
@@ -53,7 +55,8 @@ fn check(rows: &Path, definition: &str) {
 
     let counts = driver.registry.count("incident").unwrap();
     assert_eq!(counts.states.len(), 14, "every declared state is counted, empty ones too");
-    let occupied: BTreeMap<_, _> = counts.states.into_iter().filter(|(_, count)| *count > 0).collect();
+    let occupied: BTreeMap<_, _> =
+        counts.states.into_iter().filter(|(_, count)| *count > 0).collect();
     assert_eq!(serde_json::to_value(occupied).unwrap(), expected["final_states"]);
     assert_eq!(
         [events, committed, rejected],

@@ -1,4 +1,5 @@
-//! A property test with random commands. It checks that the number of instances in each state is counted correctly, and that two nodes end with identical data.
+//! A property test with random commands. It checks that the number of instances in each state is
+//! counted correctly, and that two nodes end with identical data.
 
 use std::collections::BTreeMap;
 
@@ -42,12 +43,15 @@ fn line(verb: u8, id: u8, rest: u8) -> String {
     match verb {
         0 => format!("create job/{id}"),
         1 => format!("create lifecycle/{id}"),
-        2 => format!("propose lifecycle/{id} {}", ["start", "stop", "reset"][usize::from(rest) % 3]),
+        2 => {
+            format!("propose lifecycle/{id} {}", ["start", "stop", "reset"][usize::from(rest) % 3])
+        }
         _ => format!("propose job/{id} {trigger}"),
     }
 }
 
-/// Checks the registry's counters by recounting the instances. Also checks that each transition in a history starts where the previous one ended.
+/// Checks the registry's counters by recounting the instances. Also checks that each transition in
+/// a history starts where the previous one ended.
 fn check(registry: &Registry) {
     for machine in registry.machines() {
         let name = machine.machine;

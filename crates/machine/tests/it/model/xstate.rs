@@ -1,5 +1,5 @@
-//! Random machines and events lead to the same states as in the popular XState library. The test needs Node.js and XState:
-//! `npm install --prefix target/xstate xstate@5`.
+//! Random machines and events lead to the same states as in the popular XState library. The test
+//! needs Node.js and XState: `npm install --prefix target/xstate xstate@5`.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 
 const SEQUENCES: u64 = 10_000;
 const STEPS: u64 = 30;
-/// The time by which one `wait` step advances the clock. No timeout is shorter than this, so two consecutive timeouts never expire in the same step.
+/// The time by which one `wait` step advances the clock. No timeout is shorter than this, so two
+/// consecutive timeouts never expire in the same step.
 const STEP_MS: u64 = 100;
 
 #[test]
@@ -30,7 +31,8 @@ fn random_machines_and_events_lead_to_the_same_states_as_in_xstate() {
         let mut random = Random::new(seed);
         let (definition, steps) = (definition(&mut random), steps(&mut random));
         let seen = play(&definition, &steps);
-        writeln!(lines, "{}", json!({ "definition": definition, "steps": steps, "seen": seen })).unwrap();
+        writeln!(lines, "{}", json!({ "definition": definition, "steps": steps, "seen": seen }))
+            .unwrap();
     }
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/model/xstate.js");
     let (input, output) = (Stdio::piped(), Stdio::piped());
@@ -141,7 +143,8 @@ fn steps(random: &mut Random) -> Vec<Value> {
 /// Runs the steps on one instance. Returns its state and its context after each step.
 fn play(definition: &Value, steps: &[Value]) -> Vec<String> {
     let checked = parse(&definition.to_string(), Format::Json);
-    let definition = checked.definition.unwrap_or_else(|| panic!("{definition}\n{:?}", checked.errors));
+    let definition =
+        checked.definition.unwrap_or_else(|| panic!("{definition}\n{:?}", checked.errors));
     let (mut registry, mut index, mut now_ms) = (Registry::new(), 0, 0);
     let mut next = |now_ms| {
         index += 1;
@@ -163,8 +166,14 @@ fn play(definition: &Value, steps: &[Value]) -> Vec<String> {
             let data = Some(json!({ "x": step["x"] }).to_string());
             let (machine, id) = ("m".to_owned(), "1".to_owned());
             let trigger = Trigger::Event(step["event"].as_str().unwrap().to_owned());
-            let proposal =
-                ProposeCommand { machine, id, trigger, data, expect: Expect::default(), roles: None };
+            let proposal = ProposeCommand {
+                machine,
+                id,
+                trigger,
+                data,
+                expect: Expect::default(),
+                roles: None,
+            };
             let reply = registry.apply(&next(now_ms), Command::Propose(proposal));
             assert!(matches!(reply, Reply::Committed(_) | Reply::Rejected(_)), "{reply:?}");
         }

@@ -24,7 +24,13 @@ fn text(event: &FeedEvent) -> String {
     let record = event.record();
     let LogPosition { index, sub } = event.place();
     assert_eq!(record.index, index);
-    format!("{index}.{sub} {}/{} {} r{}", event.machine, event.id, name(record.what), record.revision)
+    format!(
+        "{index}.{sub} {}/{} {} r{}",
+        event.machine,
+        event.id,
+        name(record.what),
+        record.revision
+    )
 }
 
 /// All events after a position, read in pages.
@@ -40,9 +46,11 @@ fn read(registry: &Registry, mut place: LogPosition, filter: &EventFilter) -> Ve
     }
 }
 
-/// Returns the oldest position from which the event feed can still be read. Tries only the first position of each log entry.
+/// Returns the oldest position from which the event feed can still be read. Tries only the first
+/// position of each log entry.
 fn start(registry: &Registry) -> LogPosition {
-    let exists = |place: &LogPosition| registry.feed_after(*place, &EventFilter::default(), 1).is_ok();
+    let exists =
+        |place: &LogPosition| registry.feed_after(*place, &EventFilter::default(), 1).is_ok();
     (0..).map(|index| LogPosition { index, sub: 0 }).find(exists).unwrap()
 }
 
@@ -54,8 +62,10 @@ fn each_change_appears_once_and_in_order() {
     }
     driver.line(r#"propose order/1 pay data={"amount":30}"#);
     assert!(driver.line("propose order/1 ship").starts_with("no_transition"));
-    // Both steps of a transaction share one log entry. A failed transaction must leave no events in the feed.
-    let pay = propose(r#"propose order/2 pay data={"amount":30}"#.strip_prefix("propose ").unwrap());
+    // Both steps of a transaction share one log entry. A failed transaction must leave no events in
+    // the feed.
+    let pay =
+        propose(r#"propose order/2 pay data={"amount":30}"#.strip_prefix("propose ").unwrap());
     let pack = propose("order/1 pack");
     let wrong = propose("order/1 ship2");
     driver.apply(&Command::Transact(vec![pay.clone(), wrong]));
@@ -77,7 +87,8 @@ fn each_change_appears_once_and_in_order() {
     ];
     let first = start(&driver.registry);
     assert_eq!(read(&driver.registry, first, &EventFilter::default()), all);
-    let one = EventFilter { id: Some("1".into()), state: Some("Paid".into()), ..EventFilter::default() };
+    let one =
+        EventFilter { id: Some("1".into()), state: Some("Paid".into()), ..EventFilter::default() };
     assert_eq!(read(&driver.registry, first, &one), [all[3], all[6]]);
     for place in [LogPosition { index: 7, sub: 0 }, LogPosition { index: 7, sub: 1 }] {
         let rest = read(&driver.registry, place, &EventFilter::default());
@@ -103,7 +114,10 @@ fn eviction_is_the_same_after_a_restore() {
     }
     let (first, everything) = (start(&driver.registry), EventFilter::default());
     let events = read(&driver.registry, first, &everything);
-    assert!((10..20).contains(&events.len()) && events.last().unwrap().starts_with("601.0"), "{events:?}");
+    assert!(
+        (10..20).contains(&events.len()) && events.last().unwrap().starts_with("601.0"),
+        "{events:?}"
+    );
     for (behind, place) in [
         (events.len(), first),
         (3, LogPosition { index: 598, sub: 0 }),
@@ -133,10 +147,17 @@ fn a_report_counts_only_until_an_operator_changes_the_webhook() {
         let webhook = webhooks.get("h").unwrap();
         (webhook.place, webhook.generation, webhook.error.clone())
     };
-    assert_eq!(at(&driver), (LogPosition { index: 3, sub: 0 }, 4, None), "it gets what comes after it");
+    assert_eq!(
+        at(&driver),
+        (LogPosition { index: 3, sub: 0 }, 4, None),
+        "it gets what comes after it"
+    );
     let report = |generation, index, error: Option<&str>| {
         let (place, error) = (LogPosition { index, sub: 0 }, error.map(str::to_owned));
-        Command::Webhook { name: "h".into(), change: WebhookChange::Report { generation, place, error } }
+        Command::Webhook {
+            name: "h".into(),
+            change: WebhookChange::Report { generation, place, error },
+        }
     };
     driver.line("create lifecycle/d");
     assert_eq!(summary(&driver.apply(&report(4, 5, Some("no answer")))), "Done");
@@ -146,7 +167,11 @@ fn a_report_counts_only_until_an_operator_changes_the_webhook() {
         "Done"
     );
     assert_eq!(summary(&driver.apply(&report(4, 5, None))), "Unknown");
-    assert_eq!(at(&driver), (LogPosition { index: 2, sub: 0 }, 7, None), "the operator has moved it back");
+    assert_eq!(
+        at(&driver),
+        (LogPosition { index: 2, sub: 0 }, 7, None),
+        "the operator has moved it back"
+    );
     driver.apply(&report(7, 3, None));
     driver.apply(&report(7, 2, None));
     assert_eq!(at(&driver).0, LogPosition { index: 3, sub: 0 }, "a delivery is never undone");
@@ -154,7 +179,10 @@ fn a_report_counts_only_until_an_operator_changes_the_webhook() {
     restored.restore(&mut &*snapshot_bytes(&driver.registry)).unwrap();
     assert_eq!(restored.webhooks(), driver.registry.webhooks());
     let remove = Command::Webhook { name: "h".into(), change: WebhookChange::Remove };
-    assert_eq!([summary(&driver.apply(&remove)), summary(&driver.apply(&remove))], ["Done", "Unknown"]);
+    assert_eq!(
+        [summary(&driver.apply(&remove)), summary(&driver.apply(&remove))],
+        ["Done", "Unknown"]
+    );
     assert!(matches!(driver.apply(&remove), Reply::Table(_)));
 }
 
@@ -171,8 +199,8 @@ fn rolled_back_events_use_no_capacity() {
     assert_eq!(read(&driver.registry, first, &EventFilter::default()).len(), 1);
 }
 
-/// One log entry can produce several feed events.
-/// A reader must get `Gone` if its next event was evicted, even if later events of the same log entry remain.
+/// One log entry can produce several feed events. A reader must get `Gone` if its next event was
+/// evicted, even if later events of the same log entry remain.
 #[test]
 fn a_reader_within_an_entry_learns_that_its_next_event_is_gone() {
     let mut driver = Driver::new(Limits { max_feed_bytes: 4_000, ..Limits::default() });
@@ -189,12 +217,14 @@ fn a_reader_within_an_entry_learns_that_its_next_event_is_gone() {
     }
     let gone = driver.registry.feed_start().unwrap();
     assert_eq!(gone.sub, 1);
-    let after = |sub| driver.registry.feed_after(LogPosition { sub, ..gone }, &EventFilter::default(), 1);
+    let after =
+        |sub| driver.registry.feed_after(LogPosition { sub, ..gone }, &EventFilter::default(), 1);
     assert_eq!(after(0), Err(QueryError::Gone));
     assert_eq!(after(1).unwrap().events[0].place(), LogPosition { sub: 2, ..gone });
 }
 
-/// A snapshot splits the feed into records of about 64 KiB. A feed that spans several records must be restored completely.
+/// A snapshot splits the feed into records of about 64 KiB. A feed that spans several records must
+/// be restored completely.
 #[test]
 fn a_feed_of_several_records_is_restored() {
     let mut driver = Driver::new(Limits::default());
@@ -210,7 +240,8 @@ fn a_feed_of_several_records_is_restored() {
     assert_eq!((before.len(), before), (151, after));
 }
 
-/// A webhook is removed, and a new webhook gets the same name. A late progress report for the old webhook must not advance the new webhook.
+/// A webhook is removed, and a new webhook gets the same name. A late progress report for the old
+/// webhook must not advance the new webhook.
 #[test]
 fn a_report_about_a_removed_webhook_does_not_count_for_a_new_one_with_its_name() {
     let mut driver = Driver::new(Limits::default());
@@ -222,8 +253,11 @@ fn a_report_about_a_removed_webhook_does_not_count_for_a_new_one_with_its_name()
     driver.apply(&Command::Webhook { name: "h".into(), change: WebhookChange::Remove });
     let place = LogPosition { index: 1, sub: 0 };
     driver.apply(&webhook("http://two", Some(place)));
-    let change =
-        WebhookChange::Report { generation: old, place: LogPosition { index: 3, sub: 0 }, error: None };
+    let change = WebhookChange::Report {
+        generation: old,
+        place: LogPosition { index: 3, sub: 0 },
+        error: None,
+    };
     assert_eq!(summary(&driver.apply(&Command::Webhook { name: "h".into(), change })), "Unknown");
     assert_eq!(driver.registry.webhooks().get("h").unwrap().place, place);
 }

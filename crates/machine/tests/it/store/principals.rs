@@ -9,7 +9,8 @@ use quorate_replica::state_machine::StateMachine;
 use crate::store::snapshot::snapshot_bytes;
 use crate::support::{Driver, summary};
 
-/// Adds a principal with one role. If `token` is 0, the principal uses a certificate instead of a token.
+/// Adds a principal with one role. If `token` is 0, the principal uses a certificate instead of a
+/// token.
 fn add(driver: &mut Driver, name: &str, token: u8, role: &str) -> String {
     let token = Some(Hash([token; 32])).filter(|_| token > 0);
     let principal = Principal { token, grants: vec![role.parse().unwrap()], key: None };
@@ -25,7 +26,11 @@ fn a_principal_stays_as_it_was_added_until_it_is_revoked() {
     let mut driver = Driver::new(Limits { max_principals: 2, ..Limits::default() });
     assert_eq!(add(&mut driver, "ann", 1, "reader:do"), "Done");
     assert_eq!(add(&mut driver, "ann", 1, "reader:do"), "Done", "a retry");
-    assert_eq!(add(&mut driver, "ann", 2, "reader:do"), "AlreadyExists", "no token is replaced by mistake");
+    assert_eq!(
+        add(&mut driver, "ann", 2, "reader:do"),
+        "AlreadyExists",
+        "no token is replaced by mistake"
+    );
     assert_eq!(add(&mut driver, "bob", 1, "reader"), "AlreadyExists", "a token has one name");
     assert_eq!(add(&mut driver, "a b", 0, "reader"), "Invalid");
     assert_eq!(add(&mut driver, "bob", 0, "operator"), "Done");
@@ -35,7 +40,10 @@ fn a_principal_stays_as_it_was_added_until_it_is_revoked() {
     let (name, ann) = table.by_token(Hash([1; 32])).unwrap();
     assert!(name == "ann" && ann.grants[0].allows(Role::Reader, Some("door")));
     assert!(table.has_operator("ann") && !table.has_operator("bob"));
-    assert_eq!((revoke(&mut driver, "ann"), revoke(&mut driver, "ann")), ("Done".into(), "Unknown".into()));
+    assert_eq!(
+        (revoke(&mut driver, "ann"), revoke(&mut driver, "ann")),
+        ("Done".into(), "Unknown".into())
+    );
     assert!(driver.registry.principals().by_token(Hash([1; 32])).is_none());
 }
 
@@ -70,11 +78,13 @@ fn a_snapshot_has_the_principals() {
 
 /// A change by the holder of the certificate `caller`; `None` stands for a node.
 fn change_by(driver: &mut Driver, caller: Option<&str>, change: AccessChange) -> String {
-    let requester = Requester { name: caller.map(str::to_owned), token: None, has_static_operator: false };
+    let requester =
+        Requester { name: caller.map(str::to_owned), token: None, has_static_operator: false };
     summary(&driver.apply(&Command::AccessBy { change, requester }))
 }
 
-/// Regression test: the server checked these rules before proposing, so concurrent requests passed them together.
+/// Regression test: the server checked these rules before proposing, so concurrent requests passed
+/// them together.
 #[test]
 fn no_order_of_changes_empties_the_table_or_lets_a_former_operator_act() {
     let add = |name: &str, role: &str| {
@@ -106,10 +116,15 @@ fn no_order_of_changes_empties_the_table_or_lets_a_former_operator_act() {
         assert_eq!(change_by(&mut driver, caller, change), expected, "step {step}");
     }
     let mut revoke_ann = |name: Option<&str>, token| {
-        let requester = Requester { name: name.map(str::to_owned), token, has_static_operator: true };
+        let requester =
+            Requester { name: name.map(str::to_owned), token, has_static_operator: true };
         summary(&driver.apply(&Command::AccessBy { change: revoke("ann"), requester }))
     };
-    assert_eq!(revoke_ann(Some("ann"), Some(Hash([1; 32]))), "Forbidden", "an old token of the same name");
+    assert_eq!(
+        revoke_ann(Some("ann"), Some(Hash([1; 32]))),
+        "Forbidden",
+        "an old token of the same name"
+    );
     assert_eq!(revoke_ann(None, None), "Done", "the settings name an operator");
 }
 

@@ -6,8 +6,11 @@ use quorate_replica::state_machine::StateMachine;
 use crate::support::Driver;
 
 fn full() -> Driver {
-    let limits =
-        Limits { max_rejections_per_instance: 2, max_transitions_per_instance: 5, ..Limits::default() };
+    let limits = Limits {
+        max_rejections_per_instance: 2,
+        max_transitions_per_instance: 5,
+        ..Limits::default()
+    };
     let mut driver = Driver::new(limits);
     let job = |version: u64, extra: &str| {
         format!(
@@ -18,9 +21,12 @@ fn full() -> Driver {
     driver.line("create job/old");
     driver.define(&job(2, "on.back = \"A\"\n"));
     driver.actor = Some("ann".to_owned());
-    for line in
-        ["create job/new", "propose job/new go data={}", "propose job/new >B", "propose job/old nothing"]
-    {
+    for line in [
+        "create job/new",
+        "propose job/new go data={}",
+        "propose job/new >B",
+        "propose job/old nothing",
+    ] {
         driver.line(line);
     }
     for _ in 0..4 {
@@ -38,7 +44,8 @@ pub(crate) fn snapshot_bytes(registry: &Registry) -> Vec<u8> {
     bytes
 }
 
-/// Dumps all machines, definitions, counts, instances and histories as text, so that tests can compare two registries.
+/// Dumps all machines, definitions, counts, instances and histories as text, so that tests can
+/// compare two registries.
 fn everything(registry: &Registry) -> String {
     let mut summary = format!("{:?}\n", registry.machines());
     for machine in registry.machines() {
@@ -113,11 +120,14 @@ fn restore_stops_at_the_end_record() {
 
 #[test]
 fn the_snapshot_format_is_pinned() {
-    // The hash below detects changes of the snapshot format.
-    // After the first release, a changed format needs a new version number, and the old format must stay readable.
+    // The hash below detects changes of the snapshot format. After the first release, a changed
+    // format needs a new version number, and the old format must stay readable.
     use sha2::Digest;
     let hash = quorate_machine::Hash(sha2::Sha256::digest(snapshot_bytes(&full().registry)).into());
-    assert_eq!(hash.to_string(), "8687d7b6b567081858bf7e33dff7d4814f0be63f897f731bb72a8e561ede4791");
+    assert_eq!(
+        hash.to_string(),
+        "8687d7b6b567081858bf7e33dff7d4814f0be63f897f731bb72a8e561ede4791"
+    );
 }
 
 #[test]
@@ -146,7 +156,8 @@ fn a_dropped_or_repeated_record_is_refused() {
     let bytes = snapshot_bytes(&full().registry);
     let mut start = b"QREG\x01".len();
     while start < bytes.len() {
-        let end = start + 4 + u32::from_le_bytes(bytes[start..start + 4].try_into().unwrap()) as usize;
+        let end =
+            start + 4 + u32::from_le_bytes(bytes[start..start + 4].try_into().unwrap()) as usize;
         let dropped = [&bytes[..start], &bytes[end..]].concat();
         assert!(Registry::new().restore(&mut &dropped[..]).is_err(), "dropped at {start}");
         let repeated = [&bytes[..end], &bytes[start..]].concat();

@@ -90,7 +90,8 @@ impl<S: StateMachine> ApplierWorker<S> {
 
     /// Replaces the state with a snapshot that was fetched from a peer.
     fn restore(&mut self, last: EntryId) -> Result<(), NodeError> {
-        let file = SnapshotFile::open(&self.disk, &self.options, last).map_err(NodeError::storage)?;
+        let file =
+            SnapshotFile::open(&self.disk, &self.options, last).map_err(NodeError::storage)?;
         let file = file.expect("an installed snapshot exists until a newer one is taken");
         let meta = file.meta().clone();
         self.applier.restore(&meta, &mut file.into_reader()).map_err(|error| {

@@ -21,8 +21,8 @@ use crate::runtime::event::{Event, report};
 use crate::telemetry::metrics::Counters;
 
 const MAX_WRITES_PER_SYNC: usize = 1_024;
-/// A batch is closed once it reaches this size. Larger batches are no faster, and one that exceeded the
-/// maximum segment size could not be read back.
+/// A batch is closed once it reaches this size. Larger batches are no faster, and one that exceeded
+/// the maximum segment size could not be read back.
 const MAX_BYTES_PER_SYNC: usize = 16 << 20;
 
 pub(crate) enum LogJob {
@@ -48,7 +48,8 @@ struct WriteBatch {
 
 impl WriteBatch {
     fn push(&mut self, write: Write) {
-        self.bytes += write.repaired.iter().chain(&write.entries).map(Entry::encoded_len).sum::<usize>();
+        self.bytes +=
+            write.repaired.iter().chain(&write.entries).map(Entry::encoded_len).sum::<usize>();
         self.writes.push(write);
     }
 
@@ -57,7 +58,8 @@ impl WriteBatch {
     }
 }
 
-/// Combines all waiting writes into one write and one fsync (group commit), then sends their messages.
+/// Combines all waiting writes into one write and one fsync (group commit), then sends their
+/// messages.
 pub(crate) struct LogWorker {
     pub(super) log: Log<RealDisk>,
     pub(super) jobs: mpsc::Receiver<LogJob>,
@@ -69,8 +71,8 @@ pub(crate) struct LogWorker {
     pub(super) peers: Arc<Peers>,
     pub(super) inbox: mpsc::Sender<Event>,
     pub(super) counters: Arc<Counters>,
-    /// Set from a write that found the disk full until the Raft core has heard of it. The core resends the
-    /// writes that it issued in between, so they are dropped.
+    /// Set from a write that found the disk full until the Raft core has heard of it. The core
+    /// resends the writes that it issued in between, so they are dropped.
     pub(super) disk_full: bool,
 }
 
@@ -112,7 +114,10 @@ impl LogWorker {
                     Some(plan) => enqueue("log reader", &self.reader, ReadJob { purpose, plan })?,
                     // The core has not yet heard of the latest compaction.
                     None => {
-                        assert!(from <= self.log.base().index, "only compacted entries can be missing");
+                        assert!(
+                            from <= self.log.base().index,
+                            "only compacted entries can be missing"
+                        );
                         report(&self.inbox, Input::Fetched { purpose, entries: Vec::new() });
                     }
                 }
@@ -189,7 +194,9 @@ impl LogWorker {
         if let Ok(segment) = self.preallocated.try_recv() {
             self.log.set_preallocated(segment);
         }
-        self.log.preallocation_due().map_or(Ok(()), |len| enqueue("prealloc", &self.preallocate, len))
+        self.log
+            .preallocation_due()
+            .map_or(Ok(()), |len| enqueue("prealloc", &self.preallocate, len))
     }
 }
 
@@ -251,7 +258,8 @@ mod tests {
     #[test]
     fn one_fsync_covers_a_bounded_number_of_bytes() {
         let node = NodeId::new(1);
-        let mut raft = Raft::new(Config::new(node), Stored::bootstrap(Membership::from_voters([node])));
+        let mut raft =
+            Raft::new(Config::new(node), Stored::bootstrap(Membership::from_voters([node])));
         raft.step(Input::Campaign);
         let vote = raft.ready().write.expect("the vote is written");
         raft.step(Input::Persisted(vote.number));

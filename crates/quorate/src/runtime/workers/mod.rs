@@ -1,5 +1,5 @@
-//! The threads that may block: [`log`] I/O, the [`applier`], and [`snapshot`] I/O. Each takes jobs from
-//! its own bounded queue and reports the results to the event loop.
+//! The threads that may block: [`log`] I/O, the [`applier`], and [`snapshot`] I/O. Each takes jobs
+//! from its own bounded queue and reports the results to the event loop.
 
 pub(crate) mod applier;
 pub(super) mod log;
@@ -96,8 +96,20 @@ pub(super) struct Workers<S: StateMachine> {
 }
 
 impl WorkerContext {
-    pub(super) fn into_workers<S: StateMachine>(self, log: Log<RealDisk>, applier: Applier<S>) -> Workers<S> {
-        let WorkerContext { disk, snapshot_options: options, peers, inbox, clock, counters, queues } = self;
+    pub(super) fn into_workers<S: StateMachine>(
+        self,
+        log: Log<RealDisk>,
+        applier: Applier<S>,
+    ) -> Workers<S> {
+        let WorkerContext {
+            disk,
+            snapshot_options: options,
+            peers,
+            inbox,
+            clock,
+            counters,
+            queues,
+        } = self;
         let (reader_jobs, reader_queue) = mpsc::channel(MAX_READER_QUEUE_LEN);
         // Only one snapshot and one preallocation are in progress at a time.
         let (snapshot_jobs, snapshot_queue) = mpsc::channel(1);

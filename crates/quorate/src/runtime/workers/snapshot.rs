@@ -1,6 +1,6 @@
-//! The two snapshot threads. One writes this node's snapshots; the other reads and stores the chunks of
-//! transfers. They are separate because writing a large snapshot takes minutes, and a transfer must not
-//! wait for that.
+//! The two snapshot threads. One writes this node's snapshots; the other reads and stores the
+//! chunks of transfers. They are separate because writing a large snapshot takes minutes, and a
+//! transfer must not wait for that.
 
 use std::io;
 
@@ -132,7 +132,9 @@ impl ChunkWorker {
                 Ok(Chunk::Damaged)
             }
             // A newer snapshot has just replaced the file.
-            Err(LogError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(Chunk::Gone),
+            Err(LogError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
+                Ok(Chunk::Gone)
+            }
             result => result.map_err(NodeError::storage),
         }
     }
@@ -164,10 +166,13 @@ impl ChunkWorker {
     fn on_store_error(&mut self, error: LogError) -> Result<Input, NodeError> {
         match error {
             LogError::Io { .. } => Err(NodeError::storage(error)),
-            LogError::LevelTooNew(_) | LogError::NewerFormat { .. } => Err(NodeError::binary_too_old(error)),
+            LogError::LevelTooNew(_) | LogError::NewerFormat { .. } => {
+                Err(NodeError::binary_too_old(error))
+            }
             LogError::Full { .. } => {
                 tracing::warn!(%error, "no disk space for a peer's snapshot, will retry");
-                // The chunk may be half written, so the next attempt must reload the progress from disk.
+                // The chunk may be half written, so the next attempt must reload the progress from
+                // disk.
                 self.incoming = None;
                 Ok(Input::ChunkDiskFull)
             }

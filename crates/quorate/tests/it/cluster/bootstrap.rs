@@ -1,9 +1,11 @@
-//! Nodes with empty data directories: the first start of a cluster, and members that return without their disks (ADR 37).
+//! Nodes with empty data directories: the first start of a cluster, and members that return without
+//! their disks (ADR 37).
 
 use quorate::{LogError, NewMember, Node, NodeStatus, StartError};
 
 use crate::support::{
-    Cluster, Words, all_connected, bounded, n, new_cluster, shutdown, socket, start, start_all, words,
+    Cluster, Words, all_connected, bounded, n, new_cluster, shutdown, socket, start, start_all,
+    words,
 };
 
 async fn until(node: &Node<Words>, condition: impl FnMut(&NodeStatus) -> bool) {
@@ -14,14 +16,16 @@ async fn until(node: &Node<Words>, condition: impl FnMut(&NodeStatus) -> bool) {
 async fn until_peer_error(node: &Node<Words>, peer: u64, words: &str) {
     until(node, |status| {
         status.peers.iter().any(|known| {
-            known.node == n(peer) && known.last_error.as_ref().is_some_and(|error| error.contains(words))
+            known.node == n(peer)
+                && known.last_error.as_ref().is_some_and(|error| error.contains(words))
         })
     })
     .await;
 }
 
 async fn rejoined(node: &Node<Words>) {
-    until(node, |status| !status.bootstrapping && !status.catching_up && status.leader.is_some()).await;
+    until(node, |status| !status.bootstrapping && !status.catching_up && status.leader.is_some())
+        .await;
 }
 
 /// Starts all nodes, commits the word "kept", and waits until every node has applied it.
@@ -40,7 +44,8 @@ async fn wipe(cluster: &Cluster, node: &Node<Words>) {
     std::fs::remove_dir_all(cluster.data_dir(node.id())).expect("the directory is unlocked");
 }
 
-/// Two of three initial members used to form a cluster. After one of them lost its disk, it formed a second one with the third. Known bug Q31.
+/// Two of three initial members used to form a cluster. After one of them lost its disk, it formed
+/// a second one with the third. Known bug Q31.
 #[tokio::test]
 async fn cluster_forms_only_when_all_initial_members_run() {
     let mut cluster = new_cluster(3);
@@ -75,7 +80,8 @@ async fn each_member_can_lose_its_disk_and_rejoin() {
     }
 }
 
-/// The volumes of two nodes fail to mount. The cluster must wait, and must accept the volumes when they are back.
+/// The volumes of two nodes fail to mount. The cluster must wait, and must accept the volumes when
+/// they are back.
 #[tokio::test]
 async fn two_empty_members_wait_and_their_old_directories_may_return() {
     let mut cluster = new_cluster(3);
@@ -113,8 +119,10 @@ async fn old_directory_is_rejected_once_its_successor_has_rejoined() {
     let before = peers_len(n(1));
     let successor = start(&mut cluster, n(3)).await;
     rejoined(&successor).await;
-    until(&nodes[0], |_| std::fs::metadata(cluster.data_dir(n(1)).join("PEERS")).unwrap().len() > before)
-        .await;
+    until(&nodes[0], |_| {
+        std::fs::metadata(cluster.data_dir(n(1)).join("PEERS")).unwrap().len() > before
+    })
+    .await;
     wipe(&cluster, &successor).await;
     std::fs::rename(aside, cluster.data_dir(n(3))).unwrap();
     until_peer_error(&start(&mut cluster, n(3)).await, 1, "newer data directory").await;
@@ -132,7 +140,8 @@ async fn empty_directories_form_a_new_cluster_with_a_new_identity() {
     assert_ne!(fresh[0].cluster_id(), nodes[0].cluster_id());
 }
 
-/// The founder has no other node in its configuration, so only incoming connections keep it from forming a new cluster.
+/// The founder has no other node in its configuration, so only incoming connections keep it from
+/// forming a new cluster.
 #[tokio::test]
 async fn sole_founder_rejoins_a_cluster_that_has_grown() {
     let mut cluster = new_cluster(1);
@@ -140,8 +149,10 @@ async fn sole_founder_rejoins_a_cluster_that_has_grown() {
     let socket = socket();
     let member = NewMember::voter(socket.local_addr().unwrap().to_string());
     let id = bounded(founder.add_member(member)).await.unwrap();
-    let builder =
-        Node::builder(cluster.data_dir(id)).id(id).join(founder.cluster_id().unwrap()).listener(socket);
+    let builder = Node::builder(cluster.data_dir(id))
+        .id(id)
+        .join(founder.cluster_id().unwrap())
+        .listener(socket);
     let joined = builder.config(cluster.config().clone()).start(Words::default()).await.unwrap();
     until(&joined, |status| status.voter && !status.catching_up).await;
     // The second commit follows the end of the joint membership.
@@ -160,8 +171,12 @@ async fn token_mismatch_is_reported() {
     let mut cluster = new_cluster(2);
     let nodes = start_with_data(&mut cluster).await;
     shutdown(&nodes[1]).await;
-    let start = || cluster.builder::<Words>(n(2)).unwrap().cluster_token("other").start(Words::default());
-    assert!(matches!(start().await, Err(StartError::Data { source: LogError::TokenMismatch { .. }, .. })));
+    let start =
+        || cluster.builder::<Words>(n(2)).unwrap().cluster_token("other").start(Words::default());
+    assert!(matches!(
+        start().await,
+        Err(StartError::Data { source: LogError::TokenMismatch { .. }, .. })
+    ));
     std::fs::remove_dir_all(cluster.data_dir(n(2))).unwrap();
     until_peer_error(&start().await.unwrap(), 1, "a different cluster token").await;
 }

@@ -1,7 +1,8 @@
-//! Tests with an attacker that has stolen the identity of a cluster member. The attacker sends messages of every kind, with boundary values and
-//! random changes. Known bugs Q07 and Q09.
+//! Tests with an attacker that has stolen the identity of a cluster member. The attacker sends
+//! messages of every kind, with boundary values and random changes. Known bugs Q07 and Q09.
 //!
-//! `QUORATE_HOSTILE_SECONDS` sets the duration of the attack (default: 3). `QUORATE_HOSTILE_SEED` sets the random seed.
+//! `QUORATE_HOSTILE_SECONDS` sets the duration of the attack (default: 3). `QUORATE_HOSTILE_SEED`
+//! sets the random seed.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,15 +15,20 @@ use quorate_replica::wire::PeerMessage;
 use quorate_transport::{Frame, Listener};
 use tokio::sync::mpsc;
 
-use crate::support::attacker::{Attacker, Entropy, cpu_ticks, env_number, incarnation_for, steal_identity};
+use crate::support::attacker::{
+    Attacker, Entropy, cpu_ticks, env_number, incarnation_for, steal_identity,
+};
 use crate::support::{
-    BOUND, Words, addresses, all_connected, bounded, join, n, new_cluster, settled, start, start_all, stop,
+    BOUND, Words, addresses, all_connected, bounded, join, n, new_cluster, settled, start,
+    start_all, stop,
 };
 
-/// Regression test: a single hostile message could stop every node, or make elections impossible forever.
+/// Regression test: a single hostile message could stop every node, or make elections impossible
+/// forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn hostile_member_cannot_stop_the_others() {
-    let (seconds, seed) = (env_number("QUORATE_HOSTILE_SECONDS", 3), env_number("QUORATE_HOSTILE_SEED", 1));
+    let (seconds, seed) =
+        (env_number("QUORATE_HOSTILE_SECONDS", 3), env_number("QUORATE_HOSTILE_SEED", 1));
     let mut cluster = new_cluster(3);
     let mut nodes = start_all(&mut cluster).await;
     all_connected(&nodes).await;
@@ -39,21 +45,33 @@ async fn hostile_member_cannot_stop_the_others() {
     let mut sent = 0;
     let begun = Instant::now();
     let refused = |node: &Node<Words>| node.metrics().invalid_messages;
-    while begun.elapsed() < Duration::from_secs(seconds) || nodes.iter().any(|node| refused(node) == 0) {
-        assert!(begun.elapsed() < Duration::from_secs(seconds) + BOUND, "invalid messages are not counted");
-        sent += hostile.send_until(look, &mut entropy, Instant::now() + Duration::from_millis(500)).await;
+    while begun.elapsed() < Duration::from_secs(seconds)
+        || nodes.iter().any(|node| refused(node) == 0)
+    {
+        assert!(
+            begun.elapsed() < Duration::from_secs(seconds) + BOUND,
+            "invalid messages are not counted"
+        );
+        sent += hostile
+            .send_until(look, &mut entropy, Instant::now() + Duration::from_millis(500))
+            .await;
     }
     hostile.end().await;
     let cut_off = Instant::now();
     bounded(nodes[0].propose("after it".into())).await.expect("two of three nodes are a quorum");
-    bounded(nodes[1].propose("after it, elsewhere".into())).await.expect("two of three nodes are a quorum");
+    bounded(nodes[1].propose("after it, elsewhere".into()))
+        .await
+        .expect("two of three nodes are a quorum");
     let served_after = cut_off.elapsed();
     println!(
         "seed {seed}: {sent} messages in {seconds} s; served {served_after:?} after the hostile member was cut off"
     );
     let words = bounded(nodes[0].read(|words| words.0.clone())).await.expect("the node runs");
     assert_eq!(bounded(nodes[1].read(|words| words.0.clone())).await, Ok(words.clone()));
-    assert!((0..200).all(|number| words[number] == number.to_string()), "what was acknowledged is there");
+    assert!(
+        (0..200).all(|number| words[number] == number.to_string()),
+        "what was acknowledged is there"
+    );
     // The directories are intact: each node starts again.
     for node in nodes {
         stop(&node).await;
@@ -62,10 +80,11 @@ async fn hostile_member_cannot_stop_the_others() {
     bounded(nodes[0].propose("again".into())).await.expect("two of three nodes are a quorum");
 }
 
-/// A node proves its identity with a hash of its incarnation. The hash must differ for each peer, because the peer learns it and could reuse it.
+/// A node proves its identity with a hash of its incarnation. The hash must differ for each peer,
+/// because the peer learns it and could reuse it.
 ///
-/// Here node 3 claims to be node 2: it sends node 1 the hash that node 2 uses for node 3. Node 1 must refuse the connection. Otherwise node 3 could
-/// also vote as node 2, and form a quorum alone.
+/// Here node 3 claims to be node 2: it sends node 1 the hash that node 2 uses for node 3. Node 1
+/// must refuse the connection. Otherwise node 3 could also vote as node 2, and form a quorum alone.
 #[tokio::test(flavor = "multi_thread")]
 async fn member_cannot_impersonate_another() {
     let mut cluster = new_cluster(3);
@@ -74,7 +93,8 @@ async fn member_cannot_impersonate_another() {
     stop(&nodes.remove(1)).await;
     let second = steal_identity(&cluster.data_dir(n(2)));
     let known_to_third = incarnation_for(second.incarnation, NodeId::new(3));
-    let hostile = Attacker::with_incarnations(&addresses(&cluster), second, move |_| known_to_third);
+    let hostile =
+        Attacker::with_incarnations(&addresses(&cluster), second, move |_| known_to_third);
     let (to, links) = &hostile.links[0];
     assert_eq!(to.get(), 1);
     let refusal = bounded(async {
@@ -90,24 +110,30 @@ async fn member_cannot_impersonate_another() {
     hostile.end().await;
 }
 
-/// Regression test: handshakes, checksums and decoding ran on the loop's thread, so heavy traffic from a peer delayed the node's heartbeats (Q09).
+/// Regression test: handshakes, checksums and decoding ran on the loop's thread, so heavy traffic
+/// from a peer delayed the node's heartbeats (Q09).
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn peer_traffic_is_decoded_off_the_event_loop() {
     // No other test has a node with this id, so the names of the threads are unique.
     let dir = tempfile::tempdir().expect("a temporary directory");
     let builder = Node::builder(dir.path()).id(n(77)).cluster_token("threads");
-    let node =
-        builder.peers([(n(77), "127.0.0.1:0")]).start(Words::default()).await.expect("the node starts");
+    let node = builder
+        .peers([(n(77), "127.0.0.1:0")])
+        .start(Words::default())
+        .await
+        .expect("the node starts");
     bounded(node.ready()).await.expect("the node runs");
     let (cluster, group) = (node.cluster_id().unwrap(), GroupId::default());
-    let identity = quorate_transport::Identity { cluster, group, node: NodeId::new(78), incarnation: 7 };
+    let identity =
+        quorate_transport::Identity { cluster, group, node: NodeId::new(78), incarnation: 7 };
     let hostile = Attacker::with_incarnations(&[(77, node.status().peer_address)], identity, |_| 7);
     let before = cpu_ticks("self", "n77 loop");
     let body = Bytes::from(vec![7; 4 << 20]);
     bounded(async {
         while cpu_ticks("self", "n77 links") < 20 {
-            // Send a large frame of an unknown kind. The node reads and checks the whole frame before it closes the connection.
+            // Send a large frame of an unknown kind. The node reads and checks the whole frame
+            // before it closes the connection.
             let _ = hostile.links[0].1[0].try_send(Frame { kind: 200, body: body.clone() });
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -118,8 +144,8 @@ async fn peer_traffic_is_decoded_off_the_event_loop() {
     hostile.end().await;
 }
 
-/// Regression test: a process connected with an id that the cluster had not given to a node yet. Each member stored the incarnation of that process
-/// and refused the real node forever (Q07).
+/// Regression test: a process connected with an id that the cluster had not given to a node yet.
+/// Each member stored the incarnation of that process and refused the real node forever (Q07).
 #[tokio::test(flavor = "multi_thread")]
 async fn impostor_cannot_block_a_future_node_id() {
     let mut cluster = new_cluster(3);
@@ -142,8 +168,8 @@ async fn impostor_cannot_block_a_future_node_id() {
     assert_eq!(bounded(fourth.propose("from four".into())).await, Ok(1));
 }
 
-/// Regression test: an attacker told the members that node 4 was at the attacker's address. The members connected, stored the attacker's incarnation,
-/// and refused the real node 4 forever (Q07).
+/// Regression test: an attacker told the members that node 4 was at the attacker's address. The
+/// members connected, stored the attacker's incarnation, and refused the real node 4 forever (Q07).
 #[tokio::test(flavor = "multi_thread")]
 async fn false_address_cannot_block_a_future_node_id() {
     let mut cluster = new_cluster(3);

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use quorate::{AdminRefusal, ClusterError, Role, WasApplied};
 
-use crate::support::{bounded, leader, n, new_cluster, shutdown, start, start_all, stop, transfer_to};
+use crate::support::{
+    bounded, leader, n, new_cluster, shutdown, start, start_all, stop, transfer_to,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_node_can_request_a_leadership_transfer() {
@@ -23,7 +25,8 @@ async fn any_node_can_request_a_leadership_transfer() {
     while chosen == before {
         chosen = bounded(nodes[1].transfer_leadership()).await.unwrap_or(before);
     }
-    let refused = bounded(nodes[1].transfer_leadership_to(n(9))).await.expect_err("there is no node 9");
+    let refused =
+        bounded(nodes[1].transfer_leadership_to(n(9))).await.expect_err("there is no node 9");
     assert!(matches!(refused, ClusterError::Refused(AdminRefusal::NotVoter(_))), "{refused}");
     assert_eq!(refused.applied(), WasApplied::No);
     for node in &nodes {
@@ -39,21 +42,27 @@ async fn sole_voter_cannot_transfer_leadership() {
     let nodes = start_all(&mut cluster).await;
     let refused = bounded(nodes[0].transfer_leadership()).await;
     assert_eq!(refused, Err(ClusterError::Refused(AdminRefusal::NoSuccessor)));
-    assert_eq!(bounded(nodes[0].transfer_leadership_to(n(1))).await, Ok(n(1)), "it is already the leader");
+    assert_eq!(
+        bounded(nodes[0].transfer_leadership_to(n(1))).await,
+        Ok(n(1)),
+        "it is already the leader"
+    );
     stop(&nodes[0]).await;
 }
 
-/// A leader transfers leadership before it stops, so no caller waits for an election timeout. The test uses a long election timeout, so that a pause on a busy
-/// machine causes no election.
+/// A leader transfers leadership before it stops, so no caller waits for an election timeout. The
+/// test uses a long election timeout, so that a pause on a busy machine causes no election.
 #[tokio::test(flavor = "multi_thread")]
 async fn stopping_the_leader_transfers_leadership() {
     let mut cluster = new_cluster(3);
     cluster.config_mut().election_timeout = Duration::from_secs(4);
     let mut nodes = start_all(&mut cluster).await;
     let old = nodes.remove(leader(&nodes).await);
-    let before = bounded(old.wait(|status| status.role == Role::Leader)).await.expect("the node runs");
+    let before =
+        bounded(old.wait(|status| status.role == Role::Leader)).await.expect("the node runs");
     stop(&old).await;
-    // Ask the stopped node: its last status cannot show an election that happened after it was gone.
+    // Ask the stopped node: its last status cannot show an election that happened after it was
+    // gone.
     let last = old.status();
     let next = nodes.iter().find(|node| Some(node.id()) == last.leader);
     let next = next.expect("another node leads when the old leader has stopped");
@@ -61,7 +70,8 @@ async fn stopping_the_leader_transfers_leadership() {
     assert_eq!(bounded(next.propose("served".into())).await, Ok(1));
 }
 
-/// While the nodes restart one by one, as in an upgrade, no caller of the other nodes gets an error.
+/// While the nodes restart one by one, as in an upgrade, no caller of the other nodes gets an
+/// error.
 #[tokio::test(flavor = "multi_thread")]
 async fn rolling_restart_fails_no_proposals() {
     let mut cluster = new_cluster(3);
@@ -98,6 +108,7 @@ async fn rolling_restart_fails_no_proposals() {
     }
     let acknowledged = usize::try_from(acknowledged.load(Ordering::SeqCst)).expect("a count");
     assert!(acknowledged > 0);
-    let words = bounded(nodes[0].read(|words| words.0.len())).await.expect("the cluster is available");
+    let words =
+        bounded(nodes[0].read(|words| words.0.len())).await.expect("the cluster is available");
     assert_eq!(words, acknowledged, "each acknowledged proposal was applied once");
 }

@@ -16,8 +16,9 @@ async fn isolated_leader_commits_nothing_and_catches_up_after_healing() {
 
     cluster.isolate(old.id());
     let lost = Proposal::new("retried".to_owned()).with_request_id(RequestId::Key("key".into()));
-    let error =
-        bounded(old.propose_with(lost.clone().with_timeout(Duration::from_millis(300)))).await.unwrap_err();
+    let error = bounded(old.propose_with(lost.clone().with_timeout(Duration::from_millis(300))))
+        .await
+        .unwrap_err();
     assert_ne!(error.applied(), WasApplied::Yes, "{error}");
 
     let new = cluster.node(bounded(cluster.leader()).await);
@@ -68,8 +69,9 @@ async fn partition_survives_a_restart() {
     let isolated = bounded(cluster.restart_node(n(3))).await.unwrap();
     bounded(nodes[0].propose("missed".into())).await.unwrap();
 
-    let attempted = isolated
-        .wait(|status| status.peers.len() == 2 && status.peers.iter().all(|peer| peer.last_error.is_some()));
+    let attempted = isolated.wait(|status| {
+        status.peers.len() == 2 && status.peers.iter().all(|peer| peer.last_error.is_some())
+    });
     assert_eq!(bounded(attempted).await.unwrap().leader, None);
     cluster.heal();
     assert_eq!(words(&isolated).await, ["missed"]);

@@ -32,13 +32,16 @@ impl StateMachine for OldRelease {
 /// Waits until each node has this feature level.
 async fn at_level(nodes: &[Node<Words>], level: u16) {
     for node in nodes {
-        bounded(node.wait(|status| status.feature_level == Some(level))).await.expect("the node runs");
+        bounded(node.wait(|status| status.feature_level == Some(level)))
+            .await
+            .expect("the node runs");
     }
 }
 
-/// `apply` must behave the same on all members during an upgrade. The cluster keeps its feature level, and a downgrade stays possible, until every
-/// member reports a higher level. Then the level rises automatically, and an older binary stops before it applies a newer command. Known bugs T60,
-/// R47.
+/// `apply` must behave the same on all members during an upgrade. The cluster keeps its feature
+/// level, and a downgrade stays possible, until every member reports a higher level. Then the level
+/// rises automatically, and an older binary stops before it applies a newer command. Known bugs
+/// T60, R47.
 #[tokio::test(flavor = "multi_thread")]
 async fn feature_level_rises_once_all_members_support_it() {
     let mut cluster = new_cluster(3);
@@ -94,13 +97,15 @@ async fn one_at_level_two() -> (Cluster, Node<Words>) {
     (cluster, node)
 }
 
-/// Regression test: for a snapshot that was too new, the older binary reported a damaged data directory and advised to replace the node (Q05).
+/// Regression test: for a snapshot that was too new, the older binary reported a damaged data
+/// directory and advised to replace the node (Q05).
 #[tokio::test(flavor = "multi_thread")]
 async fn older_binary_rejects_a_newer_local_snapshot() {
     let (mut cluster, node) = one_at_level_two().await;
     stop(&node).await;
     drop(node);
-    let started = cluster.builder::<OldRelease>(n(1)).unwrap().start(OldRelease(Words::default())).await;
+    let started =
+        cluster.builder::<OldRelease>(n(1)).unwrap().start(OldRelease(Words::default())).await;
     let refused = started.map(drop).expect_err("it does not understand its state");
     let message = refused.to_string();
     assert!(message.contains("feature level 2") && message.contains("newer binary"), "{message}");
@@ -115,18 +120,21 @@ async fn older_binary_rejects_a_newer_local_snapshot() {
     assert!(bounded(again.read(|words| words.0.len())).await.expect("the node is the leader") > 0);
 }
 
-/// Regression test: the older binary fetched a snapshot that was too new, replaced its log with it, and reported a failed disk (Q05).
+/// Regression test: the older binary fetched a snapshot that was too new, replaced its log with it,
+/// and reported a failed disk (Q05).
 #[tokio::test(flavor = "multi_thread")]
 async fn older_binary_does_not_fetch_a_newer_snapshot() {
     let (cluster, node) = one_at_level_two().await;
     let (id, message) = join_until_stopped(&cluster, &node, OldRelease(Words::default())).await;
     assert!(message.contains("feature level 2") && message.contains("newer binary"), "{message}");
     assert!(message.contains("nothing is wrong with"), "{message}");
-    let left = std::fs::read_dir(cluster.data_dir(id).join("snapshot")).expect("a directory").count();
+    let left =
+        std::fs::read_dir(cluster.data_dir(id).join("snapshot")).expect("a directory").count();
     assert_eq!(left, 0, "nothing was fetched");
 }
 
-/// Simulates an incompatible version of the test state machine `Words`: its `restore` method always fails.
+/// Simulates an incompatible version of the test state machine `Words`: its `restore` method always
+/// fails.
 struct Incompatible;
 
 impl StateMachine for Incompatible {
@@ -148,7 +156,8 @@ impl StateMachine for Incompatible {
     }
 }
 
-/// Regression test: an error of the application's `restore` was reported as a damaged disk, with the advice to replace the node.
+/// Regression test: an error of the application's `restore` was reported as a damaged disk, with
+/// the advice to replace the node.
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_error_is_not_reported_as_corruption() {
     let (cluster, node) = one_at_level_two().await;
@@ -156,7 +165,10 @@ async fn restore_error_is_not_reported_as_corruption() {
     drop(node);
     let started = cluster.builder::<Incompatible>(n(1)).unwrap().start(Incompatible).await;
     let message = started.map(drop).expect_err("it cannot read its state").to_string();
-    assert!(message.contains("missing field") && message.contains("StateMachine::restore"), "{message}");
+    assert!(
+        message.contains("missing field") && message.contains("StateMachine::restore"),
+        "{message}"
+    );
     assert!(!message.contains("damaged") && !message.contains("replace"), "{message}");
 }
 
@@ -164,11 +176,15 @@ async fn restore_error_is_not_reported_as_corruption() {
 async fn restore_error_on_a_peer_snapshot_is_not_a_disk_failure() {
     let (cluster, node) = one_at_level_two().await;
     let (_, message) = join_until_stopped(&cluster, &node, Incompatible).await;
-    assert!(message.contains("missing field") && message.contains("StateMachine::restore"), "{message}");
+    assert!(
+        message.contains("missing field") && message.contains("StateMachine::restore"),
+        "{message}"
+    );
     assert!(!message.contains("disk failed"), "{message}");
 }
 
-/// Adds a node that runs `machine` to the cluster, and waits until that node stops. Returns its id and its error message.
+/// Adds a node that runs `machine` to the cluster, and waits until that node stops. Returns its id
+/// and its error message.
 async fn join_until_stopped<S: StateMachine>(
     cluster: &Cluster,
     leader: &Node<Words>,
@@ -176,7 +192,12 @@ async fn join_until_stopped<S: StateMachine>(
 ) -> (NodeId, String) {
     let socket = socket();
     let address = socket.local_addr().expect("it is bound").to_string();
-    let id = bounded(leader.add_member(NewMember::learner(address))).await.expect("the node is added");
-    let joined = joining(cluster, leader, id).listener(socket).start(machine).await.expect("the node starts");
+    let id =
+        bounded(leader.add_member(NewMember::learner(address))).await.expect("the node is added");
+    let joined = joining(cluster, leader, id)
+        .listener(socket)
+        .start(machine)
+        .await
+        .expect("the node starts");
     (id, failure(&joined).await.to_string())
 }

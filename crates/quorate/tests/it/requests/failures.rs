@@ -1,17 +1,21 @@
-//! The errors that an application gets for invalid configuration, unusable directories, and bugs in its own code.
+//! The errors that an application gets for invalid configuration, unusable directories, and bugs in
+//! its own code.
 
 use std::io::Read;
 
 use bytes::Bytes;
 
 use quorate::{
-    Codec, Context, DecodeError, LogError, Node, NodeError, ProposeError, ReadError, Snapshot, StartError,
-    StateMachine, WasApplied,
+    Codec, Context, DecodeError, LogError, Node, NodeError, ProposeError, ReadError, Snapshot,
+    StartError, StateMachine, WasApplied,
 };
 
-use crate::support::{BOUND, Words, all_connected, bounded, failure, n, new_cluster, start, start_all, stop};
+use crate::support::{
+    BOUND, Words, all_connected, bounded, failure, n, new_cluster, start, start_all, stop,
+};
 
-/// A panic in the state machine stops the node, and all waiting callers receive an error. Known bugs R66 and T38.
+/// A panic in the state machine stops the node, and all waiting callers receive an error. Known
+/// bugs R66 and T38.
 #[tokio::test(flavor = "multi_thread")]
 async fn panic_in_apply_stops_the_node_and_fails_all_callers() {
     let mut cluster = new_cluster(1);
@@ -21,7 +25,8 @@ async fn panic_in_apply_stops_the_node_and_fails_all_callers() {
     let failed = bounded(node.propose("panic now".into())).await.expect_err("apply panicked");
     assert_eq!(failed.applied(), WasApplied::Unknown, "{failed}");
     for (node, number) in waiting {
-        let after = bounded(node.propose(format!("{number}"))).await.expect_err("the node is stopping");
+        let after =
+            bounded(node.propose(format!("{number}"))).await.expect_err("the node is stopping");
         assert!(matches!(after, ProposeError::Stopped { .. }), "{after}");
     }
     let cause = failure(&node).await;
@@ -39,15 +44,20 @@ async fn diverged_node_stops_and_reports_it() {
     let ghost = Words(vec!["only on this node".to_string()]);
     let diverged = cluster.builder(n(3)).unwrap().start(ghost).await.expect("the node starts");
     let healthy = [start(&mut cluster, n(1)).await, start(&mut cluster, n(2)).await];
-    // Node 3 started with a different state than the other nodes. After 100 entries, the nodes have compared their state hashes. Until that
-    // comparison, node 3 may be the leader, and callers may see its state.
+    // Node 3 started with a different state than the other nodes. After 100 entries, the nodes have
+    // compared their state hashes. Until that comparison, node 3 may be the leader, and callers may
+    // see its state.
     for number in 0..100 {
-        bounded(healthy[0].propose(format!("{number}"))).await.expect("two of three nodes are a quorum");
+        bounded(healthy[0].propose(format!("{number}")))
+            .await
+            .expect("two of three nodes are a quorum");
     }
     let cause = failure(&diverged).await;
     let NodeError::Diverged { index, peers } = &cause else { panic!("unexpected cause: {cause}") };
     assert_eq!((index.0, peers.as_slice()), (64, &[n(1), n(2)][..]), "{cause}");
-    bounded(healthy[1].propose("the others go on".into())).await.expect("two of three nodes are a quorum");
+    bounded(healthy[1].propose("the others go on".into()))
+        .await
+        .expect("two of three nodes are a quorum");
     assert_eq!(bounded(healthy[0].read(|words| words.0.len())).await, Ok(101));
     // A supervisor restarts the node. It must not serve its state again, but it may start over.
     assert!(matches!(
@@ -63,7 +73,8 @@ async fn panic_in_a_read_propagates_to_the_caller() {
     let mut cluster = new_cluster(1);
     let node = start(&mut cluster, n(1)).await;
     let reader = node.clone();
-    let read = tokio::spawn(async move { reader.read(|_: &Words| panic!("the caller's own")).await });
+    let read =
+        tokio::spawn(async move { reader.read(|_: &Words| panic!("the caller's own")).await });
     assert!(bounded(read).await.expect_err("the panic resumes in the caller").is_panic());
     assert_eq!(bounded(node.propose("still here".into())).await, Ok(1));
 }
@@ -88,8 +99,8 @@ async fn data_directory_is_locked_and_bound_to_its_cluster() {
     assert!(matches!(check(1, "others").await, LogError::TokenMismatch { .. }));
 }
 
-/// Regression test: two of three nodes were started with empty directories, one after the other. They elected a leader and served an empty state, without
-/// the node that had the data (Q22).
+/// Regression test: two of three nodes were started with empty directories, one after the other.
+/// They elected a leader and served an empty state, without the node that had the data (Q22).
 #[tokio::test(flavor = "multi_thread")]
 async fn wiped_nodes_form_no_new_cluster_while_a_member_has_the_data() {
     let mut cluster = new_cluster(3);
@@ -106,22 +117,28 @@ async fn wiped_nodes_form_no_new_cluster_while_a_member_has_the_data() {
         let status = bounded(node.wait(|status| status.catching_up)).await.expect("the node runs");
         assert_eq!(status.leader, None);
     }
-    assert!(bounded(wiped[0].read(|words| words.0.len())).await.is_err(), "no empty state is served");
+    assert!(
+        bounded(wiped[0].read(|words| words.0.len())).await.is_err(),
+        "no empty state is served"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_peer_lists_are_rejected() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let check = async |id: u64, members: Vec<(u64, &str)>, expected: &str| match Node::builder(dir.path())
-        .id(n(id))
-        .peers(members.into_iter().map(|(id, address)| (n(id), address)))
-        .start(Words::default())
-        .await
-    {
-        Err(StartError::Config(error)) => assert!(error.to_string().contains(expected), "{error}"),
-        Err(other) => panic!("unexpected error: {other}"),
-        Ok(_) => panic!("it started without {expected}"),
-    };
+    let check =
+        async |id: u64, members: Vec<(u64, &str)>, expected: &str| match Node::builder(dir.path())
+            .id(n(id))
+            .peers(members.into_iter().map(|(id, address)| (n(id), address)))
+            .start(Words::default())
+            .await
+        {
+            Err(StartError::Config(error)) => {
+                assert!(error.to_string().contains(expected), "{error}")
+            }
+            Err(other) => panic!("unexpected error: {other}"),
+            Ok(_) => panic!("it started without {expected}"),
+        };
     check(2, vec![(1, "127.0.0.1:0")], "not among the members").await;
     check(1, vec![(1, "127.0.0.1:0"), (1, "127.0.0.1:0")], "two members").await;
 }
@@ -131,20 +148,28 @@ async fn listen_and_data_directory_errors_are_distinct() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = taken.local_addr().expect("bound").to_string();
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let in_use =
-        Node::builder(dir.path().join("a")).peers([(n(1), address.clone())]).start(Words::default()).await;
+    let in_use = Node::builder(dir.path().join("a"))
+        .peers([(n(1), address.clone())])
+        .start(Words::default())
+        .await;
     match in_use {
-        Err(error @ StartError::Listen { .. }) => assert!(error.to_string().contains(&address), "{error}"),
+        Err(error @ StartError::Listen { .. }) => {
+            assert!(error.to_string().contains(&address), "{error}")
+        }
         Err(other) => panic!("unexpected error: {other}"),
         Ok(_) => panic!("the port is taken"),
     }
     let file = dir.path().join("file");
     std::fs::write(&file, "in the way").expect("a file");
     let no_directory = Node::builder(file.join("data")).start(Words::default()).await;
-    assert!(matches!(no_directory, Err(StartError::Data { source: LogError::NotWritable { .. }, .. })));
+    assert!(matches!(
+        no_directory,
+        Err(StartError::Data { source: LogError::NotWritable { .. }, .. })
+    ));
 }
 
-/// Reads share the applier's queue with committed entries. When slow reads pile up, new reads are refused, so that the entries still fit.
+/// Reads share the applier's queue with committed entries. When slow reads pile up, new reads are
+/// refused, so that the entries still fit.
 #[tokio::test(flavor = "multi_thread")]
 async fn excess_reads_are_rejected_without_stopping_the_node() {
     let mut cluster = new_cluster(1);
@@ -157,7 +182,8 @@ async fn excess_reads_are_rejected_without_stopping_the_node() {
         let held_up = move |_: &Words| begin.send(()).is_ok() && released.recv().is_err();
         slow.read(held_up).await
     });
-    // Wait until the slow read blocks the applier thread, so that all following reads queue up behind it.
+    // Wait until the slow read blocks the applier thread, so that all following reads queue up
+    // behind it.
     bounded(begun).await.expect("it is read");
     let mut reads = Vec::new();
     for _ in 0..80 {
@@ -165,12 +191,15 @@ async fn excess_reads_are_rejected_without_stopping_the_node() {
             let node = node.clone();
             reads.push(tokio::spawn(async move { node.read(|words: &Words| words.0.len()).await }));
         }
-        // Wait until the node has received the reads queued so far. A call to `cluster_status` does this, because it passes through the same queue.
+        // Wait until the node has received the reads queued so far. A call to `cluster_status` does
+        // this, because it passes through the same queue.
         bounded(node.cluster_status(BOUND)).await;
     }
     let proposer = node.clone();
     let proposed = tokio::spawn(async move { proposer.propose("second".into()).await });
-    bounded(node.wait(|status| status.commit_index == status.last_index && status.last_index > 4)).await.ok();
+    bounded(node.wait(|status| status.commit_index == status.last_index && status.last_index > 4))
+        .await
+        .ok();
     drop(release);
     assert_eq!(bounded(proposed).await.expect("no panic"), Ok(2));
     assert_eq!(bounded(slow).await.expect("no panic"), Ok(true));
@@ -222,25 +251,31 @@ impl StateMachine for NewerReplies {
     }
 }
 
-/// The error must say that the command was applied. Otherwise the caller would send it again, and it would be applied
-/// twice.
+/// The error must say that the command was applied. Otherwise the caller would send it again, and
+/// it would be applied twice.
 #[tokio::test(flavor = "multi_thread")]
 async fn undecodable_reply_is_reported_as_applied() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::builder(dir.path()).start(NewerReplies::default()).await.expect("the node starts");
-    let error = bounded(node.propose("once".into())).await.expect_err("the reply is of a newer version");
+    let node =
+        Node::builder(dir.path()).start(NewerReplies::default()).await.expect("the node starts");
+    let error =
+        bounded(node.propose("once".into())).await.expect_err("the reply is of a newer version");
     assert_eq!(bounded(node.read(|machine| machine.0)).await, Ok(1));
     assert_eq!(error.applied(), WasApplied::Yes, "{error}");
 }
 
-/// Extracts the argument for `skip_entry` from the error message of a node that panicked in `apply`.
+/// Extracts the argument for `skip_entry` from the error message of a node that panicked in
+/// `apply`.
 fn entry_to_skip(cause: &NodeError) -> String {
     let text = cause.to_string();
     let name = text.split_once("skip_entry(\"").and_then(|(_, rest)| rest.split_once('"'));
-    name.unwrap_or_else(|| panic!("the error does not say how to get past the entry: {text}")).0.to_owned()
+    name.unwrap_or_else(|| panic!("the error does not say how to get past the entry: {text}"))
+        .0
+        .to_owned()
 }
 
-/// Regression test: one command that panicked in `apply` stopped all nodes at every start, and only a new binary helped (Q20).
+/// Regression test: one command that panicked in `apply` stopped all nodes at every start, and only
+/// a new binary helped (Q20).
 #[tokio::test(flavor = "multi_thread")]
 async fn skip_entry_gets_a_cluster_past_a_panicking_command() {
     let mut cluster = new_cluster(3);
@@ -259,17 +294,20 @@ async fn skip_entry_gets_a_cluster_past_a_panicking_command() {
         }
     });
     let name = entry_to_skip(&cause.await.expect_err("apply panicked"));
-    // Stop all nodes explicitly. After the leader panics, the other nodes may still be running, because they may not know that the entry is committed.
+    // Stop all nodes explicitly. After the leader panics, the other nodes may still be running,
+    // because they may not know that the entry is committed.
     for node in &nodes {
         let _ = bounded(node.stop()).await;
     }
     bounded(waits).await.expect("the task runs").expect_err("the command was not applied");
     drop(nodes);
 
-    // Tell all nodes to skip the entry whose command panics. The argument of `skip_entry` includes a checksum, and node 1 gets a wrong checksum. So
-    // node 1 does not skip the entry, and panics again.
+    // Tell all nodes to skip the entry whose command panics. The argument of `skip_entry` includes
+    // a checksum, and node 1 gets a wrong checksum. So node 1 does not skip the entry, and panics
+    // again.
     let (id, _) = name.rsplit_once(':').expect("a checksum is part of the name");
-    let wrong = cluster.builder(n(1)).unwrap().skip_entry(format!("{id}:0")).start(Words::default()).await;
+    let wrong =
+        cluster.builder(n(1)).unwrap().skip_entry(format!("{id}:0")).start(Words::default()).await;
     let wrong = wrong.expect("the node starts");
     let nodes = [
         wrong,
@@ -318,15 +356,19 @@ impl StateMachine for Checked {
     }
 }
 
-/// A node calls `StateMachine::check` before it appends a command to the log. So an application can refuse a command that would panic in `apply` (bug Q20).
+/// A node calls `StateMachine::check` before it appends a command to the log. So an application can
+/// refuse a command that would panic in `apply` (bug Q20).
 #[tokio::test(flavor = "multi_thread")]
 async fn command_that_fails_the_check_never_enters_the_log() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::builder(dir.path()).start(Checked(Words::default())).await.expect("the node starts");
+    let node =
+        Node::builder(dir.path()).start(Checked(Words::default())).await.expect("the node starts");
     assert_eq!(bounded(node.propose("one".into())).await, Ok(1));
-    let last = async || bounded(node.read_stale(|_| ())).await.expect("the node runs").applied.index;
+    let last =
+        async || bounded(node.read_stale(|_| ())).await.expect("the node runs").applied.index;
     let before = last().await;
-    let refused = bounded(node.propose("panic now".into())).await.expect_err("the check refuses it");
+    let refused =
+        bounded(node.propose("panic now".into())).await.expect_err("the check refuses it");
     assert!(refused.to_string().contains("no word begins with"), "{refused}");
     assert_eq!(refused.applied(), WasApplied::No);
     assert_eq!(bounded(node.propose("two".into())).await, Ok(2));

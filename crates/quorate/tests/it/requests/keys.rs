@@ -1,4 +1,5 @@
-//! A full table of idempotency keys: a request whose reply may have been evicted is refused and never applied again.
+//! A full table of idempotency keys: a request whose reply may have been evicted is refused and
+//! never applied again.
 
 use std::io::Read;
 use std::time::Duration;
@@ -8,7 +9,8 @@ use quorate::{Context, Proposal, ProposeError, RequestId, Snapshot, StateMachine
 
 use crate::support::{bounded, n, new_cluster};
 
-/// A state machine that counts commands. Each command sets the length of its reply, so a few large replies can fill the table of idempotency keys.
+/// A state machine that counts commands. Each command sets the length of its reply, so a few large
+/// replies can fill the table of idempotency keys.
 struct LargeReplies(u64);
 
 impl StateMachine for LargeReplies {
@@ -38,14 +40,17 @@ fn keyed(key: &str, reply_bytes: u64, age: Duration) -> Proposal<u64> {
     Proposal::new(reply_bytes).with_request_id(request_id).with_age(age)
 }
 
-/// A client retries a request whose reply was evicted from the table of idempotency keys. The request must not be applied again. The error must
-/// report an unknown outcome, because "not accepted" would make the client resend the request with a new key. Known bugs Q02, Q03.
+/// A client retries a request whose reply was evicted from the table of idempotency keys. The
+/// request must not be applied again. The error must report an unknown outcome, because "not
+/// accepted" would make the client resend the request with a new key. Known bugs Q02, Q03.
 #[tokio::test(flavor = "multi_thread")]
 async fn request_with_an_evicted_key_is_not_applied_again() {
     let cluster = new_cluster(1);
-    let node = cluster.builder(n(1)).unwrap().start(LargeReplies(0)).await.expect("the node starts");
-    let first =
-        bounded(node.propose_with(keyed("first", 1, Duration::ZERO))).await.expect("the node is the leader");
+    let node =
+        cluster.builder(n(1)).unwrap().start(LargeReplies(0)).await.expect("the node starts");
+    let first = bounded(node.propose_with(keyed("first", 1, Duration::ZERO)))
+        .await
+        .expect("the node is the leader");
     assert_eq!(first.reply.len(), 1);
     // Fill the table of keys, which holds 128 MiB, so that the first key is evicted.
     for number in 0..32 {
@@ -53,7 +58,8 @@ async fn request_with_an_evicted_key_is_not_applied_again() {
         bounded(node.propose_with(large)).await.expect("the node is the leader");
     }
     for age in [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(3_600)] {
-        let again = bounded(node.propose_with(keyed("first", 1, age))).await.map(|proposed| proposed.reply);
+        let again =
+            bounded(node.propose_with(keyed("first", 1, age))).await.map(|proposed| proposed.reply);
         assert_eq!(again, Err(ProposeError::RequestIdExpired), "sent first {age:?} ago");
     }
     assert_eq!(ProposeError::RequestIdExpired.applied(), WasApplied::Unknown);

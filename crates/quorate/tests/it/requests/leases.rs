@@ -26,7 +26,8 @@ async fn reads_on_every_node_use_the_lease() {
     let mut cluster = new_cluster(3);
     cluster.config_mut().read_mode = ReadMode::Lease;
     let nodes = start_all(&mut cluster).await;
-    // Repeat until ten reads have used a lease. On a busy host the leader may change, and late heartbeats can let the lease expire.
+    // Repeat until ten reads have used a lease. On a busy host the leader may change, and late
+    // heartbeats can let the lease expire.
     let (begin, mut written) = (Instant::now(), 0);
     while nodes.iter().map(|node| confirmed(node, "lease")).sum::<u64>() < 10
         || nodes.iter().all(|node| node.status().lease.is_none())
@@ -34,8 +35,9 @@ async fn reads_on_every_node_use_the_lease() {
         assert!(begin.elapsed() < BOUND, "no read uses a lease");
         written = bounded(nodes[0].propose("word".into())).await.expect("there is a leader");
         for node in &nodes {
-            let seen =
-                bounded(node.read(|words: &Words| words.0.len() as u64)).await.expect("there is a leader");
+            let seen = bounded(node.read(|words: &Words| words.0.len() as u64))
+                .await
+                .expect("there is a leader");
             assert_eq!(seen, written, "a read sees what was acknowledged before it");
         }
     }

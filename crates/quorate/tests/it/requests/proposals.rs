@@ -2,14 +2,17 @@
 
 use quorate::{Proposal, ProposeError, ReadError, RequestId, StepKind};
 
-use crate::support::{BOUND, all_connected, bounded, leader, n, new_cluster, start, start_all, stop, words};
+use crate::support::{
+    BOUND, all_connected, bounded, leader, n, new_cluster, start, start_all, stop, words,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_accepts_proposals_and_reads_linearizably() {
     let mut cluster = new_cluster(3);
     let nodes = start_all(&mut cluster).await;
     for (count, node) in (1_u64..).zip(&nodes) {
-        let reply = bounded(node.propose(format!("from {count}"))).await.expect("a quorum is running");
+        let reply =
+            bounded(node.propose(format!("from {count}"))).await.expect("a quorum is running");
         assert_eq!(reply, count);
         for reader in &nodes {
             assert_eq!(
@@ -51,7 +54,8 @@ async fn single_node_keeps_its_data_across_restarts() {
     assert_eq!(words(&node).await, ["alone"]);
 }
 
-/// Regression test: the replica ignored the configured `max_command_bytes` and kept its own default of 1 MiB.
+/// Regression test: the replica ignored the configured `max_command_bytes` and kept its own default
+/// of 1 MiB.
 #[tokio::test(flavor = "multi_thread")]
 async fn max_command_bytes_can_be_raised() {
     let mut cluster = new_cluster(1);
@@ -66,7 +70,8 @@ async fn max_command_bytes_can_be_raised() {
     );
 }
 
-/// While the inbox is at its byte limit, new proposals are refused at once. Refused proposals do not count against the limit.
+/// While the inbox is at its byte limit, new proposals are refused at once. Refused proposals do
+/// not count against the limit.
 #[tokio::test(flavor = "multi_thread")]
 async fn full_inbox_rejects_new_proposals_and_keeps_accepted_ones() {
     let mut cluster = new_cluster(1);
@@ -84,7 +89,11 @@ async fn full_inbox_rejects_new_proposals_and_keeps_accepted_ones() {
         match bounded(caller).await.expect("no panic") {
             Ok(_) => kept += 1,
             Err(error) => {
-                assert_eq!(error, ProposeError::Overloaded, "the error says that nothing was applied")
+                assert_eq!(
+                    error,
+                    ProposeError::Overloaded,
+                    "the error says that nothing was applied"
+                )
             }
         }
     }
@@ -100,14 +109,17 @@ async fn retry_gets_the_original_reply_after_failover_and_restart() {
     bounded(nodes[0].open_session(7)).await.expect("a quorum is running");
     let id = RequestId::Session { session: 7, sequence: 1, acknowledged: 0 };
     let request = |word: &str| Proposal::new(word.to_string()).with_request_id(id.clone());
-    let first = bounded(nodes[0].propose_with(request("once"))).await.expect("a quorum is running").reply;
+    let first =
+        bounded(nodes[0].propose_with(request("once"))).await.expect("a quorum is running").reply;
     let gone = leader(&nodes).await;
     let gone_id = nodes[gone].id();
     stop(&nodes.remove(gone)).await;
     for node in &nodes {
-        let again = bounded(node.propose_with(request("once"))).await.expect("two of three remain").reply;
+        let again =
+            bounded(node.propose_with(request("once"))).await.expect("two of three remain").reply;
         assert_eq!(again, first);
-        let other = bounded(node.propose_with(request("another"))).await.map(|proposed| proposed.reply);
+        let other =
+            bounded(node.propose_with(request("another"))).await.map(|proposed| proposed.reply);
         assert_eq!(
             other,
             Err(ProposeError::IdempotencyConflict),
@@ -130,8 +142,9 @@ async fn explain_lists_each_step_of_a_forwarded_proposal() {
     let steps = loop {
         let (led, term) = (leader(&nodes).await, nodes[0].status().term);
         let proposal = Proposal::new("explained".to_string()).explained();
-        let proposed =
-            bounded(nodes[(led + 1) % 3].propose_with(proposal)).await.expect("a quorum is running");
+        let proposed = bounded(nodes[(led + 1) % 3].propose_with(proposal))
+            .await
+            .expect("a quorum is running");
         if leader(&nodes).await == led && nodes[0].status().term == term {
             break proposed.steps.expect("steps were requested");
         }
@@ -142,7 +155,8 @@ async fn explain_lists_each_step_of_a_forwarded_proposal() {
     assert!(has(|step| matches!(step, StepKind::Appended { .. })), "{steps:?}");
     assert!(has(|step| matches!(step, StepKind::Committed)), "{steps:?}");
     assert!(has(|step| matches!(step, StepKind::Applied)), "{steps:?}");
-    let acknowledged = steps.iter().filter(|step| matches!(step.kind, StepKind::Acknowledged { .. })).count();
+    let acknowledged =
+        steps.iter().filter(|step| matches!(step.kind, StepKind::Acknowledged { .. })).count();
     assert!(acknowledged >= 2, "a quorum has acknowledged before the commit: {steps:?}");
 }
 
@@ -154,7 +168,11 @@ async fn oversized_command_is_rejected_up_front() {
     let limit = 1 << 20;
     let refused = bounded(node.propose("x".repeat(limit + 1))).await;
     assert_eq!(refused, Err(ProposeError::TooLarge { bytes: limit + 1, max_bytes: limit }));
-    assert_eq!(bounded(node.propose("x".repeat(limit))).await, Ok(1), "the limit itself is allowed");
+    assert_eq!(
+        bounded(node.propose("x".repeat(limit))).await,
+        Ok(1),
+        "the limit itself is allowed"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -184,15 +202,19 @@ async fn cluster_status_reports_unreachable_members() {
     let all = bounded(nodes[0].cluster_status(BOUND)).await;
     assert_eq!(all.iter().filter(|member| member.status.is_ok()).count(), 3, "{all:?}");
     stop(&nodes.pop().expect("three nodes")).await;
-    bounded(nodes[0].wait(|status| status.peers.iter().any(|peer| peer.node == n(3) && !peer.connected)))
-        .await
-        .expect("the node runs");
+    bounded(
+        nodes[0]
+            .wait(|status| status.peers.iter().any(|peer| peer.node == n(3) && !peer.connected)),
+    )
+    .await
+    .expect("the node runs");
     let partial = bounded(nodes[0].cluster_status(BOUND)).await;
     let reached: Vec<bool> = partial.iter().map(|member| member.status.is_ok()).collect();
     assert_eq!(reached, [true, true, false], "{partial:?}");
 }
 
-/// A stale read needs no leader and no quorum. It also returns the last applied entry, and how long ago the node heard from a leader.
+/// A stale read needs no leader and no quorum. It also returns the last applied entry, and how long
+/// ago the node heard from a leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_read_needs_no_quorum_and_reports_its_age() {
     let mut cluster = new_cluster(3);
@@ -202,7 +224,9 @@ async fn stale_read_needs_no_quorum_and_reports_its_age() {
     }
     let leader_index = leader(&nodes).await;
     bounded(nodes[leader_index].read(|_| ())).await.expect("the read succeeds");
-    let seen = bounded(nodes[leader_index].read_stale(|words| words.0.len())).await.expect("the node runs");
+    let seen = bounded(nodes[leader_index].read_stale(|words| words.0.len()))
+        .await
+        .expect("the node runs");
     assert!(seen.value == 3 && seen.applied.index.0 >= 5, "{seen:?}");
     assert!(seen.last_contact.is_some() && seen.timestamp_ms > 0, "{seen:?}");
     let alone = nodes[(leader_index + 1) % 3].clone();

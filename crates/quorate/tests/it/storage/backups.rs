@@ -1,4 +1,5 @@
-//! Tests that back up running nodes and restore the backups as new clusters. `e2e` tests the same with real processes under load.
+//! Tests that back up running nodes and restore the backups as new clusters. `e2e` tests the same
+//! with real processes under load.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -39,8 +40,10 @@ async fn restored<S: StateMachine>(backup: &Path, machine: S) -> (Node<S>, tempf
     let mut config = Config::default();
     config.election_timeout = Duration::from_millis(50);
     config.heartbeat = Duration::from_millis(10);
-    let builder = Node::builder(&new.directory).id(new.node).cluster_token(new.token).config(config);
-    let node = builder.peers([(new.node, "127.0.0.1:0")]).start(machine).await.expect("the node starts");
+    let builder =
+        Node::builder(&new.directory).id(new.node).cluster_token(new.token).config(config);
+    let node =
+        builder.peers([(new.node, "127.0.0.1:0")]).start(machine).await.expect("the node starts");
     (node, dir)
 }
 
@@ -57,21 +60,29 @@ async fn backup_from_any_node_includes_all_acknowledged_writes() {
         written += 70;
         let backup = bounded(node.backup()).await.expect("a quorum is running");
         assert!(matches!(bounded(node.backup()).await, Err(BackupError::InProgress)));
-        // Write enough to make the node take a newer snapshot. The open backup must still be able to read its older snapshot.
+        // Write enough to make the node take a newer snapshot. The open backup must still be able
+        // to read its older snapshot.
         propose(&nodes[0], written, 200).await;
         save(backup, &path).expect("the snapshot is intact");
         let (new, _dir) = restored(&path, Words::default()).await;
-        let words = bounded(new.read(|words: &Words| words.0.clone())).await.expect("the node is the leader");
-        let held = |number: &usize| words.iter().any(|word| word.starts_with(&format!("word {number} ")));
+        let words = bounded(new.read(|words: &Words| words.0.clone()))
+            .await
+            .expect("the node is the leader");
+        let held =
+            |number: &usize| words.iter().any(|word| word.starts_with(&format!("word {number} ")));
         assert_eq!((0..written).filter(held).count(), written);
         assert_eq!(bounded(new.propose("after".into())).await, Ok(words.len() as u64 + 1));
         stop(&new).await;
         written += 200;
     }
     // Without new writes, a second backup uses the same snapshot.
-    let last_entry = async || bounded(nodes[0].backup()).await.expect("a quorum is running").last_entry();
+    let last_entry =
+        async || bounded(nodes[0].backup()).await.expect("a quorum is running").last_entry();
     let (first, second) = (last_entry().await, last_entry().await);
-    assert!(second == first || second.term > first.term, "only an election adds entries: {first}, {second}");
+    assert!(
+        second == first || second.term > first.term,
+        "only an election adds entries: {first}, {second}"
+    );
     for node in &nodes {
         shutdown(node).await;
     }
@@ -79,8 +90,9 @@ async fn backup_from_any_node_includes_all_acknowledged_writes() {
 
 /// Damages the newest file in this directory.
 fn flip_last_byte(directory: &Path) {
-    let names =
-        std::fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("an entry").path());
+    let names = std::fs::read_dir(directory)
+        .expect("a directory")
+        .map(|entry| entry.expect("an entry").path());
     let newest = names.filter(|name| name.extension().is_some_and(|kind| kind == "taken")).max();
     let newest = newest.expect("a snapshot");
     let mut bytes = std::fs::read(&newest).expect("a file");
@@ -99,8 +111,9 @@ async fn damaged_snapshot_fails_the_backup_and_is_replaced() {
     let error = loop {
         backup().await.expect("the snapshot is intact");
         flip_last_byte(&cluster.data_dir(n(1)).join("snapshot"));
-        // This backup usually fails on the damaged snapshot. But if the log has grown since the previous backup, the node takes a new snapshot and
-        // the backup succeeds. The loop then tries again.
+        // This backup usually fails on the damaged snapshot. But if the log has grown since the
+        // previous backup, the node takes a new snapshot and the backup succeeds. The loop then
+        // tries again.
         if let Err(error) = backup().await {
             break error;
         }
@@ -108,7 +121,10 @@ async fn damaged_snapshot_fails_the_backup_and_is_replaced() {
     assert!(error.to_string().contains("damaged at byte"), "{error}");
     while backup().await.is_err() {}
     let (new, _dir) = restored(&path, Words::default()).await;
-    assert_eq!(bounded(new.read(|words: &Words| words.0.clone())).await, Ok(vec!["one".to_owned()]));
+    assert_eq!(
+        bounded(new.read(|words: &Words| words.0.clone())).await,
+        Ok(vec!["one".to_owned()])
+    );
     stop(&new).await;
     stop(&node).await;
 }
@@ -149,7 +165,8 @@ impl StateMachine for Alarm {
     }
 }
 
-/// The backup's timestamp is one second after the Unix epoch, and its timer is due an hour later, so the timer is overdue at the restore.
+/// The backup's timestamp is one second after the Unix epoch, and its timer is due an hour later,
+/// so the timer is overdue at the restore.
 #[tokio::test(flavor = "multi_thread")]
 async fn overdue_timer_fires_after_a_restore() {
     const DUE_MS: u64 = 3_600_000;
@@ -169,7 +186,8 @@ async fn overdue_timer_fires_after_a_restore() {
     disk.create_dir("snapshot").expect("a directory");
     let (cluster, group) = (ClusterId([7; 16]), GroupId::default());
     let options = SnapshotOptions { cluster, group, chunk_bytes: 1000, max_level: Level::FIRST };
-    let mut writer = SnapshotWriter::begin(disk.clone(), options, meta).expect("the disk has space");
+    let mut writer =
+        SnapshotWriter::begin(disk.clone(), options, meta).expect("the disk has space");
     write(&mut writer).expect("the disk has space");
     writer.finish().expect("the disk has space");
     let name = disk.list("snapshot").expect("a directory").remove(0);
@@ -178,8 +196,10 @@ async fn overdue_timer_fires_after_a_restore() {
     let (node, _dir) = restored(&dir.path().join("snapshot").join(name), machine).await;
     let fired = bounded(async {
         loop {
-            let fired =
-                node.read(|alarm: &Alarm| alarm.fired_ms.clone()).await.expect("the node is the leader");
+            let fired = node
+                .read(|alarm: &Alarm| alarm.fired_ms.clone())
+                .await
+                .expect("the node is the leader");
             if !fired.is_empty() {
                 return fired;
             }

@@ -5,10 +5,12 @@ use std::path::Path;
 use quorate::Node;
 
 use crate::support::{
-    Words, bounded, n, new_cluster, propose, shutdown, start, start_all, stop, use_small_snapshots, words,
+    Words, bounded, n, new_cluster, propose, shutdown, start, start_all, stop, use_small_snapshots,
+    words,
 };
 
-/// Flips a bit in each occurrence of `needle` in the files of `directory`. Returns the number of occurrences.
+/// Flips a bit in each occurrence of `needle` in the files of `directory`. Returns the number of
+/// occurrences.
 fn damage(directory: &Path, needle: &[u8]) -> usize {
     let mut count = 0;
     for entry in std::fs::read_dir(directory).expect("the directory exists") {
@@ -31,8 +33,8 @@ fn damage(directory: &Path, needle: &[u8]) -> usize {
 
 /// Flips a bit in the last chunk of each snapshot in a data directory.
 ///
-/// Searching the file for a command would not work: a chunk header can split the command, and whether it does depends on the order in which
-/// concurrent proposals were applied.
+/// Searching the file for a command would not work: a chunk header can split the command, and
+/// whether it does depends on the order in which concurrent proposals were applied.
 fn damage_snapshots(data_dir: &Path) {
     let files = std::fs::read_dir(data_dir.join("snapshot")).expect("the directory exists");
     let snapshots: Vec<_> = files
@@ -53,7 +55,8 @@ async fn repaired(node: &Node<Words>) {
         .expect("the node runs");
 }
 
-/// Each node lost a different entry while all were stopped. They repair each other without a leader, and then elect one.
+/// Each node lost a different entry while all were stopped. They repair each other without a
+/// leader, and then elect one.
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_entries_are_repaired_from_peers() {
     let mut cluster = new_cluster(3);
@@ -83,7 +86,8 @@ async fn damaged_entries_are_repaired_from_peers() {
     }
 }
 
-/// A node whose only snapshot is damaged starts without a state and gets a snapshot from the others.
+/// A node whose only snapshot is damaged starts without a state and gets a snapshot from the
+/// others.
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_snapshot_is_fetched_from_peers() {
     let mut cluster = new_cluster(3);

@@ -1,5 +1,6 @@
-//! The recovery of a cluster that has lost its quorum (T22), interrupted after each step: a repeated call has the
-//! same result as an uninterrupted one. `crates/wal/tests/it/bootstrap.rs` tests a crash at each single write.
+//! The recovery of a cluster that has lost its quorum (T22), interrupted after each step: a
+//! repeated call has the same result as an uninterrupted one. `crates/wal/tests/it/bootstrap.rs`
+//! tests a crash at each single write.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,17 +19,22 @@ use crate::support::{Words, bounded, n, new_cluster, shutdown, start_all};
 enum Step {
     /// The new directory is incomplete: the file NODE is missing.
     HalfWritten,
-    /// The recovery has written the complete data directory of the new cluster, under a temporary name.
+    /// The recovery has written the complete data directory of the new cluster, under a temporary
+    /// name.
     Written,
-    /// One of the two surviving data directories has the file TOMBSTONE, which prevents a node from starting on that directory.
+    /// One of the two surviving data directories has the file TOMBSTONE, which prevents a node from
+    /// starting on that directory.
     MarkedOne,
-    /// Both surviving data directories have the file TOMBSTONE, which prevents a node from starting on them.
+    /// Both surviving data directories have the file TOMBSTONE, which prevents a node from starting
+    /// on them.
     MarkedAll,
-    /// The recovery has renamed the data directory of the new cluster from its temporary name to its final name.
+    /// The recovery has renamed the data directory of the new cluster from its temporary name to
+    /// its final name.
     Named,
 }
 
-/// Runs a cluster of four nodes, then stops it. Returns copies of two data directories (too few for a quorum) and the cluster's settings.
+/// Runs a cluster of four nodes, then stops it. Returns copies of two data directories (too few for
+/// a quorum) and the cluster's settings.
 async fn survivors(dir: &Path) -> (Vec<PathBuf>, Config) {
     let mut cluster = new_cluster(4);
     let nodes = start_all(&mut cluster).await;
@@ -64,7 +70,8 @@ fn copy(from: &Path, to: &Path) {
 
 /// Collects the contents of all files under `dir`, except the marker file TOMBSTONE.
 fn contents(dir: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) {
-    for path in fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path()) {
+    for path in fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path())
+    {
         if path.is_dir() {
             contents(&path, found);
         } else if !path.ends_with(TOMBSTONE) {
@@ -92,14 +99,21 @@ fn recover(old: &[PathBuf], into: &Path, give_up: ClusterId) -> Result<Recovered
     Survey::open(old, 2).recover(into, give_up)
 }
 
-/// Checks that the new cluster holds all acknowledged writes of the old cluster, and accepts new writes.
+/// Checks that the new cluster holds all acknowledged writes of the old cluster, and accepts new
+/// writes.
 async fn serves(recovered: &Recovered, config: Config) {
-    let builder =
-        Node::builder(&recovered.directory).id(recovered.node).cluster_token(recovered.token.clone());
-    let node = builder.config(config).peers([(recovered.node, "127.0.0.1:0")]).start(Words::default()).await;
+    let builder = Node::builder(&recovered.directory)
+        .id(recovered.node)
+        .cluster_token(recovered.token.clone());
+    let node = builder
+        .config(config)
+        .peers([(recovered.node, "127.0.0.1:0")])
+        .start(Words::default())
+        .await;
     let node = node.expect("the node starts");
     assert_eq!(bounded(node.propose("after".into())).await, Ok(11));
-    let words = bounded(node.read(|words: &Words| words.0.clone())).await.expect("the node is the leader");
+    let words =
+        bounded(node.read(|words: &Words| words.0.clone())).await.expect("the node is the leader");
     assert_eq!(words[..2], ["word 0", "word 1"]);
     shutdown(&node).await;
 }
@@ -121,14 +135,18 @@ async fn interrupted_recovery_completes_when_repeated() {
         let first = recover(&old, &into, give_up).expect("no quorum is left");
         undo_until(step, &old, &into, &staging);
 
-        // A recovery creates a new cluster, and marks the old data directories as given up. Once a directory is marked, a node refuses to start on it. A
-        // second recovery into another destination is refused too.
+        // A recovery creates a new cluster, and marks the old data directories as given up. Once a
+        // directory is marked, a node refuses to start on it. A second recovery into another
+        // destination is refused too.
         let is_decided = step >= Step::MarkedOne;
         if is_decided {
             let refused = Node::builder(&old[0]).peers((1..=4).map(|id| (n(id), "127.0.0.1:0")));
             let refused = refused.start(Words::default()).await.map(drop);
             assert!(
-                matches!(refused, Err(StartError::Data { source: LogError::Tombstoned { .. }, .. })),
+                matches!(
+                    refused,
+                    Err(StartError::Data { source: LogError::Tombstoned { .. }, .. })
+                ),
                 "{step:?}: {refused:?}"
             );
             let elsewhere = recover(&old, &dir.path().join("other"), give_up);
@@ -137,7 +155,8 @@ async fn interrupted_recovery_completes_when_repeated() {
                 "{step:?}: {elsewhere:?}"
             );
         }
-        let again = recover(&old, &into, give_up).unwrap_or_else(|error| panic!("{step:?}: {error}"));
+        let again =
+            recover(&old, &into, give_up).unwrap_or_else(|error| panic!("{step:?}: {error}"));
         assert_eq!(again.cluster == first.cluster, is_decided, "{step:?}");
         assert_eq!(again.token == first.token, is_decided, "{step:?}");
         assert!(into.is_dir() && !staging.exists(), "{step:?}: the new directory has its name");
@@ -155,7 +174,8 @@ async fn interrupted_recovery_completes_when_repeated() {
     }
 }
 
-/// If a recovery crashes before it has written a tombstone, the nodes of the old cluster can still start.
+/// If a recovery crashes before it has written a tombstone, the nodes of the old cluster can still
+/// start.
 #[tokio::test(flavor = "multi_thread")]
 async fn recovery_can_be_abandoned_before_the_first_tombstone() {
     let origin = tempfile::tempdir().expect("a directory");
@@ -174,8 +194,8 @@ async fn recovery_can_be_abandoned_before_the_first_tombstone() {
     assert!(staging.join("NODE").exists() && staging.join("notes").exists(), "nothing was removed");
 }
 
-/// Regression test: a hostile member had raised the term to the limit of 2^62. The recovered cluster began one term later, so its log could not be
-/// read (Q07).
+/// Regression test: a hostile member had raised the term to the limit of 2^62. The recovered
+/// cluster began one term later, so its log could not be read (Q07).
 #[tokio::test(flavor = "multi_thread")]
 async fn recovered_term_follows_the_last_entry() {
     let origin = tempfile::tempdir().expect("a directory");
@@ -188,8 +208,13 @@ async fn recovered_term_follows_the_last_entry() {
         let (mut log, _) =
             Log::open(dir, LogOptions::new(give_up, None)).expect("the node was stopped in order");
         let hard_state = Some(HardState { term: Term(1 << 62), vote: None, rolled_back: false });
-        let content =
-            WriteRequest { number: WriteNumber(1), hard_state, install: None, repaired: &[], entries: &[] };
+        let content = WriteRequest {
+            number: WriteNumber(1),
+            hard_state,
+            install: None,
+            repaired: &[],
+            entries: &[],
+        };
         log.write(&[content]).expect("the disk has space");
         log.sync().expect("the disk has space");
     }
@@ -198,12 +223,16 @@ async fn recovered_term_follows_the_last_entry() {
     serves(&recovered, config).await;
 }
 
-/// The file that a recovery writes into each surviving data directory of the old cluster. A node refuses to start on a directory with this file.
+/// The file that a recovery writes into each surviving data directory of the old cluster. A node
+/// refuses to start on a directory with this file.
 const TOMBSTONE: &str = "TOMBSTONE";
 
 #[test]
 fn recovery_without_directories_is_refused() {
     let dir = tempfile::tempdir().expect("a directory");
     let result = recover(&[], &dir.path().join("new"), ClusterId([1; 16]));
-    assert!(matches!(result, Err(RecoveryError::Refused(RecoveryRefusal::NoDirectories))), "{result:?}");
+    assert!(
+        matches!(result, Err(RecoveryError::Refused(RecoveryRefusal::NoDirectories))),
+        "{result:?}"
+    );
 }

@@ -1,4 +1,5 @@
-//! A voter starts from an older copy of its data directory, as after the restore of a file system or of a virtual machine. Known bug Q01.
+//! A voter starts from an older copy of its data directory, as after the restore of a file system
+//! or of a virtual machine. Known bug Q01.
 
 use std::path::Path;
 use std::time::Duration;
@@ -6,7 +7,8 @@ use std::time::Duration;
 use quorate::{Node, NodeError, NodeId};
 
 use crate::support::{
-    Cluster, Words, all_connected, bounded, failure, leader, n, new_cluster, socket, start, start_all, stop,
+    Cluster, Words, all_connected, bounded, failure, leader, n, new_cluster, socket, start,
+    start_all, stop,
 };
 
 fn copy(from: &Path, to: &Path) {
@@ -23,9 +25,10 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Prepares three nodes, of which only the first, the leader, has the last 20 writes. The second is stopped, and its directory
-/// is replaced by an older copy. If `running` is set, that copy was taken while the node ran. The third was stopped before
-/// the writes. Returns the cluster, the leader and the three node ids.
+/// Prepares three nodes, of which only the first, the leader, has the last 20 writes. The second is
+/// stopped, and its directory is replaced by an older copy. If `running` is set, that copy was
+/// taken while the node ran. The third was stopped before the writes. Returns the cluster, the
+/// leader and the three node ids.
 async fn restored(running: bool) -> (Cluster, Node<Words>, [NodeId; 3]) {
     let mut cluster = new_cluster(3);
     let mut nodes = start_all(&mut cluster).await;
@@ -60,7 +63,8 @@ async fn check_all(node: &Node<Words>) {
     assert_eq!(bounded(node.read(|words| words.0.len())).await, Ok(21));
 }
 
-/// Checks that the restored node catches up with the leader, and that all writes survive when that leader then stops.
+/// Checks that the restored node catches up with the leader, and that all writes survive when that
+/// leader then stops.
 async fn catches_up(running: bool) {
     let (mut cluster, first, [_, two, three]) = restored(running).await;
     let second = start(&mut cluster, two).await;
@@ -83,8 +87,9 @@ async fn node_rolled_back_to_a_live_copy_catches_up() {
     catches_up(true).await;
 }
 
-/// The leader stops before a node that was restored from an old copy can catch up. The restored node learns from the third
-/// node that its data is outdated. Both lack acknowledged writes, so they must elect no leader until the old leader returns.
+/// The leader stops before a node that was restored from an old copy can catch up. The restored
+/// node learns from the third node that its data is outdated. Both lack acknowledged writes, so
+/// they must elect no leader until the old leader returns.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_leader_is_elected_without_the_only_up_to_date_node() {
     let (mut cluster, first, [one, two, three]) = restored(false).await;
@@ -92,7 +97,8 @@ async fn no_leader_is_elected_without_the_only_up_to_date_node() {
     let (second, third) = (start(&mut cluster, two).await, start(&mut cluster, three).await);
     bounded(second.wait(|status| status.catching_up)).await.expect("the node runs");
     let elected =
-        tokio::time::timeout(Duration::from_secs(4), third.wait(|status| status.leader.is_some())).await;
+        tokio::time::timeout(Duration::from_secs(4), third.wait(|status| status.leader.is_some()))
+            .await;
     assert!(elected.is_err(), "the two lack 20 writes that were acknowledged");
     let first = start(&mut cluster, one).await;
     for node in [&first, &second, &third] {
@@ -101,7 +107,8 @@ async fn no_leader_is_elected_without_the_only_up_to_date_node() {
     bounded(second.wait(|status| !status.catching_up)).await.expect("the node runs");
 }
 
-/// Two nodes run on copies of one data directory. The node that started later continues, and the other stops with `Superseded`.
+/// Two nodes run on copies of one data directory. The node that started later continues, and the
+/// other stops with `Superseded`.
 #[tokio::test(flavor = "multi_thread")]
 async fn older_of_two_duplicate_processes_stops() {
     let mut cluster = new_cluster(3);

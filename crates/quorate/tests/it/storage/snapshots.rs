@@ -1,13 +1,17 @@
-//! Snapshots in a running node: the log stays bounded, a restart uses the newest snapshot, and a node that needs
-//! compacted entries gets a snapshot from the others.
+//! Snapshots in a running node: the log stays bounded, a restart uses the newest snapshot, and a
+//! node that needs compacted entries gets a snapshot from the others.
 
 use std::path::Path;
 
-use crate::support::{bounded, leader, n, new_cluster, propose, start, start_all, stop, use_small_snapshots};
+use crate::support::{
+    bounded, leader, n, new_cluster, propose, start, start_all, stop, use_small_snapshots,
+};
 
 fn files(directory: &Path) -> Vec<String> {
     let names = std::fs::read_dir(directory).expect("the directory exists");
-    names.map(|entry| entry.expect("it can be listed").file_name().to_string_lossy().into_owned()).collect()
+    names
+        .map(|entry| entry.expect("it can be listed").file_name().to_string_lossy().into_owned())
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -21,8 +25,13 @@ async fn log_stays_bounded_and_restart_uses_the_latest_snapshot() {
         propose(&node, round * 150, 150).await;
         max_segments = max_segments.max(files(&cluster.data_dir(n(1)).join("wal")).len());
     }
-    let expected: Vec<String> = bounded(node.read(|words| words.0.clone())).await.expect("the node runs");
-    assert!(expected.len() == 3000 && max_segments < 40, "{} words, {max_segments} segments", expected.len());
+    let expected: Vec<String> =
+        bounded(node.read(|words| words.0.clone())).await.expect("the node runs");
+    assert!(
+        expected.len() == 3000 && max_segments < 40,
+        "{} words, {max_segments} segments",
+        expected.len()
+    );
     // Snapshots are written and the log is compacted in the background.
     bounded(node.wait(|status| status.base_index > 0)).await.expect("the node runs");
     stop(&node).await;
@@ -63,7 +72,8 @@ async fn lagging_node_catches_up_from_a_snapshot() {
     proposed += 100;
     bounded(late.ready()).await.expect("the node runs");
     let own = bounded(late.read(|words| words.0.clone())).await.expect("a quorum is running");
-    let others = bounded(nodes[0].read(|words| words.0.clone())).await.expect("a quorum is running");
+    let others =
+        bounded(nodes[0].read(|words| words.0.clone())).await.expect("a quorum is running");
     assert!(own == others && own.len() == proposed, "{} of {proposed}", own.len());
     let status = late.status();
     assert!(status.base_index >= 200, "the log starts after the snapshot: {status:?}");

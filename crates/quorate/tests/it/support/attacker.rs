@@ -1,8 +1,9 @@
-//! An attacker with the identity of a member or of an unknown node: its messages, and its links to the nodes. The tests of this crate attack nodes
-//! within their own process, those of `e2e` attack `quorate server`.
+//! An attacker with the identity of a member or of an unknown node: its messages, and its links to
+//! the nodes. The tests of this crate attack nodes within their own process, those of `e2e` attack
+//! `quorate server`.
 //!
-//! The attacker sends no forgeries that Raft cannot detect (docs/adr/0023): false votes, false acknowledgements, and false
-//! claims of a leader or a voter about its own log.
+//! The attacker sends no forgeries that Raft cannot detect (docs/adr/0023): false votes, false
+//! acknowledgements, and false claims of a leader or a voter about its own log.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -77,12 +78,16 @@ fn message(entropy: &mut Entropy, target: Target) -> PeerMessage {
     }
     let near = target.last;
     let last = EntryId::new(entropy.number(target.term), entropy.number(near));
-    let (number, ticket, yes) = (entropy.number(near), Ticket(entropy.next()), entropy.below(2) == 0);
+    let (number, ticket, yes) =
+        (entropy.number(near), Ticket(entropy.next()), entropy.below(2) == 0);
     match entropy.below(13) {
         0 | 1 => PeerMessage::Forward { proposals: vec![(ticket, command(entropy, number), yes)] },
         2 => {
-            let answered = ProposalResponse { outcome: Ok(Bytes::from_static(b"made up")), trace: None };
-            PeerMessage::ForwardResponses { responses: vec![(ticket, ForwardResponse::Proposal(answered))] }
+            let answered =
+                ProposalResponse { outcome: Ok(Bytes::from_static(b"made up")), trace: None };
+            PeerMessage::ForwardResponses {
+                responses: vec![(ticket, ForwardResponse::Proposal(answered))],
+            }
         }
         3 => PeerMessage::ForwardRead { ticket },
         4 => {
@@ -94,7 +99,10 @@ fn message(entropy: &mut Entropy, target: Target) -> PeerMessage {
             PeerMessage::ForwardResponses { responses: vec![(ticket, answer)] }
         }
         5 if yes => PeerMessage::StatusRequest { ticket },
-        5 => PeerMessage::StatusResponse { ticket, status: Bytes::copy_from_slice(&number.to_le_bytes()) },
+        5 => PeerMessage::StatusResponse {
+            ticket,
+            status: Bytes::copy_from_slice(&number.to_le_bytes()),
+        },
         6 => PeerMessage::SnapshotChunkRequest { last, chunk: number },
         7 => {
             let name = SnapshotId { last, bytes: number, checksum: 0 };
@@ -107,8 +115,10 @@ fn message(entropy: &mut Entropy, target: Target) -> PeerMessage {
         8 if yes => PeerMessage::SnapshotGone { last },
         8 => PeerMessage::SnapshotFetching { last },
         9 => {
-            let mark =
-                |place: u64| StateChecksum { index: Index((near / 64 + place) * 64), hash: entropy.next() };
+            let mark = |place: u64| StateChecksum {
+                index: Index((near / 64 + place) * 64),
+                hash: entropy.next(),
+            };
             PeerMessage::StateChecksums { checksums: (0..3).map(mark).collect() }
         }
         10 => {
@@ -119,7 +129,10 @@ fn message(entropy: &mut Entropy, target: Target) -> PeerMessage {
         }
         11 => {
             let node = NodeId::new(1 + entropy.below(MAX_NODE_ID));
-            PeerMessage::AdminRequest { ticket, request: AdminRequest::Change(Change::Remove { node }) }
+            PeerMessage::AdminRequest {
+                ticket,
+                request: AdminRequest::Change(Change::Remove { node }),
+            }
         }
         _ => {
             let answers = vec![(ticket, ForwardResponse::Admin(Ok(Some(NodeId::new(2)))))];
@@ -198,7 +211,8 @@ fn raft_message(entropy: &mut Entropy, target: Target) -> Message {
     }
 }
 
-/// Whether `message` is a forgery that Raft cannot detect. The attacker does not send such messages.
+/// Whether `message` is a forgery that Raft cannot detect. The attacker does not send such
+/// messages.
 fn is_undetectable(message: &PeerMessage) -> bool {
     let PeerMessage::Raft(envelope) = message else {
         return matches!(message, PeerMessage::AdminRequest { request: AdminRequest::Change(change), .. }
@@ -211,7 +225,9 @@ fn is_undetectable(message: &PeerMessage) -> bool {
         Message::Heartbeat { commit, .. } => commit.0 > 1 && commit.0 < 1 << 32,
         Message::SnapshotOffer { last } => last.index.0 > 1,
         Message::VoteCatchUp { entries, .. } => entries.len() == 1,
-        Message::RepairRequest { lost_snapshot, .. } => lost_snapshot.is_some_and(|last| last.index.0 > 1),
+        Message::RepairRequest { lost_snapshot, .. } => {
+            lost_snapshot.is_some_and(|last| last.index.0 > 1)
+        }
         Message::PreVoteRequest { .. }
         | Message::VoteRequest { .. }
         | Message::AppendRejected { .. }
@@ -232,7 +248,8 @@ fn frame(entropy: &mut Entropy, target: Target) -> Frame {
         let (kind, body) = wire::encode(&message(entropy, target));
         let mut body = BytesMut::from(&body[..]);
         if entropy.below(3) == 0 && body.len() > 8 {
-            let at = usize::try_from(entropy.below(body.len() as u64 - 8)).expect("it fits the memory");
+            let at =
+                usize::try_from(entropy.below(body.len() as u64 - 8)).expect("it fits the memory");
             let word = entropy.number(target.last).to_le_bytes();
             let len = if entropy.below(2) == 0 { 1 } else { 8 };
             body[at..at + len].copy_from_slice(&word[..len]);
@@ -258,7 +275,8 @@ pub(crate) struct Attacker {
 /// The identity of a stopped node with this data directory.
 pub(crate) fn steal_identity(directory: &Path) -> quorate_transport::Identity {
     let disk = RealDisk::open(directory).expect("it is there");
-    let owner = quorate_wal::owner_of(&disk).expect("it can be read").expect("the node has been there");
+    let owner =
+        quorate_wal::owner_of(&disk).expect("it can be read").expect("the node has been there");
     let dir = DataDir::open(disk).expect("the node is stopped");
     let (identity, _) = Identity::open_or_create(&dir, owner, 0).expect("it can be read");
     let Owner { cluster, node } = owner;
@@ -272,20 +290,27 @@ pub(crate) fn steal_identity(directory: &Path) -> quorate_transport::Identity {
 
 impl Attacker {
     /// Connects to all other members with this identity.
-    pub(crate) fn new(members: &[(u64, String)], identity: quorate_transport::Identity) -> Attacker {
+    pub(crate) fn new(
+        members: &[(u64, String)],
+        identity: quorate_transport::Identity,
+    ) -> Attacker {
         Attacker::with_incarnations(members, identity, move |peer| {
             incarnation_for(identity.incarnation, peer)
         })
     }
 
-    /// Connects to all other members with `identity`, and presents to each peer the incarnation that `shown` returns for it.
+    /// Connects to all other members with `identity`, and presents to each peer the incarnation
+    /// that `shown` returns for it.
     pub(crate) fn with_incarnations(
         members: &[(u64, String)],
         identity: quorate_transport::Identity,
         shown: impl Fn(NodeId) -> u128 + Send + Sync + 'static,
     ) -> Attacker {
-        let config =
-            TransportConfig { initial_backoff_ms: 1, max_backoff_ms: 1, ..TransportConfig::default() };
+        let config = TransportConfig {
+            initial_backoff_ms: 1,
+            max_backoff_ms: 1,
+            ..TransportConfig::default()
+        };
         let endpoint = Arc::new(Endpoint {
             identity,
             bootstrap: Arc::new(SharedBootstrap::new(Bootstrap::member(ClusterRecord::joined(
@@ -322,8 +347,9 @@ impl Attacker {
         self.tasks.wait().await;
     }
 
-    /// Sends random messages to all other nodes until the deadline `end`, and returns the number sent. The callback `look` returns a node's term and
-    /// last log index, which are used to make the messages plausible.
+    /// Sends random messages to all other nodes until the deadline `end`, and returns the number
+    /// sent. The callback `look` returns a node's term and last log index, which are used to make
+    /// the messages plausible.
     pub(crate) async fn send_until(
         &mut self,
         look: impl Fn(NodeId) -> (u64, u64),
@@ -350,17 +376,20 @@ impl Attacker {
     }
 }
 
-/// The incarnation that a node presents to `peer`: a hash of the data directory's incarnation and the peer's id.
+/// The incarnation that a node presents to `peer`: a hash of the data directory's incarnation and
+/// the peer's id.
 pub(crate) fn incarnation_for(incarnation: u128, peer: NodeId) -> u128 {
     let bytes = [&incarnation.to_le_bytes()[..], &peer.get().to_le_bytes()].concat();
     let hash = Sha256::digest(bytes);
     u128::from_le_bytes(hash[..16].try_into().expect("a hash has 32 bytes"))
 }
 
-/// Returns the CPU time that the thread named `thread` has used, in hundredths of a second. `process` is a process id or `"self"`.
+/// Returns the CPU time that the thread named `thread` has used, in hundredths of a second.
+/// `process` is a process id or `"self"`.
 #[cfg(target_os = "linux")]
 pub(crate) fn cpu_ticks(process: &str, thread: &str) -> u64 {
-    let tasks = std::fs::read_dir(format!("/proc/{process}/task")).expect("this is Linux").flatten();
+    let tasks =
+        std::fs::read_dir(format!("/proc/{process}/task")).expect("this is Linux").flatten();
     let used = tasks.filter_map(|task| {
         let stat = std::fs::read_to_string(task.path().join("stat")).ok()?;
         let (name, rest) = stat.split_once('(')?.1.rsplit_once(") ")?;
@@ -371,7 +400,8 @@ pub(crate) fn cpu_ticks(process: &str, thread: &str) -> u64 {
     used.sum()
 }
 
-/// Reads a number from the environment variable `name`. Returns `default` if the variable is missing or invalid.
+/// Reads a number from the environment variable `name`. Returns `default` if the variable is
+/// missing or invalid.
 pub(crate) fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|value| value.parse().ok()).unwrap_or(default)
 }

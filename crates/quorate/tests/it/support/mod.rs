@@ -1,4 +1,5 @@
-//! The state machine of these tests, and shorthands that put a deadline on `TestCluster` and `Node` calls.
+//! The state machine of these tests, and shorthands that put a deadline on `TestCluster` and `Node`
+//! calls.
 
 pub(crate) mod attacker;
 
@@ -9,8 +10,8 @@ use std::time::Duration;
 
 use quorate::testing::TestCluster;
 use quorate::{
-    AdminRefusal, ClusterError, Context, NewMember, Node, NodeBuilder, NodeError, NodeId, NodeStatus,
-    Snapshot, StateMachine,
+    AdminRefusal, ClusterError, Context, NewMember, Node, NodeBuilder, NodeError, NodeId,
+    NodeStatus, Snapshot, StateMachine,
 };
 
 /// A guard against hanging tests, not a measure of speed.
@@ -104,8 +105,10 @@ pub(crate) async fn words(node: &Node<Words>) -> Vec<String> {
 /// Proposes `count` words, numbered from `from`, with up to 50 in flight.
 pub(crate) async fn propose(node: &Node<Words>, from: usize, count: usize) {
     for first in (from..from + count).step_by(50) {
-        let words = (first..(first + 50).min(from + count)).map(|n| format!("word {n} {}", "x".repeat(200)));
-        let in_flight: Vec<_> = words.map(|word| node.submit(quorate::Proposal::new(word))).collect();
+        let words = (first..(first + 50).min(from + count))
+            .map(|n| format!("word {n} {}", "x".repeat(200)));
+        let in_flight: Vec<_> =
+            words.map(|word| node.submit(quorate::Proposal::new(word))).collect();
         for pending in in_flight {
             bounded(pending.expect("the node accepts it")).await.expect("a quorum is running");
         }
@@ -116,11 +119,13 @@ pub(crate) async fn propose(node: &Node<Words>, from: usize, count: usize) {
 pub(crate) async fn leader(nodes: &[Node<Words>]) -> usize {
     let ids: Vec<NodeId> = nodes.iter().map(Node::id).collect();
     let position = |status: &NodeStatus| ids.iter().position(|id| Some(*id) == status.leader);
-    let status = bounded(nodes[0].wait(|status| position(status).is_some())).await.expect("the node runs");
+    let status =
+        bounded(nodes[0].wait(|status| position(status).is_some())).await.expect("the node runs");
     position(&status).expect("it was just found")
 }
 
-/// Makes `target` the leader. Retries, because on a busy host a transfer can time out or another node can win.
+/// Makes `target` the leader. Retries, because on a busy host a transfer can time out or another
+/// node can win.
 pub(crate) async fn transfer_to(node: &Node<Words>, target: NodeId) {
     bounded(async {
         loop {
@@ -156,7 +161,11 @@ pub(crate) async fn join(
     let socket = socket();
     let address = socket.local_addr().expect("the socket is bound").to_string();
     let id = bounded(member.add_member(describe(address))).await.expect("the node is added");
-    joining(cluster, member, id).listener(socket).start(Words::default()).await.expect("the node starts")
+    joining(cluster, member, id)
+        .listener(socket)
+        .start(Words::default())
+        .await
+        .expect("the node starts")
 }
 
 /// Returns a builder for the node `id`, which has been added to the cluster of `member`.
@@ -177,11 +186,12 @@ pub(crate) async fn settled(node: &Node<Words>, members: usize, voter: bool) {
     bounded(node.wait(is_settled)).await.expect("the node runs");
 }
 
-/// Binds a socket on a loopback address of its own, so that no outgoing connection takes the port while its node restarts. Falls
-/// back to 127.0.0.1 on systems that have no other loopback address.
+/// Binds a socket on a loopback address of its own, so that no outgoing connection takes the port
+/// while its node restarts. Falls back to 127.0.0.1 on systems that have no other loopback address.
 pub(crate) fn socket() -> TcpListener {
     static SOCKETS: AtomicU32 = AtomicU32::new(0);
-    let number = std::process::id().wrapping_mul(64).wrapping_add(SOCKETS.fetch_add(1, Ordering::Relaxed));
+    let number =
+        std::process::id().wrapping_mul(64).wrapping_add(SOCKETS.fetch_add(1, Ordering::Relaxed));
     let [_, high, middle, low] = number.to_be_bytes();
     TcpListener::bind((Ipv4Addr::new(127, 128 | high & 63, middle, low), 0))
         .or_else(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))

@@ -1,4 +1,5 @@
-//! Vote catch-up: a voter sends a candidate the entries that the candidate's log lacks (thesis 3.6.1; the constrained election of Omni-Paxos).
+//! Vote catch-up: a voter sends a candidate the entries that the candidate's log lacks (thesis
+//! 3.6.1; the constrained election of Omni-Paxos).
 
 use quorate_raft::entry::{Entry, Payload};
 use quorate_raft::membership::Change;
@@ -17,8 +18,9 @@ fn constrain(cluster: &mut Cluster) {
     }
 }
 
-/// Only node 2 is connected to a majority, but it lacks committed entries. The nodes that hold these entries cannot reach each other. Node 2 must get
-/// the entries and win the election. Known bug T10.
+/// Only node 2 is connected to a majority, but it lacks committed entries. The nodes that hold
+/// these entries cannot reach each other. Node 2 must get the entries and win the election. Known
+/// bug T10.
 #[test]
 fn s3_6_1_outdated_candidate_catches_up_and_wins() {
     let mut cluster = Cluster::new(5).with_vote_catch_up();
@@ -32,12 +34,19 @@ fn s3_6_1_outdated_candidate_catches_up_and_wins() {
     constrain(&mut cluster);
     cluster.tick(60);
     assert_eq!(cluster.raft(2).role(), Role::Leader);
-    assert!(cluster.node(2).events.iter().any(|event| matches!(event, RaftEvent::CaughtUpFromVoter { .. })));
+    assert!(
+        cluster
+            .node(2)
+            .events
+            .iter()
+            .any(|event| matches!(event, RaftEvent::CaughtUpFromVoter { .. }))
+    );
     assert!(cluster.raft(2).commit_index() > committed, "and it commits what it was given");
     cluster.check_logs_match();
 }
 
-/// A candidate that received catch-up entries requests votes again only after the entries are on its disk.
+/// A candidate that received catch-up entries requests votes again only after the entries are on
+/// its disk.
 #[test]
 fn s3_8_catch_up_is_durable_before_requesting_votes() {
     let mut cluster = Cluster::from_terms(&[&[1], &[1, 1], &[1, 1]]).with_vote_catch_up();
@@ -53,8 +62,8 @@ fn s3_8_catch_up_is_durable_before_requesting_votes() {
     assert_eq!(cluster.terms(1)[..3], [0, 1, 1]);
 }
 
-/// Node 1 lacks the last entry. Node 2 holds it, but cannot lead because an earlier entry is damaged. Node 2 must still send the last entry, so
-/// that node 1 can win.
+/// Node 1 lacks the last entry. Node 2 holds it, but cannot lead because an earlier entry is
+/// damaged. Node 2 must still send the last entry, so that node 1 can win.
 #[test]
 fn damaged_voter_sends_intact_entries() {
     let mut cluster = Cluster::from_terms(&[&[1, 1], &[1, 1, 1]]).with_vote_catch_up();
@@ -67,8 +76,9 @@ fn damaged_voter_sends_intact_entries() {
     cluster.check_logs_match();
 }
 
-/// Regression test: a voter did not send entries that were no longer in memory. It had lost its snapshot and could not lead either, so a
-/// cluster of two never elected a leader. (Found by the simulator with seed 1798100000023194.)
+/// Regression test: a voter did not send entries that were no longer in memory. It had lost its
+/// snapshot and could not lead either, so a cluster of two never elected a leader. (Found by the
+/// simulator with seed 1798100000023194.)
 #[test]
 fn catch_up_reads_evicted_entries_from_disk() {
     let mut cluster = Cluster::from_terms(&[&[1], &[1, 1, 1, 1]]).with_vote_catch_up();
@@ -80,8 +90,8 @@ fn catch_up_reads_evicted_entries_from_disk() {
     cluster.check_logs_match();
 }
 
-/// Entries that a voter sends never replace entries of the candidate, even if the voter's log is newer. A leader may have counted the candidate's
-/// entries for a commit.
+/// Entries that a voter sends never replace entries of the candidate, even if the voter's log is
+/// newer. A leader may have counted the candidate's entries for a commit.
 #[test]
 fn s3_6_1_catch_up_never_truncates() {
     let mut cluster = Cluster::from_terms(&[&[1], &[2, 2], &[2, 2]]).with_vote_catch_up();
@@ -91,7 +101,8 @@ fn s3_6_1_catch_up_never_truncates() {
     assert_eq!(cluster.terms(1), [0, 1], "its own entry stays");
 }
 
-/// A catch-up that does not continue the log counts as a refused vote. A leader, and a follower with a leader, ignore catch-ups.
+/// A catch-up that does not continue the log counts as a refused vote. A leader, and a follower
+/// with a leader, ignore catch-ups.
 #[test]
 fn s3_5_catch_up_must_extend_the_log() {
     let entry = |term, index| Entry {
@@ -100,7 +111,8 @@ fn s3_5_catch_up_must_extend_the_log() {
         uptime_ms: 0,
         payload: Payload::Noop,
     };
-    let vote_catch_up = |prev, entries: &[Entry]| Message::VoteCatchUp { prev, entries: entries.to_vec() };
+    let vote_catch_up =
+        |prev, entries: &[Entry]| Message::VoteCatchUp { prev, entries: entries.to_vec() };
     let mut cluster = Cluster::from_terms(&[&[1], &[1], &[1]]).with_vote_catch_up();
     cluster.cut(1);
     cluster.step(1, Input::Campaign);
@@ -122,7 +134,8 @@ fn s3_5_catch_up_must_extend_the_log() {
     }
 }
 
-/// A candidate accepts catch-up entries even if the voter that sends them is in an older term than the candidate. The candidate's term does not change.
+/// A candidate accepts catch-up entries even if the voter that sends them is in an older term than
+/// the candidate. The candidate's term does not change.
 #[test]
 fn s3_5_catch_up_may_come_from_an_older_term() {
     let mut cluster = Cluster::from_terms(&[&[1], &[1, 1], &[1, 1]]).with_vote_catch_up();
@@ -137,8 +150,9 @@ fn s3_5_catch_up_may_come_from_an_older_term() {
     assert!(term > Term(1));
 }
 
-/// Regression test: a pre-candidate received catch-up entries that removed it from the cluster, continued its campaign, and failed an
-/// assertion. It must stop even if voters grant their pre-votes. (Found by the simulator with seed 884000170.)
+/// Regression test: a pre-candidate received catch-up entries that removed it from the cluster,
+/// continued its campaign, and failed an assertion. It must stop even if voters grant their
+/// pre-votes. (Found by the simulator with seed 884000170.)
 #[test]
 fn s4_2_2_candidate_stops_when_catch_up_removes_it() {
     for forced in [false, true] {
@@ -148,8 +162,10 @@ fn s4_2_2_candidate_stops_when_catch_up_removes_it() {
         cluster.cut(4);
         cluster.step(1, Input::Change { ticket: 1, change: Change::Remove { node: id(4) } });
         cluster.tick(40);
-        // Make a second membership change. With only one, the removed node 4 could still campaign as a voter of the previous membership.
-        let learner = Change::Add { node: None, address: "five".to_owned(), voter: false, replaces: None };
+        // Make a second membership change. With only one, the removed node 4 could still campaign
+        // as a voter of the previous membership.
+        let learner =
+            Change::Add { node: None, address: "five".to_owned(), voter: false, replaces: None };
         cluster.step(1, Input::Change { ticket: 2, change: learner });
         cluster.tick(10);
         assert!(!cluster.raft(1).membership().is_voter(id(4)));
@@ -167,12 +183,16 @@ fn s4_2_2_candidate_stops_when_catch_up_removes_it() {
         let last_acked = cluster.node(2).disk.entries.iter();
         let entries = last_acked.filter(|entry| entry.id.index > prev.index).cloned().collect();
         cluster.ask(2, 4, 1, Message::VoteCatchUp { prev, entries });
-        // Nodes 2 and 3 granted their pre-votes earlier, but their responses are delayed. They arrive now, after the `VoteCatchUp` message.
+        // Nodes 2 and 3 granted their pre-votes earlier, but their responses are delayed. They
+        // arrive now, after the `VoteCatchUp` message.
         for voter in [2, 3] {
             let granted = Message::PreVoteResponse { granted: true };
             cluster.ask(voter, 4, term.next().0, granted);
         }
         assert_eq!(cluster.raft(4).role(), Role::Follower, "forced: {forced}");
-        assert!(!cluster.raft(4).membership().is_voter(id(4)), "it learned of its removal; forced: {forced}");
+        assert!(
+            !cluster.raft(4).membership().is_voter(id(4)),
+            "it learned of its removal; forced: {forced}"
+        );
     }
 }

@@ -1,4 +1,6 @@
-//! Tests of which node should lead (thesis 6.2 and 3.10). A leader hands over if it is reachable but serves badly, or if another voter has a higher priority. The old leader does not take leadership back immediately.
+//! Tests of which node should lead (thesis 6.2 and 3.10). A leader hands over if it is reachable
+//! but serves badly, or if another voter has a higher priority. The old leader does not take
+//! leadership back immediately.
 
 use quorate_raft::entry::{Entry, HardState, Membership};
 use quorate_raft::membership::Change;
@@ -59,7 +61,9 @@ fn stepped_down(cluster: &Cluster, number: u64) -> Vec<&'static str> {
     cluster.node(number).events.iter().filter_map(reason).collect()
 }
 
-/// A leader transfers leadership if its disk works but is far slower than the disks of the followers. Otherwise clients would wait for the slow disk, even for entries that are already committed. Known bug T82.
+/// A leader transfers leadership if its disk works but is far slower than the disks of the
+/// followers. Otherwise clients would wait for the slow disk, even for entries that are already
+/// committed. Known bug T82.
 #[test]
 fn s6_2_leader_with_slow_disk_yields() {
     let mut cluster = led_by_one();
@@ -77,7 +81,9 @@ fn s6_2_leader_with_slow_disk_yields() {
     assert_eq!((cluster.leaders(), cluster.raft(1).term()), (leaders, term), "and it stays so");
 }
 
-/// Regression test: a leader must not send a due heartbeat after it has stepped down in the same turn. Here the leader steps down immediately because its removal is committed, its disk is slow, and a successor is up to date.
+/// Regression test: a leader must not send a due heartbeat after it has stepped down in the same
+/// turn. Here the leader steps down immediately because its removal is committed, its disk is slow,
+/// and a successor is up to date.
 #[test]
 fn s4_2_2_removed_leader_yields_and_stops_heartbeats() {
     let mut cluster = led_by_one();
@@ -130,10 +136,10 @@ fn s6_2_occasional_slow_writes_are_tolerated() {
     assert_eq!((cluster.leaders(), cluster.raft(1).term()), (vec![1], Term(1)));
 }
 
-/// Lets ticks pass while the network loses all messages with entries for which `is_lost` returns true.
+/// Lets ticks pass while the network loses all messages with entries for which `is_lost` returns
+/// true.
 fn lose_entries(cluster: &mut Cluster, ticks: u64, is_lost: impl Fn(&Envelope) -> bool) {
-    let has_entries =
-        |message: &Message| matches!(message, Message::AppendRequest { entries, .. } if !entries.is_empty());
+    let has_entries = |message: &Message| matches!(message, Message::AppendRequest { entries, .. } if !entries.is_empty());
     for _ in 0..ticks {
         for number in 1..=3 {
             cluster.step(number, Input::Tick { elapsed: 1, wall_ms: 0 });
@@ -145,8 +151,9 @@ fn lose_entries(cluster: &mut Cluster, ticks: u64, is_lost: impl Fn(&Envelope) -
     }
 }
 
-/// A leader that keeps committing does not step down, even if one follower receives no entries. The test proposes before each tick, so the leader
-/// always sees an uncommitted entry. The leader must not mistake this for stalled commits.
+/// A leader that keeps committing does not step down, even if one follower receives no entries. The
+/// test proposes before each tick, so the leader always sees an uncommitted entry. The leader must
+/// not mistake this for stalled commits.
 #[test]
 fn s6_2_a_leader_that_commits_stays_although_one_follower_receives_no_entries() {
     let mut cluster = led_by_one();
@@ -157,11 +164,13 @@ fn s6_2_a_leader_that_commits_stays_although_one_follower_receives_no_entries() 
     assert_eq!(stepped_down(&cluster, 1), [""; 0]);
 }
 
-/// Entries from node 1 are lost, but heartbeats and probes arrive. A failure detector that relies on heartbeats alone would not notice. Known bug T90.
+/// Entries from node 1 are lost, but heartbeats and probes arrive. A failure detector that relies
+/// on heartbeats alone would not notice. Known bug T90.
 #[test]
 fn s6_2_leader_steps_down_if_appends_are_lost() {
     let mut cluster = led_by_one();
-    let lose = |cluster: &mut Cluster, ticks| lose_entries(cluster, ticks, |sent| sent.from == id(1));
+    let lose =
+        |cluster: &mut Cluster, ticks| lose_entries(cluster, ticks, |sent| sent.from == id(1));
     cluster.propose(1, b"lost");
     lose(&mut cluster, 39);
     assert_eq!(cluster.leaders(), [1]);
@@ -173,14 +182,15 @@ fn s6_2_leader_steps_down_if_appends_are_lost() {
     cluster.propose(leaders[0], b"passes");
     lose(&mut cluster, 4);
     assert_eq!(cluster.raft(leaders[0]).commit_index(), cluster.raft(leaders[0]).last().index);
-    // Isolate the new leader. Node 1 must not take over. It stepped down because the network lost its entries, so it now waits longer than the other
-    // nodes before it campaigns.
+    // Isolate the new leader. Node 1 must not take over. It stepped down because the network lost
+    // its entries, so it now waits longer than the other nodes before it campaigns.
     cluster.cut(leaders[0]);
     lose(&mut cluster, 24);
     assert!(cluster.leaders().iter().all(|leader| *leader != 1), "{:?}", cluster.leaders());
 }
 
-/// The leader stays if entries are unacknowledged because the followers' disks hang: another leader would do no better.
+/// The leader stays if entries are unacknowledged because the followers' disks hang: another leader
+/// would do no better.
 #[test]
 fn s6_2_leader_is_not_blamed_for_follower_disks() {
     let mut cluster = led_by_one();
@@ -202,7 +212,8 @@ fn s3_10_leadership_moves_to_the_highest_healthy_priority() {
     assert_eq!(yield_reasons(&cluster, 1), ["a healthy node has a higher priority"]);
     cluster.tick(200);
     assert_eq!((cluster.leaders(), cluster.raft(1).term()), (vec![3], Term(2)));
-    // The preferred leader crashes, and the others continue without it. It leads again after its return.
+    // The preferred leader crashes, and the others continue without it. It leads again after its
+    // return.
     cluster.crash(3);
     cluster.tick(200);
     assert_eq!(cluster.leaders(), [2]);
@@ -211,7 +222,8 @@ fn s3_10_leadership_moves_to_the_highest_healthy_priority() {
     assert_eq!(cluster.leaders(), [3]);
 }
 
-/// A voter that lacks entries or has a slow disk does not take over leadership, even if it has the highest priority.
+/// A voter that lacks entries or has a slow disk does not take over leadership, even if it has the
+/// highest priority.
 #[test]
 fn s3_10_priority_does_not_override_health() {
     let mut cluster = with_priorities([50, 50, 100]);
@@ -222,7 +234,8 @@ fn s3_10_priority_does_not_override_health() {
     assert_eq!(cluster.leaders(), [3], "its disk has rested");
 }
 
-/// The leadership does not move during a membership change, which the leader has to complete (thesis 4.3).
+/// The leadership does not move during a membership change, which the leader has to complete
+/// (thesis 4.3).
 #[test]
 fn s3_10_no_priority_transfer_during_a_membership_change() {
     let mut cluster = with_priorities([50, 50, 100]);
@@ -239,7 +252,8 @@ fn s3_10_no_priority_transfer_during_a_membership_change() {
     assert_eq!(cluster.leaders(), [3]);
 }
 
-/// A node with priority 0 does not become the leader as long as another node can be elected. Known bug T19 (NuRaft #436).
+/// A node with priority 0 does not become the leader as long as another node can be elected. Known
+/// bug T19 (NuRaft #436).
 #[test]
 fn s3_4_a_node_of_priority_zero_is_not_elected_while_another_can_be() {
     let mut cluster = with_priorities([100, 0, 100]);
@@ -256,8 +270,9 @@ fn s3_4_a_node_of_priority_zero_is_not_elected_while_another_can_be() {
     }
 }
 
-/// A node of priority 0 may be the only one with all committed entries. Then it leads, because a priority must not cost availability. It
-/// hands over as soon as another node holds the same entries, without waiting for the cluster to be stable.
+/// A node of priority 0 may be the only one with all committed entries. Then it leads, because a
+/// priority must not cost availability. It hands over as soon as another node holds the same
+/// entries, without waiting for the cluster to be stable.
 #[test]
 fn s3_6_1_priority_zero_leads_as_a_last_resort() {
     let mut cluster = with_priorities([100, 0, 100]);
@@ -283,7 +298,8 @@ fn s3_4_the_only_voter_leads_whatever_its_priority() {
     assert_eq!(cluster.leaders(), [1]);
 }
 
-/// If a leader's disk fails repeatedly, with healthy times in between, the node avoids leadership for longer each time.
+/// If a leader's disk fails repeatedly, with healthy times in between, the node avoids leadership
+/// for longer each time.
 #[test]
 fn s6_2_cooldown_grows_after_repeated_faults() {
     let mut cluster = with_priorities([100, 50, 50]);

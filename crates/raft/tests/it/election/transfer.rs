@@ -22,7 +22,8 @@ fn led_by_one() -> Cluster {
     cluster
 }
 
-/// A complete transfer: it takes less than an election timeout, and the old leader becomes a follower.
+/// A complete transfer: it takes less than an election timeout, and the old leader becomes a
+/// follower.
 #[test]
 fn s3_10_transfer_to_an_up_to_date_node_is_immediate() {
     for to in [Some(3), None] {
@@ -40,8 +41,9 @@ fn s3_10_transfer_to_an_up_to_date_node_is_immediate() {
     }
 }
 
-/// In a leadership transfer, the leader sends `TimeoutNow` only after the target node has all entries. Meanwhile the leader appends no new entries. A
-/// target with missing entries would lose the election and leave the cluster without a leader. Known bug T12.
+/// In a leadership transfer, the leader sends `TimeoutNow` only after the target node has all
+/// entries. Meanwhile the leader appends no new entries. A target with missing entries would lose
+/// the election and leave the cluster without a leader. Known bug T12.
 #[test]
 fn s3_10_successor_catches_up_before_timeout_now() {
     let mut cluster = led_by_one();
@@ -51,7 +53,8 @@ fn s3_10_successor_catches_up_before_timeout_now() {
     transfer(&mut cluster, 1, Some(3));
     let told = |cluster: &mut Cluster| {
         let sent = cluster.sent();
-        let count = sent.iter().filter(|sent| matches!(sent.message, Message::TimeoutNow { .. })).count();
+        let count =
+            sent.iter().filter(|sent| matches!(sent.message, Message::TimeoutNow { .. })).count();
         cluster.network.extend(sent);
         count
     };
@@ -64,7 +67,8 @@ fn s3_10_successor_catches_up_before_timeout_now() {
     assert_eq!(cluster.terms(3), cluster.terms(1));
 }
 
-/// If a leadership transfer does not finish within one election timeout, the leader aborts it and accepts proposals again (thesis 3.10).
+/// If a leadership transfer does not finish within one election timeout, the leader aborts it and
+/// accepts proposals again (thesis 3.10).
 #[test]
 fn s3_10_transfer_times_out() {
     let mut cluster = led_by_one();
@@ -84,7 +88,8 @@ fn s3_10_transfer_times_out() {
     assert_eq!(cluster.raft(1).commit_index(), cluster.raft(1).last().index);
 }
 
-/// A request for an impossible leadership transfer is refused immediately, and the refusal gives the reason. Known bug T12.
+/// A request for an impossible leadership transfer is refused immediately, and the refusal gives
+/// the reason. Known bug T12.
 #[test]
 fn s3_10_invalid_transfers_are_refused() {
     let refused = |cluster: &mut Cluster, from: u64, to: Option<u64>| {
@@ -93,7 +98,9 @@ fn s3_10_invalid_transfers_are_refused() {
         assert_eq!(ticket, 7);
         match end {
             AdminOutcome::Refused(refusal) => refusal,
-            AdminOutcome::Done { .. } | AdminOutcome::Transferred { .. } | AdminOutcome::LeadershipLost => {
+            AdminOutcome::Done { .. }
+            | AdminOutcome::Transferred { .. }
+            | AdminOutcome::LeadershipLost => {
                 panic!("it was not refused: {end:?}")
             }
         }
@@ -111,7 +118,8 @@ fn s3_10_invalid_transfers_are_refused() {
     assert_eq!(refused(&mut alone, 1, None), AdminRefusal::NoSuccessor);
 }
 
-/// The leader does not choose a successor that has been silent for an election timeout, because that node may be down.
+/// The leader does not choose a successor that has been silent for an election timeout, because
+/// that node may be down.
 #[test]
 fn s3_10_successor_must_be_reachable() {
     let mut cluster = led_by_one();
@@ -122,18 +130,20 @@ fn s3_10_successor_must_be_reachable() {
     assert_eq!(cluster.leaders(), [3]);
 }
 
-/// The target of a leadership transfer is currently not allowed to vote, so it cannot take over. It reports this to the leader immediately. Otherwise the leader would wait for a whole election timeout, and accept no proposals during that time.
+/// The target of a leadership transfer is currently not allowed to vote, so it cannot take over. It
+/// reports this to the leader immediately. Otherwise the leader would wait for a whole election
+/// timeout, and accept no proposals during that time.
 #[test]
 fn successor_reports_that_it_may_not_vote() {
     let mut cluster = led_by_one();
     cluster.step(2, Input::RollbackDetected);
     let responses = cluster.ask(1, 2, 1, Message::TimeoutNow { round: 90 });
-    let says_so =
-        |message: &Message| matches!(message, Message::HeartbeatResponse { health, .. } if !health.may_vote);
+    let says_so = |message: &Message| matches!(message, Message::HeartbeatResponse { health, .. } if !health.may_vote);
     assert!(responses.iter().any(|response| says_so(&response.message)), "{responses:?}");
 }
 
-/// Only the leader of the term can ask a node to take over. Messages of other nodes and of older terms have no effect.
+/// Only the leader of the term can ask a node to take over. Messages of other nodes and of older
+/// terms have no effect.
 #[test]
 fn s3_10_timeout_now_is_accepted_only_from_the_leader() {
     let mut cluster = led_by_one();
@@ -142,7 +152,8 @@ fn s3_10_timeout_now_is_accepted_only_from_the_leader() {
     assert_eq!(cluster.ask(1, 2, 0, Message::TimeoutNow { round: 1 }), []);
     assert_eq!(cluster.leaders(), [1]);
     assert_eq!(cluster.raft(2).role(), Role::Follower);
-    // A repeated `TimeoutNow` has no effect, because the first one has moved the node to another term.
+    // A repeated `TimeoutNow` has no effect, because the first one has moved the node to another
+    // term.
     cluster.step(1, Input::Transfer { ticket: 7, to: Some(id(2)) });
     let word = cluster.sent().pop().expect("the successor is told");
     cluster.deliver(word.clone());
@@ -163,7 +174,8 @@ fn s3_10_lost_timeout_now_is_resent() {
     assert_eq!(cluster.leaders(), [2]);
 }
 
-/// The leader still answers reads during a transfer. This is safe: once the successor is elected, no quorum confirms a new read of the old leader.
+/// The leader still answers reads during a transfer. This is safe: once the successor is elected,
+/// no quorum confirms a new read of the old leader.
 #[test]
 fn s3_10_reads_are_served_during_a_transfer() {
     let mut cluster = led_by_one();

@@ -9,7 +9,13 @@ const TOKEN: u128 = 7;
 
 fn config(node: u64, incarnation: u128) -> BootstrapConfig {
     let members = [1, 2, 3].map(id).into();
-    BootstrapConfig { node: id(node), incarnation, token: TOKEN, members, random: incarnation << 64 }
+    BootstrapConfig {
+        node: id(node),
+        incarnation,
+        token: TOKEN,
+        members,
+        random: incarnation << 64,
+    }
 }
 
 /// Three nodes. Node `n` first has the incarnation `n`.
@@ -78,7 +84,8 @@ fn wiped_founder_joins_as_a_non_founder_unless_all_are_empty() {
     assert_ne!(nodes.probe(1, &[2, 3, 2, 3]).unwrap().id, first.id);
 }
 
-/// Each member looks empty when it is asked, but the cluster survives by moving from one to the other.
+/// Each member looks empty when it is asked, but the cluster survives by moving from one to the
+/// other.
 #[test]
 fn members_that_were_empty_at_different_times_form_no_cluster() {
     let mut nodes = Nodes::new();
@@ -128,7 +135,8 @@ fn mismatched_settings_or_token_are_refused() {
     let other_members = BootstrapConfig { members: [1, 2].map(id).into(), ..config(2, 2) };
     let mut nodes = Nodes::new();
     let cluster = nodes.probe(1, &[2, 3, 2, 3]).unwrap();
-    for (config, reply) in [(other_token, ProbeReply::Mismatch), (other_members, ProbeReply::Member(cluster))]
+    for (config, reply) in
+        [(other_token, ProbeReply::Mismatch), (other_members, ProbeReply::Member(cluster))]
     {
         *nodes.node(2) = Bootstrap::new(config);
         assert_eq!(nodes.send(3, 2).1, ProbeReply::Mismatch);

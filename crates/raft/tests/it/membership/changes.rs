@@ -1,4 +1,5 @@
-//! Membership changes (thesis chapter 4), one test for each rule. Races are tested in the golden scripts and in the simulator.
+//! Membership changes (thesis chapter 4), one test for each rule. Races are tested in the golden
+//! scripts and in the simulator.
 
 use quorate_raft::entry::Membership;
 use quorate_raft::membership::{AdminRefusal, Change, MAX_ID_STEP, MAX_MEMBERS};
@@ -14,14 +15,20 @@ fn add(node: u64) -> Change {
 }
 
 fn learner(node: u64) -> Change {
-    Change::Add { node: Some(id(node)), address: format!("n{node}:1"), voter: false, replaces: None }
+    Change::Add {
+        node: Some(id(node)),
+        address: format!("n{node}:1"),
+        voter: false,
+        replaces: None,
+    }
 }
 
 fn remove(node: u64) -> Change {
     Change::Remove { node: id(node) }
 }
 
-/// Requests a membership change at node `at`, and runs the cluster for a few ticks. Returns the node's answer, if there is one.
+/// Requests a membership change at node `at`, and runs the cluster for a few ticks. Returns the
+/// node's answer, if there is one.
 fn change(cluster: &mut Cluster, at: u64, change: Change) -> Option<AdminOutcome> {
     cluster.step(at, Input::Change { ticket: 5, change });
     cluster.settle();
@@ -56,7 +63,8 @@ fn led_by_one(size: u64) -> Cluster {
     cluster
 }
 
-/// A leader accepts messages from all members, even from the newest learner, but not from unknown nodes. Known bug Q07.
+/// A leader accepts messages from all members, even from the newest learner, but not from unknown
+/// nodes. Known bug Q07.
 #[test]
 fn unknown_senders_are_ignored_while_the_leader_is_alive() {
     let mut cluster = led_by_one(3);
@@ -82,7 +90,10 @@ fn s4_2_1_new_node_catches_up_and_is_promoted() {
     }
     assert_eq!(cluster.terms(4), cluster.terms(1));
     let joint = |event: &RaftEvent| matches!(event, RaftEvent::MembershipChanged { members, .. } if members.is_joint());
-    assert!(cluster.node(4).events.iter().any(joint), "it became a voter through a joint membership");
+    assert!(
+        cluster.node(4).events.iter().any(joint),
+        "it became a voter through a joint membership"
+    );
 }
 
 #[test]
@@ -97,7 +108,11 @@ fn s4_2_1_learner_stays_a_learner_until_promoted() {
     assert_eq!(change(&mut cluster, 1, Change::Promote { node: id(4) }), done(None));
     cluster.tick(10);
     assert_eq!(voters(&cluster, 4), [1, 2, 3, 4]);
-    assert_eq!(change(&mut cluster, 1, Change::Promote { node: id(4) }), done(None), "all is as wanted");
+    assert_eq!(
+        change(&mut cluster, 1, Change::Promote { node: id(4) }),
+        done(None),
+        "all is as wanted"
+    );
 }
 
 /// If a learner that catches up too slowly became a voter, it would delay commits (figure 4.4).
@@ -120,13 +135,19 @@ fn s4_3_a_node_is_replaced_in_one_request() {
     let mut cluster = led_by_one(3);
     cluster.crash(3);
     cluster.join(4);
-    let replace = Change::Add { node: None, address: "n4:1".into(), voter: true, replaces: Some(id(3)) };
-    assert_eq!(change(&mut cluster, 1, replace), done(Some(4)), "without an id it gets the next one");
+    let replace =
+        Change::Add { node: None, address: "n4:1".into(), voter: true, replaces: Some(id(3)) };
+    assert_eq!(
+        change(&mut cluster, 1, replace),
+        done(Some(4)),
+        "without an id it gets the next one"
+    );
     cluster.tick(30);
     assert_eq!(voters(&cluster, 4), [1, 2, 4]);
 }
 
-/// A removed leader commits its removal, steps down and hands over to a successor. Known bugs T5, T18 (etcd #3699, #10563; openraft #1796).
+/// A removed leader commits its removal, steps down and hands over to a successor. Known bugs T5,
+/// T18 (etcd #3699, #10563; openraft #1796).
 #[test]
 fn s4_2_2_removed_leader_commits_its_removal_and_transfers() {
     let mut cluster = led_by_one(3);
@@ -141,7 +162,8 @@ fn s4_2_2_removed_leader_commits_its_removal_and_transfers() {
     assert_eq!(cluster.leaders(), leaders, "who was removed disturbs nobody");
 }
 
-/// A cluster of two voters still commits entries after one voter is removed, whether that voter is the leader or the follower.
+/// A cluster of two voters still commits entries after one voter is removed, whether that voter is
+/// the leader or the follower.
 ///
 /// Regression test for bug T5 (etcd #11038) in docs/known-bugs.md.
 #[test]
@@ -171,8 +193,9 @@ fn s4_1_removed_node_does_not_campaign() {
     assert_eq!(peers.len(), 2, "and is forgotten after a while");
 }
 
-/// Regression test: a joining node received old memberships that did not include it, and concluded that it was removed. It closed its
-/// connections and never answered again, although it had become a voter.
+/// Regression test: a joining node received old memberships that did not include it, and concluded
+/// that it was removed. It closed its connections and never answered again, although it had become
+/// a voter.
 #[test]
 fn s4_1_joining_node_is_not_removed_by_older_memberships() {
     let mut cluster = led_by_one(3);
@@ -198,7 +221,8 @@ fn s4_1_joining_node_is_not_removed_by_older_memberships() {
         while cluster.deliver_one() {
             let joiner = cluster.raft(4);
             before_it += usize::from(
-                joiner.commit_index() >= Index(1) && !joiner.membership().members().contains(&id(4)),
+                joiner.commit_index() >= Index(1)
+                    && !joiner.membership().members().contains(&id(4)),
             );
             assert!(!joiner.was_removed(), "{}", joiner.status());
         }
@@ -209,8 +233,8 @@ fn s4_1_joining_node_is_not_removed_by_older_memberships() {
     assert!(cluster.raft(4).was_removed(), "now it was");
 }
 
-/// A node id is never reused. The cluster refuses to add a node with the id of a removed node. It also refuses an unused id that is lower than the
-/// highest id so far.
+/// A node id is never reused. The cluster refuses to add a node with the id of a removed node. It
+/// also refuses an unused id that is lower than the highest id so far.
 #[test]
 fn s4_ids_are_never_reused() {
     let mut cluster = led_by_one(3);
@@ -231,15 +255,21 @@ fn s4_ids_are_never_reused() {
     cluster.restart(2);
     cluster.elect(2);
     let any = Change::Add { node: None, address: "x:1".into(), voter: false, replaces: None };
-    assert_eq!(change(&mut cluster, 2, any), done(Some(9)), "also after a restart, under another leader");
+    assert_eq!(
+        change(&mut cluster, 2, any),
+        done(Some(9)),
+        "also after a restart, under another leader"
+    );
 }
 
 #[test]
 fn reserved_ids_join_in_any_order_and_only_once() {
     let reserved_ids = [id(2), id(5)].into();
-    let mut members = Membership { max_used_id: 6, reserved_ids, ..Membership::from_voters([id(4)]) };
+    let mut members =
+        Membership { max_used_id: 6, reserved_ids, ..Membership::from_voters([id(4)]) };
     for change in [learner(5), learner(2), remove(2)] {
-        members = members.with_change(&change).expect("it is allowed").expect("it changes something");
+        members =
+            members.with_change(&change).expect("it is allowed").expect("it changes something");
     }
     // Node 2 was a member of this cluster, and node 3 had left the old one before the recovery.
     for node in [2, 3] {
@@ -250,7 +280,8 @@ fn reserved_ids_join_in_any_order_and_only_once() {
     }
 }
 
-/// Regression test: a node id that the log cannot decode was accepted, and the node could not start again (Q08).
+/// Regression test: a node id that the log cannot decode was accepted, and the node could not start
+/// again (Q08).
 #[test]
 fn s4_out_of_range_id_is_refused() {
     assert!(std::panic::catch_unwind(|| id((1 << 62) + 1)).is_err(), "there is no such id");
@@ -270,9 +301,14 @@ fn s4_invalid_changes_are_refused() {
     let mut cluster = led_by_one(3);
     cluster.join(4);
     change(&mut cluster, 1, learner(4));
-    let of =
-        |node, address: &str| Change::Add { node, address: address.into(), voter: false, replaces: None };
-    let replaces = Change::Add { node: None, address: "y:1".into(), voter: true, replaces: Some(id(4)) };
+    let of = |node, address: &str| Change::Add {
+        node,
+        address: address.into(),
+        voter: false,
+        replaces: None,
+    };
+    let replaces =
+        Change::Add { node: None, address: "y:1".into(), voter: true, replaces: Some(id(4)) };
     for (change_wanted, refusal) in [
         (of(None, "n4:1"), AdminRefusal::AddressUsed { by: id(4) }),
         (of(None, ""), AdminRefusal::InvalidAddress),
@@ -284,18 +320,29 @@ fn s4_invalid_changes_are_refused() {
     ] {
         assert_eq!(change(&mut cluster, 1, change_wanted), refused(refusal));
     }
-    assert_eq!(change(&mut cluster, 1, of(Some(id(4)), "n4:1")), done(Some(4)), "asked for twice, done once");
+    assert_eq!(
+        change(&mut cluster, 1, of(Some(id(4)), "n4:1")),
+        done(Some(4)),
+        "asked for twice, done once"
+    );
     let not_leader = AdminRefusal::NotLeader { leader: Some(id(1)) };
     assert_eq!(change(&mut cluster, 2, remove(3)), refused(not_leader));
     let mut alone = led_by_one(1);
     assert_eq!(change(&mut alone, 1, remove(1)), refused(AdminRefusal::LastVoter));
 }
 
-/// The first membership of a cluster contains no addresses. The leader knows the addresses of the founding members only from its settings.
+/// The first membership of a cluster contains no addresses. The leader knows the addresses of the
+/// founding members only from its settings.
 #[test]
 fn s4_the_address_of_a_founding_member_is_refused_until_that_member_is_removed() {
     let mut cluster = Cluster::new(3);
-    cluster.nodes.get_mut(&id(1)).expect("it is there").config.addresses.insert(id(3), "n3:1".into());
+    cluster
+        .nodes
+        .get_mut(&id(1))
+        .expect("it is there")
+        .config
+        .addresses
+        .insert(id(3), "n3:1".into());
     cluster.crash(1);
     cluster.restart(1);
     cluster.elect(1);
@@ -306,7 +353,8 @@ fn s4_the_address_of_a_founding_member_is_refused_until_that_member_is_removed()
     assert_eq!(change(&mut cluster, 1, add()), done(Some(4)));
 }
 
-/// A voter that has lost its disk repeats its request to join. That changes nothing, unless it names another address.
+/// A voter that has lost its disk repeats its request to join. That changes nothing, unless it
+/// names another address.
 #[test]
 fn s4_a_voter_is_added_again_only_at_its_address() {
     let mut cluster = led_by_one(3);
@@ -315,11 +363,13 @@ fn s4_a_voter_is_added_again_only_at_its_address() {
     cluster.tick(12);
     assert_eq!(voters(&cluster, 1), [1, 2, 3, 4]);
     assert_eq!(change(&mut cluster, 1, add(4)), done(Some(4)));
-    let moved = Change::Add { node: Some(id(4)), address: "other:1".into(), voter: true, replaces: None };
+    let moved =
+        Change::Add { node: Some(id(4)), address: "other:1".into(), voter: true, replaces: None };
     assert_eq!(change(&mut cluster, 1, moved), refused(AdminRefusal::AlreadyMember(id(4))));
 }
 
-/// A change whose voters would have no quorum is refused, because it could be neither completed nor undone.
+/// A change whose voters would have no quorum is refused, because it could be neither completed nor
+/// undone.
 #[test]
 fn s4_change_needs_a_live_quorum() {
     let mut cluster = led_by_one(3);
@@ -331,7 +381,8 @@ fn s4_change_needs_a_live_quorum() {
     assert_eq!(voters(&cluster, 1), [1, 2]);
 }
 
-/// Only one change at a time (thesis 4.1): the second is refused until the first is committed, even if both would be harmless.
+/// Only one change at a time (thesis 4.1): the second is refused until the first is committed, even
+/// if both would be harmless.
 #[test]
 fn s4_1_one_change_at_a_time() {
     let mut cluster = led_by_one(3);
@@ -344,7 +395,8 @@ fn s4_1_one_change_at_a_time() {
     assert_eq!(cluster.node(1).ended.last(), Some(&(1, AdminOutcome::Done { node: Some(id(4)) })));
 }
 
-/// The leader answers a change at the end of the turn that commits it. A second change in that turn must be refused too.
+/// The leader answers a change at the end of the turn that commits it. A second change in that turn
+/// must be refused too.
 #[test]
 fn s4_1_a_change_is_refused_in_the_turn_that_commits_the_previous_change() {
     let mut cluster = led_by_one(3);
@@ -353,13 +405,15 @@ fn s4_1_a_change_is_refused_in_the_turn_that_commits_the_previous_change() {
     let mut inputs: Vec<Input> = cluster.sent().into_iter().map(Input::Received).collect();
     inputs.push(Input::Change { ticket: 2, change: learner(5) });
     cluster.turn(1, inputs);
-    let (first, second) =
-        (AdminOutcome::Done { node: Some(id(4)) }, AdminOutcome::Refused(AdminRefusal::ChangeInProgress));
+    let (first, second) = (
+        AdminOutcome::Done { node: Some(id(4)) },
+        AdminOutcome::Refused(AdminRefusal::ChangeInProgress),
+    );
     assert_eq!(cluster.node(1).ended, [(2, second), (1, first)]);
 }
 
-/// A leader refuses membership changes until it has committed an entry of its own term. Before that, it does not know which membership is committed
-/// (the Raft bug found in 2015).
+/// A leader refuses membership changes until it has committed an entry of its own term. Before
+/// that, it does not know which membership is committed (the Raft bug found in 2015).
 #[test]
 fn s4_1_change_waits_for_the_no_op() {
     let mut cluster = Cluster::new(3);
@@ -374,7 +428,8 @@ fn s4_1_change_waits_for_the_no_op() {
     assert_eq!(cluster.node(1).ended, [(1, AdminOutcome::Refused(AdminRefusal::LeaderNotReady))]);
 }
 
-/// A node votes according to its term and its log, even if it does not know that it is a voter. Known bug T6 (etcd `campaign_learner_must_vote`).
+/// A node votes according to its term and its log, even if it does not know that it is a voter.
+/// Known bug T6 (etcd `campaign_learner_must_vote`).
 #[test]
 fn s4_node_without_a_membership_votes() {
     let mut cluster = Cluster::new(3);
@@ -402,11 +457,13 @@ fn s4_member_count_is_limited() {
         membership = membership.with_change(&change).expect("below the limit").expect("it is new");
     }
     assert_eq!(membership.members().len(), MAX_MEMBERS);
-    let change = Change::Add { node: None, address: "one more:1".into(), voter: false, replaces: None };
+    let change =
+        Change::Add { node: None, address: "one more:1".into(), voter: false, replaces: None };
     assert_eq!(membership.with_change(&change), Err(AdminRefusal::TooManyMembers));
 }
 
-/// Tries all sequences of membership changes in a small cluster. Each change must lead to a valid next membership, and must not reuse a node id.
+/// Tries all sequences of membership changes in a small cluster. Each change must lead to a valid
+/// next membership, and must not reuse a node id.
 #[test]
 fn s4_3_every_sequence_of_changes_is_valid() {
     let mut seen = std::collections::BTreeSet::new();
@@ -428,12 +485,14 @@ fn s4_3_every_sequence_of_changes_is_valid() {
             assert!(following.is_empty(), "one change at a time");
             following.push(membership.leave_joint());
         } else {
-            following.extend(membership.promotions.keys().map(|learner| membership.promoted(*learner)));
+            following
+                .extend(membership.promotions.keys().map(|learner| membership.promoted(*learner)));
         }
         for next in following {
             assert!(!next.voters.is_empty() && next.learners.is_disjoint(&next.voters));
             assert!(next.voters == membership.voters || next.is_joint() != membership.is_joint());
-            let fresh = next.members().difference(&membership.members()).copied().collect::<Vec<_>>();
+            let fresh =
+                next.members().difference(&membership.members()).copied().collect::<Vec<_>>();
             assert!(fresh.iter().all(|node| node.get() > membership.highest_id()));
             let mut bytes = bytes::BytesMut::new();
             next.encode(&mut bytes);

@@ -1,18 +1,21 @@
-//! Compares the quorum functions with independent definitions. The tests cover all memberships with up to five voters and up to five outgoing voters,
-//! and all combinations of the voters' answers. Each membership also has a learner that always agrees and must not count.
+//! Compares the quorum functions with independent definitions. The tests cover all memberships with
+//! up to five voters and up to five outgoing voters, and all combinations of the voters' answers.
+//! Each membership also has a learner that always agrees and must not count.
 
 use quorate_raft::entry::Membership;
 use quorate_raft::quorum::{VoteResult, has_quorum, reached, vote_result};
 use quorate_raft::types::{Index, NodeId};
 
-/// Runs `check` for each membership of up to five voters and five outgoing voters. Only the sizes of the two sets and their overlap vary, because
-/// node ids do not affect quorums. `check` also gets both sets as node positions (from 0), and the total number of voters.
+/// Runs `check` for each membership of up to five voters and five outgoing voters. Only the sizes
+/// of the two sets and their overlap vary, because node ids do not affect quorums. `check` also
+/// gets both sets as node positions (from 0), and the total number of voters.
 fn for_each_membership(check: impl Fn(&Membership, &[usize], &[usize], usize)) {
     for incoming in 1..=5 {
         for outgoing in 0..=5 {
             for overlap in 0..=incoming.min(outgoing) {
                 let voters: Vec<usize> = (0..incoming).collect();
-                let leaving: Vec<usize> = (incoming - overlap..incoming - overlap + outgoing).collect();
+                let leaving: Vec<usize> =
+                    (incoming - overlap..incoming - overlap + outgoing).collect();
                 let count = incoming + outgoing - overlap;
                 let membership = Membership {
                     voters: voters.iter().map(|position| node(*position)).collect(),
@@ -26,8 +29,8 @@ fn for_each_membership(check: impl Fn(&Membership, &[usize], &[usize], usize)) {
     }
 }
 
-/// Calls `check` with every list of `count` values from 0 to 2, one value for each node. A test interprets the values as votes (missing, granted,
-/// refused) or as match indices.
+/// Calls `check` with every list of `count` values from 0 to 2, one value for each node. A test
+/// interprets the values as votes (missing, granted, refused) or as match indices.
 fn for_each_response(count: usize, mut check: impl FnMut(&[usize])) {
     let mut response = vec![0; count];
     loop {
@@ -43,9 +46,11 @@ fn a_quorum_is_a_majority_of_each_set_and_two_quorums_share_a_voter() {
     for_each_membership(|membership, voters, leaving, count| {
         for agreeing in 0..1_usize << count {
             let agrees = |position: usize| agreeing >> position & 1 == 1;
-            let quorum = has_quorum(membership, |node| position(node) >= count || agrees(position(node)));
+            let quorum =
+                has_quorum(membership, |node| position(node) >= count || agrees(position(node)));
             let more_yes_than_no = |set: &[usize]| {
-                let balance: i32 = set.iter().map(|position| if agrees(*position) { 1 } else { -1 }).sum();
+                let balance: i32 =
+                    set.iter().map(|position| if agrees(*position) { 1 } else { -1 }).sum();
                 set.is_empty() || balance > 0
             };
             assert_eq!(
@@ -53,13 +58,15 @@ fn a_quorum_is_a_majority_of_each_set_and_two_quorums_share_a_voter() {
                 more_yes_than_no(voters) && more_yes_than_no(leaving),
                 "{membership:?} {agreeing:b}"
             );
-            let rest = has_quorum(membership, |node| position(node) < count && !agrees(position(node)));
+            let rest =
+                has_quorum(membership, |node| position(node) < count && !agrees(position(node)));
             assert!(!(quorum && rest), "a set and what is left of it are never both a quorum");
         }
     });
 }
 
-/// An election is won if it has a quorum even without the missing votes, and lost if it has no quorum even with all of them.
+/// An election is won if it has a quorum even without the missing votes, and lost if it has no
+/// quorum even with all of them.
 #[test]
 fn vote_is_decided_when_no_response_can_change_it() {
     for_each_membership(|membership, _, _, count| {
@@ -87,12 +94,15 @@ fn the_commit_index_is_the_highest_that_a_majority_of_each_set_holds() {
     for_each_membership(|membership, voters, leaving, count| {
         for_each_response(count, |responses| {
             let middle = |set: &[usize]| {
-                let mut last_acked: Vec<usize> = set.iter().map(|position| responses[*position]).collect();
+                let mut last_acked: Vec<usize> =
+                    set.iter().map(|position| responses[*position]).collect();
                 last_acked.sort_unstable();
                 last_acked.get((set.len().max(1) - 1) / 2).copied()
             };
-            let expected = middle(voters).expect("there are voters").min(middle(leaving).unwrap_or(9));
-            let last_acked = |node| Index(responses.get(position(node)).map_or(9, |index| *index as u64));
+            let expected =
+                middle(voters).expect("there are voters").min(middle(leaving).unwrap_or(9));
+            let last_acked =
+                |node| Index(responses.get(position(node)).map_or(9, |index| *index as u64));
             assert_eq!(
                 reached(membership, last_acked),
                 Index(expected as u64),

@@ -1,4 +1,5 @@
-//! Messages that arrive late, twice or out of order. The receiver may learn less from them, but never something wrong.
+//! Messages that arrive late, twice or out of order. The receiver may learn less from them, but
+//! never something wrong.
 
 use bytes::Bytes;
 use quorate_raft::entry::{Entry, HardState, Membership};
@@ -31,7 +32,8 @@ fn matched_and_next(cluster: &Cluster, peer: NodeId) -> (u64, u64) {
 
 /// A late acknowledgement or a late rejection of an append does not lower the match index.
 ///
-/// Regression test for bugs in docs/known-bugs.md: T33 (CCF #2803 and others), R18 and R19 (openraft).
+/// Regression test for bugs in docs/known-bugs.md: T33 (CCF #2803 and others), R18 and R19
+/// (openraft).
 #[test]
 fn late_response_never_lowers_progress() {
     let mut cluster = settled_leader();
@@ -47,7 +49,8 @@ fn late_response_never_lowers_progress() {
     }
 }
 
-/// A rejected append never lowers the next index to the match index or below. Known bug R24 (raft-rs #557).
+/// A rejected append never lowers the next index to the match index or below. Known bug R24
+/// (raft-rs #557).
 #[test]
 fn rejection_never_probes_below_the_match_index() {
     let mut cluster = settled_leader();
@@ -79,7 +82,8 @@ fn a_late_request_never_shortens_the_log() {
     let last_acked = cluster.node(3).disk.entries.clone();
     for (prev, count) in [(1, 0), (1, 1), (2, 3), (5, 5), (10, 0)] {
         let entries = last_acked[prev..prev + count].to_vec();
-        let request = Message::AppendRequest { prev: last_acked[prev - 1].id, entries, commit: Index(1) };
+        let request =
+            Message::AppendRequest { prev: last_acked[prev - 1].id, entries, commit: Index(1) };
         let responses = cluster.ask(1, 3, 1, request);
         let matched = Index((prev + count) as u64);
         assert_eq!(
@@ -92,32 +96,41 @@ fn a_late_request_never_shortens_the_log() {
     }
 }
 
-/// A follower refuses an append that conflicts with committed entries, and does not truncate its log.
+/// A follower refuses an append that conflicts with committed entries, and does not truncate its
+/// log.
 ///
 /// See bug Q07 in docs/known-bugs.md.
 #[test]
 fn conflict_with_committed_entries_is_refused() {
     let mut cluster = settled_leader();
-    let request =
-        Message::AppendRequest { prev: EntryId::new(1, 4), entries: vec![entry(2, 5)], commit: Index(0) };
+    let request = Message::AppendRequest {
+        prev: EntryId::new(1, 4),
+        entries: vec![entry(2, 5)],
+        commit: Index(0),
+    };
     cluster.ask(2, 3, 2, request);
     assert_eq!(cluster.raft(3).last(), EntryId::new(1, 10));
 }
 
-/// A follower commits only entries that the request proves to be equal to the leader's. Known bugs R27 (raft-rs #209, tikv #7353), T33.
+/// A follower commits only entries that the request proves to be equal to the leader's. Known bugs
+/// R27 (raft-rs #209, tikv #7353), T33.
 #[test]
 fn a_follower_commits_no_more_than_the_request_covers() {
-    // Only n3 holds entries of term 2. The leader of term 3 has other entries at those indices, and its commit index is 6.
+    // Only n3 holds entries of term 2. The leader of term 3 has other entries at those indices, and
+    // its commit index is 6.
     let mut cluster = Cluster::from_terms(&[&[1, 3], &[1, 3], &[1, 2, 2, 2, 2]]);
-    let request = Message::AppendRequest { prev: EntryId::new(1, 2), entries: vec![], commit: Index(6) };
+    let request =
+        Message::AppendRequest { prev: EntryId::new(1, 2), entries: vec![], commit: Index(6) };
     cluster.ask(1, 3, 3, request);
     assert_eq!(cluster.raft(3).commit_index(), Index(2));
-    let request = Message::AppendRequest { prev: EntryId::new(3, 9), entries: vec![], commit: Index(9) };
+    let request =
+        Message::AppendRequest { prev: EntryId::new(3, 9), entries: vec![], commit: Index(9) };
     cluster.ask(1, 3, 3, request);
     assert_eq!(cluster.raft(3).commit_index(), Index(2));
 }
 
-/// A heartbeat has no log consistency check, so it must not commit entries that the follower has not acknowledged. Known bug T25 (hashicorp/raft #695).
+/// A heartbeat has no log consistency check, so it must not commit entries that the follower has
+/// not acknowledged. Known bug T25 (hashicorp/raft #695).
 #[test]
 fn a_heartbeat_never_commits_a_suffix_of_a_deposed_leader() {
     let mut cluster = Cluster::from_terms(&[&[1], &[1], &[1, 2, 2, 2, 2]]);
@@ -145,8 +158,9 @@ fn a_heartbeat_never_commits_a_suffix_of_a_deposed_leader() {
     assert_eq!(cluster.terms(3), cluster.terms(1));
 }
 
-/// A re-elected leader may receive rejections of appends from its earlier term, with indices beyond the end of its current log. It ignores these
-/// rejections, and does not report the sender as faulty.
+/// A re-elected leader may receive rejections of appends from its earlier term, with indices beyond
+/// the end of its current log. It ignores these rejections, and does not report the sender as
+/// faulty.
 #[test]
 fn rejection_of_an_earlier_terms_request_is_ignored() {
     let mut cluster = Cluster::new(3);
@@ -183,15 +197,16 @@ fn a_heartbeat_that_commits_beyond_the_log_commits_nothing() {
     assert!(matches!(cluster.node(3).events.last(), Some(RaftEvent::InvalidMessage { .. })));
 }
 
-/// Index 3 is written in term 2, replaced in term 3 and written again. The completion of the first write does not make the new entry durable. Known
-/// bug T27 (etcd/raft, the append ABA race).
+/// Index 3 is written in term 2, replaced in term 3 and written again. The completion of the first
+/// write does not make the new entry durable. Known bug T27 (etcd/raft, the append ABA race).
 #[test]
 fn superseded_write_does_not_persist_its_replacement() {
     let mut cluster = Cluster::from_terms(&[&[1], &[1], &[1]]);
     cluster.slow_disks = [id(3)].into();
     let prev = EntryId::new(1, 2);
     for (from, term) in [(1, 2), (2, 3)] {
-        let request = Message::AppendRequest { prev, entries: vec![entry(term, 3)], commit: Index(0) };
+        let request =
+            Message::AppendRequest { prev, entries: vec![entry(term, 3)], commit: Index(0) };
         assert!(cluster.ask(from, 3, term, request).is_empty());
     }
     cluster.persist(3, 1);
@@ -201,21 +216,28 @@ fn superseded_write_does_not_persist_its_replacement() {
     let acknowledged: Vec<_> =
         cluster.sent().into_iter().map(|envelope| (envelope.to, envelope.message)).collect();
     let acknowledgement = Message::AppendResponse { matched: Index(3) };
-    // The leaders of terms 2 and 3 each sent a different entry for index 3, and the follower acknowledges both. The first acknowledgement is correct
-    // too: when it was sent, the second entry had not yet replaced the first on disk.
+    // The leaders of terms 2 and 3 each sent a different entry for index 3, and the follower
+    // acknowledges both. The first acknowledgement is correct too: when it was sent, the second
+    // entry had not yet replaced the first on disk.
     assert_eq!(acknowledged, [(id(1), acknowledgement.clone()), (id(2), acknowledgement)]);
 }
 
-/// A node adopts a newer term in the middle of a turn. Its unsent acknowledgements of the older term are dropped, because the acknowledged entries
-/// may be replaced before they are written.
+/// A node adopts a newer term in the middle of a turn. Its unsent acknowledgements of the older
+/// term are dropped, because the acknowledged entries may be replaced before they are written.
 #[test]
 fn unsent_acks_are_dropped_when_the_term_changes() {
     let mut cluster = Cluster::from_terms(&[&[1], &[1], &[1]]);
     let prev = EntryId::new(1, 2);
     let request = |from: u64, term: u64| {
-        let message = Message::AppendRequest { prev, entries: vec![entry(term, 3)], commit: Index(0) };
+        let message =
+            Message::AppendRequest { prev, entries: vec![entry(term, 3)], commit: Index(0) };
         let term = quorate_raft::types::Term(term);
-        Input::Received(quorate_raft::message::Envelope { from: id(from), to: id(3), term, message })
+        Input::Received(quorate_raft::message::Envelope {
+            from: id(from),
+            to: id(3),
+            term,
+            message,
+        })
     };
     cluster.turn(3, vec![request(1, 2), request(2, 3)]);
     let sent: Vec<_> = cluster.sent().into_iter().map(|envelope| envelope.to).collect();
@@ -238,15 +260,19 @@ fn a_malformed_request_is_dropped_with_a_reason() {
     ] {
         let mut cluster = Cluster::new(3);
         let before = cluster.terms(3);
-        let responses = cluster.ask(1, 3, 1, Message::AppendRequest { prev, entries, commit: Index(0) });
+        let responses =
+            cluster.ask(1, 3, 1, Message::AppendRequest { prev, entries, commit: Index(0) });
         assert!(responses.is_empty());
         assert_eq!(cluster.terms(3), before);
-        assert!(matches!(cluster.node(3).events.last(), Some(RaftEvent::InvalidMessage { .. })), "{prev}");
+        assert!(
+            matches!(cluster.node(3).events.last(), Some(RaftEvent::InvalidMessage { .. })),
+            "{prev}"
+        );
     }
 }
 
-/// Messages are lost and the transport does not report it. The next heartbeat response shows that the peer is alive, so the leader sends a
-/// probe.
+/// Messages are lost and the transport does not report it. The next heartbeat response shows that
+/// the peer is alive, so the leader sends a probe.
 #[test]
 fn lost_appends_are_resent() {
     let mut cluster = settled_leader();
@@ -282,8 +308,8 @@ fn a_peer_with_a_slow_disk_is_not_sent_the_same_entries_again() {
     assert_eq!(matched_and_next(&cluster, id(2)), (11, 12));
 }
 
-/// After messages to a peer were dropped, the leader waits for a response from the peer before it probes. Otherwise each dropped probe would trigger
-/// another probe, without end.
+/// After messages to a peer were dropped, the leader waits for a response from the peer before it
+/// probes. Otherwise each dropped probe would trigger another probe, without end.
 #[test]
 fn dropped_messages_trigger_a_probe_once_the_peer_responds() {
     let mut cluster = settled_leader();
@@ -299,7 +325,8 @@ fn dropped_messages_trigger_a_probe_once_the_peer_responds() {
     assert_eq!(matched_and_next(&cluster, id(2)), (11, 12));
 }
 
-/// A cluster whose leader keeps almost no entries in memory, so it must read the entries for the lagging node 3 from disk.
+/// A cluster whose leader keeps almost no entries in memory, so it must read the entries for the
+/// lagging node 3 from disk.
 fn leader_with_a_tiny_window() -> Cluster {
     let bootstrap = vec![Entry::bootstrap(Membership::from_voters([id(1), id(2), id(3)]))];
     let mut cluster = Cluster::from_logs((1..=3).map(|number| {
@@ -340,7 +367,8 @@ fn leader_steps_down_if_a_fetch_hangs() {
     assert_eq!(cluster.node(1).fetches.len(), 1, "it was asked for once and never answered");
 }
 
-/// Entries read from disk are sent only if the peer still needs them next. Known bugs R17 (openraft #1795), R28, R30 (raft-rs #465).
+/// Entries read from disk are sent only if the peer still needs them next. Known bugs R17
+/// (openraft #1795), R28, R30 (raft-rs #465).
 #[test]
 fn fetched_entries_are_checked_against_the_current_log() {
     let fetched = |entries: Vec<Entry>| Input::Fetched { peer: id(3), entries };
@@ -367,7 +395,8 @@ fn fetched_entries_are_checked_against_the_current_log() {
     cluster.sent();
     cluster.step(1, fetched(entries.clone()));
     assert_eq!(cluster.sent().len(), 1, "and the right ones are sent");
-    // The leader steps down while it reads entries from disk for a peer. When the read completes, the node does not send the entries.
+    // The leader steps down while it reads entries from disk for a peer. When the read completes,
+    // the node does not send the entries.
     let mut cluster = leader_with_a_tiny_window();
     cluster.ask(2, 1, 9, heartbeat_response(0, 0));
     cluster.step(1, fetched(entries));

@@ -23,7 +23,8 @@ fn cluster_with(change: impl Fn(&mut Config)) -> Cluster {
 }
 
 fn propose(cluster: &mut Cluster, ticket: u64, bytes: usize) {
-    cluster.step(1, Input::Propose { ticket, command: Bytes::from(vec![0; bytes]), timestamp_ms: 0 });
+    cluster
+        .step(1, Input::Propose { ticket, command: Bytes::from(vec![0; bytes]), timestamp_ms: 0 });
 }
 
 #[test]
@@ -73,8 +74,11 @@ fn inflight_appends_and_bytes_are_bounded() {
 fn a_message_holds_at_most_max_append_bytes_but_always_one_entry() {
     let mut cluster = cluster_with(|config| config.max_append_bytes = 1_000);
     let proposals = [5_000, 100, 100, 100, 100, 100, 100, 100, 100];
-    let proposal =
-        |bytes: usize| Input::Propose { ticket: 0, command: Bytes::from(vec![0; bytes]), timestamp_ms: 0 };
+    let proposal = |bytes: usize| Input::Propose {
+        ticket: 0,
+        command: Bytes::from(vec![0; bytes]),
+        timestamp_ms: 0,
+    };
     cluster.turn(1, proposals.into_iter().map(proposal).collect());
     let lens: Vec<usize> = cluster
         .sent()
@@ -97,9 +101,10 @@ fn reads_above_max_reads_len_are_refused() {
     assert_eq!(cluster.node(1).reads.len(), 3);
 }
 
-/// The entries in memory may exceed `max_window_bytes`, because only persisted and applied entries are evicted. Once committed entries use about
-/// twice that limit, the leader refuses proposals, and a follower takes no entries until it has applied some. Meanwhile leader and follower exchange
-/// no useless messages.
+/// The entries in memory may exceed `max_window_bytes`, because only persisted and applied entries
+/// are evicted. Once committed entries use about twice that limit, the leader refuses proposals,
+/// and a follower takes no entries until it has applied some. Meanwhile leader and follower
+/// exchange no useless messages.
 #[test]
 fn the_window_in_memory_is_bounded() {
     let limit = 10_000;
@@ -171,11 +176,16 @@ fn the_next_deadline_is_the_earliest_moment_at_which_a_timer_fires() {
     assert_eq!(cluster.raft(2).next_deadline_ticks(), 1);
     cluster.sent();
     cluster.step(2, Input::Tick { elapsed: 1, wall_ms: 0 });
-    assert!(cluster.sent().iter().any(|envelope| matches!(envelope.message, Message::PreVoteRequest { .. })));
+    assert!(
+        cluster
+            .sent()
+            .iter()
+            .any(|envelope| matches!(envelope.message, Message::PreVoteRequest { .. }))
+    );
 }
 
-/// A leader must step down if a disk read of entries hangs. Watching only writes is not enough: a leader that cannot load entries to apply refuses
-/// proposals, and so writes nothing.
+/// A leader must step down if a disk read of entries hangs. Watching only writes is not enough: a
+/// leader that cannot load entries to apply refuses proposals, and so writes nothing.
 #[test]
 fn leader_steps_down_if_a_read_hangs_for_four_timeouts() {
     let gives_way = |answers_every: Option<u64>| {
@@ -207,7 +217,11 @@ fn only_entries_that_a_peer_needs_fill_the_window() {
         propose(&mut cluster, ticket, 256 << 10);
         cluster.settle();
     }
-    assert_eq!([1, 2].map(|node| mebibytes(&cluster, node)), [5, 1], "only the leader keeps entries for n3");
+    assert_eq!(
+        [1, 2].map(|node| mebibytes(&cluster, node)),
+        [5, 1],
+        "only the leader keeps entries for n3"
+    );
     cluster.restart(3);
     cluster.tick(20);
     propose(&mut cluster, 20, 1);

@@ -1,4 +1,5 @@
-//! The timestamps of entries: the leader's wall clock, kept close to the clocks of a quorum. Whole scenarios are in the golden scripts.
+//! The timestamps of entries: the leader's wall clock, kept close to the clocks of a quorum. Whole
+//! scenarios are in the golden scripts.
 
 use bytes::Bytes;
 use quorate_raft::message::Message;
@@ -28,12 +29,15 @@ fn show(cluster: &mut Cluster, peer: u64, round: u64, wall_ms: u64) {
 
 /// The timestamp of an entry that the leader creates while its clock shows `own_ms`.
 fn time_of_entry(cluster: &mut Cluster, own_ms: u64) -> u64 {
-    cluster.step(1, Input::Propose { ticket: 1, command: Bytes::from_static(b"x"), timestamp_ms: own_ms });
+    cluster.step(
+        1,
+        Input::Propose { ticket: 1, command: Bytes::from_static(b"x"), timestamp_ms: own_ms },
+    );
     cluster.node(1).written.entries.last().expect("a leader has a no-op").timestamp_ms
 }
 
-/// Checks that a new entry gets the timestamp `expected` if the peers report the clocks `shown` and the leader's clock is `own`. All times are
-/// offsets from `NOON_MS`.
+/// Checks that a new entry gets the timestamp `expected` if the peers report the clocks `shown` and
+/// the leader's clock is `own`. All times are offsets from `NOON_MS`.
 fn check(shown: &[i64], own: i64, expected: Option<i64>) {
     let at = |skew_ms: i64| NOON_MS.saturating_add_signed(skew_ms);
     let count = shown.len() as u64 + 1;
@@ -63,17 +67,20 @@ fn timestamp_is_the_leaders_clock_clamped_to_the_quorum_time() {
     check(&[-year, 0], 5, Some(5));
     check(&[year, year, 0, 0], 5, Some(5));
     check(&[-year, -year, 0, 0], 5, Some(5));
-    // Exactly half of the clocks are a year ahead. Half is not a quorum, so the timestamp stays close to the correct clocks.
+    // Exactly half of the clocks are a year ahead. Half is not a quorum, so the timestamp stays
+    // close to the correct clocks.
     check(&[year], 5, Some(5));
     check(&[0], year, Some(bound));
     check(&[year, 0, 0], year, Some(bound));
-    // The clocks of the leader and its two followers are all far apart. The leader clamps the timestamp to the median clock plus the allowed skew.
+    // The clocks of the leader and its two followers are all far apart. The leader clamps the
+    // timestamp to the median clock plus the allowed skew.
     check(&[-year, 3_600_000], year, Some(3_600_000 + bound));
     // A single node has no other clock to compare with, so it uses its own.
     check(&[], year, Some(year));
 }
 
-/// Until a quorum has reported its wall clocks, a new leader does not trust its own, and reuses the timestamp of the previous entry.
+/// Until a quorum has reported its wall clocks, a new leader does not trust its own, and reuses the
+/// timestamp of the previous entry.
 #[test]
 fn timestamp_ignores_the_wall_clock_until_a_quorum_reports() {
     let mut cluster = led(3);
@@ -95,7 +102,8 @@ fn timestamps_never_decrease() {
     assert_eq!(time_of_entry(&mut cluster, NOON_MS - YEAR_MS), NOON_MS);
 }
 
-/// The leader ignores the wall clock in a late or repeated heartbeat response, because that reading is outdated.
+/// The leader ignores the wall clock in a late or repeated heartbeat response, because that reading
+/// is outdated.
 #[test]
 fn clock_reading_from_an_older_round_is_ignored() {
     let mut cluster = led(3);
@@ -108,7 +116,8 @@ fn clock_reading_from_an_older_round_is_ignored() {
     assert_eq!(time_of_entry(&mut cluster, NOON_MS), NOON_MS);
 }
 
-/// A wrong clock is reported once, and once more when it is right again. A slow response is not used to measure clock skew.
+/// A wrong clock is reported once, and once more when it is right again. A slow response is not
+/// used to measure clock skew.
 #[test]
 fn clock_skew_is_reported_once() {
     let mut cluster = led(3);
@@ -144,7 +153,8 @@ fn clock_skew_is_reported_once() {
     assert_eq!(skews, [(id(2), Some(0)), (id(3), Some(0))]);
 }
 
-/// Votes carry the voters' wall clocks, so even the first entry of a new leader has a current timestamp.
+/// Votes carry the voters' wall clocks, so even the first entry of a new leader has a current
+/// timestamp.
 #[test]
 fn vote_carries_the_voters_clock() {
     let mut cluster = Cluster::new(3);
@@ -156,7 +166,8 @@ fn vote_carries_the_voters_clock() {
     assert_eq!(noop.timestamp_ms, NOON_MS);
 }
 
-/// Regression test: after an entry with the timestamp `u64::MAX`, each leader panicked with an overflow, even after a restart. Known bug Q30.
+/// Regression test: after an entry with the timestamp `u64::MAX`, each leader panicked with an
+/// overflow, even after a restart. Known bug Q30.
 #[test]
 fn maximum_timestamp_does_not_stop_the_leader() {
     let mut cluster = Cluster::new(1);
@@ -168,7 +179,8 @@ fn maximum_timestamp_does_not_stop_the_leader() {
     assert_eq!(time_of_entry(&mut cluster, NOON_MS), u64::MAX);
 }
 
-/// The leader is suspended for 20 seconds, and its wall clock is then a year ahead. The next timestamp advances by only 20 seconds.
+/// The leader is suspended for 20 seconds, and its wall clock is then a year ahead. The next
+/// timestamp advances by only 20 seconds.
 #[test]
 fn after_a_pause_a_wrong_clock_gains_only_the_length_of_the_pause() {
     let mut cluster = Cluster::new(3);
@@ -197,7 +209,8 @@ fn a_log_that_is_ahead_runs_at_half_speed_even_with_an_entry_in_each_millisecond
     }
 }
 
-/// A slow network must not increase the clock skew that the leader allows. In this test, each heartbeat is answered only after the next one was sent.
+/// A slow network must not increase the clock skew that the leader allows. In this test, each
+/// heartbeat is answered only after the next one was sent.
 #[test]
 fn a_slow_network_does_not_widen_the_allowed_skew() {
     let mut cluster = led_with_clocks();

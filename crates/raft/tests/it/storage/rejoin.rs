@@ -1,4 +1,5 @@
-//! A member that returns with an empty disk neither votes nor counts until it holds a new entry that was committed without it (ADR 37).
+//! A member that returns with an empty disk neither votes nor counts until it holds a new entry
+//! that was committed without it (ADR 37).
 
 use quorate_raft::entry::HardState;
 use quorate_raft::message::{Envelope, Message};
@@ -52,7 +53,8 @@ fn a_leader_and_a_wiped_voter_are_no_quorum() {
     assert!(!cluster.raft(2).is_rolled_back());
 }
 
-/// Node 2 elects node 3 and loses its disk. Node 1 has missed the election and still leads. It must not commit anything with node 2.
+/// Node 2 elects node 3 and loses its disk. Node 1 has missed the election and still leads. It must
+/// not commit anything with node 2.
 #[test]
 fn a_wiped_voter_does_not_help_the_leader_that_it_has_deposed() {
     let mut cluster = led(3);
@@ -94,11 +96,13 @@ fn of_two_voters_either_may_be_wiped() {
     }
 }
 
-/// Node 2 votes for node 5 and loses its disk. Node 5 then gets the entries that it lacked from a voter. With these entries and the forgotten
-/// vote, it could win a term that node 2 no longer knows of.
+/// Node 2 votes for node 5 and loses its disk. Node 5 then gets the entries that it lacked from a
+/// voter. With these entries and the forgotten vote, it could win a term that node 2 no longer
+/// knows of.
 #[test]
 fn candidate_discards_its_votes_after_catching_up() {
-    let mut cluster = Cluster::from_terms(&[&[1, 1], &[1], &[1, 1], &[1, 1], &[1]]).with_vote_catch_up();
+    let mut cluster =
+        Cluster::from_terms(&[&[1, 1], &[1], &[1, 1], &[1, 1], &[1]]).with_vote_catch_up();
     cluster.step(5, Input::Campaign);
     let term = cluster.raft(5).term();
     let requests = cluster.sent();

@@ -1,5 +1,6 @@
-//! Tests for entries that a disk has lost. A node gets such entries back from its peers, or they stay missing. It never guesses their content. See
-//! the paper "Protocol-Aware Recovery" (FAST 2018).
+//! Tests for entries that a disk has lost. A node gets such entries back from its peers, or they
+//! stay missing. It never guesses their content. See the paper "Protocol-Aware Recovery" (FAST
+//! 2018).
 //!
 //! Related: known bug T79.
 
@@ -15,16 +16,19 @@ use quorate_raft::types::{EntryId, Index, Term};
 
 use crate::support::cluster::{Cluster, id, small_config};
 
-/// Creates a cluster of three nodes with identical logs: the bootstrap entry, then one entry for each term number in `terms`.
+/// Creates a cluster of three nodes with identical logs: the bootstrap entry, then one entry for
+/// each term number in `terms`.
 fn three(terms: &[u64]) -> Cluster {
     Cluster::from_terms(&[terms, terms, terms])
 }
 
 fn is_intact(cluster: &Cluster, number: u64) -> bool {
-    cluster.node(number).disk.damaged.is_empty() && cluster.raft(number).status().damaged_entries == 0
+    cluster.node(number).disk.damaged.is_empty()
+        && cluster.raft(number).status().damaged_entries == 0
 }
 
-/// Whether a leader emerges within `ticks` ticks, and all nodes are then repaired and apply a new command.
+/// Whether a leader emerges within `ticks` ticks, and all nodes are then repaired and apply a new
+/// command.
 fn serves(cluster: &mut Cluster, ticks: u64) -> bool {
     for _ in 0..ticks {
         cluster.tick(1);
@@ -43,9 +47,10 @@ fn serves(cluster: &mut Cluster, ticks: u64) -> bool {
     false
 }
 
-/// The experiment from "Protocol-Aware Recovery": three nodes, four entries, and each of the twelve copies damaged or not. If one copy of
-/// each entry is left, all entries come back, even if every node has lost something and none may lead. If all three copies of an entry are
-/// lost, no node leads and nothing is truncated. The simulator's `damage` does the same with real logs.
+/// The experiment from "Protocol-Aware Recovery": three nodes, four entries, and each of the twelve
+/// copies damaged or not. If one copy of each entry is left, all entries come back, even if every
+/// node has lost something and none may lead. If all three copies of an entry are lost, no node
+/// leads and nothing is truncated. The simulator's `damage` does the same with real logs.
 #[test]
 fn of_4096_patterns_of_damage_2401_recover_and_1695_stay_unavailable() {
     let (mut recovered, mut unavailable) = (0, 0);
@@ -74,14 +79,16 @@ fn of_4096_patterns_of_damage_2401_recover_and_1695_stay_unavailable() {
     assert_eq!((recovered, unavailable), (2_401, 1_695));
 }
 
-/// All patterns of damage for three nodes with four entries each. A pattern has one bit mask of damaged entries for each node. Patterns that differ
-/// only in the order of the nodes are returned once.
+/// All patterns of damage for three nodes with four entries each. A pattern has one bit mask of
+/// damaged entries for each node. Patterns that differ only in the order of the nodes are returned
+/// once.
 fn patterns_up_to_names() -> impl Iterator<Item = [u8; 3]> {
     let pairs = (0..16).flat_map(|one| (one..16).map(move |two| (one, two)));
     pairs.flat_map(|(one, two)| (two..16).map(move |three| [one, two, three]))
 }
 
-/// Counts the distinct permutations of the three bit masks. Each mask marks the damaged entries of one node.
+/// Counts the distinct permutations of the three bit masks. Each mask marks the damaged entries of
+/// one node.
 fn alike([one, two, three]: [u8; 3]) -> usize {
     match (one == two, two == three) {
         (true, true) => 1,
@@ -90,7 +97,8 @@ fn alike([one, two, three]: [u8; 3]) -> usize {
     }
 }
 
-/// All copies of an entry are damaged. The cluster recovers as soon as one copy is restored, because no node has truncated its log.
+/// All copies of an entry are damaged. The cluster recovers as soon as one copy is restored,
+/// because no node has truncated its log.
 #[test]
 fn one_restored_copy_restores_availability() {
     let mut cluster = three(&[1, 1, 1, 1]);
@@ -104,8 +112,8 @@ fn one_restored_copy_restores_availability() {
     assert!(serves(&mut cluster, 400));
 }
 
-/// A node with a damaged log entry still knows the term and index of that entry. It can therefore vote by the usual rule (thesis 3.6.1): it refuses a
-/// candidate whose log is less up to date.
+/// A node with a damaged log entry still knows the term and index of that entry. It can therefore
+/// vote by the usual rule (thesis 3.6.1): it refuses a candidate whose log is less up to date.
 #[test]
 fn damaged_node_votes_by_entry_ids_and_never_campaigns() {
     let mut cluster = Cluster::from_terms(&[&[1, 1], &[1, 1, 1], &[1]]);
@@ -119,7 +127,8 @@ fn damaged_node_votes_by_entry_ids_and_never_campaigns() {
     assert_eq!(cluster.raft(2).role(), Role::Follower, "not even when it is told to");
     let term = cluster.raft(2).term().0;
     assert_eq!(term, 1);
-    let vote = |last| Message::VoteRequest { last, reason: CampaignReason::Operator, two_voters: false };
+    let vote =
+        |last| Message::VoteRequest { last, reason: CampaignReason::Operator, two_voters: false };
     let response = |cluster: &mut Cluster, last, term| {
         cluster.heal();
         let sent = cluster.ask(1, 2, term, vote(last));
@@ -130,7 +139,8 @@ fn damaged_node_votes_by_entry_ids_and_never_campaigns() {
     assert!(response(&mut cluster, EntryId::new(1, 4), 6));
 }
 
-/// A node neither acknowledges nor applies an entry that follows a damaged entry. This ensures that committed entries are durable on a quorum.
+/// A node neither acknowledges nor applies an entry that follows a damaged entry. This ensures that
+/// committed entries are durable on a quorum.
 #[test]
 fn nothing_after_a_damaged_entry_is_acked_or_applied() {
     let mut cluster = three(&[1, 1, 1, 1]);
@@ -146,8 +156,8 @@ fn nothing_after_a_damaged_entry_is_acked_or_applied() {
         "{sent:?}"
     );
     assert_eq!(cluster.node(3).apply_through, Index(2));
-    // The first repair response has an entry with the wrong id, which the damaged node must ignore. The second has the right entry, which the node
-    // acknowledges only after it is written.
+    // The first repair response has an entry with the wrong id, which the damaged node must ignore.
+    // The second has the right entry, which the node acknowledges only after it is written.
     let give = |term, byte: &'static [u8]| Message::RepairResponse {
         entries: vec![Entry {
             id: EntryId::new(term, 3),
@@ -163,7 +173,10 @@ fn nothing_after_a_damaged_entry_is_acked_or_applied() {
     assert_eq!(cluster.node(3).writes.len(), 1);
     assert_eq!(cluster.node(3).apply_through, Index(2));
     let sent = cluster.ask(1, 3, 1, append(vec![]));
-    assert!(!sent.iter().any(|sent| matches!(sent.message, Message::AppendResponse { .. })), "{sent:?}");
+    assert!(
+        !sent.iter().any(|sent| matches!(sent.message, Message::AppendResponse { .. })),
+        "{sent:?}"
+    );
     cluster.persist(3, usize::MAX);
     let acknowledged = Message::AppendResponse { matched: Index(5) };
     assert!(cluster.sent().iter().any(|sent| sent.message == acknowledged));
@@ -171,8 +184,9 @@ fn nothing_after_a_damaged_entry_is_acked_or_applied() {
     assert!(cluster.node(3).events.contains(&RaftEvent::RepairCompleted));
 }
 
-/// A follower has a damaged entry, and the leader sends an entry for the same index. If the terms are equal, the follower repairs its entry. If the
-/// terms differ, the follower truncates its log and appends the leader's entry.
+/// A follower has a damaged entry, and the leader sends an entry for the same index. If the terms
+/// are equal, the follower repairs its entry. If the terms differ, the follower truncates its log
+/// and appends the leader's entry.
 #[test]
 fn append_repairs_a_matching_id_and_truncates_a_conflict() {
     for (term, repaired) in [(1, true), (2, false)] {
@@ -184,8 +198,11 @@ fn append_repairs_a_matching_id_and_truncates_a_conflict() {
             uptime_ms: 0,
             payload: Payload::Command(Bytes::from(vec![b'x'; usize::try_from(term).unwrap()])),
         };
-        let append =
-            Message::AppendRequest { prev: EntryId::new(1, 2), entries: vec![entry], commit: Index(0) };
+        let append = Message::AppendRequest {
+            prev: EntryId::new(1, 2),
+            entries: vec![entry],
+            commit: Index(0),
+        };
         let sent = cluster.ask(1, 3, 2, append);
         assert!(is_intact(&cluster, 3));
         assert!(
@@ -194,14 +211,20 @@ fn append_repairs_a_matching_id_and_truncates_a_conflict() {
         );
         let cut = cluster.node(3).events.contains(&RaftEvent::LogTruncated { from: Index(3) });
         assert_eq!(
-            (cluster.node(3).events.contains(&RaftEvent::EntriesRepaired { entries: 1, from: id(1) }), cut),
+            (
+                cluster
+                    .node(3)
+                    .events
+                    .contains(&RaftEvent::EntriesRepaired { entries: 1, from: id(1) }),
+                cut
+            ),
             (repaired, !repaired)
         );
     }
 }
 
-/// A node has damaged entries that no other node holds. The other nodes elect a leader without it, so these entries cannot have been committed. The
-/// new leader's entries replace them.
+/// A node has damaged entries that no other node holds. The other nodes elect a leader without it,
+/// so these entries cannot have been committed. The new leader's entries replace them.
 #[test]
 fn damaged_entry_without_copies_is_overwritten_by_the_next_leader() {
     let mut cluster = Cluster::from_terms(&[&[1, 1], &[1, 1], &[1, 1, 1, 1]]);
@@ -210,7 +233,8 @@ fn damaged_entry_without_copies_is_overwritten_by_the_next_leader() {
     assert!(cluster.node(3).events.contains(&RaftEvent::LogTruncated { from: Index(4) }));
 }
 
-/// The only intact copy of an entry is on a crashed node. The entry may be committed, so no leader is elected until that node returns.
+/// The only intact copy of an entry is on a crashed node. The entry may be committed, so no leader
+/// is elected until that node returns.
 #[test]
 fn damaged_entry_that_a_dead_node_may_have_blocks_elections() {
     let mut cluster = Cluster::from_terms(&[&[1, 1], &[1, 1, 1], &[1, 1, 1]]);
@@ -222,7 +246,10 @@ fn damaged_entry_that_a_dead_node_may_have_blocks_elections() {
     assert!(serves(&mut cluster, 400));
 }
 
-/// Regression test: a leader needed the acknowledgements of a node with a lost snapshot to commit, and that node needed a newer snapshot from the leader. Both waited forever. Now the node's repair request tells the leader which entries the lost snapshot covered. (Found by the simulator with seeds 1795420000000780 and 1795430000000915.)
+/// Regression test: a leader needed the acknowledgements of a node with a lost snapshot to commit,
+/// and that node needed a newer snapshot from the leader. Both waited forever. Now the node's
+/// repair request tells the leader which entries the lost snapshot covered. (Found by the simulator
+/// with seeds 1795420000000780 and 1795430000000915.)
 #[test]
 fn lost_snapshot_report_counts_as_an_ack() {
     let mut cluster = three(&[1; 4]);
@@ -245,12 +272,15 @@ fn lost_snapshot_report_counts_as_an_ack() {
     assert_eq!(ask(rolled_back(1, 4)), Index(4));
     assert_eq!(ask(rolled_back(1, 3)), Index(4), "what is committed stays so");
     assert!(
-        cluster.node(1).events.contains(&RaftEvent::CommitInferred { last: EntryId::new(1, 4), by: id(3) })
+        cluster
+            .node(1)
+            .events
+            .contains(&RaftEvent::CommitInferred { last: EntryId::new(1, 4), by: id(3) })
     );
 }
 
-/// Regression test: when a peer reported a lost snapshot, the leader recomputed the commit index, and wrongly counted the acknowledgement of another
-/// node that ran on an older copy of its data.
+/// Regression test: when a peer reported a lost snapshot, the leader recomputed the commit index,
+/// and wrongly counted the acknowledgement of another node that ran on an older copy of its data.
 #[test]
 fn lost_snapshot_report_does_not_commit_with_a_rolled_back_node() {
     let commit = |loss_number| {
@@ -274,7 +304,9 @@ fn lost_snapshot_report_does_not_commit_with_a_rolled_back_node() {
     assert!(commit(7) < Index(4));
 }
 
-/// Repair requests must not use up the bandwidth that replication needs. If a node with damaged entries gets no responses, it sends its requests less and less often. Each request goes to one peer and asks for a limited number of entries. Known bug T91.
+/// Repair requests must not use up the bandwidth that replication needs. If a node with damaged
+/// entries gets no responses, it sends its requests less and less often. Each request goes to one
+/// peer and asks for a limited number of entries. Known bug T91.
 #[test]
 fn repair_requests_back_off() {
     let mut cluster = three(&[1; 600]);
@@ -295,8 +327,8 @@ fn repair_requests_back_off() {
     assert!(late <= 2 * 2_000 / 80 + 2, "two questions in eight election timeouts at most: {late}");
 }
 
-/// A node serves repair requests with at most one disk read at a time, even if several peers ask. Each response has a size limit and contains only
-/// requested entries.
+/// A node serves repair requests with at most one disk read at a time, even if several peers ask.
+/// Each response has a size limit and contains only requested entries.
 #[test]
 fn repair_responses_and_disk_reads_are_bounded() {
     let entry = |index: u64, term| Entry {
@@ -322,9 +354,11 @@ fn repair_responses_and_disk_reads_are_bounded() {
         raft.ready()
     };
     let given = |ready: &Ready| match &ready.messages[..] {
-        [Envelope { message: Message::RepairResponse { entries, snapshot: EntryId::ZERO }, .. }] => {
-            entries.iter().map(|entry| entry.id.index.0).collect()
-        }
+        [
+            Envelope {
+                message: Message::RepairResponse { entries, snapshot: EntryId::ZERO }, ..
+            },
+        ] => entries.iter().map(|entry| entry.id.index.0).collect(),
         _ => Vec::new(),
     };
     let tail: Vec<(u64, u64)> = (31..=40).map(|index| (1, index)).collect();
@@ -335,11 +369,19 @@ fn repair_responses_and_disk_reads_are_bounded() {
         "none of these is here"
     );
     let ready = ask(2, &[(1, 5), (1, 6), (1, 7), (1, 9)]);
-    let fetch =
-        Fetch { peer: id(2), purpose: FetchKind::Repair, from: Index(5), through: Index(7), max_bytes: 500 };
+    let fetch = Fetch {
+        peer: id(2),
+        purpose: FetchKind::Repair,
+        from: Index(5),
+        through: Index(7),
+        max_bytes: 500,
+    };
     assert_eq!(ready.fetches, [fetch]);
     let ready = ask(3, &[(1, 5)]);
-    assert!(ready.fetches.is_empty() && ready.messages.is_empty(), "one read at a time: it asks again");
+    assert!(
+        ready.fetches.is_empty() && ready.messages.is_empty(),
+        "one read at a time: it asks again"
+    );
     raft.step(Input::FetchedForRepair { peer: id(2), entries: entries[4..7].to_vec() });
     assert_eq!(given(&raft.ready()), [5, 6, 7]);
 }

@@ -1,4 +1,5 @@
-//! A voter whose data directory is an older copy holds less than it acknowledged. It neither votes nor counts until it has caught up. Known bug Q01.
+//! A voter whose data directory is an older copy holds less than it acknowledged. It neither votes
+//! nor counts until it has caught up. Known bug Q01.
 
 use quorate_raft::mac::mac;
 use quorate_raft::message::{CampaignReason, Envelope, Message, Rollback};
@@ -30,7 +31,8 @@ fn restored() -> Cluster {
     cluster
 }
 
-/// Builds a heartbeat that says that the receiver has acknowledged the entry `last_acked`. Its MAC is valid, because all test nodes use the key 0.
+/// Builds a heartbeat that says that the receiver has acknowledged the entry `last_acked`. Its MAC
+/// is valid, because all test nodes use the key 0.
 fn heartbeat_naming(commit: u64, last_acked: EntryId) -> Message {
     let (commit, mac) = (Index(commit), mac(0, [last_acked.term.0, 0]));
     Message::Heartbeat { commit, round: 90, requests_lease: false, last_acked, mac, rollback: None }
@@ -40,7 +42,8 @@ fn has_emitted(cluster: &Cluster, number: u64, event: impl Fn(&RaftEvent) -> boo
     cluster.node(number).events.iter().any(event)
 }
 
-/// A voter restored from an older copy catches up before it votes. The test cluster checks that each new leader holds all committed entries.
+/// A voter restored from an older copy catches up before it votes. The test cluster checks that
+/// each new leader holds all committed entries.
 #[test]
 fn a_restored_voter_catches_up_before_it_votes_again() {
     let mut cluster = restored();
@@ -55,7 +58,8 @@ fn a_restored_voter_catches_up_before_it_votes_again() {
     assert_eq!(cluster.leaders().len(), 1);
 }
 
-/// The heartbeat responses of a node that has lost data do not confirm reads: the node may have forgotten that a newer leader exists.
+/// The heartbeat responses of a node that has lost data do not confirm reads: the node may have
+/// forgotten that a newer leader exists.
 #[test]
 fn rolled_back_voter_confirms_no_reads() {
     let mut cluster = restored();
@@ -71,8 +75,9 @@ fn rolled_back_voter_confirms_no_reads() {
     assert_eq!(cluster.node(1).reads.len(), 1);
 }
 
-/// A voter is restored from an older copy of its disk, and the leader crashes before that voter has caught up. The voter refuses to vote, so the two
-/// running nodes cannot elect a leader. The old leader restarts and is elected again, and no committed entry is lost.
+/// A voter is restored from an older copy of its disk, and the leader crashes before that voter has
+/// caught up. The voter refuses to vote, so the two running nodes cannot elect a leader. The old
+/// leader restarts and is elected again, and no committed entry is lost.
 #[test]
 fn without_the_leader_a_restored_voter_elects_nobody() {
     let mut cluster = restored();
@@ -94,7 +99,8 @@ fn without_the_leader_a_restored_voter_elects_nobody() {
     assert!(cluster.raft(3).last() > last && !cluster.raft(2).is_rolled_back());
 }
 
-/// Node 2 acknowledges an entry, and is then restored from a copy without it. The node must notice the loss although the entry is not committed yet.
+/// Node 2 acknowledges an entry, and is then restored from a copy without it. The node must notice
+/// the loss although the entry is not committed yet.
 #[test]
 fn the_loss_of_an_entry_is_noticed_before_the_entry_is_committed() {
     let mut cluster = Cluster::new(3);
@@ -110,8 +116,9 @@ fn the_loss_of_an_entry_is_noticed_before_the_entry_is_committed() {
     assert!(cluster.raft(2).is_rolled_back());
 }
 
-/// Node 2 runs on an older copy of its data directory. Its last entry has index 3 and term 2. A heartbeat says that node 2 has acknowledged an entry
-/// with index 3 and term 3. Node 2 must not commit its outdated entry.
+/// Node 2 runs on an older copy of its data directory. Its last entry has index 3 and term 2. A
+/// heartbeat says that node 2 has acknowledged an entry with index 3 and term 3. Node 2 must not
+/// commit its outdated entry.
 #[test]
 fn heartbeat_that_reveals_a_rollback_commits_nothing() {
     let mut cluster = Cluster::from_terms(&[&[1], &[1, 2], &[1]]);
@@ -120,8 +127,9 @@ fn heartbeat_that_reveals_a_rollback_commits_nothing() {
     assert_eq!(cluster.raft(2).commit_index(), Index(0));
 }
 
-/// Node 2 acknowledges an entry of the new leader, and is then restored from an older copy of its data directory. The copy holds an entry of a former
-/// leader at the same index. Node 2 must not commit that outdated entry, even if it does not yet know that it has lost data.
+/// Node 2 acknowledges an entry of the new leader, and is then restored from an older copy of its
+/// data directory. The copy holds an entry of a former leader at the same index. Node 2 must not
+/// commit that outdated entry, even if it does not yet know that it has lost data.
 #[test]
 fn a_heartbeat_commits_no_entry_that_the_logs_may_not_share() {
     let mut cluster = Cluster::from_terms(&[&[1], &[1, 2], &[1]]);
@@ -134,7 +142,8 @@ fn a_heartbeat_commits_no_entry_that_the_logs_may_not_share() {
     assert_eq!(cluster.terms(2), [0, 1, 3, 3]);
 }
 
-/// A node persists its `rolled_back` flag before it reports the data loss to the leader. Otherwise it could crash, forget the flag and vote.
+/// A node persists its `rolled_back` flag before it reports the data loss to the leader. Otherwise
+/// it could crash, forget the flag and vote.
 #[test]
 fn rollback_is_persisted_before_it_is_reported() {
     for message in [heartbeat(0, 90), Message::TimeoutNow { round: 0 }] {
@@ -146,11 +155,15 @@ fn rollback_is_persisted_before_it_is_reported() {
         assert_eq!(cluster.ask(1, 2, 1, message), []);
         cluster.persist(2, usize::MAX);
         let responses = cluster.sent();
-        assert!(matches!(responses[0].message, Message::HeartbeatResponse { rollback_id: 1.., .. }));
+        assert!(matches!(
+            responses[0].message,
+            Message::HeartbeatResponse { rollback_id: 1.., .. }
+        ));
     }
 }
 
-/// A node grants a vote, and learns in the same turn that its data directory is an older copy. The vote must not be sent.
+/// A node grants a vote, and learns in the same turn that its data directory is an older copy. The
+/// vote must not be sent.
 #[test]
 fn rollback_withdraws_an_unsent_vote() {
     let mut cluster = Cluster::new(3);
@@ -164,8 +177,8 @@ fn rollback_withdraws_an_unsent_vote() {
     assert_eq!(cluster.sent(), []);
 }
 
-/// A node that was restored from an older copy receives its lost entries again. It keeps its `rolled_back` flag until these entries are on disk, because a
-/// crash could lose them again.
+/// A node that was restored from an older copy receives its lost entries again. It keeps its
+/// `rolled_back` flag until these entries are on disk, because a crash could lose them again.
 #[test]
 fn rollback_lasts_until_the_missing_entries_are_durable() {
     let mut cluster = restored();
@@ -183,8 +196,9 @@ fn rollback_lasts_until_the_missing_entries_are_durable() {
     assert!(!cluster.raft(2).is_rolled_back());
 }
 
-/// A node reports a data loss, and then its delayed acknowledgement of the lost entries reaches the leader. The next heartbeat response corrects the
-/// leader's match index, so the node still catches up.
+/// A node reports a data loss, and then its delayed acknowledgement of the lost entries reaches the
+/// leader. The next heartbeat response corrects the leader's match index, so the node still catches
+/// up.
 #[test]
 fn a_late_acknowledgement_does_not_keep_a_restored_voter_from_catching_up() {
     let mut cluster = restored();
@@ -195,8 +209,8 @@ fn a_late_acknowledgement_does_not_keep_a_restored_voter_from_catching_up() {
             cluster.deliver(envelope);
         }
     }
-    // Deliver node 2's outdated acknowledgement to the leader. The test helper `ask` first empties the network, so the entries that the leader has
-    // just sent to node 2 are lost.
+    // Deliver node 2's outdated acknowledgement to the leader. The test helper `ask` first empties
+    // the network, so the entries that the leader has just sent to node 2 are lost.
     cluster.ask(2, 1, 1, Message::AppendResponse { matched });
     assert!(cluster.raft(2).is_rolled_back());
     cluster.heal();
@@ -205,8 +219,9 @@ fn a_late_acknowledgement_does_not_keep_a_restored_voter_from_catching_up() {
     assert_eq!(cluster.raft(2).last(), cluster.raft(1).last());
 }
 
-/// A node reports a data loss, and then its delayed heartbeat response from before the loss reaches the leader. The leader must not conclude that the
-/// node has caught up, and must not count its acknowledgements.
+/// A node reports a data loss, and then its delayed heartbeat response from before the loss reaches
+/// the leader. The leader must not conclude that the node has caught up, and must not count its
+/// acknowledgements.
 #[test]
 fn response_from_before_the_rollback_does_not_end_it() {
     let mut cluster = restored();
@@ -227,8 +242,9 @@ fn response_from_before_the_rollback_does_not_end_it() {
     assert!(cluster.raft(1).commit_index() >= last);
 }
 
-/// A voter that was restored from an older copy of its disk must get all committed entries before it counts in quorums again. A new leader does not
-/// know yet which entries are committed. It therefore requires the voter to catch up with the leader's whole log.
+/// A voter that was restored from an older copy of its disk must get all committed entries before
+/// it counts in quorums again. A new leader does not know yet which entries are committed. It
+/// therefore requires the voter to catch up with the leader's whole log.
 #[test]
 fn a_new_leader_gives_a_restored_voter_all_entries_before_it_counts() {
     let mut cluster = Cluster::from_terms(&[&[1, 1], &[1], &[1, 1]]);
@@ -242,8 +258,15 @@ fn a_new_leader_gives_a_restored_voter_all_entries_before_it_counts() {
     else {
         unreachable!("it is the answer to a heartbeat")
     };
-    let told =
-        Message::HeartbeatResponse { round, health, wall_ms, features, promise_us, rollback_id: 9, mac };
+    let told = Message::HeartbeatResponse {
+        round,
+        health,
+        wall_ms,
+        features,
+        promise_us,
+        rollback_id: 9,
+        mac,
+    };
     cluster.ask(2, 1, 2, told);
     cluster.step(1, Input::Tick { elapsed: 2, wall_ms: 0 });
     let through = cluster.raft(1).last();
@@ -252,7 +275,8 @@ fn a_new_leader_gives_a_restored_voter_all_entries_before_it_counts() {
     assert!(cluster.sent().into_iter().any(tells));
 }
 
-/// Node 1 leads term 1. The disk of node 2 was copied before that term, so the copy also lacks the vote of node 2.
+/// Node 1 leads term 1. The disk of node 2 was copied before that term, so the copy also lacks the
+/// vote of node 2.
 fn restored_to_the_term_before() -> Cluster {
     let mut cluster = Cluster::new(3);
     let copy = cluster.node(2).disk.clone();
@@ -269,8 +293,8 @@ fn a_restored_voter_believes_the_leader_of_a_term_that_it_has_forgotten() {
     assert!(cluster.raft(2).is_rolled_back());
 }
 
-/// A voter is restored from an older copy of its disk, so it forgets its vote in term 1. After it has caught up, it must refuse other candidates in
-/// term 1, even after a restart.
+/// A voter is restored from an older copy of its disk, so it forgets its vote in term 1. After it
+/// has caught up, it must refuse other candidates in term 1, even after a restart.
 #[test]
 fn a_restored_voter_that_has_caught_up_gives_no_second_vote_in_the_term() {
     let mut cluster = restored_to_the_term_before();
@@ -287,7 +311,8 @@ fn a_restored_voter_that_has_caught_up_gives_no_second_vote_in_the_term() {
     assert!(matches!(responses[0].message, Message::VoteResponse { granted: false, .. }));
 }
 
-/// A peer reports that the node's data directory is an older copy. The node refuses to vote until it has caught up.
+/// A peer reports that the node's data directory is an older copy. The node refuses to vote until
+/// it has caught up.
 #[test]
 fn peer_can_report_a_rollback() {
     let mut cluster = Cluster::new(3);
@@ -306,7 +331,9 @@ fn peer_can_report_a_rollback() {
     assert!(!cluster.raft(2).is_rolled_back());
 }
 
-/// A heartbeat can claim that a node has lost acknowledged entries. The node believes the claim only if the heartbeat also returns a MAC that the node sent to the leader earlier. Without this check, a hostile member could forge such claims and stop all nodes from voting. Known bug Q07.
+/// A heartbeat can claim that a node has lost acknowledged entries. The node believes the claim
+/// only if the heartbeat also returns a MAC that the node sent to the leader earlier. Without this
+/// check, a hostile member could forge such claims and stop all nodes from voting. Known bug Q07.
 #[test]
 fn rollback_evidence_needs_this_nodes_mac() {
     let mut cluster = Cluster::new(3);
@@ -330,7 +357,8 @@ fn rollback_evidence_needs_this_nodes_mac() {
     assert!(cluster.raft(2).is_rolled_back());
 }
 
-/// A node reports a data loss, and the leader answers with the entry up to which the node must catch up. The node clears its `rolled_back` flag only if all of these are true:
+/// A node reports a data loss, and the leader answers with the entry up to which the node must
+/// catch up. The node clears its `rolled_back` flag only if all of these are true:
 /// - The response belongs to the node's latest report.
 /// - The node holds that entry, and knows that it is committed.
 #[test]
@@ -364,15 +392,20 @@ fn rejoin_needs_the_matching_rollback_id() {
     cluster.slow_disks.insert(id(2));
     cluster.ask(1, 2, 1, heartbeat(Some(Rollback { id: number, rejoin_at: last })));
     assert!(!cluster.raft(2).is_rolled_back());
-    // The node has caught up, but its status must show `rolled_back` until the cleared flag is on disk. An operator who restores several nodes from
-    // backups checks this status before restoring the next node. Known bug Q24.
-    assert!(cluster.raft(2).status().rolled_back, "after a crash now, the node would still be rolled back");
+    // The node has caught up, but its status must show `rolled_back` until the cleared flag is on
+    // disk. An operator who restores several nodes from backups checks this status before restoring
+    // the next node. Known bug Q24.
+    assert!(
+        cluster.raft(2).status().rolled_back,
+        "after a crash now, the node would still be rolled back"
+    );
     cluster.persist(2, usize::MAX);
     assert!(!cluster.raft(2).status().rolled_back);
 }
 
-/// Regression test: a node voted for itself and learned of its data loss in the same turn. It still persisted that vote, although the lost data
-/// contained a different vote in the same term. (Found by the simulator with seeds 1797946500000408 and 1797946500000675.)
+/// Regression test: a node voted for itself and learned of its data loss in the same turn. It still
+/// persisted that vote, although the lost data contained a different vote in the same term. (Found
+/// by the simulator with seeds 1797946500000408 and 1797946500000675.)
 #[test]
 fn withdrawn_vote_is_not_written() {
     let mut cluster = Cluster::new(3);
@@ -385,8 +418,9 @@ fn withdrawn_vote_is_not_written() {
     assert_eq!(after.vote, None);
 }
 
-/// In a cluster of two, a voter that has lost data may vote for the other voter, or no leader could ever be elected. This is safe: each commit needed
-/// both voters, so the other voter holds all committed entries.
+/// In a cluster of two, a voter that has lost data may vote for the other voter, or no leader could
+/// ever be elected. This is safe: each commit needed both voters, so the other voter holds all
+/// committed entries.
 #[test]
 fn rolled_back_voter_elects_the_only_other_voter() {
     let mut cluster = Cluster::new(2);
@@ -402,7 +436,8 @@ fn rolled_back_voter_elects_the_only_other_voter() {
     assert!(!cluster.raft(1).is_rolled_back());
 }
 
-/// A restarted node waits before it votes. This gives the peers time to report that the node's data directory is an older copy.
+/// A restarted node waits before it votes. This gives the peers time to report that the node's data
+/// directory is an older copy.
 #[test]
 fn a_restarted_voter_votes_when_all_others_have_accepted_it_or_after_an_election_timeout() {
     let granted = |prepare: &dyn Fn(&mut Cluster)| {
@@ -420,7 +455,8 @@ fn a_restarted_voter_votes_when_all_others_have_accepted_it_or_after_an_election
         matches!(responses[0].message, Message::VoteResponse { granted: true, .. })
     };
     let accept = |cluster: &mut Cluster, by| cluster.step(2, Input::Accepted { by: id(by) });
-    let wait = |cluster: &mut Cluster, elapsed| cluster.step(2, Input::Tick { elapsed, wall_ms: 0 });
+    let wait =
+        |cluster: &mut Cluster, elapsed| cluster.step(2, Input::Tick { elapsed, wall_ms: 0 });
     assert!(!granted(&|_| {}));
     assert!(!granted(&|cluster| accept(cluster, 1)));
     assert!(!granted(&|cluster| wait(cluster, 9)));
@@ -431,7 +467,8 @@ fn a_restarted_voter_votes_when_all_others_have_accepted_it_or_after_an_election
     }));
 }
 
-/// A single voter campaigns right after its start: it has no peer that could report that its data directory is an older copy.
+/// A single voter campaigns right after its start: it has no peer that could report that its data
+/// directory is an older copy.
 #[test]
 fn a_single_voter_does_not_wait() {
     let mut cluster = Cluster::new(1);

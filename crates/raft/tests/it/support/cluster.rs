@@ -1,5 +1,6 @@
-//! A small test cluster: a few `Raft` instances that exchange messages under the control of a test. Tests use it to check the rules of the Raft
-//! thesis. Every message is encoded and decoded, the invariants are checked after every step, and only durable data survives a crash. Random failures
+//! A small test cluster: a few `Raft` instances that exchange messages under the control of a test.
+//! Tests use it to check the rules of the Raft thesis. Every message is encoded and decoded, the
+//! invariants are checked after every step, and only durable data survives a crash. Random failures
 //! are tested by the simulator, not here.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -12,7 +13,9 @@ use quorate_raft::level::Level;
 use quorate_raft::message::{Envelope, Message, PeerHealth};
 use quorate_raft::quorum;
 use quorate_raft::raft::Raft;
-use quorate_raft::ready::{AdminOutcome, Durable, Fetch, FetchKind, Input, RaftEvent, Ready, Refusal, Write};
+use quorate_raft::ready::{
+    AdminOutcome, Durable, Fetch, FetchKind, Input, RaftEvent, Ready, Refusal, Write,
+};
 use quorate_raft::status::Role;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
@@ -22,7 +25,8 @@ pub(crate) fn id(number: u64) -> NodeId {
     NodeId::new(number)
 }
 
-/// The response of a follower to the heartbeat of `round`, when its wall clock shows `wall_ms` (0: unknown).
+/// The response of a follower to the heartbeat of `round`, when its wall clock shows `wall_ms` (0:
+/// unknown).
 pub(crate) fn heartbeat_response(round: u64, wall_ms: u64) -> Message {
     Message::HeartbeatResponse {
         round,
@@ -35,7 +39,8 @@ pub(crate) fn heartbeat_response(round: u64, wall_ms: u64) -> Message {
     }
 }
 
-/// A heartbeat with the given commit index and round. The heartbeat does not claim that the follower has acknowledged any entry.
+/// A heartbeat with the given commit index and round. The heartbeat does not claim that the
+/// follower has acknowledged any entry.
 pub(crate) fn heartbeat(commit: u64, round: u64) -> Message {
     let (commit, last_acked) = (Index(commit), EntryId::ZERO);
     Message::Heartbeat { commit, round, requests_lease: false, last_acked, mac: 0, rollback: None }
@@ -84,7 +89,8 @@ impl Disk {
     }
 
     fn holds(&self, entry: EntryId) -> bool {
-        entry == EntryId::ZERO || self.entries.get(position(entry.index)).is_some_and(|own| own.id == entry)
+        entry == EntryId::ZERO
+            || self.entries.get(position(entry.index)).is_some_and(|own| own.id == entry)
     }
 }
 
@@ -122,7 +128,8 @@ pub(crate) struct Cluster {
     pub(crate) network: VecDeque<Envelope>,
     /// Nodes whose writes are carried out only by [`Cluster::persist`].
     pub(crate) slow_disks: BTreeSet<NodeId>,
-    /// Nodes that do not apply entries or read entries from disk automatically. The test must call `Cluster::apply` and `Cluster::serve_fetches` for them.
+    /// Nodes that do not apply entries or read entries from disk automatically. The test must call
+    /// `Cluster::apply` and `Cluster::serve_fetches` for them.
     pub(crate) slow_appliers: BTreeSet<NodeId>,
     /// How many requests to read entries from disk were answered.
     pub(crate) fetches_served: usize,
@@ -140,7 +147,8 @@ pub(crate) struct Cluster {
     read_floors: BTreeMap<u64, Index>,
 }
 
-/// A configuration with short timeouts. Voters send no missing entries to candidates (`vote_catch_up`), so tests see the voting rules of plain Raft.
+/// A configuration with short timeouts. Voters send no missing entries to candidates
+/// (`vote_catch_up`), so tests see the voting rules of plain Raft.
 pub(crate) fn small_config(node: u64) -> Config {
     Config {
         seed: node,
@@ -162,7 +170,9 @@ impl Cluster {
     }
 
     /// A cluster of nodes with these settings and disks.
-    pub(crate) fn from_logs(nodes: impl IntoIterator<Item = (Config, HardState, Vec<Entry>)>) -> Cluster {
+    pub(crate) fn from_logs(
+        nodes: impl IntoIterator<Item = (Config, HardState, Vec<Entry>)>,
+    ) -> Cluster {
         let node = |(config, hard_state, entries): (Config, HardState, Vec<Entry>)| {
             let disk = Disk { hard_state, entries, damaged: BTreeSet::new() };
             let raft = Raft::new(config.clone(), disk.stored());
@@ -205,8 +215,9 @@ impl Cluster {
         self.nodes.extend(joined.nodes);
     }
 
-    /// Builds a cluster with the given logs. The log of node n has the bootstrap entry, and then one entry for each term in `logs[n - 1]`. Entries
-    /// with the same index and term are identical on all nodes. The current term of each node is the term of its last entry.
+    /// Builds a cluster with the given logs. The log of node n has the bootstrap entry, and then
+    /// one entry for each term in `logs[n - 1]`. Entries with the same index and term are identical
+    /// on all nodes. The current term of each node is the term of its last entry.
     pub(crate) fn from_terms(logs: &[&[u64]]) -> Cluster {
         let members = 1..=logs.len() as u64;
         let bootstrap = Entry::bootstrap(Membership::from_voters(members.clone().map(id)));
@@ -215,10 +226,14 @@ impl Cluster {
                 id: EntryId::new(*term, position as u64 + 2),
                 timestamp_ms: 0,
                 uptime_ms: 0,
-                payload: Payload::Command(Bytes::from(vec![b'x'; usize::try_from(*term).expect("small")])),
+                payload: Payload::Command(Bytes::from(vec![
+                    b'x';
+                    usize::try_from(*term).expect("small")
+                ])),
             };
-            let entries =
-                std::iter::once(bootstrap.clone()).chain(terms.iter().enumerate().map(entry)).collect();
+            let entries = std::iter::once(bootstrap.clone())
+                .chain(terms.iter().enumerate().map(entry))
+                .collect();
             let term = Term(terms.last().copied().unwrap_or(0));
             (small_config(node), HardState { term, vote: None, rolled_back: false }, entries)
         }))
@@ -234,8 +249,8 @@ impl Cluster {
         self
     }
 
-    /// Discards all messages on the network, delivers `message`, and returns the messages that the receiver sends in response. Responses that wait
-    /// for a slow disk are not included.
+    /// Discards all messages on the network, delivers `message`, and returns the messages that the
+    /// receiver sends in response. Responses that wait for a slow disk are not included.
     pub(crate) fn ask(&mut self, from: u64, to: u64, term: u64, message: Message) -> Vec<Envelope> {
         self.network.clear();
         self.deliver(Envelope { from: id(from), to: id(to), term: Term(term), message });
@@ -378,11 +393,14 @@ impl Cluster {
         }
     }
 
-    /// Answers a node's requests to read entries back from its disk. The byte limit decides how many entries are returned.
+    /// Answers a node's requests to read entries back from its disk. The byte limit decides how
+    /// many entries are returned.
     pub(crate) fn serve_fetches(&mut self, number: u64) {
-        while let Some(fetch) = self.nodes.get_mut(&id(number)).expect("the node exists").fetches.pop_front()
+        while let Some(fetch) =
+            self.nodes.get_mut(&id(number)).expect("the node exists").fetches.pop_front()
         {
-            let entries = &self.node(number).disk.entries[position(fetch.from)..=position(fetch.through)];
+            let entries =
+                &self.node(number).disk.entries[position(fetch.from)..=position(fetch.through)];
             let count = (fetch.max_bytes / 100).clamp(1, entries.len());
             let entries = entries[..count].to_vec();
             let damaged = &self.node(number).disk.damaged;
@@ -435,7 +453,9 @@ impl Cluster {
 
     /// Delivers this message, unless its link is cut.
     pub(crate) fn deliver(&mut self, envelope: Envelope) {
-        if !self.cuts.contains(&(envelope.from, envelope.to)) && self.nodes.contains_key(&envelope.to) {
+        if !self.cuts.contains(&(envelope.from, envelope.to))
+            && self.nodes.contains_key(&envelope.to)
+        {
             self.step(envelope.to.get(), Input::Received(envelope));
         }
     }
@@ -469,7 +489,10 @@ impl Cluster {
     /// Proposes a command at a node; the ticket is the length of the command.
     pub(crate) fn propose(&mut self, number: u64, command: &'static [u8]) {
         let ticket = command.len() as u64;
-        self.step(number, Input::Propose { ticket, command: Bytes::from_static(command), timestamp_ms: 0 });
+        self.step(
+            number,
+            Input::Propose { ticket, command: Bytes::from_static(command), timestamp_ms: 0 },
+        );
     }
 
     /// Cuts a node off from all others, in both directions.
@@ -545,7 +568,8 @@ impl Cluster {
     pub(crate) fn check_logs_match(&self) {
         for (a, b) in self.nodes.values().flat_map(|a| self.nodes.values().map(move |b| (a, b))) {
             let (a, b) = (&a.written.entries, &b.written.entries);
-            let same = a.iter().zip(b).rposition(|(x, y)| x.id == y.id).map_or(0, |position| position + 1);
+            let same =
+                a.iter().zip(b).rposition(|(x, y)| x.id == y.id).map_or(0, |position| position + 1);
             assert_eq!(a[..same], b[..same], "log matching");
         }
     }

@@ -41,7 +41,11 @@ fn s3_3_request_with_an_older_term_is_rejected() {
             two_voters: false,
         },
         Message::PreVoteRequest { last: EntryId::new(1, 99), two_voters: false },
-        Message::AppendRequest { prev: EntryId::new(0, 1), entries: vec![entry(1, 2)], commit: Index(2) },
+        Message::AppendRequest {
+            prev: EntryId::new(0, 1),
+            entries: vec![entry(1, 2)],
+            commit: Index(2),
+        },
         heartbeat(9, 1),
     ] {
         let responses = cluster.ask(1, 3, 1, message.clone());
@@ -99,8 +103,8 @@ fn s3_4_followers_that_hear_a_leader_never_stand_for_election() {
     assert!(cluster.numbers().iter().all(|number| cluster.raft(*number).term() == Term(1)));
 }
 
-/// Each timeout is a new random number between one and two election timeouts, and the whole range is used. This is also true for a
-/// restarted node.
+/// Each timeout is a new random number between one and two election timeouts, and the whole range
+/// is used. This is also true for a restarted node.
 #[test]
 fn s3_4_election_timeouts_are_random_between_one_and_two() {
     let mut seen = [0; 20];
@@ -145,7 +149,11 @@ fn s3_4_one_vote_per_term_even_across_a_restart() {
             candidate,
             3,
             term,
-            Message::VoteRequest { last, reason: CampaignReason::ElectionTimeout, two_voters: false },
+            Message::VoteRequest {
+                last,
+                reason: CampaignReason::ElectionTimeout,
+                two_voters: false,
+            },
         );
         matches!(responses[0].message, Message::VoteResponse { granted: true, wall_ms: 0 })
     };
@@ -183,19 +191,27 @@ fn s3_4_a_candidate_that_a_majority_refused_gives_up() {
     assert_eq!(cluster.raft(1).role(), Role::Follower);
 }
 
-/// A candidate follows a leader of its term, even if the logs do not agree and it rejects the append. Known bug R08 (d-engine #340).
+/// A candidate follows a leader of its term, even if the logs do not agree and it rejects the
+/// append. Known bug R08 (d-engine #340).
 #[test]
 fn s3_4_a_candidate_yields_to_a_leader_of_its_own_term() {
     for message in [
         heartbeat(0, 1),
-        Message::AppendRequest { prev: EntryId::new(0, 1), entries: vec![entry(1, 2)], commit: Index(0) },
+        Message::AppendRequest {
+            prev: EntryId::new(0, 1),
+            entries: vec![entry(1, 2)],
+            commit: Index(0),
+        },
         Message::AppendRequest { prev: EntryId::new(1, 9), entries: vec![], commit: Index(0) },
     ] {
         let mut cluster = Cluster::new(3);
         cluster.step(1, Input::Campaign);
         cluster.ask(2, 1, 1, message);
         let status = cluster.raft(1).status();
-        assert_eq!((status.role, status.term, status.leader), (Role::Follower, Term(1), Some(id(2))));
+        assert_eq!(
+            (status.role, status.term, status.leader),
+            (Role::Follower, Term(1), Some(id(2)))
+        );
     }
 }
 
@@ -214,8 +230,8 @@ fn s3_4_a_split_vote_ends_in_a_later_term() {
     assert_eq!(cluster.leaders().len(), 1);
 }
 
-/// A follower ignores a second node that claims to lead the same term. Such a claim means a broken election or a forged message. Following both
-/// leaders could mix two different logs.
+/// A follower ignores a second node that claims to lead the same term. Such a claim means a broken
+/// election or a forged message. Following both leaders could mix two different logs.
 ///
 /// Regression test for bugs in docs/known-bugs.md: T20 (NuRaft #531) and Q07.
 #[test]
@@ -233,7 +249,10 @@ fn s3_5_a_proposal_is_appended_replicated_committed_and_then_applied_everywhere_
     for command in [b"a".as_slice(), b"bb", b"ccc"] {
         cluster.propose(1, command);
     }
-    assert_eq!(cluster.node(1).accepted.iter().map(|(ticket, _)| *ticket).collect::<Vec<_>>(), [1, 2, 3]);
+    assert_eq!(
+        cluster.node(1).accepted.iter().map(|(ticket, _)| *ticket).collect::<Vec<_>>(),
+        [1, 2, 3]
+    );
     cluster.settle();
     assert_eq!(cluster.raft(1).commit_index(), Index(5));
     cluster.tick(2);
@@ -276,7 +295,8 @@ fn s3_5_append_needs_a_matching_previous_entry() {
         let mut cluster = Cluster::from_terms(&[&[], &[1, 1, 4, 4], &[]]);
         let (prev_term, prev_index) = prev;
         let next = entry(if prev_index == 0 { 0 } else { prev_term.max(1) }, prev_index + 1);
-        let entries = if prev_index == 0 { cluster.node(1).disk.entries.clone() } else { vec![next] };
+        let entries =
+            if prev_index == 0 { cluster.node(1).disk.entries.clone() } else { vec![next] };
         let prev = EntryId::new(prev_term, prev_index);
         let request = Message::AppendRequest { prev, entries, commit: Index(0) };
         let responses = cluster.ask(1, 2, 6, request);
@@ -292,8 +312,8 @@ fn s3_5_append_needs_a_matching_previous_entry() {
     }
 }
 
-/// Figure 3.6 (figure 7 of the paper): a leader of term 8 repairs followers that lack entries, have extra entries, or both. Its own log
-/// does not change.
+/// Figure 3.6 (figure 7 of the paper): a leader of term 8 repairs followers that lack entries, have
+/// extra entries, or both. Its own log does not change.
 #[test]
 fn s3_5_figure_7_all_followers_end_with_the_leaders_log() {
     let leader: &[u64] = &[1, 1, 1, 4, 4, 5, 5, 6, 6, 6];
@@ -308,8 +328,8 @@ fn s3_5_figure_7_all_followers_end_with_the_leaders_log() {
     let mut logs = vec![leader];
     logs.extend(followers);
     let mut cluster = Cluster::from_terms(&logs);
-    // Move node 1 to term 7, so that it campaigns in term 8. It wins with the votes of followers a, b, e and f in figure 7 of the Raft paper.
-    // Followers c and d have newer logs than node 1.
+    // Move node 1 to term 7, so that it campaigns in term 8. It wins with the votes of followers a,
+    // b, e and f in figure 7 of the Raft paper. Followers c and d have newer logs than node 1.
     cluster.ask(2, 1, 7, Message::VoteResponse { granted: false, wall_ms: 0 });
     cluster.elect(1);
     assert_eq!(cluster.raft(1).term(), Term(8));
@@ -323,14 +343,19 @@ fn s3_5_figure_7_all_followers_end_with_the_leaders_log() {
         .numbers()
         .into_iter()
         .filter(|number| {
-            cluster.node(*number).events.iter().any(|event| matches!(event, RaftEvent::LogTruncated { .. }))
+            cluster
+                .node(*number)
+                .events
+                .iter()
+                .any(|event| matches!(event, RaftEvent::LogTruncated { .. }))
         })
         .collect();
     assert_eq!(truncated, [4, 5, 6, 7], "only c, d, e and f hold what contradicts the leader");
 }
 
-/// To find where a follower's log matches its own, the leader needs one attempt for each conflicting term, not one for each conflicting entry (thesis
-/// 3.5). Known bug R26 (async-raft 6d53aa1).
+/// To find where a follower's log matches its own, the leader needs one attempt for each
+/// conflicting term, not one for each conflicting entry (thesis 3.5). Known bug R26 (async-raft
+/// 6d53aa1).
 #[test]
 fn s3_5_rejection_skips_a_whole_conflicting_term() {
     let leader: Vec<u64> = [vec![1; 10], vec![3; 300]].concat();
@@ -348,7 +373,8 @@ fn s3_5_rejection_skips_a_whole_conflicting_term() {
 
 #[test]
 fn s3_6_1_a_vote_goes_only_to_a_log_that_is_at_least_as_new() {
-    // The voter's last entry is 3:4. Terms are compared first, then lengths (R15, async-raft a48a328).
+    // The voter's last entry is 3:4. Terms are compared first, then lengths (R15, async-raft
+    // a48a328).
     for (term, index, granted) in
         [(3, 4, true), (3, 5, true), (4, 2, true), (3, 3, false), (2, 9, false), (0, 1, false)]
     {
@@ -358,7 +384,11 @@ fn s3_6_1_a_vote_goes_only_to_a_log_that_is_at_least_as_new() {
             let request = if pre_vote {
                 Message::PreVoteRequest { last, two_voters: false }
             } else {
-                Message::VoteRequest { last, reason: CampaignReason::ElectionTimeout, two_voters: false }
+                Message::VoteRequest {
+                    last,
+                    reason: CampaignReason::ElectionTimeout,
+                    two_voters: false,
+                }
             };
             let responses = cluster.ask(1, 2, 9, request);
             let expected = if pre_vote {
@@ -371,7 +401,8 @@ fn s3_6_1_a_vote_goes_only_to_a_log_that_is_at_least_as_new() {
     }
 }
 
-/// An entry of an older term can be stored on a majority and still be replaced (figure 3.7 of the thesis, figure 8 of the paper). Known bug T32 (CCF
+/// An entry of an older term can be stored on a majority and still be replaced (figure 3.7 of the
+/// thesis, figure 8 of the paper). Known bug T32 (CCF
 /// #4472).
 #[test]
 fn s3_6_2_figure_8_an_entry_of_an_older_term_is_not_committed_by_counting() {
@@ -387,13 +418,15 @@ fn s3_6_2_figure_8_an_entry_of_an_older_term_is_not_committed_by_counting() {
     cluster.network.clear();
     let old = cluster.node(1).disk.entries[2].clone();
     assert_eq!(old.id, EntryId::new(2, 3));
-    let request = Message::AppendRequest { prev: EntryId::new(1, 2), entries: vec![old], commit: Index(0) };
+    let request =
+        Message::AppendRequest { prev: EntryId::new(1, 2), entries: vec![old], commit: Index(0) };
     let response = cluster.ask(1, 3, 4, request).remove(0);
     cluster.deliver(response);
     cluster.ask(2, 1, 4, Message::AppendResponse { matched: Index(3) });
     assert_eq!(cluster.terms(3), [0, 1, 2], "2:3 is on three of five");
     assert_eq!(cluster.raft(1).commit_index(), Index(0), "and not committed");
-    // Figure 3.7 (d): n1 crashes, n5 wins with the votes of n3 and n4, and 2:3 is replaced for good.
+    // Figure 3.7 (d): n1 crashes, n5 wins with the votes of n3 and n4, and 2:3 is replaced for
+    // good.
     cluster.crash(1);
     cluster.heal();
     cluster.cut(1);
@@ -459,7 +492,8 @@ fn s3_7_a_follower_that_was_down_is_brought_up_to_date() {
     assert_eq!(cluster.raft(3).status().applied, Index(22));
 }
 
-/// A node sends a vote only after the vote is on disk, and acknowledges an entry only after the entry is on disk. Known bug R57.
+/// A node sends a vote only after the vote is on disk, and acknowledges an entry only after the
+/// entry is on disk. Known bug R57.
 #[test]
 fn s3_8_a_vote_and_an_acknowledgement_wait_for_the_disk() {
     let mut cluster = Cluster::new(3);
@@ -471,16 +505,22 @@ fn s3_8_a_vote_and_an_acknowledgement_wait_for_the_disk() {
                 1,
                 3,
                 1,
-                Message::VoteRequest { last, reason: CampaignReason::ElectionTimeout, two_voters: false }
+                Message::VoteRequest {
+                    last,
+                    reason: CampaignReason::ElectionTimeout,
+                    two_voters: false
+                }
             )
             .is_empty()
     );
     cluster.persist(3, 1);
     assert_eq!(cluster.sent()[0].message, Message::VoteResponse { granted: true, wall_ms: 0 });
 
-    let request = Message::AppendRequest { prev: last, entries: vec![entry(1, 2)], commit: Index(0) };
+    let request =
+        Message::AppendRequest { prev: last, entries: vec![entry(1, 2)], commit: Index(0) };
     assert!(cluster.ask(1, 3, 1, request.clone()).is_empty());
-    // The repeated request adds nothing to write, but its acknowledgement waits for the write that is in progress.
+    // The repeated request adds nothing to write, but its acknowledgement waits for the write that
+    // is in progress.
     assert!(cluster.ask(1, 3, 1, request).is_empty());
     cluster.persist(3, 1);
     assert_eq!(cluster.sent()[0].message, Message::AppendResponse { matched: Index(2) });
@@ -542,8 +582,9 @@ fn s3_8_commit_index_is_relearned_after_a_restart() {
     }
 }
 
-/// The only voter of a cluster becomes the leader only after its own vote is on disk. It commits an entry only after the entry is on disk. A slow
-/// disk does not make it raise the term again. Known bug R10 (openraft 558e1b9).
+/// The only voter of a cluster becomes the leader only after its own vote is on disk. It commits an
+/// entry only after the entry is on disk. A slow disk does not make it raise the term again. Known
+/// bug R10 (openraft 558e1b9).
 #[test]
 fn s3_8_a_single_voter_leads_and_commits_with_its_own_disk() {
     let mut cluster = Cluster::new(1);

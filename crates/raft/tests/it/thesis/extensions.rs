@@ -1,5 +1,5 @@
-//! One test for each rule of the Raft thesis after chapter 3: when a leader stays or steps down (6.2, 9.6), reads (6.4), and the speed of
-//! the normal case (10.2).
+//! One test for each rule of the Raft thesis after chapter 3: when a leader stays or steps down
+//! (6.2, 9.6), reads (6.4), and the speed of the normal case (10.2).
 
 use bytes::Bytes;
 use quorate_raft::message::{CampaignReason, Message};
@@ -28,7 +28,8 @@ fn s6_2_leader_without_a_quorum_steps_down() {
     assert!(leaders == [2] || leaders == [3], "those who hear each other go on: {leaders:?}");
 }
 
-/// A leader whose disk hangs gives up leadership, because it can answer no client. In a cluster of two voters the leader stays, because the other voter is no quorum alone.
+/// A leader whose disk hangs gives up leadership, because it can answer no client. In a cluster of
+/// two voters the leader stays, because the other voter is no quorum alone.
 #[test]
 fn s6_2_leader_with_a_hanging_disk_steps_down_if_the_others_are_a_quorum() {
     let mut cluster = Cluster::new(3);
@@ -45,7 +46,11 @@ fn s6_2_leader_with_a_hanging_disk_steps_down_if_the_others_are_a_quorum() {
     cluster.tick(18);
     assert_eq!(cluster.raft(1).role(), Role::Leader);
     cluster.tick(4);
-    assert_eq!(cluster.raft(1).role(), Role::Follower, "the others are seen to do better: it hands over");
+    assert_eq!(
+        cluster.raft(1).role(),
+        Role::Follower,
+        "the others are seen to do better: it hands over"
+    );
     let leaders = cluster.leaders();
     assert!(leaders == [2] || leaders == [3], "{leaders:?}");
     cluster.propose(leaders[0], b"b");
@@ -61,7 +66,8 @@ fn s6_2_leader_with_a_hanging_disk_steps_down_if_the_others_are_a_quorum() {
     assert_eq!(cluster.leaders(), [1]);
 }
 
-/// A leader reaches only one of four followers. It steps down, so that the followers can elect another leader. Known bug R04 (openraft #2080).
+/// A leader reaches only one of four followers. It steps down, so that the followers can elect
+/// another leader. Known bug R04 (openraft #2080).
 #[test]
 fn s6_2_a_leader_without_quorum_does_not_keep_a_bridge_node_from_electing_another() {
     let mut cluster = Cluster::new(5);
@@ -78,7 +84,8 @@ fn s6_2_a_leader_without_quorum_does_not_keep_a_bridge_node_from_electing_anothe
     assert_eq!(cluster.raft(leaders[0]).commit_index(), cluster.raft(leaders[0]).last().index);
 }
 
-/// While a node hears from a leader, it must refuse vote and pre-vote requests and keep its term (thesis 4.2.3).
+/// While a node hears from a leader, it must refuse vote and pre-vote requests and keep its term
+/// (thesis 4.2.3).
 #[test]
 fn s6_2_votes_are_refused_while_a_leader_is_heard() {
     let mut cluster = Cluster::new(3);
@@ -87,7 +94,11 @@ fn s6_2_votes_are_refused_while_a_leader_is_heard() {
         let last = EntryId::new(1, 2);
         for message in [
             Message::PreVoteRequest { last, two_voters: false },
-            Message::VoteRequest { last, reason: CampaignReason::ElectionTimeout, two_voters: false },
+            Message::VoteRequest {
+                last,
+                reason: CampaignReason::ElectionTimeout,
+                two_voters: false,
+            },
         ] {
             let responses = cluster.ask(2, receiver, 2, message);
             assert!(matches!(
@@ -113,7 +124,8 @@ fn s6_2_votes_are_refused_while_a_leader_is_heard() {
     );
 }
 
-/// If an operator forces an election, voters grant their votes even while they still receive heartbeats from the current leader.
+/// If an operator forces an election, voters grant their votes even while they still receive
+/// heartbeats from the current leader.
 #[test]
 fn s6_2_forced_election_overrides_a_live_leader() {
     let mut cluster = Cluster::new(3);
@@ -123,7 +135,8 @@ fn s6_2_forced_election_overrides_a_live_leader() {
     assert_eq!(cluster.leaders(), [2]);
 }
 
-/// A leader knows which entries of earlier terms are committed only after it has committed an entry of its own term. Known bugs T47 and R39.
+/// A leader knows which entries of earlier terms are committed only after it has committed an entry
+/// of its own term. Known bugs T47 and R39.
 #[test]
 fn s6_4_a_read_waits_for_the_no_op_of_the_term() {
     let mut cluster = Cluster::new(3);
@@ -139,14 +152,18 @@ fn s6_4_a_read_waits_for_the_no_op_of_the_term() {
     cluster.step(1, Input::ReadIndex { ticket: 7 });
     cluster.settle();
     cluster.tick(2);
-    assert!(cluster.node(1).reads.is_empty(), "a round was answered, but the no-op is not committed");
+    assert!(
+        cluster.node(1).reads.is_empty(),
+        "a round was answered, but the no-op is not committed"
+    );
     cluster.slow_disks.clear();
     cluster.persist(2, 9);
     cluster.settle();
     assert_eq!(cluster.node(1).reads, [(7, Index(2))]);
 }
 
-/// An isolated leader cannot confirm a read with a quorum, so it must not answer the read. Known bug R35.
+/// An isolated leader cannot confirm a read with a quorum, so it must not answer the read. Known
+/// bug R35.
 #[test]
 fn s6_4_a_leader_that_is_cut_off_serves_no_read_and_refuses_it_when_it_steps_down() {
     let mut cluster = Cluster::new(3);
@@ -159,7 +176,8 @@ fn s6_4_a_leader_that_is_cut_off_serves_no_read_and_refuses_it_when_it_steps_dow
     assert_eq!(cluster.node(1).refused, [(7, Refusal::NotLeader { leader: None })]);
 }
 
-/// Only a heartbeat round that began after a read can confirm that read. A late response to an earlier round does not count.
+/// Only a heartbeat round that began after a read can confirm that read. A late response to an
+/// earlier round does not count.
 ///
 /// Regression test for bugs in docs/known-bugs.md: R38 and T48 (etcd #20418).
 #[test]
@@ -237,14 +255,23 @@ fn s9_6_isolated_node_keeps_its_term_and_does_not_disrupt() {
 fn s9_6_a_pre_vote_changes_nothing_at_the_voter() {
     let mut cluster = Cluster::new(3);
     let before = cluster.raft(3).status();
-    let responses =
-        cluster.ask(1, 3, 5, Message::PreVoteRequest { last: EntryId::new(0, 1), two_voters: false });
+    let responses = cluster.ask(
+        1,
+        3,
+        5,
+        Message::PreVoteRequest { last: EntryId::new(0, 1), two_voters: false },
+    );
     assert_eq!(
         (responses[0].term, responses[0].message.clone()),
         (Term(5), Message::PreVoteResponse { granted: true })
     );
     assert_eq!(cluster.raft(3).status(), before);
-    let again = cluster.ask(2, 3, 5, Message::PreVoteRequest { last: EntryId::new(0, 1), two_voters: false });
+    let again = cluster.ask(
+        2,
+        3,
+        5,
+        Message::PreVoteRequest { last: EntryId::new(0, 1), two_voters: false },
+    );
     assert_eq!(
         again[0].message,
         Message::PreVoteResponse { granted: true },
@@ -252,7 +279,8 @@ fn s9_6_a_pre_vote_changes_nothing_at_the_voter() {
     );
 }
 
-/// Nodes with a lower term learn the higher one from refusals. Known bug R02 (openraft #1796, etcd #8243, canonical/raft #142).
+/// Nodes with a lower term learn the higher one from refusals. Known bug R02 (openraft #1796,
+/// etcd #8243, canonical/raft #142).
 #[test]
 fn s9_6_nodes_of_a_lower_term_are_never_stuck_below_a_higher_one() {
     // Only n1 has term 9, with an old log. n2 and n3 have newer logs and term 2.
@@ -269,7 +297,8 @@ fn s9_6_nodes_of_a_lower_term_are_never_stuck_below_a_higher_one() {
     assert!(other.raft(2).term() > Term(9));
 }
 
-/// An isolated node raises its term above the leader's term. After the node reconnects, all nodes agree on one leader again.
+/// An isolated node raises its term above the leader's term. After the node reconnects, all nodes
+/// agree on one leader again.
 ///
 /// Regression test for bugs T2 and T11 in docs/known-bugs.md.
 #[test]
@@ -284,10 +313,16 @@ fn s9_6_leader_and_node_with_a_higher_term_converge() {
     cluster.tick(80);
     assert_eq!(cluster.leaders().len(), 1);
     let leader = cluster.leaders()[0];
-    assert!(cluster.numbers().into_iter().all(|number| cluster.raft(number).leader() == Some(id(leader))));
+    assert!(
+        cluster
+            .numbers()
+            .into_iter()
+            .all(|number| cluster.raft(number).leader() == Some(id(leader)))
+    );
 }
 
-/// A granted pre-vote that arrives late does not start a second election. Known bug R03 (openraft 511f33c).
+/// A granted pre-vote that arrives late does not start a second election. Known bug R03 (openraft
+/// 511f33c).
 #[test]
 fn s9_6_late_pre_vote_is_ignored() {
     let mut cluster = Cluster::new(3);
@@ -317,7 +352,8 @@ fn s10_2_1_a_leader_sends_before_its_own_disk_is_done_and_followers_alone_can_co
     assert_eq!(cluster.raft(1).status().applied, Index(3));
 }
 
-/// The leader counts itself in the quorum for an entry only after the entry is durable on its own disk.
+/// The leader counts itself in the quorum for an entry only after the entry is durable on its own
+/// disk.
 ///
 /// Regression test for bugs in docs/known-bugs.md: R22 (openraft #2118) and T29 (etcd #14370).
 #[test]
@@ -342,10 +378,12 @@ fn s10_2_2_the_proposals_of_a_turn_are_one_write_and_one_message_for_each_peer()
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.slow_disks = [id(1)].into();
-    let proposal = |ticket| Input::Propose { ticket, command: Bytes::from_static(b"a"), timestamp_ms: 0 };
+    let proposal =
+        |ticket| Input::Propose { ticket, command: Bytes::from_static(b"a"), timestamp_ms: 0 };
     cluster.turn(1, (0..100).map(proposal).collect());
     assert_eq!(cluster.node(1).writes.len(), 1);
-    let lens: Vec<usize> = cluster.sent().into_iter().map(|envelope| entries_of(&envelope).len()).collect();
+    let lens: Vec<usize> =
+        cluster.sent().into_iter().map(|envelope| entries_of(&envelope).len()).collect();
     assert_eq!(lens, [100, 100]);
 }
 
@@ -370,7 +408,8 @@ fn s10_2_2_leader_pipelines_appends() {
     assert_eq!(cluster.raft(1).commit_index(), Index(4), "whatever order they come in");
 }
 
-/// Timestamps are the only clock for `apply`. They never decrease, even if the leaders' clocks go backwards.
+/// Timestamps are the only clock for `apply`. They never decrease, even if the leaders' clocks go
+/// backwards.
 #[test]
 fn s6_3_timestamps_never_decrease_along_the_log() {
     let mut cluster = Cluster::new(3);
@@ -386,6 +425,7 @@ fn s6_3_timestamps_never_decrease_along_the_log() {
         cluster.step(number, Input::Propose { ticket: 0, command: Bytes::new(), timestamp_ms });
         cluster.settle();
     }
-    let timestamps: Vec<u64> = cluster.node(2).disk.entries.iter().map(|entry| entry.timestamp_ms).collect();
+    let timestamps: Vec<u64> =
+        cluster.node(2).disk.entries.iter().map(|entry| entry.timestamp_ms).collect();
     assert_eq!(timestamps, [0, 0, 500, 500, 500, 500, 600]);
 }

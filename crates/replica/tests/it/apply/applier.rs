@@ -14,14 +14,17 @@ use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 use quorate_replica::session::SessionLimits;
 use quorate_replica::state_machine::{Codec, Context, DecodeError, Snapshot, StateMachine};
 
-/// A state machine that adds up amounts and replies with the sum. So a reply shows whether a command was applied twice.
+/// A state machine that adds up amounts and replies with the sum. So a reply shows whether a
+/// command was applied twice.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Tally {
     pub(crate) sum: u64,
     pub(crate) seen: Vec<Context>,
-    /// The time at which the state machine wants to be woken. The command [`TIMER`] + `at_ms` sets it to `at_ms`.
+    /// The time at which the state machine wants to be woken. The command [`TIMER`] + `at_ms` sets
+    /// it to `at_ms`.
     timer_ms: Option<u64>,
-    /// The `Context` argument of each call of `StateMachine::wake`, which runs when the timer fires.
+    /// The `Context` argument of each call of `StateMachine::wake`, which runs when the timer
+    /// fires.
     pub(crate) woken: Vec<Context>,
 }
 
@@ -96,15 +99,26 @@ fn commands_are_applied_in_order_and_everything_else_is_skipped() {
     let mut applier = fresh();
     let bootstrap = entry(0, 1, 0, Payload::Membership(Membership::default().into()));
     let batch = ApplyBatch {
-        entries: vec![bootstrap, entry(1, 2, 10, Payload::Noop), add(1, 3, 11, 5), add(2, 4, 11, 7)],
+        entries: vec![
+            bootstrap,
+            entry(1, 2, 10, Payload::Noop),
+            add(1, 3, 11, 5),
+            add(2, 4, 11, 7),
+        ],
         waiters: vec![waiting(3, 30, false), waiting(4, 40, true)],
     };
     let applied = applier.apply(batch);
     assert_eq!(applied.responses.len(), 1);
     assert_eq!(applied.responses[0].ticket, Ticket(30));
     assert_eq!(applied.responses[0].outcome, Ok(Bytes::copy_from_slice(&5u64.to_le_bytes())));
-    let Input::Applied { through, forwarded, unknown_sessions, checksums: _, level: _, wake_at_ms: None } =
-        applied.report
+    let Input::Applied {
+        through,
+        forwarded,
+        unknown_sessions,
+        checksums: _,
+        level: _,
+        wake_at_ms: None,
+    } = applied.report
     else {
         panic!("the report is what was applied");
     };
@@ -144,7 +158,10 @@ fn the_state_machine_sees_only_request_ids_from_callers() {
     applier.apply(ApplyBatch { entries: entries.collect(), waiters: vec![] });
     let highest_seen: Vec<_> =
         applier.state().seen.iter().map(|context| context.request_id.clone()).collect();
-    assert_eq!(highest_seen, [Some(RequestId::Key(Bytes::from_static(b"k1"))), None, Some(given), None]);
+    assert_eq!(
+        highest_seen,
+        [Some(RequestId::Key(Bytes::from_static(b"k1"))), None, Some(given), None]
+    );
     assert_eq!(applier.state().seen[0].actor.as_deref(), Some("ann"));
 }
 
@@ -152,8 +169,9 @@ fn the_state_machine_sees_only_request_ids_from_callers() {
 fn an_unknown_session_of_a_local_proposal_is_reported() {
     let mut applier = fresh();
     let id = RequestId::Session { session: 5, sequence: 1, acknowledged: 0 };
-    let missing =
-        |index| entry(1, index, 0, Payload::Command(envelope(Some(id.clone()), 1).encode().unwrap()));
+    let missing = |index| {
+        entry(1, index, 0, Payload::Command(envelope(Some(id.clone()), 1).encode().unwrap()))
+    };
     let batch = ApplyBatch {
         entries: vec![missing(1), missing(2)],
         waiters: vec![waiting(1, 1, true), waiting(2, 2, false)],
@@ -211,13 +229,18 @@ fn the_state_hash_covers_replies_and_indices() {
     let noop = || entry(1, 1, 0, Payload::Noop);
     let base = hash(vec![noop(), add(1, 2, 0, 5), add(1, 3, 0, 6)]);
     assert_eq!(base, hash(vec![noop(), add(1, 2, 0, 5), add(1, 3, 0, 6)]));
-    assert_ne!(base, hash(vec![noop(), add(1, 2, 0, 6), add(1, 3, 0, 5)]), "the order of the replies");
+    assert_ne!(
+        base,
+        hash(vec![noop(), add(1, 2, 0, 6), add(1, 3, 0, 5)]),
+        "the order of the replies"
+    );
     assert_ne!(base, hash(vec![add(1, 1, 0, 5), add(1, 2, 0, 6)]), "the places");
     let malformed = entry(1, 3, 0, Payload::Command(Bytes::from_static(b"\x09")));
     assert_ne!(base, hash(vec![noop(), add(1, 2, 0, 5), malformed]), "a refusal");
 }
 
-/// A command that never decodes. The error text depends on `BINARY`, to simulate different releases.
+/// A command that never decodes. The error text depends on `BINARY`, to simulate different
+/// releases.
 #[derive(Clone, Debug)]
 struct Worded<const BINARY: usize>;
 
@@ -246,8 +269,8 @@ impl<const BINARY: usize> StateMachine for Worded<BINARY> {
     }
 }
 
-/// Applies four commands that fail to decode: one in a session, its retry, one with a request key, and one without a request id. Returns the state
-/// hash, the snapshot and the responses.
+/// Applies four commands that fail to decode: one in a session, its retry, one with a request key,
+/// and one without a request id. Returns the state hash, the snapshot and the responses.
 fn refusals_of<const BINARY: usize>() -> (u64, Vec<u8>, Vec<ProposeResult>) {
     let mut applier = Applier::new(Worded::<BINARY>, Level::FIRST, SessionLimits::default());
     let open = CommandEnvelope {
@@ -272,11 +295,15 @@ fn refusals_of<const BINARY: usize>() -> (u64, Vec<u8>, Vec<ProposeResult>) {
     let applied = applier.apply(ApplyBatch { entries, waiters: waiting });
     let mut bytes = Vec::new();
     applier.snapshot(Term(1)).1(&mut bytes).unwrap();
-    (applier.state_hash(), bytes, applied.responses.into_iter().map(|respond| respond.outcome).collect())
+    (
+        applier.state_hash(),
+        bytes,
+        applied.responses.into_iter().map(|respond| respond.outcome).collect(),
+    )
 }
 
-/// During a rolling upgrade two binaries run in one cluster. If they word a refusal differently, their states are still equal, and no node may be
-/// stopped.
+/// During a rolling upgrade two binaries run in one cluster. If they word a refusal differently,
+/// their states are still equal, and no node may be stopped.
 #[test]
 fn error_messages_do_not_affect_the_state() {
     let (hash, bytes, responses) = refusals_of::<1>();

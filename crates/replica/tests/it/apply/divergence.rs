@@ -1,4 +1,5 @@
-//! The comparison of state hashes: differences are found, and a node stops if a quorum has another state.
+//! The comparison of state hashes: differences are found, and a node stops if a quorum has another
+//! state.
 
 use quorate_raft::types::{Index, NodeId};
 use quorate_replica::apply::{CHECKSUM_INTERVAL, StateChecksum};
@@ -23,14 +24,16 @@ fn apply_commands(driver: &mut SingleNode, voters: u64, first_ticket: u64, len: 
 
 /// The checksums that were sent to node 2 since the last call, one list for each message.
 fn sent_marks(driver: &mut SingleNode) -> Vec<Vec<StateChecksum>> {
-    let checksums = std::mem::take(&mut driver.sent).into_iter().filter_map(|(to, message)| match message {
-        PeerMessage::StateChecksums { checksums } if to == NodeId::new(2) => Some(checksums),
-        _ => None,
-    });
+    let checksums =
+        std::mem::take(&mut driver.sent).into_iter().filter_map(|(to, message)| match message {
+            PeerMessage::StateChecksums { checksums } if to == NodeId::new(2) => Some(checksums),
+            _ => None,
+        });
     checksums.collect()
 }
 
-/// Returns the leader of a cluster with `voters` voters, and the first two checksums that it has sent to node 2.
+/// Returns the leader of a cluster with `voters` voters, and the first two checksums that it has
+/// sent to node 2.
 fn leader_with_two_marks(voters: u64) -> (SingleNode, Vec<StateChecksum>) {
     let mut driver = SingleNode::leader_of(voters, |_| {});
     apply_commands(&mut driver, voters, 0, 2 * CHECKSUM_INTERVAL);
@@ -41,19 +44,23 @@ fn leader_with_two_marks(voters: u64) -> (SingleNode, Vec<StateChecksum>) {
     (driver, checksums)
 }
 
-/// Sends state hashes of peers to a leader, and asserts that the leader reports the `expected` mismatches. Each item of `said` is (peer, log index,
-/// whether the hash equals the leader's hash).
+/// Sends state hashes of peers to a leader, and asserts that the leader reports the `expected`
+/// mismatches. Each item of `said` is (peer, log index, whether the hash equals the leader's hash).
 fn check(voters: u64, said: &[(u64, u64, bool)], expected: &[(u64, &[u64], bool)]) {
     let (mut driver, checksums) = leader_with_two_marks(voters);
     for (from, index, same) in said {
-        let own =
-            checksums.iter().find(|checksum| checksum.index.0 == *index).map_or(0, |checksum| checksum.hash);
+        let own = checksums
+            .iter()
+            .find(|checksum| checksum.index.0 == *index)
+            .map_or(0, |checksum| checksum.hash);
         driver.turn(vec![heard(*from, *index, if *same { own } else { own + 1 })]);
     }
     let seen: Vec<(u64, Vec<u64>, bool)> = driver
         .diverged
         .drain(..)
-        .map(|(index, from, outvoted)| (index.0, from.into_iter().map(NodeId::get).collect(), outvoted))
+        .map(|(index, from, outvoted)| {
+            (index.0, from.into_iter().map(NodeId::get).collect(), outvoted)
+        })
         .collect();
     let expected: Vec<(u64, Vec<u64>, bool)> =
         expected.iter().map(|(index, from, outvoted)| (*index, from.to_vec(), *outvoted)).collect();
@@ -75,7 +82,11 @@ fn checksums_are_sent_at_most_once_per_tick_and_none_is_lost() {
     assert_eq!(indices(&mut driver), [[128, 192]]);
     driver.tick(1);
     apply_commands(&mut driver, 3, 1_000, CHECKSUM_INTERVAL);
-    assert_eq!(indices(&mut driver), [[256]], "a turn without checksums sends nothing, and delays nothing");
+    assert_eq!(
+        indices(&mut driver),
+        [[256]],
+        "a turn without checksums sends nothing, and delays nothing"
+    );
 }
 
 #[test]
@@ -93,8 +104,8 @@ fn a_node_that_differs_from_a_quorum_is_outvoted() {
     );
 }
 
-/// One message reveals state hash mismatches at indices 64 and 128. Only at index 128 does a quorum agree on a hash that differs from this node's
-/// hash. The node must report index 128.
+/// One message reveals state hash mismatches at indices 64 and 128. Only at index 128 does a quorum
+/// agree on a hash that differs from this node's hash. The node must report index 128.
 #[test]
 fn being_outvoted_is_reported_before_other_mismatches() {
     let (mut driver, _) = leader_with_two_marks(3);
@@ -116,11 +127,16 @@ fn without_a_quorum_a_mismatch_is_reported_once_per_index() {
 
 #[test]
 fn checksums_of_other_indices_and_of_non_members_are_ignored() {
-    check(3, &[(2, 192, false), (3, 192, false), (9, 64, false), (8, 64, false), (7, 64, false)], &[]);
+    check(
+        3,
+        &[(2, 192, false), (3, 192, false), (9, 64, false), (8, 64, false), (7, 64, false)],
+        &[],
+    );
 }
 
-/// A peer that is ahead sends state hashes for log indices that this node has not applied yet. The node keeps these hashes until it can compare them.
-/// A flood of hashes for much later indices does not evict them.
+/// A peer that is ahead sends state hashes for log indices that this node has not applied yet. The
+/// node keeps these hashes until it can compare them. A flood of hashes for much later indices does
+/// not evict them.
 #[test]
 fn a_lagging_node_is_compared_once_it_reaches_the_index() {
     let (mut driver, _) = leader_with_two_marks(3);
@@ -133,7 +149,8 @@ fn a_lagging_node_is_compared_once_it_reaches_the_index() {
     assert_eq!(driver.diverged, [(Index(192), vec![NodeId::new(2), NodeId::new(3)], true)]);
 }
 
-/// A peer that was down has missed this node's hashes. Without a response it would serve its wrong state until the next checksum.
+/// A peer that was down has missed this node's hashes. Without a response it would serve its wrong
+/// state until the next checksum.
 #[test]
 fn a_peer_with_a_different_checksum_is_notified_once() {
     let (mut driver, checksums) = leader_with_two_marks(3);

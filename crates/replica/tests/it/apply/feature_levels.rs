@@ -1,4 +1,5 @@
-//! The feature level in the applier: it is replicated, never decreases, is part of the snapshot, and stops a binary that does not understand it.
+//! The feature level in the applier: it is replicated, never decreases, is part of the snapshot,
+//! and stops a binary that does not understand it.
 
 use std::io;
 
@@ -15,7 +16,8 @@ use quorate_replica::request::{CommandEnvelope, CommandKind};
 use quorate_replica::session::SessionLimits;
 use quorate_replica::state_machine::{Context, Snapshot, StateMachine};
 
-/// A state machine that understands feature levels up to the given number. It replies with the current level of the cluster.
+/// A state machine that understands feature levels up to the given number. It replies with the
+/// current level of the cluster.
 struct Release(u16);
 
 impl StateMachine for Release {
@@ -38,7 +40,11 @@ impl StateMachine for Release {
     fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()> {
         let mut level = [0; 2];
         source.read_exact(&mut level)?;
-        assert_eq!(u16::from_le_bytes(level), 2, "the snapshot is written for the level of the cluster");
+        assert_eq!(
+            u16::from_le_bytes(level),
+            2,
+            "the snapshot is written for the level of the cluster"
+        );
         Ok(())
     }
 }
@@ -61,7 +67,8 @@ fn command() -> CommandEnvelope {
     CommandEnvelope::default()
 }
 
-/// Creates an applier that understands feature levels up to `max_level`, and applies `commands` in one batch, each with a waiting caller.
+/// Creates an applier that understands feature levels up to `max_level`, and applies `commands` in
+/// one batch, each with a waiting caller.
 fn after(max_level: Level, commands: &[CommandEnvelope]) -> (Applier<Release>, ApplyResult) {
     let mut applier = Applier::new(Release(max_level.machine), max_level, SessionLimits::default());
     let bootstrap = Payload::Membership(Membership::from_voters([NodeId::new(1)]).into());
@@ -70,7 +77,12 @@ fn after(max_level: Level, commands: &[CommandEnvelope]) -> (Applier<Release>, A
         .into_iter()
         .chain(commands)
         .zip(1..)
-        .map(|(payload, index)| Entry { id: EntryId::new(1, index), timestamp_ms: 0, uptime_ms: 0, payload })
+        .map(|(payload, index)| Entry {
+            id: EntryId::new(1, index),
+            timestamp_ms: 0,
+            uptime_ms: 0,
+            payload,
+        })
         .collect();
     let waiting = entries[1..].iter().map(|entry| {
         let index = entry.id.index;
@@ -89,7 +101,8 @@ fn levels(applied: &ApplyResult) -> Vec<Option<u64>> {
 
 #[test]
 fn a_command_sees_the_feature_level_at_its_index() {
-    let commands = [command(), raise(1, 2), command(), raise(2, 1), command(), raise(1, 3), command()];
+    let commands =
+        [command(), raise(1, 2), command(), raise(2, 1), command(), raise(1, 3), command()];
     let (applier, applied) = after(level(9, 9), &commands);
     assert_eq!(levels(&applied), [Some(1), None, Some(2), None, Some(2), None, Some(3)]);
     assert_eq!((applier.level(), applied.too_new), (level(2, 3), None), "neither part decreases");
@@ -106,7 +119,8 @@ fn an_invalid_feature_level_is_rejected() {
     assert!(applied.responses.iter().all(|respond| malformed(&respond.outcome)));
 }
 
-/// The applier must stop at a feature level that it does not understand, or members could apply a command differently during an upgrade. Known bug T60.
+/// The applier must stop at a feature level that it does not understand, or members could apply a
+/// command differently during an upgrade. Known bug T60.
 #[test]
 fn applying_stops_at_an_unsupported_feature_level() {
     for (newer, understood) in [(level(1, 2), level(2, 1)), (level(2, 1), level(1, 2))] {
@@ -120,13 +134,15 @@ fn applying_stops_at_an_unsupported_feature_level() {
 
 #[test]
 fn a_snapshot_carries_the_level_and_an_older_binary_refuses_it() {
-    // This binary understands level 3, but the cluster is at level 2. `Release::restore` checks the level of the snapshot.
+    // This binary understands level 3, but the cluster is at level 2. `Release::restore` checks the
+    // level of the snapshot.
     let (applier, _) = after(level(1, 3), &[raise(1, 2), command()]);
     let (meta, write) = applier.snapshot(Term(1));
     let mut bytes = Vec::new();
     write(&mut bytes).unwrap();
     let restored = |max_level: Level| {
-        let mut applier = Applier::new(Release(max_level.machine), max_level, SessionLimits::default());
+        let mut applier =
+            Applier::new(Release(max_level.machine), max_level, SessionLimits::default());
         applier.restore(&meta, &mut &bytes[..]).map(|()| applier.level())
     };
     assert_eq!(restored(level(1, 2)).unwrap(), level(1, 2));

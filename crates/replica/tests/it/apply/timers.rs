@@ -1,5 +1,5 @@
-//! Durable timers: the leader proposes a wake entry when the timer of the state machine is due, and each node wakes its state machine when it
-//! applies the entry.
+//! Durable timers: the leader proposes a wake entry when the timer of the state machine is due, and
+//! each node wakes its state machine when it applies the entry.
 
 use bytes::Bytes;
 use quorate_raft::entry::{Entry, Payload};
@@ -28,9 +28,13 @@ fn the_leader_wakes_the_state_machine_once_and_not_early() {
     let due_ms = now_ms + 50;
     driver.turn(vec![propose(1, None, TIMER + due_ms, false)]);
     driver.apply();
-    assert!((40..=50).contains(&driver.replica.next_deadline_ticks()), "the next turn is due with the timer");
+    assert!(
+        (40..=50).contains(&driver.replica.next_deadline_ticks()),
+        "the next turn is due with the timer"
+    );
 
-    // Each turn takes a millisecond. The test does not run the applier, so the timer becomes due but does not fire.
+    // Each turn takes a millisecond. The test does not run the applier, so the timer becomes due
+    // but does not fire.
     for _ in 0..100 {
         driver.tick(1);
         assert_eq!(woken(&driver), 0);
@@ -38,7 +42,11 @@ fn the_leader_wakes_the_state_machine_once_and_not_early() {
     let last = driver.replica.raft().last().index;
     driver.tick(1);
     assert_eq!(driver.replica.raft().last().index, last, "one wake entry is on its way at a time");
-    assert!((40..=60).contains(&driver.replica.status().timer_late_ms), "{:?}", driver.replica.status());
+    assert!(
+        (40..=60).contains(&driver.replica.status().timer_late_ms),
+        "{:?}",
+        driver.replica.status()
+    );
     driver.apply();
     driver.tick(1);
     driver.apply();
@@ -51,8 +59,12 @@ fn the_leader_wakes_the_state_machine_once_and_not_early() {
 fn a_follower_proposes_no_wake_entry() {
     let mut driver = SingleNode::follower(|_| {});
     let timer = envelope(None, TIMER + 1).encode().expect("a command within its limits");
-    let entry =
-        Entry { id: EntryId::new(1, 2), timestamp_ms: 5, uptime_ms: 5, payload: Payload::Command(timer) };
+    let entry = Entry {
+        id: EntryId::new(1, 2),
+        timestamp_ms: 5,
+        uptime_ms: 5,
+        payload: Payload::Command(timer),
+    };
     let prev = driver.replica.raft().last();
     let append = Message::AppendRequest { prev, entries: vec![entry], commit: Index(2) };
     driver.turn(vec![raft(PEER, 1, append)]);
@@ -62,7 +74,8 @@ fn a_follower_proposes_no_wake_entry() {
     assert_eq!((driver.replica.raft().last().index, driver.forwarded().len()), (Index(2), 0));
 }
 
-/// A timer fires once, and not before its time, even if the log holds several wake entries for it. An old and a new leader may each propose one.
+/// A timer fires once, and not before its time, even if the log holds several wake entries for it.
+/// An old and a new leader may each propose one.
 #[test]
 fn a_wake_entry_that_comes_early_or_twice_changes_nothing() {
     let mut applier = Applier::new(Tally::default(), Level::FIRST, SessionLimits::default());
@@ -72,7 +85,11 @@ fn a_wake_entry_that_comes_early_or_twice_changes_nothing() {
         uptime_ms: 0,
         payload: Payload::Command(command.encode().expect("a command within its limits")),
     };
-    let wake = CommandEnvelope { kind: CommandKind::Wake, body: Bytes::new(), ..CommandEnvelope::default() };
+    let wake = CommandEnvelope {
+        kind: CommandKind::Wake,
+        body: Bytes::new(),
+        ..CommandEnvelope::default()
+    };
     let entries = vec![
         command(1, 1, &envelope(None, TIMER + 10)),
         command(2, 9, &wake),
@@ -80,12 +97,14 @@ fn a_wake_entry_that_comes_early_or_twice_changes_nothing() {
         command(4, 11, &wake),
     ];
     applier.apply(ApplyBatch { entries, waiters: Vec::new() });
-    let woken: Vec<Index> = applier.state().woken.iter().map(|context| context.entry.index).collect();
+    let woken: Vec<Index> =
+        applier.state().woken.iter().map(|context| context.entry.index).collect();
     assert_eq!(woken, [Index(3)]);
 }
 
-/// A leader appends some commands and the entry that fires the state machine's timer. A new leader overwrites all these entries. Then the first node
-/// is elected again, now with a shorter log. The timer must still fire, even though no client proposes further commands.
+/// A leader appends some commands and the entry that fires the state machine's timer. A new leader
+/// overwrites all these entries. Then the first node is elected again, now with a shorter log. The
+/// timer must still fire, even though no client proposes further commands.
 #[test]
 fn a_leader_that_returns_replaces_its_lost_wake_entry() {
     let mut driver = SingleNode::leader_of(3, |_| {});
@@ -102,7 +121,11 @@ fn a_leader_that_returns_replaces_its_lost_wake_entry() {
     };
     driver.turn((2..10).map(impatient).collect());
     driver.tick(2);
-    assert_eq!(driver.replica.raft().last().index.0, held.index.0 + 9, "eight commands and the wake entry");
+    assert_eq!(
+        driver.replica.raft().last().index.0,
+        held.index.0 + 9,
+        "eight commands and the wake entry"
+    );
 
     let (id, times_ms) = (EntryId::new(2, held.index.0 + 1), due_ms + 100);
     let entry = Entry { id, timestamp_ms: times_ms, uptime_ms: times_ms, payload: Payload::Noop };
@@ -133,7 +156,8 @@ fn a_panic_in_wake_names_its_entry() {
     }
 }
 
-/// A snapshot can hold a timer that is already due. The leader must learn of that timer without a further entry.
+/// A snapshot can hold a timer that is already due. The leader must learn of that timer without a
+/// further entry.
 #[test]
 fn the_report_after_a_restore_names_a_timer_that_is_due() {
     let mut driver = SingleNode::leader(|_| {});
@@ -142,8 +166,9 @@ fn the_report_after_a_restore_names_a_timer_that_is_due() {
     assert!(matches!(driver.applier.restored(), Input::Applied { wake_at_ms: Some(0), .. }));
 }
 
-/// During a leadership transfer, the leader refuses the proposals that fire the state machine's timer. The pause between their retries must not grow,
-/// so that the timer fires soon after the transfer fails.
+/// During a leadership transfer, the leader refuses the proposals that fire the state machine's
+/// timer. The pause between their retries must not grow, so that the timer fires soon after the
+/// transfer fails.
 #[test]
 fn a_timer_fires_soon_after_a_failed_transfer() {
     let mut driver = SingleNode::leader_of(3, |config| config.retry_delay_ticks = 1);

@@ -1,4 +1,5 @@
-//! A node with a full disk refuses proposals at once, and accepts them again when there is disk space.
+//! A node with a full disk refuses proposals at once, and accepts them again when there is disk
+//! space.
 
 use quorate_raft::config::Config;
 use quorate_raft::entry::{Entry, Membership, Payload};
@@ -17,7 +18,8 @@ use quorate_replica::wire::{ForwardResponse, PeerMessage};
 use crate::snapshots::{chunk, stored};
 use crate::support::single_node::{ME, PEER, key, propose, raft, respond};
 
-/// A voter in a cluster of three. It has no real disk: the test decides whether each log write succeeds or finds the disk full.
+/// A voter in a cluster of three. It has no real disk: the test decides whether each log write
+/// succeeds or finds the disk full.
 struct Node {
     replica: Replica,
     now_us: u64,
@@ -37,17 +39,24 @@ impl Node {
         self.replica.drain()
     }
 
-    /// Sends the test node one entry from the leader (node 2). The test node then requests a disk write for the entry. Returns the `WriteNumber` of that write.
+    /// Sends the test node one entry from the leader (node 2). The test node then requests a disk
+    /// write for the entry. Returns the `WriteNumber` of that write.
     fn take_entry(&mut self) -> WriteNumber {
-        let entry = Entry { id: EntryId::new(1, 2), timestamp_ms: 1, uptime_ms: 0, payload: Payload::Noop };
-        let append =
-            Message::AppendRequest { prev: EntryId::new(0, 1), entries: vec![entry], commit: Index(0) };
+        let entry =
+            Entry { id: EntryId::new(1, 2), timestamp_ms: 1, uptime_ms: 0, payload: Payload::Noop };
+        let append = Message::AppendRequest {
+            prev: EntryId::new(0, 1),
+            entries: vec![entry],
+            commit: Index(0),
+        };
         writes(&self.turn(vec![raft(PEER, 1, append)])).next().expect("it is to be written").number
     }
 }
 
 fn writes(effects: &[Effect]) -> impl Iterator<Item = &Write> {
-    effects.iter().filter_map(|effect| if let Effect::Persist(write) = effect { Some(write) } else { None })
+    effects
+        .iter()
+        .filter_map(|effect| if let Effect::Persist(write) = effect { Some(write) } else { None })
 }
 
 fn refusals(effects: &[Effect]) -> Vec<(Ticket, ProposeError)> {
@@ -71,7 +80,10 @@ fn a_full_disk_rejects_proposals_until_space_is_freed() {
     let effects = node.turn(vec![Input::DiskFull { from }]);
     assert!(says(&effects, &RaftEvent::WritesPaused));
     let again = writes(&effects).next().expect("term and vote are written alone");
-    assert!(again.after_disk_full && again.hard_state.is_some() && again.entries.is_empty(), "{again:?}");
+    assert!(
+        again.after_disk_full && again.hard_state.is_some() && again.entries.is_empty(),
+        "{again:?}"
+    );
 
     let effects = node.turn(vec![propose(1, key(), 1, false)]);
     assert_eq!(refusals(&effects), [(Ticket(1), ProposeError::DiskFull)]);
@@ -79,19 +91,22 @@ fn a_full_disk_rejects_proposals_until_space_is_freed() {
     assert_eq!(node.replica.status().metrics.rejected_disk_full, 1);
 
     let effects = node.turn(vec![Input::Tick { elapsed: 100 }]);
-    let trial = writes(&effects).next().expect("after a heartbeat interval the disk is tried again");
+    let trial =
+        writes(&effects).next().expect("after a heartbeat interval the disk is tried again");
     assert_eq!((trial.entries.len(), trial.after_disk_full), (1, false));
     let effects = node.turn(vec![Input::Persisted(trial.number)]);
     assert!(says(&effects, &RaftEvent::WritesResumed));
     let effects = node.turn(vec![propose(2, key(), 2, false)]);
     assert_eq!(refusals(&effects), []);
-    let forwards =
-        |effect: &Effect| matches!(effect, Effect::Send { to: PEER, message: PeerMessage::Forward { .. } });
+    let forwards = |effect: &Effect| {
+        matches!(effect, Effect::Send { to: PEER, message: PeerMessage::Forward { .. } })
+    };
     assert!(effects.iter().any(forwards), "it goes to the leader");
 }
 
-/// Regression test: the log was compacted up to a snapshot whose installation had failed. The installation failed because an earlier queued write
-/// found the disk full. Found by the simulator (seed 1795420000000238), with two hundred queued writes.
+/// Regression test: the log was compacted up to a snapshot whose installation had failed. The
+/// installation failed because an earlier queued write found the disk full. Found by the simulator
+/// (seed 1795420000000238), with two hundred queued writes.
 #[test]
 fn a_full_disk_does_not_compact_up_to_an_uninstalled_snapshot() {
     let mut node = Node::new();
@@ -106,7 +121,8 @@ fn a_full_disk_does_not_compact_up_to_an_uninstalled_snapshot() {
     assert!(!effects.iter().any(|effect| matches!(effect, Effect::Compact { .. })), "{effects:?}");
 }
 
-/// Proposals normally wait until a leader is known. If the disk becomes full meanwhile, the node refuses the proposals that it has not sent yet.
+/// Proposals normally wait until a leader is known. If the disk becomes full meanwhile, the node
+/// refuses the proposals that it has not sent yet.
 #[test]
 fn proposals_that_wait_for_a_leader_are_refused_when_the_disk_becomes_full() {
     let mut node = Node::new();
@@ -119,8 +135,8 @@ fn proposals_that_wait_for_a_leader_are_refused_when_the_disk_becomes_full() {
     assert_eq!(refusals(&effects), [(Ticket(1), ProposeError::DiskFull)]);
 }
 
-/// A node with a full disk cannot store new entries. The node refuses a read at once if the read index is beyond the last entry on its disk.
-/// Otherwise the node serves the read.
+/// A node with a full disk cannot store new entries. The node refuses a read at once if the read
+/// index is beyond the last entry on its disk. Otherwise the node serves the read.
 #[test]
 fn a_read_that_needs_entries_dropped_by_a_full_disk_fails_fast() {
     let mut node = Node::new();
@@ -129,7 +145,9 @@ fn a_read_that_needs_entries_dropped_by_a_full_disk_fails_fast() {
     let read = |node: &mut Node, ticket, index| {
         let asked = node.turn(vec![Input::Read { ticket: Ticket(ticket) }]);
         let question = asked.iter().find_map(|effect| match effect {
-            Effect::Send { to: PEER, message: PeerMessage::ForwardRead { ticket } } => Some(*ticket),
+            Effect::Send { to: PEER, message: PeerMessage::ForwardRead { ticket } } => {
+                Some(*ticket)
+            }
             _ => None,
         });
         let index = ForwardResponse::ReadIndex { index: Index(index), time_ms: 5 };
@@ -141,7 +159,8 @@ fn a_read_that_needs_entries_dropped_by_a_full_disk_fails_fast() {
     assert_eq!(refused_reads(&effects), []);
     assert!(effects.iter().any(|effect| matches!(effect, Effect::Read { ticket: Ticket(2), .. })));
 
-    // Now the node knows no leader, and it cannot become the leader because its disk is full. So it cannot get a read index, and it refuses the read at once.
+    // Now the node knows no leader, and it cannot become the leader because its disk is full. So it
+    // cannot get a read index, and it refuses the read at once.
     let effects = node.turn(vec![
         raft(PEER, 2, Message::VoteResponse { granted: false, wall_ms: 0 }),
         Input::Read { ticket: Ticket(3) },

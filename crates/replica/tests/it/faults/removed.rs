@@ -1,4 +1,5 @@
-//! Tests of a node that was removed from the cluster. No leader will ever respond to this node, so calls to it must fail at once, not after a timeout.
+//! Tests of a node that was removed from the cluster. No leader will ever respond to this node, so
+//! calls to it must fail at once, not after a timeout.
 
 use quorate_raft::config::Config;
 use quorate_raft::entry::Membership;
@@ -14,7 +15,8 @@ use quorate_replica::replica::Replica;
 
 use crate::support::single_node::{ME, key, propose};
 
-/// Runs one turn of the replica. Returns, as text, the errors of proposals and reads and the results of cluster requests.
+/// Runs one turn of the replica. Returns, as text, the errors of proposals and reads and the
+/// results of cluster requests.
 fn turn(replica: &mut Replica, inputs: Vec<Input>) -> Vec<String> {
     replica.begin_turn(Now { monotonic_us: 1_000, wall_ms: 1 });
     inputs.into_iter().for_each(|input| replica.step(input));
@@ -29,8 +31,9 @@ fn turn(replica: &mut Replica, inputs: Vec<Input>) -> Vec<String> {
     replica.drain().into_iter().filter_map(highest_seen).collect()
 }
 
-/// When a node learns that it was removed, it refuses waiting callers and later ones at once. If the removal was never committed and is taken back,
-/// callers wait for a leader again. Known bug Q11.
+/// When a node learns that it was removed, it refuses waiting callers and later ones at once. If
+/// the removal was never committed and is taken back, callers wait for a leader again. Known bug
+/// Q11.
 #[test]
 fn a_removed_node_refuses_its_callers_at_once() {
     let stored = Stored::bootstrap(Membership::from_voters((1..=3).map(NodeId::new)));

@@ -1,4 +1,5 @@
-//! How a node reacts when a peer refuses the connection because the peer has seen a newer start of the node. Known bug Q01.
+//! How a node reacts when a peer refuses the connection because the peer has seen a newer start of
+//! the node. Known bug Q01.
 
 use quorate_raft::message::{Message, Rollback};
 use quorate_raft::types::{EntryId, Index, NodeId};
@@ -7,8 +8,9 @@ use quorate_replica::wire::PeerMessage;
 
 use crate::support::single_node::{PEER, SingleNode, raft};
 
-/// The node raises its start number only after it has durably recorded the rollback. Otherwise, after a crash between the two steps, the peers
-/// would treat the older copy of the data directory as up to date.
+/// The node raises its start number only after it has durably recorded the rollback. Otherwise,
+/// after a crash between the two steps, the peers would treat the older copy of the data directory
+/// as up to date.
 #[test]
 fn a_rolled_back_node_raises_its_start_number_once_the_rollback_is_durable() {
     let mut driver = SingleNode::new(3, |_| {});
@@ -34,14 +36,19 @@ fn a_process_stops_when_a_peer_that_accepted_it_has_seen_a_newer_start() {
 #[test]
 fn a_stale_rejection_after_a_successful_handshake_is_ignored() {
     let mut driver = SingleNode::new(3, |_| {});
-    driver.turn(vec![Input::Connected { peer: PEER, start: 7 }, Input::StaleStart { peer: PEER, known: 6 }]);
+    driver.turn(vec![
+        Input::Connected { peer: PEER, start: 7 },
+        Input::StaleStart { peer: PEER, known: 6 },
+    ]);
     assert!(!driver.replica.raft().is_rolled_back() && driver.starts.is_empty());
 }
 
-/// A node runs on an older copy of its data directory, so its start number is too low and a peer refuses its connection. The node marks itself as
-/// behind, and catches up with the leader. The start number is still too low, so the peer refuses the node again.
+/// A node runs on an older copy of its data directory, so its start number is too low and a peer
+/// refuses its connection. The node marks itself as behind, and catches up with the leader. The
+/// start number is still too low, so the peer refuses the node again.
 ///
-/// Now the node must raise its start number. If the node only recorded the rollback again, this cycle could repeat forever.
+/// Now the node must raise its start number. If the node only recorded the rollback again, this
+/// cycle could repeat forever.
 #[test]
 fn a_node_that_catches_up_between_two_rejections_raises_its_start_number() {
     let mut driver = SingleNode::follower(|_| {});

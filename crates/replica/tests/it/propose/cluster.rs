@@ -1,5 +1,6 @@
-//! Three replicas with lost and repeated messages, isolated nodes and crashes. Each call completes once, each command is applied at most once,
-//! and reads and proposals are linearizable. The checks are in `support/cluster.rs`.
+//! Three replicas with lost and repeated messages, isolated nodes and crashes. Each call completes
+//! once, each command is applied at most once, and reads and proposals are linearizable. The checks
+//! are in `support/cluster.rs`.
 
 use quorate_raft::types::NodeId;
 use quorate_replica::input::{Input, Ticket};
@@ -9,7 +10,8 @@ use quorate_replica::wire::{ForwardResponse, PeerMessage};
 
 use crate::support::cluster::{Cluster, Faults};
 
-/// Runs a cluster for each seed. `met` names the situations that the test must cover; each must occur in at least one run.
+/// Runs a cluster for each seed. `met` names the situations that the test must cover; each must
+/// occur in at least one run.
 fn check(seeds: std::ops::Range<u64>, faults: &Faults, load_percent: u64, met: &[&'static str]) {
     let mut counts = std::collections::BTreeMap::new();
     for seed in seeds {
@@ -39,11 +41,13 @@ fn without_faults_every_request_succeeds() {
 /// Lost messages are sent again, and duplicate messages change nothing. Known bugs R32 and R67.
 #[test]
 fn lost_and_duplicated_messages_preserve_exactly_once() {
-    let faults = Faults { loss_percent: 10, repeat_percent: 20, max_delay_ms: 10, ..Faults::none() };
+    let faults =
+        Faults { loss_percent: 10, repeat_percent: 20, max_delay_ms: 10, ..Faults::none() };
     check(0..6, &faults, 80, &["proposals succeeded", "reads served"]);
 }
 
-/// Proposals and reads stay linearizable when a leader is isolated and loses its leadership. Known bugs R40, R41 and T49.
+/// Proposals and reads stay linearizable when a leader is isolated and loses its leadership. Known
+/// bugs R40, R41 and T49.
 #[test]
 fn leader_changes_preserve_exactly_once_and_linearizability() {
     let faults = Faults {
@@ -58,7 +62,8 @@ fn leader_changes_preserve_exactly_once_and_linearizability() {
     check(100..110, &faults, 80, &["proposals succeeded", "reads served"]);
 }
 
-/// Proposals and reads stay linearizable when nodes crash and restart from their disks, with an empty state machine. Known bugs R42, R65, R69 and T55.
+/// Proposals and reads stay linearizable when nodes crash and restart from their disks, with an
+/// empty state machine. Known bugs R42, R65, R69 and T55.
 #[test]
 fn restarts_preserve_exactly_once_and_linearizability() {
     let faults = Faults {
@@ -101,10 +106,16 @@ fn timeouts_report_whether_the_proposal_may_have_been_applied() {
         proposal_timeout_ticks: 100,
         ..Faults::none()
     };
-    check(400..406, &faults, 80, &["proposals succeeded", "timed out", "no leader", "reads refused"]);
+    check(
+        400..406,
+        &faults,
+        80,
+        &["proposals succeeded", "timed out", "no leader", "reads refused"],
+    );
 }
 
-/// With a small session table, new sessions close old ones all the time. Requests of closed sessions are refused and never applied twice.
+/// With a small session table, new sessions close old ones all the time. Requests of closed
+/// sessions are refused and never applied twice.
 #[test]
 fn expired_sessions_never_apply_a_proposal_twice() {
     let limits = SessionLimits { max_sessions_len: 2, ..SessionLimits::default() };
@@ -112,7 +123,8 @@ fn expired_sessions_never_apply_a_proposal_twice() {
     check(500..503, &faults, 60, &["proposals succeeded", "session unknown"]);
 }
 
-/// The cluster has closed the node's own session. One proposal has an unknown outcome, and the next one uses a new session.
+/// The cluster has closed the node's own session. One proposal has an unknown outcome, and the next
+/// one uses a new session.
 #[test]
 fn an_expired_node_session_is_replaced() {
     let limits = SessionLimits { max_sessions_len: 4, ..SessionLimits::default() };
@@ -154,19 +166,23 @@ fn responses(message: &PeerMessage, is_wanted: fn(&ForwardResponse) -> bool) -> 
     matches!(message, PeerMessage::ForwardResponses { responses } if responses.iter().any(|(_, respond)| is_wanted(respond)))
 }
 
-/// A follower forwards a proposal or a read to the leader. If the request or its response is lost, the follower sends the request again. Known bug R32.
+/// A follower forwards a proposal or a read to the leader. If the request or its response is lost,
+/// the follower sends the request again. Known bug R32.
 #[test]
 fn lost_forwards_and_responses_are_retransmitted() {
     for lose in [
         (|message| matches!(message, PeerMessage::Forward { .. })) as fn(&PeerMessage) -> bool,
         |message| matches!(message, PeerMessage::ForwardRead { .. }),
         |message| responses(message, |respond| matches!(respond, ForwardResponse::Proposal(_))),
-        |message| responses(message, |respond| matches!(respond, ForwardResponse::ReadIndex { .. })),
+        |message| {
+            responses(message, |respond| matches!(respond, ForwardResponse::ReadIndex { .. }))
+        },
     ] {
         let mut cluster = Cluster::new(4, Faults::none());
         cluster.run(500, 0);
         let follower = (cluster.leader_at() + 1) % 3;
-        // A first proposal opens the node's own session, so that the message loss below hits a proposal and not the opening.
+        // A first proposal opens the node's own session, so that the message loss below hits a
+        // proposal and not the opening.
         cluster.clients.propose(&mut cluster.nodes[follower], false);
         cluster.run(50, 0);
         cluster.faults.lose = lose;
@@ -184,12 +200,14 @@ fn lost_forwards_and_responses_are_retransmitted() {
     }
 }
 
-/// A new leader overwrites the uncommitted entries of the old leader. The proposals in these entries are retried with the same request ids, and are
-/// complete before they time out. Known bugs R67 and T49.
+/// A new leader overwrites the uncommitted entries of the old leader. The proposals in these
+/// entries are retried with the same request ids, and are complete before they time out. Known bugs
+/// R67 and T49.
 #[test]
 fn proposals_whose_entries_were_overwritten_are_retried() {
     for seed in 0..5 {
-        let mut cluster = Cluster::new(seed, Faults { proposal_timeout_ticks: 5_000, ..Faults::none() });
+        let mut cluster =
+            Cluster::new(seed, Faults { proposal_timeout_ticks: 5_000, ..Faults::none() });
         cluster.run(500, 0);
         let old = cluster.leader_at();
         for _ in 0..10 {
@@ -197,7 +215,8 @@ fn proposals_whose_entries_were_overwritten_are_retried() {
         }
         cluster.run(50, 0);
         assert_eq!(cluster.clients.counted("proposals succeeded"), 10);
-        // The old leader is isolated and appends ten more entries. A follower sends its proposals to the old leader, and then to the new one.
+        // The old leader is isolated and appends ten more entries. A follower sends its proposals
+        // to the old leader, and then to the new one.
         cluster.cut = Some((cluster.nodes[old].id, cluster.now_ms + 600));
         for _ in 0..10 {
             cluster.clients.propose(&mut cluster.nodes[old], false);
@@ -206,7 +225,11 @@ fn proposals_whose_entries_were_overwritten_are_retried() {
         }
         cluster.run(590, 0);
         assert_eq!(cluster.clients.counted("proposals succeeded"), 20, "the majority serves");
-        assert_eq!(cluster.clients.counted("reads served"), 0, "an isolated node serves no read (R35)");
+        assert_eq!(
+            cluster.clients.counted("reads served"),
+            0,
+            "an isolated node serves no read (R35)"
+        );
         cluster.run(400, 0);
         assert_eq!(cluster.clients.counted("proposals succeeded"), 30, "all complete, seed {seed}");
         assert_eq!(cluster.clients.counted("reads served"), 10);
@@ -217,7 +240,8 @@ fn proposals_whose_entries_were_overwritten_are_retried() {
     }
 }
 
-/// A leader crashes with proposals of its peers. The peers send them to the next leader at once, not after a timeout.
+/// A leader crashes with proposals of its peers. The peers send them to the next leader at once,
+/// not after a timeout.
 #[test]
 fn forwarded_proposals_follow_the_leadership() {
     let mut cluster = Cluster::new(9, Faults { proposal_timeout_ticks: 5_000, ..Faults::none() });

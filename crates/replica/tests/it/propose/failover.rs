@@ -9,7 +9,8 @@ use crate::support::single_node::{PEER, SingleNode, heartbeat, propose, raft};
 
 const OTHER: NodeId = NodeId::new(3);
 
-/// Forwards a proposal and a read to `PEER`, runs one turn for each input, and checks where both are sent again.
+/// Forwards a proposal and a read to `PEER`, runs one turn for each input, and checks where both
+/// are sent again.
 fn check(inputs: Vec<Input>, resent_to: Option<NodeId>) {
     let mut driver = SingleNode::follower(|_| {});
     driver.turn(vec![
@@ -28,7 +29,10 @@ fn check(inputs: Vec<Input>, resent_to: Option<NodeId>) {
 
 #[test]
 fn requests_go_to_the_successor_of_a_dead_leader_at_once() {
-    check(vec![Input::ConnectionRefused { peer: PEER }, raft(OTHER, 2, heartbeat(0, 1))], Some(OTHER));
+    check(
+        vec![Input::ConnectionRefused { peer: PEER }, raft(OTHER, 2, heartbeat(0, 1))],
+        Some(OTHER),
+    );
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Overload, at the leader and at a node that forwards proposals to it: callers get `Overloaded` at once.
+//! Overload, at the leader and at a node that forwards proposals to it: callers get `Overloaded` at
+//! once.
 
 use quorate_raft::config::Config;
 use quorate_raft::entry::Membership;
@@ -14,7 +15,8 @@ use quorate_replica::wire::ForwardResponse;
 
 use crate::support::single_node::{ME, PEER, SingleNode, heartbeat, key, propose, raft, respond};
 
-/// An overloaded leader refuses a local proposal in the same turn, and does not keep the proposal as pending.
+/// An overloaded leader refuses a local proposal in the same turn, and does not keep the proposal
+/// as pending.
 #[test]
 fn an_overloaded_leader_rejects_local_proposals_immediately() {
     let stored = Stored::bootstrap(Membership::from_voters([ME]));
@@ -27,12 +29,15 @@ fn an_overloaded_leader_rejects_local_proposals_immediately() {
         (effects, replica.status().pending_len)
     };
     let (effects, _) = turn(vec![Input::Campaign]);
-    let vote =
-        effects.iter().find_map(|effect| if let Effect::Persist(w) = effect { Some(w.number) } else { None });
+    let vote = effects
+        .iter()
+        .find_map(|effect| if let Effect::Persist(w) = effect { Some(w.number) } else { None });
     turn(vec![Input::Persisted(vote.expect("the own vote is written"))]);
     let (effects, pending_len) = turn((1..=20).map(|n| propose(n, key(), 1, false)).collect());
     let refused = effects.iter().filter_map(|effect| match effect {
-        Effect::Respond { response: ProposalResponse { outcome: Err(error), .. }, .. } => Some(error.clone()),
+        Effect::Respond { response: ProposalResponse { outcome: Err(error), .. }, .. } => {
+            Some(error.clone())
+        }
         _ => None,
     });
     let refused: Vec<ProposeError> = refused.collect();
@@ -44,21 +49,26 @@ fn an_overloaded_leader_rejects_local_proposals_immediately() {
     assert_eq!(refused.len() + pending_len, 20, "those that got a place in the log wait for it");
 }
 
-/// After the leader has responded `Overloaded`, a follower refuses new proposals at once for a short time, instead of filling its queue with them.
+/// After the leader has responded `Overloaded`, a follower refuses new proposals at once for a
+/// short time, instead of filling its queue with them.
 #[test]
 fn a_follower_rejects_new_proposals_while_the_leader_is_overloaded() {
     let mut driver = SingleNode::follower(|config| config.retry_delay_ticks = 20);
     driver.turn(vec![propose(1, key(), 5, false)]);
     let sent = driver.forwarded();
-    driver.turn(vec![respond(PEER, sent[0].1, ForwardResponse::Overloaded), propose(2, None, 6, false)]);
+    driver.turn(vec![
+        respond(PEER, sent[0].1, ForwardResponse::Overloaded),
+        propose(2, None, 6, false),
+    ]);
     assert_eq!(driver.outcomes(), [(2, Err(ProposeError::Overloaded))]);
     driver.tick(20);
     driver.turn(vec![propose(3, key(), 7, false)]);
     assert_eq!(driver.outcomes(), [], "it may have recovered by now");
 }
 
-/// After a proposal has been sent to the leader, it may be in the log. So the follower never reports it as not accepted, even if the leader responds
-/// `Overloaded`. The follower retries with growing pauses, so that the retries do not keep the leader overloaded.
+/// After a proposal has been sent to the leader, it may be in the log. So the follower never
+/// reports it as not accepted, even if the leader responds `Overloaded`. The follower retries with
+/// growing pauses, so that the retries do not keep the leader overloaded.
 #[test]
 fn retries_to_an_overloaded_leader_back_off_exponentially() {
     let mut driver = SingleNode::follower(|config| config.retry_delay_ticks = 10);
@@ -72,7 +82,8 @@ fn retries_to_an_overloaded_leader_back_off_exponentially() {
         assert_eq!(driver.forwarded().len(), 1, "twice as many at most");
     }
     assert_eq!(driver.outcomes(), []);
-    // When the follower learns of a new leader, it forwards the refused proposal again at once, without the usual pause.
+    // When the follower learns of a new leader, it forwards the refused proposal again at once,
+    // without the usual pause.
     driver.turn(vec![respond(PEER, ticket, ForwardResponse::Overloaded)]);
     let heartbeat = heartbeat(0, 1);
     driver.turn(vec![raft(NodeId::new(3), 2, heartbeat)]);

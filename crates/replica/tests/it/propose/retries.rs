@@ -16,13 +16,15 @@ use quorate_replica::wire::{ForwardResponse, PeerMessage};
 
 use crate::apply::applier::envelope;
 use crate::support::single_node::{
-    ME, PEER, SingleNode, heartbeat, heartbeat_response, key, proposal_response, propose, raft, respond,
+    ME, PEER, SingleNode, heartbeat, heartbeat_response, key, proposal_response, propose, raft,
+    respond,
 };
 
 #[test]
 fn invalid_proposals_are_rejected_immediately() {
     let mut driver = SingleNode::follower(|config| config.max_command_bytes = 8);
-    let long = CommandEnvelope { body: Bytes::from_static(b"123456789"), ..CommandEnvelope::default() };
+    let long =
+        CommandEnvelope { body: Bytes::from_static(b"123456789"), ..CommandEnvelope::default() };
     let actor = CommandEnvelope { actor: Some("a".repeat(300)), ..CommandEnvelope::default() };
     let unnamed = CommandEnvelope { kind: CommandKind::OpenSession, ..CommandEnvelope::default() };
     let inputs = [long, actor, unnamed].into_iter().zip(1..);
@@ -36,7 +38,8 @@ fn invalid_proposals_are_rejected_immediately() {
             })
             .collect(),
     );
-    let errors: Vec<_> = driver.outcomes().into_iter().map(|(_, outcome)| outcome.unwrap_err()).collect();
+    let errors: Vec<_> =
+        driver.outcomes().into_iter().map(|(_, outcome)| outcome.unwrap_err()).collect();
     assert_eq!(errors[0], ProposeError::TooLarge { bytes: 9, max_bytes: 8 });
     assert!(matches!(&errors[1], ProposeError::Malformed(why) if why.contains("actor")));
     assert!(matches!(&errors[2], ProposeError::Malformed(why) if why.contains("sequence 0")));
@@ -80,7 +83,8 @@ fn a_proposal_waits_for_a_leader_and_goes_to_it_once_it_is_known() {
     assert_eq!(driver.outcomes(), []);
 }
 
-/// Each time the leader refuses a forwarded proposal, the follower sends the proposal again unchanged, with the same request id. Known bugs R32 and R67.
+/// Each time the leader refuses a forwarded proposal, the follower sends the proposal again
+/// unchanged, with the same request id. Known bugs R32 and R67.
 #[test]
 fn a_proposal_is_resent_unchanged_until_it_completes() {
     let mut driver = SingleNode::follower(|_| {});
@@ -102,10 +106,12 @@ fn a_proposal_is_resent_unchanged_until_it_completes() {
         std::slice::from_ref(&first),
         "a missing response is retried like a rejection"
     );
-    // The same node leads in a later term. It may have lost the proposal, so the proposal is sent again at once.
+    // The same node leads in a later term. It may have lost the proposal, so the proposal is sent
+    // again at once.
     driver.turn(vec![raft(PEER, 2, heartbeat(0, 1))]);
     assert_eq!(driver.forwarded(), std::slice::from_ref(&first));
-    // A new leader gets the proposal at once. A late refusal from the earlier leader changes nothing.
+    // A new leader gets the proposal at once. A late refusal from the earlier leader changes
+    // nothing.
     let other = NodeId::new(3);
     driver.turn(vec![raft(other, 3, heartbeat(0, 1))]);
     assert_eq!(driver.forwarded(), [(other, first.1, first.2.clone())]);
@@ -132,17 +138,20 @@ fn a_sent_proposal_times_out_with_an_unknown_outcome() {
     );
 }
 
-/// A new leader overwrites the entry of a proposal on this node. Another node may still hold that entry, and may commit it in a later term.
+/// A new leader overwrites the entry of a proposal on this node. Another node may still hold that
+/// entry, and may commit it in a later term.
 #[test]
 fn a_proposal_whose_entry_was_replaced_ends_as_unknown() {
     let mut driver = SingleNode::leader_of(3, |_| {});
     let prev = driver.replica.raft().last();
-    // The new leader has only one entry. It replaces the first proposal, and the second proposal is cut off.
+    // The new leader has only one entry. It replaces the first proposal, and the second proposal is
+    // cut off.
     driver.turn(vec![propose(1, key(), 5, false), propose(2, None, 6, false)]);
     let id = EntryId::new(2, prev.index.0 + 1);
     let entry = Entry { id, timestamp_ms: 1_000, uptime_ms: 1_000, payload: Payload::Noop };
     let append = Message::AppendRequest { prev, entries: vec![entry], commit: prev.index };
-    // An election starts in the same turn, so the node knows no leader and cannot send the proposals again.
+    // An election starts in the same turn, so the node knows no leader and cannot send the
+    // proposals again.
     driver.turn(vec![raft(PEER, 2, append), Input::Campaign]);
     assert_eq!(driver.replica.raft().last(), id);
     driver.tick(1_000);
@@ -150,7 +159,8 @@ fn a_proposal_whose_entry_was_replaced_ends_as_unknown() {
     assert_eq!(driver.outcomes(), [1, 2].map(|ticket| (ticket, Err(ProposeError::TimedOut))));
 }
 
-/// A caller may have a shorter timeout than the node. The error still says whether the proposal was sent.
+/// A caller may have a shorter timeout than the node. The error still says whether the proposal was
+/// sent.
 #[test]
 fn a_caller_can_set_a_shorter_timeout() {
     let impatient = |ticket, amount| {
@@ -189,22 +199,33 @@ fn forward_messages_are_bounded_in_size() {
             _ => None,
         })
         .collect();
-    assert_eq!(sizes, [3, 3, 1], "seventeen bytes each: a message is closed once it reaches its bound");
+    assert_eq!(
+        sizes,
+        [3, 3, 1],
+        "seventeen bytes each: a message is closed once it reaches its bound"
+    );
 }
 
-/// The node opens its own session before it sends the first proposal without a request id. Each proposal then gets the next sequence of that session,
-/// and acknowledges the replies before the oldest pending proposal.
+/// The node opens its own session before it sends the first proposal without a request id. Each
+/// proposal then gets the next sequence of that session, and acknowledges the replies before the
+/// oldest pending proposal.
 #[test]
 fn proposals_without_a_request_id_use_the_node_session() {
     let mut driver = SingleNode::follower(|_| {});
     driver.turn((1..=3).map(|n| propose(n, None, n, false)).collect());
     let sent = driver.forwarded();
     let opening = CommandEnvelope::decode(&sent[0].2).unwrap();
-    assert_eq!((sent.len(), opening.kind), (1, CommandKind::OpenSession), "nothing but the opening leaves");
+    assert_eq!(
+        (sent.len(), opening.kind),
+        (1, CommandKind::OpenSession),
+        "nothing but the opening leaves"
+    );
     driver.turn(vec![respond(PEER, sent[0].1, proposal_response(0))]);
     let ids = |sent: &[(NodeId, Ticket, Bytes)]| -> Vec<(u128, u64, u64)> {
         let id = |command: &Bytes| match CommandEnvelope::decode(command).unwrap().request_id {
-            Some(RequestId::Session { session, sequence, acknowledged }) => (session, sequence, acknowledged),
+            Some(RequestId::Session { session, sequence, acknowledged }) => {
+                (session, sequence, acknowledged)
+            }
             other => panic!("{other:?}"),
         };
         sent.iter().map(|(_, _, command)| id(command)).collect()
@@ -227,13 +248,14 @@ fn a_follower_responds_not_leader_to_forwarded_requests() {
         Input::Received { from, message: PeerMessage::Forward { proposals } },
         Input::Received { from, message: PeerMessage::ForwardRead { ticket: Ticket(9) } },
     ]);
-    let responses = vec![(Ticket(8), ForwardResponse::NotLeader), (Ticket(9), ForwardResponse::NotLeader)];
+    let responses =
+        vec![(Ticket(8), ForwardResponse::NotLeader), (Ticket(9), ForwardResponse::NotLeader)];
     assert!(driver.sent.contains(&(from, PeerMessage::ForwardResponses { responses })));
     assert_eq!(driver.replica.status().forwarded_len, 0);
 }
 
-/// Peers have forwarded proposals to a leader, and the leader loses the leadership before it commits them. It must respond to these proposals immediately
-/// with `NotLeader`.
+/// Peers have forwarded proposals to a leader, and the leader loses the leadership before it
+/// commits them. It must respond to these proposals immediately with `NotLeader`.
 #[test]
 fn forwarding_peers_are_notified_when_leadership_is_lost() {
     let mut driver = SingleNode::new(3, |_| {});
@@ -245,12 +267,14 @@ fn forwarding_peers_are_notified_when_leadership_is_lost() {
     driver.sent.clear();
     let other = NodeId::new(3);
     driver.turn(vec![raft(other, 2, heartbeat(0, 1))]);
-    let lost = PeerMessage::ForwardResponses { responses: vec![(Ticket(8), ForwardResponse::NotLeader)] };
+    let lost =
+        PeerMessage::ForwardResponses { responses: vec![(Ticket(8), ForwardResponse::NotLeader)] };
     assert!(driver.sent.contains(&(PEER, lost)), "{:?}", driver.sent);
     assert_eq!(driver.replica.status().forwarded_len, 0);
 }
 
-/// Regression test: a reply that did not fit a frame was dropped, and the peer retried until its timeout, although the outcome was known.
+/// Regression test: a reply that did not fit a frame was dropped, and the peer retried until its
+/// timeout, although the outcome was known.
 #[test]
 fn an_oversized_reply_is_reported_as_applied() {
     let mut driver = SingleNode::leader(|config| config.max_reply_bytes = 7);
@@ -267,7 +291,10 @@ fn an_oversized_reply_is_reported_as_applied() {
         panic!("{highest_seen:?}");
     };
     assert_eq!(error.applied(), WasApplied::Yes);
-    assert!(error.to_string().contains("it is 8 bytes, and the leader can send at most 7"), "{error}");
+    assert!(
+        error.to_string().contains("it is 8 bytes, and the leader can send at most 7"),
+        "{error}"
+    );
     // A caller at the leader gets the reply.
     driver.turn(vec![propose(1, None, 5, false)]);
     driver.apply();
@@ -276,7 +303,8 @@ fn an_oversized_reply_is_reported_as_applied() {
     assert!(matches!(driver.outcomes()[..], [(1, Ok(_))]));
 }
 
-/// A peer repeats a proposal that does not complete in time. If each copy were appended, a slow leader would get even more load.
+/// A peer repeats a proposal that does not complete in time. If each copy were appended, a slow
+/// leader would get even more load.
 #[test]
 fn a_duplicate_forward_is_not_appended_twice() {
     let mut driver = SingleNode::leader(|_| {});
@@ -300,11 +328,13 @@ fn a_duplicate_forward_is_not_appended_twice() {
     assert_eq!(replied(&mut driver), [], "and completes once it is applied");
     driver.apply();
     assert_eq!(replied(&mut driver), [Ticket(8)]);
-    // If the response is lost, the peer forwards the proposal again. The leader appends it again, and the session table returns the first response.
+    // If the response is lost, the peer forwards the proposal again. The leader appends it again,
+    // and the session table returns the first response.
     driver.turn(vec![forward(8)]);
     driver.apply();
     assert_eq!(replied(&mut driver), [Ticket(8)]);
-    // Forwarded proposals with different tickets each get a response, even if they have the same request id.
+    // Forwarded proposals with different tickets each get a response, even if they have the same
+    // request id.
     driver.turn(vec![forward(9), forward(10)]);
     driver.apply();
     assert_eq!(replied(&mut driver), [Ticket(9), Ticket(10)]);
@@ -328,12 +358,17 @@ fn a_leader_whose_applier_is_behind_refuses_proposals() {
     assert_eq!(driver.outcomes(), [(5, Ok(1))]);
 }
 
-/// A leader whose disk does not return the entries for the applier cannot serve anyone. It must give up the leadership.
+/// A leader whose disk does not return the entries for the applier cannot serve anyone. It must
+/// give up the leadership.
 #[test]
 fn a_leader_that_cannot_read_back_unapplied_entries_transfers_leadership() {
     let bootstrap = Entry::bootstrap(Membership::from_voters((1..=3).map(NodeId::new)));
-    let noop =
-        |index| Entry { id: EntryId::new(1, index), timestamp_ms: 0, uptime_ms: 0, payload: Payload::Noop };
+    let noop = |index| Entry {
+        id: EntryId::new(1, index),
+        timestamp_ms: 0,
+        uptime_ms: 0,
+        payload: Payload::Noop,
+    };
     let hard_state = HardState { term: Term(1), vote: None, rolled_back: false };
     let mut stored = Stored::from_entries(hard_state, vec![bootstrap, noop(2), noop(3)]);
     stored.tail.drain(..2);
@@ -374,7 +409,8 @@ fn a_setting_of_zero_is_refused_by_name() {
     assert_eq!(ReplicaConfig::new(1, 1).validate(), Ok(()));
 }
 
-/// When a proposal completes, its scheduled retry must be removed. An assertion in `PendingRequests` checks this.
+/// When a proposal completes, its scheduled retry must be removed. An assertion in
+/// `PendingRequests` checks this.
 #[test]
 fn completed_requests_leave_no_state() {
     let mut driver = SingleNode::follower(|config| config.forward_retry_ticks = 1_000_000);

@@ -46,20 +46,29 @@ fn a_follower_joins_its_steps_with_those_of_the_leader() {
     assert_eq!(driver.responses, [(Ticket(1), ProposalResponse { outcome, trace: Some(trace) })]);
 }
 
-/// The slowest follower often acknowledges an entry after the caller has got its response. The leader's distributed trace must still include this late
-/// acknowledgement.
+/// The slowest follower often acknowledges an entry after the caller has got its response. The
+/// leader's distributed trace must still include this late acknowledgement.
 #[test]
 fn the_leader_traces_a_proposal_until_all_nodes_have_its_entry() {
     let mut driver = SingleNode::leader_of(3, |_| {});
     let (trace, baggage) = (Some("00-aa-bb-01".to_owned()), Some("tenant=7".to_owned()));
-    let traced = CommandEnvelope { trace, baggage, request_id: key(), ..CommandEnvelope::default() };
-    let propose = |ticket, command| Input::Propose { ticket, command, explain: true, timeout_ticks: None };
-    driver.turn(vec![propose(Ticket(1), traced.clone()), propose(Ticket(2), CommandEnvelope::default())]);
+    let traced =
+        CommandEnvelope { trace, baggage, request_id: key(), ..CommandEnvelope::default() };
+    let propose =
+        |ticket, command| Input::Propose { ticket, command, explain: true, timeout_ticks: None };
+    driver.turn(vec![
+        propose(Ticket(1), traced.clone()),
+        propose(Ticket(2), CommandEnvelope::default()),
+    ]);
     let matched = driver.replica.raft().last().index;
     let acknowledge = |peer| raft(peer, 1, Message::AppendResponse { matched });
     driver.turn(vec![acknowledge(PEER)]);
     driver.apply();
-    assert_eq!((driver.responses.len(), driver.traces.len()), (2, 0), "completed, and one node is missing");
+    assert_eq!(
+        (driver.responses.len(), driver.traces.len()),
+        (2, 0),
+        "completed, and one node is missing"
+    );
     driver.turn(vec![acknowledge(NodeId::new(3))]);
     let [LeaderTrace { traceparent, baggage, trace }] = &driver.traces[..] else {
         panic!("{:?}", driver.traces)

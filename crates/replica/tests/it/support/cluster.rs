@@ -1,5 +1,6 @@
-//! A cluster in memory. It runs the real replicas and appliers over a network that loses, repeats and delays messages, and over slow disks and
-//! appliers. The seed determines everything. The checks are in `Clients`, which uses only what callers see.
+//! A cluster in memory. It runs the real replicas and appliers over a network that loses, repeats
+//! and delays messages, and over slow disks and appliers. The seed determines everything. The
+//! checks are in `Clients`, which uses only what callers see.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -27,8 +28,9 @@ use quorate_replica::wire::PeerMessage;
 
 use crate::support::rng::Rng;
 
-/// A test state machine that appends each command to a list and replies with the command's position. Each command is a unique number, so the state
-/// machine can detect a command that is applied twice, and panics then.
+/// A test state machine that appends each command to a list and replies with the command's
+/// position. Each command is a unique number, so the state machine can detect a command that is
+/// applied twice, and panics then.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Ledger {
     pub(crate) order: Vec<u64>,
@@ -62,9 +64,11 @@ pub(crate) struct Faults {
     pub(crate) max_delay_ms: u64,
     pub(crate) max_disk_ms: u64,
     pub(crate) max_apply_ms: u64,
-    /// The chance in each millisecond that a node is isolated, in thousandths. The isolation lasts up to 400 ms.
+    /// The chance in each millisecond that a node is isolated, in thousandths. The isolation lasts
+    /// up to 400 ms.
     pub(crate) cut_permille: u64,
-    /// The chance in each millisecond that a node crashes, in thousandths. It restarts after up to 300 ms.
+    /// The chance in each millisecond that a node crashes, in thousandths. It restarts after up to
+    /// 300 ms.
     pub(crate) crash_permille: u64,
     pub(crate) limits: SessionLimits,
     pub(crate) proposal_timeout_ticks: u64,
@@ -118,11 +122,14 @@ pub(crate) struct Clients {
     next_ticket: u64,
     next_command: u64,
     open: BTreeMap<Ticket, Call>,
-    /// The highest position in the list of applied commands (`Ledger`) that any caller has seen in a response.
+    /// The highest position in the list of applied commands (`Ledger`) that any caller has seen in
+    /// a response.
     highest_seen: u64,
-    /// For each completed command: its reply, which is its position in the list of applied commands (`Ledger`).
+    /// For each completed command: its reply, which is its position in the list of applied commands
+    /// (`Ledger`).
     places: BTreeMap<u64, u64>,
-    /// Commands that must never be applied, because their callers were told that they were not accepted.
+    /// Commands that must never be applied, because their callers were told that they were not
+    /// accepted.
     never: BTreeSet<u64>,
     /// Commands with a key and an unknown outcome. They are proposed again.
     again: Vec<u64>,
@@ -132,7 +139,8 @@ pub(crate) struct Clients {
 #[derive(Debug)]
 struct Call {
     node: NodeId,
-    /// The highest position in the list of applied commands (`Ledger`) that any caller had seen when this call began.
+    /// The highest position in the list of applied commands (`Ledger`) that any caller had seen
+    /// when this call began.
     floor: u64,
     what: CallKind,
 }
@@ -159,7 +167,8 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn new(seed: u64, faults: Faults) -> Cluster {
-        let membership = Membership { voters: (1..=3).map(NodeId::new).collect(), ..Membership::default() };
+        let membership =
+            Membership { voters: (1..=3).map(NodeId::new).collect(), ..Membership::default() };
         let mut cluster = Cluster {
             nodes: Vec::new(),
             clients: Clients::default(),
@@ -186,7 +195,8 @@ impl Cluster {
         config.seed = seed;
         config.election_timeout_ticks = 100;
         config.heartbeat_ticks = 20;
-        let session = u128::from(self.rng.below(u64::MAX)) << 64 | u128::from(self.rng.below(u64::MAX));
+        let session =
+            u128::from(self.rng.below(u64::MAX)) << 64 | u128::from(self.rng.below(u64::MAX));
         let mut replica = ReplicaConfig::new(session, seed);
         replica.proposal_timeout_ticks = self.faults.proposal_timeout_ticks;
         replica.read_timeout_ticks = self.faults.proposal_timeout_ticks;
@@ -222,12 +232,14 @@ impl Cluster {
 
     /// The position of the leader in `nodes`.
     pub(crate) fn leader_at(&self) -> usize {
-        let leads = |node: &Node| node.down_until.is_none() && node.replica.raft().leader() == Some(node.id);
+        let leads = |node: &Node| {
+            node.down_until.is_none() && node.replica.raft().leader() == Some(node.id)
+        };
         self.nodes.iter().position(leads).expect("a leader has been elected")
     }
 
-    /// Simulates `ms` milliseconds. In each millisecond, a new proposal is sent with a probability of `load_percent` percent. A read is half as
-    /// likely as a new proposal.
+    /// Simulates `ms` milliseconds. In each millisecond, a new proposal is sent with a probability
+    /// of `load_percent` percent. A read is half as likely as a new proposal.
     pub(crate) fn run(&mut self, ms: u64, load_percent: u64) {
         for _ in 0..ms {
             self.now_ms += 1;
@@ -240,10 +252,14 @@ impl Cluster {
         }
     }
 
-    /// Runs without faults and load until all calls have completed and all nodes have applied the same entries.
+    /// Runs without faults and load until all calls have completed and all nodes have applied the
+    /// same entries.
     pub(crate) fn settle(&mut self) {
-        self.faults =
-            Faults { limits: self.faults.limits.clone(), small: self.faults.small, ..Faults::none() };
+        self.faults = Faults {
+            limits: self.faults.limits.clone(),
+            small: self.faults.small,
+            ..Faults::none()
+        };
         self.cut = None;
         for node in &mut self.nodes {
             node.down_until = node.down_until.map(|_| self.now_ms);
@@ -339,7 +355,8 @@ impl Cluster {
             1 + u64::from(self.rng.percent(self.faults.repeat_percent))
         };
         for copy in 0..copies {
-            // A repeated message may arrive very late, even after a restart or a change of the leadership.
+            // A repeated message may arrive very late, even after a restart or a change of the
+            // leadership.
             let late = if copy == 0 { 1 } else { 100 };
             let at = self.now_ms + 1 + self.rng.below(self.faults.max_delay_ms * late);
             self.sent += 1;
@@ -361,7 +378,8 @@ impl Cluster {
         }
     }
 
-    /// Runs one turn of node `at`: completes its due writes and batches, feeds it a tick and its queued inputs, and carries out the effects.
+    /// Runs one turn of node `at`: completes its due writes and batches, feeds it a tick and its
+    /// queued inputs, and carries out the effects.
     fn turn(&mut self, at: usize) {
         let now_ms = self.now_ms;
         if self.nodes[at].down_until.is_some() {
@@ -423,7 +441,9 @@ impl Cluster {
                     }
                     node.inputs.push(applied.report);
                 }
-                Work::Read(ticket) => self.clients.on_read(ticket, node.applier.state().order.len() as u64),
+                Work::Read(ticket) => {
+                    self.clients.on_read(ticket, node.applier.state().order.len() as u64)
+                }
             }
         }
     }
@@ -454,11 +474,14 @@ impl Cluster {
                     bytes += entry.encoded_len();
                     first || bytes <= max_bytes
                 };
-                let entries: Vec<Entry> = node.log[first..last].iter().take_while(fits).cloned().collect();
+                let entries: Vec<Entry> =
+                    node.log[first..last].iter().take_while(fits).cloned().collect();
                 self.clients.count("entries read back");
                 node.inputs.push(Input::Fetched { purpose, entries });
             }
-            Effect::Respond { ticket, response } => self.clients.on_answer(ticket, response.outcome),
+            Effect::Respond { ticket, response } => {
+                self.clients.on_answer(ticket, response.outcome)
+            }
             Effect::RejectRead { ticket, .. } => self.clients.on_read_refused(ticket),
             Effect::Diverged(Divergence { index, from, outvoted }) => {
                 panic!("all state machines do the same: {index} {from:?} {outvoted}")
@@ -528,20 +551,27 @@ impl Clients {
     }
 
     fn on_crash(&mut self, node: NodeId) {
-        let gone: Vec<Ticket> =
-            self.open.iter().filter(|(_, asked)| asked.node == node).map(|(ticket, _)| *ticket).collect();
+        let gone: Vec<Ticket> = self
+            .open
+            .iter()
+            .filter(|(_, asked)| asked.node == node)
+            .map(|(ticket, _)| *ticket)
+            .collect();
         for ticket in gone {
-            if let Some(Call { what: CallKind::Add { command, keyed: true }, .. }) = self.open.remove(&ticket)
+            if let Some(Call { what: CallKind::Add { command, keyed: true }, .. }) =
+                self.open.remove(&ticket)
             {
                 self.again.push(command);
             }
         }
     }
 
-    /// Checks the response to a proposal. The reply is the command's position in the list of applied commands. The rules:
+    /// Checks the response to a proposal. The reply is the command's position in the list of
+    /// applied commands. The rules:
     /// - Each call completes only once.
     /// - A retry gets the same position again.
-    /// - For a command without a request key, the position is higher than any position returned before the call began.
+    /// - For a command without a request key, the position is higher than any position returned
+    ///   before the call began.
     fn on_answer(&mut self, ticket: Ticket, outcome: ProposeResult) {
         let asked = self.open.remove(&ticket).expect("each call completes once");
         let CallKind::Add { command, keyed } = asked.what else {
@@ -553,7 +583,10 @@ impl Clients {
                 let before = self.places.insert(command, place);
                 match before {
                     None if !keyed => {
-                        assert!(place > asked.floor, "a proposal comes after every reply seen before it")
+                        assert!(
+                            place > asked.floor,
+                            "a proposal comes after every reply seen before it"
+                        )
                     }
                     None => {}
                     Some(before) => assert_eq!(place, before, "the first response stays"),
@@ -575,7 +608,8 @@ impl Clients {
             _ => panic!("{error}"),
         }
         match (unknown, keyed) {
-            // If the command has a request key, always retry it. Even if this attempt was refused, an earlier attempt may have been applied.
+            // If the command has a request key, always retry it. Even if this attempt was refused,
+            // an earlier attempt may have been applied.
             (_, true) => self.again.push(command),
             (false, false) => assert!(self.never.insert(command)),
             (true, false) => {}
@@ -586,7 +620,11 @@ impl Clients {
     fn on_read(&mut self, ticket: Ticket, place: u64) {
         let asked = self.open.remove(&ticket).expect("each call completes once");
         assert!(matches!(asked.what, CallKind::Read));
-        assert!(place >= asked.floor, "a read of place {place} missed an earlier reply: {}", asked.floor);
+        assert!(
+            place >= asked.floor,
+            "a read of place {place} missed an earlier reply: {}",
+            asked.floor
+        );
         self.highest_seen = self.highest_seen.max(place);
         self.count("reads served");
     }

@@ -24,7 +24,8 @@ use quorate_replica::wire::{ForwardResponse, PeerMessage};
 
 use crate::apply::applier::{Tally, envelope};
 
-/// A single replica, node 1, for which the test plays all peers. Its clock advances by a millisecond with each batch of inputs.
+/// A single replica, node 1, for which the test plays all peers. Its clock advances by a
+/// millisecond with each batch of inputs.
 pub(crate) struct SingleNode {
     pub(crate) replica: Replica,
     pub(crate) applier: Applier<Tally>,
@@ -40,8 +41,8 @@ pub(crate) struct SingleNode {
     pub(crate) sent: Vec<(NodeId, PeerMessage)>,
     /// The replica's responses to leadership transfers and membership changes, oldest first.
     pub(crate) admin_responses: Vec<(Ticket, AdminResult)>,
-    /// The first and last index of each range of entries that the replica has asked to read from the log. `SingleNode` only records these requests; it does
-    /// not serve them.
+    /// The first and last index of each range of entries that the replica has asked to read from
+    /// the log. `SingleNode` only records these requests; it does not serve them.
     pub(crate) fetches: Vec<(Index, Index)>,
     pub(crate) diverged: Vec<(Index, Vec<NodeId>, bool)>,
     /// The reasons why messages of peers were refused, in order.
@@ -50,8 +51,9 @@ pub(crate) struct SingleNode {
     pub(crate) snapshots: Vec<Effect>,
     /// The proposal traces that the replica has reported with `Effect::Traced`, in order.
     pub(crate) traces: Vec<LeaderTrace>,
-    /// The replica's reactions when a peer refuses this node's start number, in order. `Some(n)`: use a number above `n` (`Effect::RaiseStartNumber`).
-    /// `None`: stop the node (`Effect::Superseded`).
+    /// The replica's reactions when a peer refuses this node's start number, in order. `Some(n)`:
+    /// use a number above `n` (`Effect::RaiseStartNumber`). `None`: stop the node
+    /// (`Effect::Superseded`).
     pub(crate) starts: Vec<Option<u64>>,
 }
 
@@ -60,7 +62,8 @@ pub(crate) const PEER: NodeId = NodeId::new(2);
 
 impl SingleNode {
     pub(crate) fn new(voters: u64, change: impl FnOnce(&mut ReplicaConfig)) -> SingleNode {
-        // `max_used_id: 3` marks the node ids up to 3 as assigned. So the replica accepts messages from nodes 2 and 3 even if they are not voters.
+        // `max_used_id: 3` marks the node ids up to 3 as assigned. So the replica accepts messages
+        // from nodes 2 and 3 even if they are not voters.
         let members = Membership::from_voters((1..=voters).map(NodeId::new));
         SingleNode::of(Stored::bootstrap(Membership { max_used_id: 3, ..members }), change)
     }
@@ -90,7 +93,8 @@ impl SingleNode {
         }
     }
 
-    /// Creates the leader of a cluster with one voter. The node has already opened the session that it uses for proposals without a request id.
+    /// Creates the leader of a cluster with one voter. The node has already opened the session that
+    /// it uses for proposals without a request id.
     pub(crate) fn leader(change: impl FnOnce(&mut ReplicaConfig)) -> SingleNode {
         let mut driver = SingleNode::new(1, change);
         driver.turn(vec![Input::Campaign]);
@@ -107,7 +111,8 @@ impl SingleNode {
     pub(crate) fn leader_of(voters: u64, change: impl FnOnce(&mut ReplicaConfig)) -> SingleNode {
         let mut driver = SingleNode::new(voters, change);
         driver.turn(vec![Input::Campaign]);
-        let vote = |peer| raft(NodeId::new(peer), 1, Message::VoteResponse { granted: true, wall_ms: 0 });
+        let vote =
+            |peer| raft(NodeId::new(peer), 1, Message::VoteResponse { granted: true, wall_ms: 0 });
         driver.turn((2..=voters).map(vote).collect());
         driver.turn(vec![propose(1_000_000, None, 0, false)]);
         while driver.responses.is_empty() {
@@ -139,7 +144,8 @@ impl SingleNode {
         let mut inputs = inputs;
         loop {
             self.now_us += 1_000;
-            self.replica.begin_turn(Now { monotonic_us: self.now_us, wall_ms: self.now_us / 1_000 });
+            self.replica
+                .begin_turn(Now { monotonic_us: self.now_us, wall_ms: self.now_us / 1_000 });
             inputs.drain(..).for_each(|input| self.replica.step(input));
             for effect in self.replica.drain() {
                 match effect {
@@ -148,7 +154,9 @@ impl SingleNode {
                         inputs.push(Input::Persisted(write.number));
                         #[expect(clippy::disallowed_methods, reason = "the test plays the disk")]
                         let released = write.barrier.release(Durable::attest(write.number));
-                        self.sent.extend(released.into_iter().map(|out| (out.to, PeerMessage::Raft(out))));
+                        self.sent.extend(
+                            released.into_iter().map(|out| (out.to, PeerMessage::Raft(out))),
+                        );
                     }
                     Effect::Apply(batch) => self.batches.push(batch),
                     Effect::Read { ticket, index, time_ms } => {
@@ -170,8 +178,12 @@ impl SingleNode {
                     | Effect::ReadChunk { .. }
                     | Effect::StoreChunk { .. }
                     | Effect::DiscardSnapshot) => self.snapshots.push(effect),
-                    Effect::RespondAdmin { ticket, result } => self.admin_responses.push((ticket, result)),
-                    Effect::RaftEvent(RaftEvent::InvalidMessage { reason, .. }) => self.ignored.push(reason),
+                    Effect::RespondAdmin { ticket, result } => {
+                        self.admin_responses.push((ticket, result))
+                    }
+                    Effect::RaftEvent(RaftEvent::InvalidMessage { reason, .. }) => {
+                        self.ignored.push(reason)
+                    }
                     Effect::Traced(traced) => self.traces.push(*traced),
                     Effect::RaiseStartNumber { known } => self.starts.push(Some(known)),
                     Effect::Superseded { .. } => self.starts.push(None),
@@ -206,7 +218,9 @@ impl SingleNode {
         let mut found = Vec::new();
         for (to, message) in self.sent.drain(..) {
             if let PeerMessage::Forward { proposals } = message {
-                found.extend(proposals.into_iter().map(|(ticket, command, _)| (to, ticket, command)));
+                found.extend(
+                    proposals.into_iter().map(|(ticket, command, _)| (to, ticket, command)),
+                );
             }
         }
         found
@@ -214,11 +228,19 @@ impl SingleNode {
 
     pub(crate) fn outcomes(&mut self) -> Vec<(u64, Result<u64, ProposeError>)> {
         let number = |bytes: Bytes| u64::from_le_bytes(bytes[..].try_into().unwrap());
-        self.responses.drain(..).map(|(ticket, response)| (ticket.0, response.outcome.map(number))).collect()
+        self.responses
+            .drain(..)
+            .map(|(ticket, response)| (ticket.0, response.outcome.map(number)))
+            .collect()
     }
 }
 
-pub(crate) fn propose(ticket: u64, request_id: Option<RequestId>, amount: u64, explain: bool) -> Input {
+pub(crate) fn propose(
+    ticket: u64,
+    request_id: Option<RequestId>,
+    amount: u64,
+    explain: bool,
+) -> Input {
     Input::Propose {
         ticket: Ticket(ticket),
         command: envelope(request_id, amount),
@@ -227,7 +249,8 @@ pub(crate) fn propose(ticket: u64, request_id: Option<RequestId>, amount: u64, e
     }
 }
 
-/// The response of a follower to the heartbeat of `round`. `wall_ms` is its wall clock, or 0 if that is unknown.
+/// The response of a follower to the heartbeat of `round`. `wall_ms` is its wall clock, or 0 if
+/// that is unknown.
 pub(crate) fn heartbeat_response(round: u64, wall_ms: u64) -> Message {
     Message::HeartbeatResponse {
         round,
@@ -246,7 +269,10 @@ pub(crate) fn raft(from: NodeId, term: u64, message: Message) -> Input {
 }
 
 pub(crate) fn respond(from: NodeId, ticket: Ticket, respond: ForwardResponse) -> Input {
-    Input::Received { from, message: PeerMessage::ForwardResponses { responses: vec![(ticket, respond)] } }
+    Input::Received {
+        from,
+        message: PeerMessage::ForwardResponses { responses: vec![(ticket, respond)] },
+    }
 }
 
 pub(crate) fn proposal_response(amount: u64) -> ForwardResponse {

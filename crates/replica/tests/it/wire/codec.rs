@@ -1,5 +1,6 @@
-//! Tests of the encodings of messages and commands. A round trip returns the original value. Invalid input never causes a panic, or an allocation
-//! that is out of proportion to the input's length.
+//! Tests of the encodings of messages and commands. A round trip returns the original value.
+//! Invalid input never causes a panic, or an allocation that is out of proportion to the input's
+//! length.
 
 use bytes::Bytes;
 use quorate_raft::level::Level;
@@ -93,17 +94,22 @@ fn responses() -> Vec<ForwardResponse> {
             outcome: Ok(Bytes::from_static(b"yes")),
             trace: Some(steps),
         }),
-        ForwardResponse::Proposal(ProposalResponse { outcome: Ok(Bytes::new()), trace: Some(vec![]) }),
+        ForwardResponse::Proposal(ProposalResponse {
+            outcome: Ok(Bytes::new()),
+            trace: Some(vec![]),
+        }),
     ];
-    responses.extend(
-        errors.map(|error| ForwardResponse::Proposal(ProposalResponse { outcome: Err(error), trace: None })),
-    );
+    responses.extend(errors.map(|error| {
+        ForwardResponse::Proposal(ProposalResponse { outcome: Err(error), trace: None })
+    }));
     responses
 }
 
 fn messages() -> Vec<PeerMessage> {
-    let proposals =
-        vec![(Ticket(1), Bytes::from_static(b"first"), false), (Ticket(u64::MAX), Bytes::new(), true)];
+    let proposals = vec![
+        (Ticket(1), Bytes::from_static(b"first"), false),
+        (Ticket(u64::MAX), Bytes::new(), true),
+    ];
     let mut messages = vec![
         PeerMessage::Raft(Envelope {
             from: NodeId::new(1),
@@ -174,10 +180,16 @@ fn cluster_messages() -> Vec<PeerMessage> {
         AdminRefusal::TransferTimedOut { to: node },
     ];
     results.extend(reasons.map(|reason| Err(ClusterError::Refused(reason))));
-    let responses = results.into_iter().map(|result| (ticket, ForwardResponse::Admin(result))).collect();
+    let responses =
+        results.into_iter().map(|result| (ticket, ForwardResponse::Admin(result))).collect();
     let replies = [PeerMessage::ForwardResponses { responses }].into_iter();
     let changes = [
-        Change::Add { node: Some(node), address: "żółw:1".into(), voter: true, replaces: Some(node) },
+        Change::Add {
+            node: Some(node),
+            address: "żółw:1".into(),
+            voter: true,
+            replaces: Some(node),
+        },
         Change::Add { node: None, address: String::new(), voter: false, replaces: None },
         Change::Promote { node },
         Change::Remove { node },
@@ -224,7 +236,10 @@ fn message_encodings_match_the_golden_file() {
         format!("{kind} {}\n", hex::encode(body))
     };
     let actual: String = messages().into_iter().map(line).collect();
-    assert!(actual == include_str!("../../../golden/messages-v1.txt"), "the encoding is now:\n{actual}");
+    assert!(
+        actual == include_str!("../../../golden/messages-v1.txt"),
+        "the encoding is now:\n{actual}"
+    );
 }
 
 /// Builds the body of an `AdminRequest` with ticket 5 from protobuf bytes written by hand.
@@ -257,7 +272,10 @@ fn admin_messages_with_missing_or_invalid_values_are_rejected() {
     for (decoded, expected) in [
         (admin_request(&[]), "unknown admin request"),
         (admin_request(&[0x20, 0]), "node id out of range"),
-        (admin_request(&[0x08, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f]), "node id out of range"),
+        (
+            admin_request(&[0x08, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f]),
+            "node id out of range",
+        ),
         (admin_request(&[0x18, 3, 0x2a, 4, 0x08, 0x80, 0x80, 4]), "feature level"),
         (admin_result(&[]), "result code 0"),
         (admin_result(&[0x08, 99]), "result code 99"),
@@ -298,7 +316,10 @@ fn an_unknown_envelope_version_or_kind_has_a_clear_error() {
 fn a_field_above_its_limit_is_not_written() {
     for (what, envelope) in [
         ("actor", CommandEnvelope { actor: Some("a".repeat(257)), ..CommandEnvelope::default() }),
-        ("trace context", CommandEnvelope { trace: Some("t".repeat(1025)), ..CommandEnvelope::default() }),
+        (
+            "trace context",
+            CommandEnvelope { trace: Some("t".repeat(1025)), ..CommandEnvelope::default() },
+        ),
         (
             "request key",
             CommandEnvelope {
@@ -308,7 +329,10 @@ fn a_field_above_its_limit_is_not_written() {
         ),
         (
             "empty request key",
-            CommandEnvelope { request_id: Some(RequestId::Key(Bytes::new())), ..CommandEnvelope::default() },
+            CommandEnvelope {
+                request_id: Some(RequestId::Key(Bytes::new())),
+                ..CommandEnvelope::default()
+            },
         ),
     ] {
         let error = envelope.encode().unwrap_err();
@@ -316,7 +340,8 @@ fn a_field_above_its_limit_is_not_written() {
     }
 }
 
-/// An eight-byte message that claims to hold up to 2^32 - 1 items is refused, without allocating memory for the items.
+/// An eight-byte message that claims to hold up to 2^32 - 1 items is refused, without allocating
+/// memory for the items.
 #[test]
 fn an_oversized_count_is_rejected_before_allocating() {
     for kind in [2, 3] {
@@ -328,8 +353,9 @@ fn an_oversized_count_is_rejected_before_allocating() {
     }
 }
 
-/// Decodes messages that are truncated at every byte, and a hundred thousand randomly damaged ones. The result is an error or a value, never a panic.
-/// A decoded message (other than a Raft message) stays equal when it is encoded and decoded again.
+/// Decodes messages that are truncated at every byte, and a hundred thousand randomly damaged ones.
+/// The result is an error or a value, never a panic. A decoded message (other than a Raft message)
+/// stays equal when it is encoded and decoded again.
 #[test]
 fn damaged_bytes_never_panic() {
     let mut rng = Rng::new(7);
@@ -358,7 +384,8 @@ fn damaged_bytes_never_panic() {
                 None => drop(CommandEnvelope::decode(&cut)),
                 // A status may have any length, so the decoder cannot detect a truncated status.
                 Some(7) if end >= 8 => {}
-                // The content of a snapshot chunk may have any length, so the decoder cannot detect a truncated chunk.
+                // The content of a snapshot chunk may have any length, so the decoder cannot detect
+                // a truncated chunk.
                 Some(9) if end >= 40 => {}
                 Some(kind) => {
                     assert!(wire::decode(*kind, cut.clone()).is_err(), "kind {kind} cut at {end}")
@@ -378,7 +405,8 @@ fn damaged_bytes_never_panic() {
                 _ => bytes.push(u8::try_from(rng(256)).unwrap()),
             }
         }
-        let kind = kind.map(|kind| if rng(50) == 0 { u8::try_from(rng(256)).unwrap() } else { kind });
+        let kind =
+            kind.map(|kind| if rng(50) == 0 { u8::try_from(rng(256)).unwrap() } else { kind });
         read(kind, Bytes::from(bytes));
     }
 }

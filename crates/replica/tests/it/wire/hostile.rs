@@ -1,5 +1,5 @@
-//! Tests with forged or invalid messages from a hostile peer, such as invalid forwarded commands and forged responses. The node must ignore these
-//! messages. Known bug Q07.
+//! Tests with forged or invalid messages from a hostile peer, such as invalid forwarded commands
+//! and forged responses. The node must ignore these messages. Known bug Q07.
 
 use bytes::Bytes;
 use quorate_raft::message::{Envelope, Message};
@@ -22,8 +22,8 @@ fn refused(driver: &mut SingleNode, message: &PeerMessage) {
     assert_eq!(driver.ignored.len(), highest_seen + 1, "{message:?}");
 }
 
-/// Regression test: a peer could forward a command that raised the feature level higher than any node understood. Every node then stopped, and
-/// stopped again after each restart.
+/// Regression test: a peer could forward a command that raised the feature level higher than any
+/// node understood. Every node then stopped, and stopped again after each restart.
 #[test]
 fn forwarded_commands_are_validated_like_local_ones() {
     let mut driver = SingleNode::leader_of(3, |_| {});
@@ -33,17 +33,28 @@ fn forwarded_commands_are_validated_like_local_ones() {
         request_id: key(),
         ..CommandEnvelope::default()
     };
-    let unnamed =
-        CommandEnvelope { kind: CommandKind::OpenSession, request_id: key(), ..CommandEnvelope::default() };
+    let unnamed = CommandEnvelope {
+        kind: CommandKind::OpenSession,
+        request_id: key(),
+        ..CommandEnvelope::default()
+    };
     let without_id = CommandEnvelope::default();
-    let encoded = [level, unnamed, without_id].map(|command| command.encode().expect("its fields are short"));
-    let garbage = [Bytes::new(), Bytes::from_static(b"\x01"), Bytes::from_static(b"\xff\xff\xff\xff")];
+    let encoded =
+        [level, unnamed, without_id].map(|command| command.encode().expect("its fields are short"));
+    let garbage =
+        [Bytes::new(), Bytes::from_static(b"\x01"), Bytes::from_static(b"\xff\xff\xff\xff")];
     for command in encoded.into_iter().chain(garbage) {
-        refused(&mut driver, &PeerMessage::Forward { proposals: vec![(Ticket(1), command, false)] });
+        refused(
+            &mut driver,
+            &PeerMessage::Forward { proposals: vec![(Ticket(1), command, false)] },
+        );
     }
     let session = Some(RequestId::Session { session: 1, sequence: 0, acknowledged: 0 });
-    let opens =
-        CommandEnvelope { kind: CommandKind::OpenSession, request_id: session, ..CommandEnvelope::default() };
+    let opens = CommandEnvelope {
+        kind: CommandKind::OpenSession,
+        request_id: session,
+        ..CommandEnvelope::default()
+    };
     let proposals = vec![(Ticket(2), opens.encode().expect("its fields are short"), false)];
     let last = driver.replica.raft().last().index;
     driver.turn(vec![Input::Received { from: PEER, message: PeerMessage::Forward { proposals } }]);
@@ -59,9 +70,12 @@ fn malformed_checksum_lists_are_rejected() {
     let mut driver = SingleNode::follower(|_| {});
     let checksum = |index| StateChecksum { index: Index(index), hash: 1 };
     let many = (1..2_000).map(|number| checksum(64 * number)).collect();
-    for checksums in
-        [vec![checksum(65)], vec![checksum(128), checksum(64)], vec![checksum(64), checksum(64)], many]
-    {
+    for checksums in [
+        vec![checksum(65)],
+        vec![checksum(128), checksum(64)],
+        vec![checksum(64), checksum(64)],
+        many,
+    ] {
         refused(&mut driver, &PeerMessage::StateChecksums { checksums });
     }
 }
@@ -74,7 +88,8 @@ fn an_envelope_in_the_name_of_another_node_is_refused() {
     refused(&mut driver, &PeerMessage::Raft(envelope));
 }
 
-/// Regression test: a peer that was not asked could respond to a proposal, and the caller got the forged response.
+/// Regression test: a peer that was not asked could respond to a proposal, and the caller got the
+/// forged response.
 #[test]
 fn only_the_node_a_proposal_was_sent_to_can_respond() {
     let mut driver = SingleNode::follower(|_| {});
@@ -86,8 +101,9 @@ fn only_the_node_a_proposal_was_sent_to_can_respond() {
     assert_eq!(driver.outcomes(), [(1, Ok(5))]);
 }
 
-/// A node ignores messages from an unknown node while it knows a leader. Without a leader, it accepts them: the sender may be a new member whose
-/// membership entry this node has not received yet.
+/// A node ignores messages from an unknown node while it knows a leader. Without a leader, it
+/// accepts them: the sender may be a new member whose membership entry this node has not received
+/// yet.
 #[test]
 fn unknown_nodes_are_heard_only_while_there_is_no_leader() {
     let stranger = NodeId::new(9);

@@ -32,7 +32,10 @@ async fn a_call_without_credentials_is_refused_before_its_message_arrives() {
     for token in [None, Some("wrong")] {
         let client = secure.connect(token).await;
         for path in METHODS {
-            client.open("POST", path, GRPC, prefix(1 << 20)).ends_with("unauthenticated", path).await;
+            client
+                .open("POST", path, GRPC, prefix(1 << 20))
+                .ends_with("unauthenticated", path)
+                .await;
         }
     }
     let listed = secure.connect(Some("ann")).await.call(REFLECTION, &[(7, "*")]).read().await;
@@ -45,15 +48,22 @@ async fn probes_need_no_credentials_and_accept_only_small_requests() {
     let client = secure.connect(None).await;
     let checked = client.call(HEALTH, &[]).read().await;
     assert!(checked.contains(r#""grpc-status": "0""#), "{checked}");
-    client.open("POST", HEALTH, GRPC, prefix(1 << 20)).ends_with("too_large", "a large message").await;
+    client
+        .open("POST", HEALTH, GRPC, prefix(1 << 20))
+        .ends_with("too_large", "a large message")
+        .await;
     client
         .open("POST", HEALTH, GRPC, prefix(0).repeat(2))
         .ends_with("invalid_argument", "a second message")
         .await;
-    client.open("GET", "/livez", "text/plain", vec![0; 8 << 10]).ends_with("too_large", "a large body").await;
+    client
+        .open("GET", "/livez", "text/plain", vec![0; 8 << 10])
+        .ends_with("too_large", "a large body")
+        .await;
 }
 
-/// Regression test: 2,500 connections with 250 streams each made a node hold gigabytes, without any credentials.
+/// Regression test: 2,500 connections with 250 streams each made a node hold gigabytes, without any
+/// credentials.
 #[tokio::test]
 async fn strangers_that_open_too_many_streams_lose_their_connections() {
     let secure = Secure::start(|config| config.timeouts.body = Duration::from_secs(3_600)).await;
@@ -84,7 +94,8 @@ async fn incomplete_messages_count_against_the_memory_budget() {
         client.open("POST", path, GRPC, prefix(257 << 10)).ends_with("too_large", path).await;
         let mut calls = JoinSet::new();
         for _ in 0..16 {
-            let mut call = client.open("POST", path, GRPC, [prefix(200 << 10), vec![0; 199 << 10]].concat());
+            let mut call =
+                client.open("POST", path, GRPC, [prefix(200 << 10), vec![0; 199 << 10]].concat());
             calls.spawn(async move { call.ends_with("overloaded", path).await });
         }
         // The budget has room for five of these messages at most.
@@ -97,7 +108,8 @@ async fn incomplete_messages_count_against_the_memory_budget() {
 
 #[tokio::test]
 async fn a_message_that_does_not_arrive_ends_the_call() {
-    let cluster = Cluster::one_with(|config| config.timeouts.body = Duration::from_millis(50)).await;
+    let cluster =
+        Cluster::one_with(|config| config.timeouts.body = Duration::from_millis(50)).await;
     let client = H2::plain(&cluster.servers[0]).await;
     for path in METHODS.into_iter().chain([HEALTH]) {
         client.open("POST", path, GRPC, prefix(100)).ends_with("request_timeout", path).await;
@@ -121,7 +133,8 @@ async fn a_watch_shows_only_the_machines_that_the_caller_may_read() {
     let secure = Secure::start(|_| ()).await;
     let root = secure.connect(Some("root")).await;
     let token = quorate_machine::Hash::of(&[b"cy"]).to_string();
-    let principal = serde_json::json!({ "roles": ["reader:door"], "token_sha256": token }).to_string();
+    let principal =
+        serde_json::json!({ "roles": ["reader:door"], "token_sha256": token }).to_string();
     assert_eq!(root.open("PUT", "/v1/principals/cy", JSON, principal).finish().status().await, 200);
     let reader = secure.connect(Some("cy")).await;
     let mut watches = [reader.call(METHODS[1], &[]), reader.get("/v1/watch")];

@@ -24,7 +24,10 @@ async fn start() -> (Cluster, Stub) {
         .http2_only(true)
         .http2_max_header_list_size(8 << 10)
         .build_http();
-    let stub = QuorateClient::with_origin(client, format!("http://{}", cluster.address()).parse().unwrap());
+    let stub = QuorateClient::with_origin(
+        client,
+        format!("http://{}", cluster.address()).parse().unwrap(),
+    );
     (cluster, stub)
 }
 
@@ -45,7 +48,12 @@ fn machine(name: &str) -> pb::MachineRequest {
 }
 
 fn line(machine: &str, id: &str, event: Option<&str>) -> pb::Line {
-    pb::Line { machine: machine.into(), id: id.into(), event: event.map(str::to_owned), ..Default::default() }
+    pb::Line {
+        machine: machine.into(),
+        id: id.into(),
+        event: event.map(str::to_owned),
+        ..Default::default()
+    }
 }
 
 fn code_of(status: &Status) -> (Code, &str) {
@@ -60,8 +68,10 @@ async fn the_life_of_an_instance() {
 
     // A double cannot hold this number.
     let context = r#"{"n":9007199254740993}"#;
-    let created =
-        stub.create(pb::CreateRequest { context: text(context), ..create("bill", "a/1") }).await.unwrap();
+    let created = stub
+        .create(pb::CreateRequest { context: text(context), ..create("bill", "a/1") })
+        .await
+        .unwrap();
     assert_eq!((created.get_ref().outcome(), created.get_ref().state()), ("created", "New"));
     assert_eq!(created.metadata().get("quorate-is-leader").unwrap(), "true");
 
@@ -74,7 +84,10 @@ async fn the_life_of_an_instance() {
         ..Default::default()
     };
     let rejected = stub.propose(propose("payy")).await.unwrap().into_inner();
-    assert_eq!((rejected.code(), &rejected.allowed[..]), ("unknown_event", &["pay".to_owned()][..]));
+    assert_eq!(
+        (rejected.code(), &rejected.allowed[..]),
+        ("unknown_event", &["pay".to_owned()][..])
+    );
     assert!(rejected.detail().contains("did you mean"), "{rejected:?}");
     let mut paid = Vec::new();
     for _ in 0..2 {
@@ -99,17 +112,31 @@ async fn the_life_of_an_instance() {
     assert_eq!((instance.get_ref().r#final, instance.get_ref().context.as_str()), (true, context));
     let counts = stub.count(machine("bill")).await.unwrap().into_inner();
     assert_eq!(json!(counts.states), json!({ "New": 0, "Paid": 1 }));
-    let list = pb::ListRequest { machine: "bill".into(), r#where: text("ctx.n > 0"), ..Default::default() };
+    let list = pb::ListRequest {
+        machine: "bill".into(),
+        r#where: text("ctx.n > 0"),
+        ..Default::default()
+    };
     assert_eq!(stub.list(list).await.unwrap().into_inner().instances[0].id, "a/1");
-    let history = pb::HistoryRequest { machine: "bill".into(), id: "a/1".into(), ..Default::default() };
+    let history =
+        pb::HistoryRequest { machine: "bill".into(), id: "a/1".into(), ..Default::default() };
     let records = stub.history(history).await.unwrap().into_inner().records;
-    let records: Vec<_> =
-        records.iter().map(|record| (record.outcome.as_str(), record.event(), record.to())).collect();
-    assert_eq!(records, [("created", "", "New"), ("rejected", "payy", ""), ("committed", "pay", "Paid")]);
+    let records: Vec<_> = records
+        .iter()
+        .map(|record| (record.outcome.as_str(), record.event(), record.to()))
+        .collect();
+    assert_eq!(
+        records,
+        [("created", "", "New"), ("rejected", "payy", ""), ("committed", "pay", "Paid")]
+    );
 
-    let delete = pb::DeleteRequest { machine: "bill".into(), id: "a/1".into(), ..Default::default() };
+    let delete =
+        pb::DeleteRequest { machine: "bill".into(), id: "a/1".into(), ..Default::default() };
     assert_eq!(stub.delete(delete).await.unwrap().into_inner().outcome(), "deleted");
-    assert_eq!(stub.delete_machine(machine("bill")).await.unwrap().into_inner().outcome(), "deleted");
+    assert_eq!(
+        stub.delete_machine(machine("bill")).await.unwrap().into_inner().outcome(),
+        "deleted"
+    );
 }
 
 #[tokio::test]
@@ -120,7 +147,10 @@ async fn transactions_takes_and_migrations() {
         steps: ids.map(|id| line("bill", id, None)).into(),
         timeout: None,
     };
-    assert_eq!(stub.transact(transaction(["a", "b"])).await.unwrap().into_inner().steps[1].id(), "b");
+    assert_eq!(
+        stub.transact(transaction(["a", "b"])).await.unwrap().into_inner().steps[1].id(),
+        "b"
+    );
     let rejected = stub.transact(transaction(["c", "a"])).await.unwrap().into_inner();
     assert_eq!((rejected.code(), rejected.step), ("already_exists", Some(1)));
     let keyed = pb::Transaction {
@@ -151,7 +181,8 @@ async fn transactions_takes_and_migrations() {
         1
     );
     assert_eq!(
-        stub.list_machines(pb::PageRequest::default()).await.unwrap().into_inner().machines[0].versions,
+        stub.list_machines(pb::PageRequest::default()).await.unwrap().into_inner().machines[0]
+            .versions,
         [1, 2]
     );
     let planned: u64 = stub
@@ -199,15 +230,26 @@ async fn operator_methods() {
     while let Some(chunk) = chunks.message().await.unwrap() {
         backup.extend(chunk.data);
     }
-    let over_http = crate::support::send(cluster.address(), crate::support::get("/v1/backup")).await;
-    assert!(over_http.status == 429 || over_http.body[..8] == backup[..8], "both have the same magic number");
+    let over_http =
+        crate::support::send(cluster.address(), crate::support::get("/v1/backup")).await;
+    assert!(
+        over_http.status == 429 || over_http.body[..8] == backup[..8],
+        "both have the same magic number"
+    );
     assert!(backup.windows(11).any(|bytes| bytes == b"127.0.0.1:9"), "the backup has the webhook");
 
-    let learner =
-        pb::AddMemberRequest { peer: "127.0.0.1:9".into(), voter: Some(false), ..Default::default() };
+    let learner = pb::AddMemberRequest {
+        peer: "127.0.0.1:9".into(),
+        voter: Some(false),
+        ..Default::default()
+    };
     assert_eq!(stub.add_member(learner).await.unwrap().into_inner().id, 2);
     assert_eq!(
-        stub.remove_member(pb::MemberRequest { node: 2, timeout: None }).await.unwrap().into_inner().id,
+        stub.remove_member(pb::MemberRequest { node: 2, timeout: None })
+            .await
+            .unwrap()
+            .into_inner()
+            .id,
         2
     );
 }
@@ -226,7 +268,8 @@ async fn no_method_hides_a_rejection() {
             ..Default::default()
         })
         .await,
-        stub.transact(pb::Transaction { steps: vec![line(&name(), "1", None)], timeout: None }).await,
+        stub.transact(pb::Transaction { steps: vec![line(&name(), "1", None)], timeout: None })
+            .await,
         stub.take(pb::TakeRequest {
             machine: name(),
             state: "A".into(),
@@ -246,7 +289,9 @@ async fn no_method_hides_a_rejection() {
         stub.plan_migration(machine(&name())).await.unwrap_err(),
         stub.get_machine(machine(&name())).await.unwrap_err(),
         stub.count(machine(&name())).await.unwrap_err(),
-        stub.get(pb::InstanceRequest { machine: name(), id: id(), ..Default::default() }).await.unwrap_err(),
+        stub.get(pb::InstanceRequest { machine: name(), id: id(), ..Default::default() })
+            .await
+            .unwrap_err(),
         stub.list(pb::ListRequest { machine: name(), ..Default::default() }).await.unwrap_err(),
         stub.history(pb::HistoryRequest { machine: name(), id: id(), ..Default::default() })
             .await
@@ -270,8 +315,10 @@ async fn no_method_hides_a_rejection() {
 #[tokio::test]
 async fn define_delivers_the_errors_of_a_definition() {
     let (_cluster, mut stub) = start().await;
-    let status =
-        stub.define(define("bill", &BILL.replace(r#""pay":"Paid""#, r#""pay":"Payd""#))).await.unwrap_err();
+    let status = stub
+        .define(define("bill", &BILL.replace(r#""pay":"Paid""#, r#""pay":"Payd""#)))
+        .await
+        .unwrap_err();
     assert_eq!(code_of(&status), (Code::InvalidArgument, "invalid_definition"));
     assert!(status.message().contains("states.New.on.pay: unknown target"), "{status}");
     let violation = status.get_details_bad_request().unwrap().field_violations.remove(0);
@@ -302,8 +349,9 @@ async fn one_stream_proposes_and_another_one_watches() {
         .await
         .unwrap()
         .into_inner();
-    let lines = (0..1_000)
-        .flat_map(|id| [None, Some("start")].map(|event| line("lifecycle", &id.to_string(), event)));
+    let lines = (0..1_000).flat_map(|id| {
+        [None, Some("start")].map(|event| line("lifecycle", &id.to_string(), event))
+    });
     let mut responses = stub.propose_all(tokio_stream::iter(lines)).await.unwrap().into_inner();
     for number in 1..=2_000 {
         let response = responses.message().await.unwrap().unwrap();
@@ -316,7 +364,8 @@ async fn one_stream_proposes_and_another_one_watches() {
     let mut running = 0;
     while running < 1_000 {
         let event = bounded(watch.message()).await.unwrap().unwrap().event;
-        running += u32::from(event.is_some_and(|event| event.to() == "Running" && event.revision == 2));
+        running +=
+            u32::from(event.is_some_and(|event| event.to() == "Running" && event.revision == 2));
     }
     cluster.stop().await;
 }
@@ -325,8 +374,11 @@ async fn one_stream_proposes_and_another_one_watches() {
 #[tokio::test]
 async fn an_idle_watch_sends_heartbeats_with_a_position_to_resume_from() {
     let (_cluster, mut stub) = start().await;
-    let mut watch =
-        stub.watch(pb::WatchRequest { id: text("b"), ..Default::default() }).await.unwrap().into_inner();
+    let mut watch = stub
+        .watch(pb::WatchRequest { id: text("b"), ..Default::default() })
+        .await
+        .unwrap()
+        .into_inner();
     let mut heartbeat = async || {
         let message = bounded(watch.message()).await.unwrap().unwrap();
         assert_eq!(message.event, None);
@@ -363,13 +415,18 @@ async fn reflection_describes_the_health_service() {
     let cluster = Cluster::one().await;
     let client = H2::plain(&cluster.servers[0]).await;
     let services = client.call(REFLECTION, &[(LIST_SERVICES, "*")]).read().await;
-    for name in ["quorate.v1.Quorate", "grpc.health.v1.Health", "grpc.reflection.v1.ServerReflection"] {
+    for name in
+        ["quorate.v1.Quorate", "grpc.health.v1.Health", "grpc.reflection.v1.ServerReflection"]
+    {
         assert_eq!(services.matches(name).count(), 1, "{name} in {services}");
     }
-    let file = client.call(REFLECTION, &[(FILE_CONTAINING_SYMBOL, "grpc.health.v1.Health")]).read().await;
+    let file =
+        client.call(REFLECTION, &[(FILE_CONTAINING_SYMBOL, "grpc.health.v1.Health")]).read().await;
     assert!(file.contains("HealthCheckRequest"), "{file}");
-    let health =
-        client.call("/grpc.health.v1.Health/Check", &[(1, "quorate.v1.Quorate")]).read_until("\0\u{2}").await;
+    let health = client
+        .call("/grpc.health.v1.Health/Check", &[(1, "quorate.v1.Quorate")])
+        .read_until("\0\u{2}")
+        .await;
     assert!(health.starts_with("200") && !health.contains("grpc-message"), "{health}");
     let unknown = client.call("/quorate.v1.Quorate/Nothing", &[]).read().await;
     assert!(unknown.contains(r#""grpc-status": "12""#), "{unknown}");

@@ -22,10 +22,12 @@ async fn a_node_sends_one_backup_at_a_time() {
     assert_eq!(told.headers["content-length"], told.body.len().to_string());
 }
 
-/// A client that stops reading would keep the backup file on the node's disk, and would block the next backup.
+/// A client that stops reading would keep the backup file on the node's disk, and would block the
+/// next backup.
 #[tokio::test]
 async fn a_client_that_does_not_read_its_backup_is_cut_off() {
-    let cluster = Cluster::one_with(|config| config.timeouts.response = Duration::from_secs(3)).await;
+    let cluster =
+        Cluster::one_with(|config| config.timeouts.response = Duration::from_secs(3)).await;
     // Make the backup larger than the buffers of both sockets.
     let data = "x".repeat(60_000);
     for id in 0..10 {

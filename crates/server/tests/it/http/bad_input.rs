@@ -1,4 +1,5 @@
-//! Invalid, large and slow bodies. Each gets an error answer with a hint, and the server keeps running.
+//! Invalid, large and slow bodies. Each gets an error answer with a hint, and the server keeps
+//! running.
 
 use std::time::Duration;
 
@@ -36,7 +37,11 @@ async fn malformed_json_is_told_with_line_and_column() {
         [(twice, "context.a[0].b: duplicate key"), (huge, "context.n: the number does not fit")]
     {
         let (status, problem) = cluster.post(INSTANCES, bad).await;
-        assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")), "{problem}");
+        assert_eq!(
+            (status, problem["code"].as_str()),
+            (400, Some("invalid_argument")),
+            "{problem}"
+        );
         assert!(problem["detail"].as_str().unwrap().starts_with(words), "{problem}");
     }
     let deep = format!("{{\"context\":{{\"a\":{}{}}}}}", "[".repeat(5_000), "]".repeat(5_000));
@@ -45,14 +50,19 @@ async fn malformed_json_is_told_with_line_and_column() {
     assert_eq!(count["total"], 0, "nothing was created");
 }
 
-/// A browser sends forms and plain text to other origins without a CORS preflight, so the server must refuse these media types.
+/// A browser sends forms and plain text to other origins without a CORS preflight, so the server
+/// must refuse these media types.
 #[tokio::test]
 async fn only_json_is_read_as_json() {
     let cluster = Cluster::one().await;
     for media_type in ["text/plain", "application/x-www-form-urlencoded", "multipart/form-data"] {
         let ask = get(INSTANCES).method("POST").header("content-type", media_type).body("{}");
         let (status, problem) = cluster.check(ask).await;
-        assert_eq!((status, problem["code"].as_str()), (415, Some("unsupported_media_type")), "{media_type}");
+        assert_eq!(
+            (status, problem["code"].as_str()),
+            (415, Some("unsupported_media_type")),
+            "{media_type}"
+        );
     }
     assert_eq!(cluster.check(get(INSTANCES).method("POST").body("{}")).await.0, 415);
 }
@@ -84,7 +94,8 @@ async fn a_huge_body_is_refused_before_it_is_read() {
     assert_eq!(cluster.post(INSTANCES, "{}").await.0, 201, "the server goes on");
 }
 
-/// Sends only the head of a request that announces a body of `length` bytes, and waits for the server's `100 Continue`.
+/// Sends only the head of a request that announces a body of `length` bytes, and waits for the
+/// server's `100 Continue`.
 async fn begin_body(cluster: &Cluster, length: usize) -> TcpStream {
     let mut stream = TcpStream::connect(cluster.address()).await.unwrap();
     let head = format!(
@@ -98,7 +109,8 @@ async fn begin_body(cluster: &Cluster, length: usize) -> TcpStream {
     stream
 }
 
-/// Regression test: 128 requests that announced a body and sent no bytes blocked all writes of a node (Q12).
+/// Regression test: 128 requests that announced a body and sent no bytes blocked all writes of a
+/// node (Q12).
 #[tokio::test]
 async fn announced_bodies_take_no_memory_and_block_no_write() {
     let cluster = Cluster::one().await;
@@ -109,7 +121,8 @@ async fn announced_bodies_take_no_memory_and_block_no_write() {
     assert_eq!(cluster.post(INSTANCES, "{}").await.0, 201);
 }
 
-/// Partly received request bodies share one memory budget. Even if many connections fill it, a small write on another connection must succeed.
+/// Partly received request bodies share one memory budget. Even if many connections fill it, a
+/// small write on another connection must succeed.
 #[tokio::test]
 async fn bodies_share_a_budget_and_each_connection_leaves_as_much_as_it_takes() {
     let cluster = Cluster::one_with(|config| {
@@ -123,14 +136,17 @@ async fn bodies_share_a_budget_and_each_connection_leaves_as_much_as_it_takes() 
         holder.write_all(&[b' '; 200 << 10]).await.unwrap();
         answers.spawn(async move {
             let mut answer = [0; 12];
-            // The server may reset the connection, because it does not read the rest of a refused body.
+            // The server may reset the connection, because it does not read the rest of a refused
+            // body.
             (holder.read_exact(&mut answer).await.is_ok(), answer)
         });
     }
-    // Only a few bodies of 200 KiB fit into the budget of 1 MiB, so the server must refuse at least 8 of the 16 requests.
+    // Only a few bodies of 200 KiB fit into the budget of 1 MiB, so the server must refuse at least
+    // 8 of the 16 requests.
     for _ in 0..8 {
-        let refused =
-            tokio::time::timeout(DEADLINE, answers.join_next()).await.expect("many bodies are refused");
+        let refused = tokio::time::timeout(DEADLINE, answers.join_next())
+            .await
+            .expect("many bodies are refused");
         let (answered, answer) = refused.unwrap().unwrap();
         assert!(!answered || answer.starts_with(b"HTTP/1.1 429"), "{answer:?}");
     }
@@ -141,7 +157,8 @@ async fn bodies_share_a_budget_and_each_connection_leaves_as_much_as_it_takes() 
 
 #[tokio::test]
 async fn a_body_that_does_not_arrive_ends_the_request() {
-    let cluster = Cluster::one_with(|config| config.timeouts.body = Duration::from_millis(50)).await;
+    let cluster =
+        Cluster::one_with(|config| config.timeouts.body = Duration::from_millis(50)).await;
     let answer = raw(
         &cluster,
         "POST /v1/machines/m/instances HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n\
@@ -155,7 +172,8 @@ async fn a_body_that_does_not_arrive_ends_the_request() {
 #[tokio::test]
 async fn invalid_http_ends_only_its_connection() {
     let cluster = Cluster::one().await;
-    for garbage in ["\u{0}\u{1}\u{2}\r\n\r\n", "GET / HTTP/9.9\r\n\r\n", "PRI * HTTP/2.0\r\n\r\nXX\r\n\r\nx"]
+    for garbage in
+        ["\u{0}\u{1}\u{2}\r\n\r\n", "GET / HTTP/9.9\r\n\r\n", "PRI * HTTP/2.0\r\n\r\nXX\r\n\r\nx"]
     {
         raw(&cluster, garbage).await;
     }

@@ -8,7 +8,8 @@ use crate::support::{Cluster, DEADLINE, get, post, send};
 
 const INSTANCES: &str = "/v1/machines/lifecycle/instances";
 
-/// The position of the leader in `cluster.servers`, according to the first server. Waits until there is a leader.
+/// The position of the leader in `cluster.servers`, according to the first server. Waits until
+/// there is a leader.
 async fn leader(cluster: &Cluster) -> usize {
     let status = cluster.servers[0].node().wait(|status| status.leader.is_some()).await.unwrap();
     usize::try_from(status.leader.unwrap().get()).unwrap() - 1
@@ -106,13 +107,17 @@ async fn the_status_names_every_node_and_each_that_is_down() {
     for (member, server) in members.iter().zip(&cluster.servers) {
         assert_eq!(member["api"], server.api_address().to_string());
         assert_eq!(member["peer"], server.peer_address().to_string());
-        assert_eq!((&member["voter"], &member["version"]), (&json!(true), &json!(env!("CARGO_PKG_VERSION"))));
+        assert_eq!(
+            (&member["voter"], &member["version"]),
+            (&json!(true), &json!(env!("CARGO_PKG_VERSION")))
+        );
         assert!(member["fsync_p99_us"].as_u64().unwrap() > 0);
     }
 
     cluster.servers.remove(2).shutdown().await;
-    let reached =
-        |status, told: &Value| status == 200 && told["members"].as_array().is_some_and(|all| all.len() == 2);
+    let reached = |status, told: &Value| {
+        status == 200 && told["members"].as_array().is_some_and(|all| all.len() == 2)
+    };
     let told = cluster.get_until("/v1/cluster?timeout=500ms", reached).await;
     assert_eq!(told["failed"].as_array().unwrap().len(), 1, "{told}");
     assert_eq!(told["failed"][0]["id"], 3, "{told}");
@@ -129,7 +134,8 @@ async fn without_a_quorum_nothing_is_promised() {
     let ask = post(&format!("{INSTANCES}/a/proposals?timeout=300ms"), r#"{"event":"start"}"#);
     let (status, problem) = cluster.check(ask).await;
     assert!(
-        (status == 504 && problem["applied"] == "unknown") || (status == 503 && problem["applied"] == "no"),
+        (status == 504 && problem["applied"] == "unknown")
+            || (status == 503 && problem["applied"] == "no"),
         "{status} {problem}"
     );
     let (status, problem) = cluster.get(&format!("{INSTANCES}/a?timeout=300ms")).await;
@@ -139,11 +145,12 @@ async fn without_a_quorum_nothing_is_promised() {
         "a read is never stale: {problem}"
     );
     assert_eq!(problem["applied"], "no");
-    // Wait until the node knows no leader. Then it forwards no proposal, so a timeout must be reported as "not accepted", not as "unknown".
+    // Wait until the node knows no leader. Then it forwards no proposal, so a timeout must be
+    // reported as "not accepted", not as "unknown".
     while !cluster.get("/v1/cluster?timeout=50ms").await.1["leader"].is_null() {}
     let ask = post(&format!("{INSTANCES}/a/proposals?timeout=100ms"), r#"{"event":"start"}"#);
-    // Without a leader, proposals, membership changes and leadership transfers must all be reported as "not accepted". The errors must not name a
-    // former leader.
+    // Without a leader, proposals, membership changes and leadership transfers must all be reported
+    // as "not accepted". The errors must not name a former leader.
     for ask in [
         ask,
         post("/v1/cluster/members/3?timeout=100ms", "").method("DELETE"),
@@ -152,19 +159,23 @@ async fn without_a_quorum_nothing_is_promised() {
     ] {
         let (status, problem) = cluster.check(ask).await;
         assert_eq!((status, problem["code"].as_str()), (503, Some("no_leader")), "{problem}");
-        assert_eq!((&problem["applied"], &problem["leader"]), (&json!("no"), &Value::Null), "{problem}");
+        assert_eq!(
+            (&problem["applied"], &problem["leader"]),
+            (&json!("no"), &Value::Null),
+            "{problem}"
+        );
     }
 }
 
-/// The leader answers a request and then shuts down. A retry on another node must get the same answer and must not apply the command again. Known
-/// bugs R67 and R69.
+/// The leader answers a request and then shuts down. A retry on another node must get the same
+/// answer and must not apply the command again. Known bugs R67 and R69.
 #[tokio::test]
 async fn after_a_leader_is_gone_a_retry_gets_the_answer_that_it_gave() {
     let mut cluster = Cluster::three().await;
     cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
     let leader = leader(&cluster).await;
-    let ask =
-        post(&format!("{INSTANCES}/a/proposals"), r#"{"event":"start"}"#).header("Idempotency-Key", "k");
+    let ask = post(&format!("{INSTANCES}/a/proposals"), r#"{"event":"start"}"#)
+        .header("Idempotency-Key", "k");
     let first = cluster.check_on(leader, ask.clone()).await;
     assert_eq!(first.0, 200, "{}", first.1);
     cluster.servers.remove(leader).shutdown().await;
@@ -173,7 +184,8 @@ async fn after_a_leader_is_gone_a_retry_gets_the_answer_that_it_gave() {
         let (status, shown) = cluster.check_on(server, get(&format!("{INSTANCES}/a"))).await;
         assert_eq!((status, &shown["revision"]), (200, &json!(2)));
     }
-    let (status, outcome) = cluster.post(&format!("{INSTANCES}/a/proposals"), r#"{"event":"stop"}"#).await;
+    let (status, outcome) =
+        cluster.post(&format!("{INSTANCES}/a/proposals"), r#"{"event":"stop"}"#).await;
     assert_eq!((status, outcome["to"].as_str()), (200, Some("Stopped")), "{outcome}");
 }
 
@@ -199,7 +211,8 @@ async fn the_leadership_moves_to_the_chosen_node_and_a_stopping_leader_hands_it_
     }
     cluster.hand_over(3).await;
     cluster.servers.remove(2).shutdown().await;
-    // After the leader's shutdown another node must lead. A test in the crate `quorate` checks that this needs no election timeout.
+    // After the leader's shutdown another node must lead. A test in the crate `quorate` checks that
+    // this needs no election timeout.
     let leads = |told: &Value| told["leader"] == 1 || told["leader"] == 2;
     cluster.get_until("/v1/cluster", |status, told| status == 200 && leads(told)).await;
 }
@@ -221,9 +234,14 @@ async fn members_come_and_go() {
     cluster.servers.push(quorate_server::Server::start_on(config, listeners).await.unwrap());
     let node = cluster.servers[3].node().clone();
     node.wait(|status| status.leader.is_some() && !status.voter).await.unwrap();
-    assert_eq!(cluster.check_on(3, get(&format!("{INSTANCES}/a"))).await.0, 200, "a learner serves reads");
+    assert_eq!(
+        cluster.check_on(3, get(&format!("{INSTANCES}/a"))).await.0,
+        200,
+        "a learner serves reads"
+    );
     for again in 0..2 {
-        let (status, told) = cluster.check_on(again, post("/v1/cluster/members/4/promote", "")).await;
+        let (status, told) =
+            cluster.check_on(again, post("/v1/cluster/members/4/promote", "")).await;
         assert_eq!((status, told), (200, json!({ "id": 4 })));
     }
     node.wait(|status| status.voter).await.unwrap();
@@ -245,7 +263,9 @@ async fn members_come_and_go() {
     assert_eq!((status, told), (200, json!({ "id": 4 })));
     cluster.servers.remove(3).shutdown().await;
     let count = |told: &Value| told["members"].as_array().unwrap().len();
-    cluster.get_until("/v1/cluster", |_, told| count(told) == 3 && told["failed"] == json!([])).await;
+    cluster
+        .get_until("/v1/cluster", |_, told| count(told) == 3 && told["failed"] == json!([]))
+        .await;
 }
 
 /// The cluster refuses to add a node that does not support the cluster's feature level.

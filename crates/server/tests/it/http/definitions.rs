@@ -33,12 +33,15 @@ async fn machines_come_in_pages() {
         assert_eq!(status, 200, "{page}");
         let machines = page["machines"].as_array().unwrap();
         assert!(machines.len() <= 2);
-        names.extend(machines.iter().map(|machine| machine["machine"].as_str().unwrap().to_owned()));
+        names
+            .extend(machines.iter().map(|machine| machine["machine"].as_str().unwrap().to_owned()));
         let Some(cursor) = page["cursor"].as_str() else { break };
         path = format!("/v1/machines?limit=2&cursor={cursor}");
     }
     assert_eq!(names, ["a", "b", "c", "lifecycle"]);
-    for (query, word) in [("limit=-1", "1 to 1000"), ("limit=0", "1 to 1000"), ("cursor=x", "unchanged")] {
+    for (query, word) in
+        [("limit=-1", "1 to 1000"), ("limit=0", "1 to 1000"), ("cursor=x", "unchanged")]
+    {
         let (status, problem) = cluster.get(&format!("/v1/machines?{query}")).await;
         assert_eq!(status, 400, "{problem}");
         assert!(problem["detail"].as_str().unwrap().starts_with("invalid"), "{problem}");
@@ -64,7 +67,11 @@ async fn a_definition_is_applied_once_and_shown_as_it_stands() {
         .header("content-type", "application/json; charset=utf-8")
         .body(shown["definition"].to_string());
     let (status, same) = cluster.check(json).await;
-    assert_eq!((status, &same["hash"]), (200, &applied["hash"]), "the canonical form is the same definition");
+    assert_eq!(
+        (status, &same["hash"]),
+        (200, &applied["hash"]),
+        "the canonical form is the same definition"
+    );
 
     let (_, list) = cluster.get("/v1/machines").await;
     let names: Vec<_> =
@@ -92,7 +99,9 @@ async fn a_version_stands_for_ever_and_versions_rise() {
 #[tokio::test]
 async fn every_fault_of_a_definition_is_told_at_once_with_its_place() {
     let cluster = Cluster::one().await;
-    let broken = JOB.replace(r#"on.start = "Running""#, r#"on.start = "Runing""#).replace("type =", "tpye =");
+    let broken = JOB
+        .replace(r#"on.start = "Running""#, r#"on.start = "Runing""#)
+        .replace("type =", "tpye =");
     let (status, problem) = cluster.check(put_toml("/v1/machines/job", &broken)).await;
     assert_eq!((status, problem["code"].as_str()), (422, Some("invalid_definition")));
     let errors = problem["errors"].as_array().unwrap();

@@ -8,7 +8,8 @@ use crate::support::{Cluster, DEADLINE, TestRequest, get, json_of, send};
 
 const PAGE: &str = include_str!("../../../../../docs/http.md");
 
-/// Runs one `curl` command from `docs/http.md`. The port in the URL (7480, 7490 or 7500) selects the node.
+/// Runs one `curl` command from `docs/http.md`. The port in the URL (7480, 7490 or 7500) selects
+/// the node.
 async fn check(cluster: &Cluster, command: &str) -> Value {
     let words = words(command);
     let mut words = words.iter().map(String::as_str);
@@ -26,7 +27,8 @@ async fn check(cluster: &Cluster, command: &str) -> Value {
                 body = Some(block("toml").remove(0));
             }
             url => {
-                let rest = url.strip_prefix("localhost:74").or(url.strip_prefix("localhost:75")).unwrap();
+                let rest =
+                    url.strip_prefix("localhost:74").or(url.strip_prefix("localhost:75")).unwrap();
                 let (port, path) = rest.split_at(2);
                 server = ["80", "90", "00"].iter().position(|known| *known == port).unwrap();
                 ask = get(path);
@@ -41,7 +43,8 @@ async fn check(cluster: &Cluster, command: &str) -> Value {
     json_of(&ask, &send(cluster.servers[server].api_address(), ask.clone()).await).1
 }
 
-/// Splits a shell command into words. Double quotes are not supported, because the commands in `docs/http.md` quote only with single quotes.
+/// Splits a shell command into words. Double quotes are not supported, because the commands in
+/// `docs/http.md` quote only with single quotes.
 fn words(command: &str) -> Vec<String> {
     let mut words = vec![String::new()];
     let mut quoted = false;
@@ -58,7 +61,10 @@ fn words(command: &str) -> Vec<String> {
 /// The fenced code blocks in `docs/http.md` that are marked with `language`.
 fn block(language: &str) -> Vec<String> {
     let fences = PAGE.split("```").skip(1).step_by(2);
-    fences.filter_map(|fence| fence.strip_prefix(language)?.strip_prefix('\n')).map(str::to_owned).collect()
+    fences
+        .filter_map(|fence| fence.strip_prefix(language)?.strip_prefix('\n'))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Removes values that differ from run to run: log indices, times, addresses, the leader.
@@ -92,7 +98,8 @@ fn mask(value: &mut Value) {
             if fields.contains_key("ok") {
                 fields.remove("detail");
             }
-            // Ignore `clock_skew_ms`: the leader's status lacks this field, and the leader differs from run to run.
+            // Ignore `clock_skew_ms`: the leader's status lacks this field, and the leader differs
+            // from run to run.
             fields.remove("clock_skew_ms");
             // Only a node that has recently received proposals reports commit latencies.
             fields.remove("commit_p50_us");
@@ -119,7 +126,8 @@ async fn the_page_shows_what_the_server_says() {
             let mut shown: Value =
                 serde_json::from_str(shown).unwrap_or_else(|error| panic!("{command}: {error}"));
             mask(&mut shown);
-            // Reads are repeated until the answer is right, because the nodes need some time to learn about each other.
+            // Reads are repeated until the answer is right, because the nodes need some time to
+            // learn about each other.
             let (begin, asks) = (Instant::now(), !command.contains(" -"));
             let told = loop {
                 let mut told = check(&cluster, command).await;

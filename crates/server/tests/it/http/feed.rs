@@ -31,7 +31,8 @@ async fn answers(address: SocketAddr, ask: TestRequest) -> Vec<Value> {
     let told = send(address, ask).await;
     assert_eq!(told.status, 200, "{told:?}");
     let text = String::from_utf8(told.body.to_vec()).unwrap();
-    let mut lines: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let mut lines: Vec<Value> =
+        text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(lines.pop(), Some(json!({ "complete": true, "responses": lines.len() })));
     lines
 }
@@ -45,7 +46,8 @@ fn line_numbers(responses: &[Value]) -> Vec<u64> {
 async fn a_batch_that_a_shutdown_cuts_says_so() {
     let cluster = Cluster::one().await;
     let mut stream = TcpStream::connect(cluster.address()).await.unwrap();
-    // The body is shorter than announced, so the request stays open. HTTP/1.0 avoids a chunked response.
+    // The body is shorter than announced, so the request stays open. HTTP/1.0 avoids a chunked
+    // response.
     let head = "POST /v1/proposals?stream=true HTTP/1.0\r\nhost: localhost\r\ncontent-type: application/x-ndjson\r\ncontent-length: 9999999";
     let request = format!("{head}\r\n\r\n{}\n", json!({ "machine": "lifecycle", "id": "a" }));
     stream.write_all(request.as_bytes()).await.unwrap();
@@ -58,34 +60,43 @@ async fn a_batch_that_a_shutdown_cuts_says_so() {
         .starts_with(r#"{"line":1,"outcome":"created""#)
     {}
     cluster.stop().await;
-    let end: Value = serde_json::from_str(&lines.next_line().await.unwrap().expect("an end line")).unwrap();
-    let found = json!([end["complete"], end["responses"], end["error"]["code"], end["error"]["applied"]]);
+    let end: Value =
+        serde_json::from_str(&lines.next_line().await.unwrap().expect("an end line")).unwrap();
+    let found =
+        json!([end["complete"], end["responses"], end["error"]["code"], end["error"]["applied"]]);
     assert_eq!(found, json!([false, 1, "stopping", "no"]));
 }
 
 #[tokio::test]
 async fn each_line_of_a_batch_has_its_own_answer_in_order() {
     let cluster = Cluster::three().await;
-    let line = |id: &str, event: Option<&str>| json!({ "machine": "lifecycle", "id": id, "event": event });
+    let line =
+        |id: &str, event: Option<&str>| json!({ "machine": "lifecycle", "id": id, "event": event });
     let mut lines = vec![line("a", None), line("a", Some("start")), line("a", Some("stop"))];
     lines.extend((0..500).map(|id| line(&id.to_string(), None)));
     lines.push(line("a", Some("reset")));
     lines.push(line("a", Some("stop")));
     for node in &cluster.servers {
-        // Send the same batch of requests to each node in turn. Only the first batch creates the instances, but each node must answer every request.
+        // Send the same batch of requests to each node in turn. Only the first batch creates the
+        // instances, but each node must answer every request.
         let told = answers(node.api_address(), batch(&lines)).await;
         assert_eq!(line_numbers(&told), (1..=lines.len() as u64).collect::<Vec<_>>());
         let is_first = told[0]["outcome"] == "created";
         assert_eq!(is_first, node.api_address() == cluster.address());
         if is_first {
-            let states: Vec<_> = [1, 2, 503, 504].map(|place: usize| told[place]["to"].as_str()).into();
+            let states: Vec<_> =
+                [1, 2, 503, 504].map(|place: usize| told[place]["to"].as_str()).into();
             assert_eq!(states, [Some("Running"), Some("Stopped"), Some("Init"), None]);
             assert_eq!(told[504]["code"], "no_transition");
         }
     }
-    let key = |event: &str| json!({ "machine": "lifecycle", "id": "a", "event": event, "key": "k" });
+    let key =
+        |event: &str| json!({ "machine": "lifecycle", "id": "a", "event": event, "key": "k" });
     let first = answers(cluster.address(), batch(&[key("start"), key("start"), key("stop")])).await;
-    assert_eq!((&first[0]["outcome"], &first[0]["index"]), (&json!("committed"), &first[1]["index"]));
+    assert_eq!(
+        (&first[0]["outcome"], &first[0]["index"]),
+        (&json!("committed"), &first[1]["index"])
+    );
     assert_eq!(first[2]["code"], "idempotency_conflict", "{first:?}");
     let text = "{\"machine\":\"lifecycle\"\n\n{\"machine\":\"lifecycle\",\"id\":\"a\",\"evnt\":\"stop\"}\r\n[]\n{\"machine\":\"lifecycle\",\"id\":\"a\",\"event\":\"stop\"}";
     let told = answers(cluster.address(), batch_of(text)).await;
@@ -113,8 +124,10 @@ impl Watch {
         let stream = TokioIo::new(TcpStream::connect(address).await.unwrap());
         let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
         tokio::spawn(connection);
-        let request = Request::get(format!("/v1/watch?{query}")).header("host", address.to_string());
-        let response = sender.send_request(request.body(Empty::<Bytes>::new()).unwrap()).await.unwrap();
+        let request =
+            Request::get(format!("/v1/watch?{query}")).header("host", address.to_string());
+        let response =
+            sender.send_request(request.body(Empty::<Bytes>::new()).unwrap()).await.unwrap();
         assert_eq!(response.status(), 200);
         Watch { body: response.into_body(), text: String::new(), last: String::new() }
     }
@@ -125,8 +138,9 @@ impl Watch {
             while let Some((event, rest)) = self.text.split_once("\n\n") {
                 let (event, rest) = (event.to_owned(), rest.to_owned());
                 self.text = rest;
-                let field =
-                    |name: &str| event.lines().find_map(|line| line.strip_prefix(name)).map(str::to_owned);
+                let field = |name: &str| {
+                    event.lines().find_map(|line| line.strip_prefix(name)).map(str::to_owned)
+                };
                 self.last = field("id: ").unwrap_or(std::mem::take(&mut self.last));
                 if let Some(data) =
                     field("data: ").filter(|_| field("event: ").as_deref() != Some("position"))
@@ -134,7 +148,8 @@ impl Watch {
                     return Some(serde_json::from_str(&data).unwrap());
                 }
             }
-            let frame = tokio::time::timeout(DEADLINE, self.body.frame()).await.expect("a part in time");
+            let frame =
+                tokio::time::timeout(DEADLINE, self.body.frame()).await.expect("a part in time");
             let Some(frame) = frame else {
                 eprintln!("the answer ended");
                 return None;
@@ -149,8 +164,9 @@ impl Watch {
 async fn a_reader_sees_each_change_once_and_continues_on_another_node() {
     let cluster = Cluster::three().await;
     let create = async |id: &str| {
-        let (status, _) =
-            cluster.post("/v1/machines/lifecycle/instances", &json!({ "id": id }).to_string()).await;
+        let (status, _) = cluster
+            .post("/v1/machines/lifecycle/instances", &json!({ "id": id }).to_string())
+            .await;
         assert_eq!(status, 201);
     };
     create("before").await;
@@ -160,7 +176,9 @@ async fn a_reader_sees_each_change_once_and_continues_on_another_node() {
     for id in 0..20 {
         create(&id.to_string()).await;
     }
-    cluster.post("/v1/machines/lifecycle/instances/7/proposals", r#"{"event":"start","data":{"n":1}}"#).await;
+    cluster
+        .post("/v1/machines/lifecycle/instances/7/proposals", r#"{"event":"start","data":{"n":1}}"#)
+        .await;
     let only = of_one.next().await.unwrap();
     assert_eq!(
         (&only["to"], &only["data"], &only["revision"]),
@@ -170,7 +188,9 @@ async fn a_reader_sees_each_change_once_and_continues_on_another_node() {
     for node in [1, 0, 2] {
         for _ in 0..7 {
             let event = watch.next().await.unwrap();
-            seen.push(event["id"].as_str().unwrap_or_else(|| panic!("{event} after {seen:?}")).to_owned());
+            seen.push(
+                event["id"].as_str().unwrap_or_else(|| panic!("{event} after {seen:?}")).to_owned(),
+            );
         }
         last = watch.last;
         watch = Watch::open(cluster.servers[node].api_address(), &format!("from={last}")).await;
@@ -191,7 +211,8 @@ async fn a_reader_sees_each_change_once_and_continues_on_another_node() {
     }
     // An open watch stream must not delay the shutdown of the server.
     let stopping = std::time::Instant::now();
-    let ended = async { while watch.next().await.is_some_and(|event| event["code"] != "stopping") {} };
+    let ended =
+        async { while watch.next().await.is_some_and(|event| event["code"] != "stopping") {} };
     tokio::join!(cluster.stop(), ended);
     assert!(stopping.elapsed() < Duration::from_secs(60), "{:?}", stopping.elapsed());
 }
@@ -213,7 +234,10 @@ async fn receiver(refuse: usize) -> (String, mpsc::Receiver<(Option<String>, Val
                     let signature = signature.map(|value| value.to_str().unwrap().to_owned());
                     let body = request.into_body().collect().await.unwrap().to_bytes();
                     if !refuses {
-                        sender.send((signature, serde_json::from_slice(&body).unwrap())).await.unwrap();
+                        sender
+                            .send((signature, serde_json::from_slice(&body).unwrap()))
+                            .await
+                            .unwrap();
                     }
                     let status = if refuses { 503 } else { 204 };
                     let answer = Response::builder().status(status).header("connection", "close");
@@ -221,7 +245,8 @@ async fn receiver(refuse: usize) -> (String, mpsc::Receiver<(Option<String>, Val
                 }
             });
             tokio::spawn(
-                hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), take),
+                hyper::server::conn::http1::Builder::new()
+                    .serve_connection(TokioIo::new(stream), take),
             );
         }
     });
@@ -230,7 +255,8 @@ async fn receiver(refuse: usize) -> (String, mpsc::Receiver<(Option<String>, Val
 
 #[tokio::test]
 async fn a_webhook_gets_each_event_in_order_also_after_refusals_and_another_leader() {
-    let cluster = Cluster::three_with(|config| config.webhooks.secret = Some("s3cret".to_owned())).await;
+    let cluster =
+        Cluster::three_with(|config| config.webhooks.secret = Some("s3cret".to_owned())).await;
     cluster
         .check(put_toml(
             "/v1/machines/door",
@@ -251,11 +277,15 @@ async fn a_webhook_gets_each_event_in_order_also_after_refusals_and_another_lead
     };
     let mut next = BTreeSet::new();
     let mut expect = async |id: u64| loop {
-        let (signature, event) = tokio::time::timeout(DEADLINE, received.recv()).await.unwrap().unwrap();
+        let (signature, event) =
+            tokio::time::timeout(DEADLINE, received.recv()).await.unwrap().unwrap();
         assert!(signature.unwrap().starts_with("t="), "it is signed");
         let got: u64 = event["id"].as_str().unwrap().parse().unwrap();
         // After a leader change some events may be delivered again, but none may be missing.
-        assert!(event["machine"] == "door" && (got == id || next.contains(&got)), "{event} instead of {id}");
+        assert!(
+            event["machine"] == "door" && (got == id || next.contains(&got)),
+            "{event} instead of {id}"
+        );
         if next.insert(got) {
             return;
         }
@@ -271,7 +301,8 @@ async fn a_webhook_gets_each_event_in_order_also_after_refusals_and_another_lead
         create(id).await;
         expect(id).await;
     }
-    let webhooks = cluster.get_until("/v1/webhooks", |_, told| told["webhooks"][0]["lag"] == 0).await;
+    let webhooks =
+        cluster.get_until("/v1/webhooks", |_, told| told["webhooks"][0]["lag"] == 0).await;
     assert_eq!(
         (&webhooks["webhooks"][0]["state"], &webhooks["webhooks"][0]["error"]),
         (&json!("active"), &Value::Null),
@@ -284,12 +315,17 @@ async fn a_webhook_gets_each_event_in_order_also_after_refusals_and_another_lead
     expect(8).await;
     assert_eq!(
         cluster
-            .check(get("/v1/webhooks/mail").method("DELETE").header("content-type", "application/json"))
+            .check(
+                get("/v1/webhooks/mail")
+                    .method("DELETE")
+                    .header("content-type", "application/json")
+            )
             .await
             .0,
         200
     );
-    let (status, problem) = cluster.check(post("/v1/webhooks/x", r#"{"url":"ftp://a"}"#).method("PUT")).await;
+    let (status, problem) =
+        cluster.check(post("/v1/webhooks/x", r#"{"url":"ftp://a"}"#).method("PUT")).await;
     assert_eq!((status, &problem["code"]), (400, &json!("invalid_argument")));
     cluster.stop().await;
 }
@@ -307,7 +343,8 @@ async fn many_lines_of_one_instance_are_decided_in_their_order() {
     cluster.stop().await;
 }
 
-/// A new reader can get the same event twice, from the stored feed and from its queue of live events. It must return the event only once.
+/// A new reader can get the same event twice, from the stored feed and from its queue of live
+/// events. It must return the event only once.
 #[tokio::test]
 async fn readers_that_begin_while_events_arrive_see_each_event_once() {
     let cluster = Cluster::one().await;
@@ -338,7 +375,8 @@ async fn readers_that_begin_while_events_arrive_see_each_event_once() {
     cluster.stop().await;
 }
 
-/// An event that a webhook answers with an error must stay pending. Otherwise it would be skipped after a leader change.
+/// An event that a webhook answers with an error must stay pending. Otherwise it would be skipped
+/// after a leader change.
 #[tokio::test]
 async fn an_event_that_a_webhook_refuses_does_not_count_as_delivered() {
     let cluster = Cluster::one().await;
@@ -355,18 +393,23 @@ async fn an_event_that_a_webhook_refuses_does_not_count_as_delivered() {
 #[tokio::test]
 async fn a_failing_webhook_shows_in_the_status_and_the_metrics_until_it_recovers_or_is_deleted() {
     let cluster = Cluster::one().await;
-    let metrics =
-        async || String::from_utf8(send(cluster.address(), get("/metrics")).await.body.to_vec()).unwrap();
+    let metrics = async || {
+        String::from_utf8(send(cluster.address(), get("/metrics")).await.body.to_vec()).unwrap()
+    };
     let set = async |url: &str| {
         let body = json!({ "url": url }).to_string();
         assert_eq!(cluster.check(post("/v1/webhooks/mail", &body).method("PUT")).await.0, 200);
     };
-    let ((broken, _refused), (working, _received)) = (receiver(usize::MAX).await, receiver(0).await);
+    let ((broken, _refused), (working, _received)) =
+        (receiver(usize::MAX).await, receiver(0).await);
     set(&broken).await;
     assert_eq!(cluster.post("/v1/machines/lifecycle/instances", r#"{"id":"a"}"#).await.0, 201);
     cluster.get_until("/v1/webhooks", |_, told| told["webhooks"][0]["error"].is_string()).await;
     let status = cluster.get("/v1/cluster?timeout=30s").await.1;
-    assert_eq!(status["failing_webhooks"], json!([{ "name": "mail", "state": "active", "lag": 1 }]));
+    assert_eq!(
+        status["failing_webhooks"],
+        json!([{ "name": "mail", "state": "active", "lag": 1 }])
+    );
     let page = metrics().await;
     assert!(page.contains("quorate_webhook_failing{webhook=\"mail\"} 1\n"), "{page}");
     assert!(page.contains("quorate_webhook_lag_events{webhook=\"mail\"} 1\n"), "{page}");
@@ -384,7 +427,8 @@ async fn a_failing_webhook_shows_in_the_status_and_the_metrics_until_it_recovers
     cluster.stop().await;
 }
 
-/// Regression test: a batch line above the size limit was accepted if the network chunk that exceeded the limit also completed the line.
+/// Regression test: a batch line above the size limit was accepted if the network chunk that
+/// exceeded the limit also completed the line.
 #[tokio::test]
 async fn a_long_line_is_refused_alone_and_the_last_line_needs_no_line_end() {
     let cluster = Cluster::one().await;
@@ -393,26 +437,36 @@ async fn a_long_line_is_refused_alone_and_the_last_line_needs_no_line_end() {
         " ".repeat(bytes - line.len()) + &line
     };
     let limit = quorate_server::ServerConfig::default().limits.max_body_bytes;
-    let text = [line("a", limit), line("b", limit + 1), line("c", 2 * limit), line("d", 50)].join("\n");
+    let text =
+        [line("a", limit), line("b", limit + 1), line("c", 2 * limit), line("d", 50)].join("\n");
     let told = answers(cluster.address(), batch_of(&text)).await;
-    let words: Vec<&Value> = told.iter().map(|told| told.get("code").unwrap_or(&told["outcome"])).collect();
+    let words: Vec<&Value> =
+        told.iter().map(|told| told.get("code").unwrap_or(&told["outcome"])).collect();
     assert_eq!(json!(words), json!(["created", "too_large", "too_large", "created"]));
     assert_eq!(line_numbers(&told), [1, 2, 3, 4]);
     cluster.stop().await;
 }
 
-/// Regression test: after a proposal in a batch timed out, the server still sent the later proposals for the same instance.
-/// If the client then retried the first proposal, the proposals were applied out of order.
+/// Regression test: after a proposal in a batch timed out, the server still sent the later
+/// proposals for the same instance. If the client then retried the first proposal, the proposals
+/// were applied out of order.
 #[tokio::test]
 async fn no_line_overtakes_an_undecided_line_of_its_instance() {
     let mut cluster = Cluster::three().await;
     for server in cluster.servers.split_off(1) {
         server.shutdown_with_all().await;
     }
-    let lines = ["a", "a", "b", "a"].map(|id| json!({ "machine": "lifecycle", "id": id }).to_string());
-    let ask = get("/v1/proposals?timeout=2s").method("POST").header("content-type", "application/x-ndjson");
+    let lines =
+        ["a", "a", "b", "a"].map(|id| json!({ "machine": "lifecycle", "id": id }).to_string());
+    let ask = get("/v1/proposals?timeout=2s")
+        .method("POST")
+        .header("content-type", "application/x-ndjson");
     let told = answers(cluster.address(), ask.body(lines.join("\n"))).await;
     let is_unsent = |told: &Value| told["code"] == "not_ready" && told["applied"] == "no";
-    assert_eq!(told.iter().map(is_unsent).collect::<Vec<_>>(), [false, true, false, true], "{told:?}");
+    assert_eq!(
+        told.iter().map(is_unsent).collect::<Vec<_>>(),
+        [false, true, false, true],
+        "{told:?}"
+    );
     cluster.stop().await;
 }

@@ -35,7 +35,9 @@ async fn without_an_id_each_instance_gets_one_of_its_own() {
 #[tokio::test]
 async fn an_id_survives_the_path() {
     let cluster = Cluster::one().await;
-    for (id, path) in [("a/b", "a%2Fb"), ("ä ö?", "%C3%A4%20%C3%B6%3F"), ("100%", "100%25"), ("+", "+")] {
+    for (id, path) in
+        [("a/b", "a%2Fb"), ("ä ö?", "%C3%A4%20%C3%B6%3F"), ("100%", "100%25"), ("+", "+")]
+    {
         let (status, _) = cluster.post(INSTANCES, &json!({ "id": id }).to_string()).await;
         assert_eq!(status, 201, "{id}");
         let (status, shown) = cluster.get(&format!("{INSTANCES}/{path}")).await;
@@ -93,9 +95,16 @@ async fn pages_of_a_list_meet_without_gap_or_overlap() {
     let (_, running) = cluster.get(&format!("{INSTANCES}?state=Running")).await;
     assert_eq!(running["instances"][0]["id"], "c");
     assert_eq!(running["instances"].as_array().unwrap().len(), 1);
-    for bad in
-        ["limit=0", "limit=1001", "limit=x", "cursor=zz", "cursor=a", "cursor=", "cursor=ff", "state=Nowhere"]
-    {
+    for bad in [
+        "limit=0",
+        "limit=1001",
+        "limit=x",
+        "cursor=zz",
+        "cursor=a",
+        "cursor=",
+        "cursor=ff",
+        "state=Nowhere",
+    ] {
         let (status, problem) = cluster.get(&format!("{INSTANCES}?{bad}")).await;
         assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")), "{bad}");
     }
@@ -139,7 +148,10 @@ async fn history_tells_transitions_and_rejections_with_their_askers() {
     );
     assert_eq!(records[1]["request_id"], "k1");
     assert_eq!(records[1]["data"], json!({ "why": "test", "n": [1, null] }));
-    assert_eq!((&records[2]["code"], &records[2]["event"]), (&json!("no_transition"), &json!("reset")));
+    assert_eq!(
+        (&records[2]["code"], &records[2]["event"]),
+        (&json!("no_transition"), &json!("reset"))
+    );
     assert!(records[0].get("request_id").is_none(), "the node's own request ids are not shown");
 
     let (_, later) = cluster.get(&format!("{INSTANCES}/a/history?from=2&limit=1")).await;
@@ -156,7 +168,8 @@ async fn history_that_is_no_longer_kept_is_answered_compacted() {
     // The registry keeps the newest 1,000 transitions of an instance.
     for round in 0..400 {
         for event in ["start", "stop", "reset"] {
-            let (status, outcome) = cluster.post(&proposals, &json!({ "event": event }).to_string()).await;
+            let (status, outcome) =
+                cluster.post(&proposals, &json!({ "event": event }).to_string()).await;
             assert_eq!(status, 200, "round {round}: {outcome}");
         }
     }
@@ -175,12 +188,16 @@ async fn unknown_parameters_are_errors() {
     assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")));
     assert!(problem["hint"].as_str().unwrap().contains("state"), "{problem}");
     for bad in ["?timeout=soon", "?timeout=0s", "?consistency=quick", "?timeout=1s&timeout=2s"] {
-        let (status, problem) = cluster.check(get(&format!("/v1/machines/lifecycle/count{bad}"))).await;
+        let (status, problem) =
+            cluster.check(get(&format!("/v1/machines/lifecycle/count{bad}"))).await;
         assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")), "{bad}");
     }
     let (status, _) = cluster.post(&format!("{INSTANCES}?consistency=stale"), "{}").await;
     assert_eq!(status, 400, "a write has no consistency to choose");
-    assert_eq!(cluster.get("/v1/machines/lifecycle/count?timeout=2s&consistency=linearizable").await.0, 200);
+    assert_eq!(
+        cluster.get("/v1/machines/lifecycle/count?timeout=2s&consistency=linearizable").await.0,
+        200
+    );
 }
 
 #[tokio::test]
@@ -195,11 +212,18 @@ async fn a_stale_read_tells_how_old_it_may_be() {
         let told = send(cluster.address(), get(&format!("{path}?consistency=stale"))).await;
         assert_eq!(told.status, 200, "{path}");
         assert_eq!(serde_json::from_slice::<Value>(&told.body).unwrap(), fresh, "{path}");
-        let header = |name: &str| told.headers.get(name).map(|value| value.to_str().unwrap().to_owned());
+        let header =
+            |name: &str| told.headers.get(name).map(|value| value.to_str().unwrap().to_owned());
         let (term, index) = header("quorate-applied").unwrap().split_once(':').map(owned).unwrap();
-        assert!(term.parse::<u64>().unwrap() >= 1 && index.parse::<u64>().unwrap() >= 2, "{term}:{index}");
+        assert!(
+            term.parse::<u64>().unwrap() >= 1 && index.parse::<u64>().unwrap() >= 2,
+            "{term}:{index}"
+        );
         assert!(header("quorate-applied-ms").unwrap().parse::<u64>().unwrap() > 1_700_000_000_000);
-        assert!(header("quorate-contact-ms").unwrap().parse::<u64>().is_ok(), "the only voter is a quorum");
+        assert!(
+            header("quorate-contact-ms").unwrap().parse::<u64>().is_ok(),
+            "the only voter is a quorum"
+        );
         let told = send(cluster.address(), get(&path)).await;
         assert!(told.headers.get("quorate-applied").is_none(), "a linearizable read has no age");
     }

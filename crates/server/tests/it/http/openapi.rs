@@ -37,16 +37,21 @@ impl Document {
         self.operations().find(|(.., operation)| operation["operationId"] == id).expect(id).2
     }
 
-    /// Validates the subset of JSON Schema that the document uses. Unlike a general validator, it also
-    /// refuses fields that a schema does not list.
+    /// Validates the subset of JSON Schema that the document uses. Unlike a general validator, it
+    /// also refuses fields that a schema does not list.
     fn validate(&self, schema: &Value, value: &Value, path: &str) -> Result<(), String> {
-        assert!(schema.is_object() && schema.get("allOf").is_none(), "{path}: unsupported schema {schema}");
+        assert!(
+            schema.is_object() && schema.get("allOf").is_none(),
+            "{path}: unsupported schema {schema}"
+        );
         if let Some(reference) = schema["$ref"].as_str() {
             return self.validate(self.0.pointer(&reference[1..]).expect(reference), value, path);
         }
         if let Some(variants) = schema["oneOf"].as_array() {
-            let errors: Vec<_> =
-                variants.iter().filter_map(|variant| self.validate(variant, value, path).err()).collect();
+            let errors: Vec<_> = variants
+                .iter()
+                .filter_map(|variant| self.validate(variant, value, path).err())
+                .collect();
             let matches = variants.len() - errors.len();
             return if matches == 1 {
                 Ok(())
@@ -95,7 +100,8 @@ impl Document {
     fn check_response(&self, id: &str, response: &TestResponse) {
         let (responses, status) = (&self.operation(id)["responses"], response.status.to_string());
         let documented = responses.get(&status).unwrap_or(&responses["default"]);
-        let media_type = response.headers["content-type"].to_str().unwrap().split(';').next().unwrap();
+        let media_type =
+            response.headers["content-type"].to_str().unwrap().split(';').next().unwrap();
         let schema = &documented["content"][media_type]["schema"];
         assert!(schema.is_object(), "{id} does not document {status} as {media_type}");
         let values = match media_type {
@@ -103,7 +109,10 @@ impl Document {
                 return assert_eq!([&schema["type"], &schema["format"]], ["string", "binary"]);
             }
             _ if media_type.ends_with("json") => {
-                serde_json::Deserializer::from_slice(&response.body).into_iter().map(Result::unwrap).collect()
+                serde_json::Deserializer::from_slice(&response.body)
+                    .into_iter()
+                    .map(Result::unwrap)
+                    .collect()
             }
             _ => vec![Value::from(String::from_utf8(response.body.to_vec()).unwrap())],
         };
@@ -121,14 +130,18 @@ impl Document {
             .keys()
             .filter(|name| response.status < 300 && name.as_str().starts_with("quorate-"))
         {
-            assert!(headers.contains(&name.to_string()), "{id} does not document the header {name}");
+            assert!(
+                headers.contains(&name.to_string()),
+                "{id} does not document the header {name}"
+            );
         }
     }
 
     /// Checks the JSON body of a request that the server has accepted.
     fn check_request(&self, id: &str, request: &TestRequest) {
         if let Ok(body) = serde_json::from_slice::<Value>(&request.body) {
-            let schema = &self.operation(id)["requestBody"]["content"]["application/json"]["schema"];
+            let schema =
+                &self.operation(id)["requestBody"]["content"]["application/json"]["schema"];
             assert_eq!(self.validate(schema, &body, id), Ok(()), "{body}");
         }
     }
@@ -141,8 +154,10 @@ async fn each_response_matches_the_schema_of_its_status() {
     let job = |path: &str| format!("/v1/machines/job{path}");
     let delete = |path: &str| get(path).method("DELETE");
     let put = |path: &str, body: &str| post(path, body).method("PUT");
-    let (take, large) =
-        (r#"{"state":"A","event":"go"}"#, json!({ "event": "go", "data": { "x": "x".repeat(70_000) } }));
+    let (take, large) = (
+        r#"{"state":"A","event":"go"}"#,
+        json!({ "event": "go", "data": { "x": "x".repeat(70_000) } }),
+    );
     let batch = get("/v1/proposals").method("POST").header("content-type", "application/x-ndjson");
     let webhook = r#"{"url":"http://127.0.0.1:9/","paused":true,"filter":{"machine":"job"}}"#;
     let calls = [
@@ -159,7 +174,10 @@ async fn each_response_matches_the_schema_of_its_status() {
         (
             "propose",
             200,
-            post(&job("/instances/1/proposals?explain=true"), r#"{"event":"go","data":{"amount":5}}"#),
+            post(
+                &job("/instances/1/proposals?explain=true"),
+                r#"{"event":"go","data":{"amount":5}}"#,
+            ),
         ),
         ("propose", 409, post(&job("/instances/1/proposals"), r#"{"event":"go"}"#)),
         (
@@ -193,7 +211,9 @@ async fn each_response_matches_the_schema_of_its_status() {
         (
             "propose_batch",
             200,
-            batch.body("{\"machine\":\"job\",\"id\":\"4\"}\n{\"machine\":\"job\",\"id\":\"4\"}\nx\n"),
+            batch.body(
+                "{\"machine\":\"job\",\"id\":\"4\"}\n{\"machine\":\"job\",\"id\":\"4\"}\nx\n",
+            ),
         ),
         ("delete_instance", 200, delete(&job("/instances/1"))),
         ("delete_instance", 409, delete(&job("/instances/4"))),
@@ -248,13 +268,16 @@ async fn each_response_matches_the_schema_of_its_status() {
     cluster.stop().await;
 }
 
-/// Regression test: openapi-typescript 7.13 turns `{"type": "object"}` into `Record<string, never>`, and
-/// openapi-python-client 0.29 reads only one media type of each status.
+/// Regression test: openapi-typescript 7.13 turns `{"type": "object"}` into
+/// `Record<string, never>`, and openapi-python-client 0.29 reads only one media type of each
+/// status.
 #[tokio::test]
 async fn the_document_suits_code_generators() {
     let document = Document::of(&Cluster::one().await).await;
     let schemas = &document.0["components"]["schemas"];
-    for (schema, field) in [("Propose", "data"), ("CreateInstance", "context"), ("Instance", "context")] {
+    for (schema, field) in
+        [("Propose", "data"), ("CreateInstance", "context"), ("Instance", "context")]
+    {
         assert_eq!(
             schemas[schema]["properties"][field]["additionalProperties"],
             json!({}),
@@ -266,13 +289,17 @@ async fn the_document_suits_code_generators() {
     assert!(!document.0.to_string().contains("allOf"));
 
     let text = document.0.to_string();
-    for reference in text.split(r##""$ref":"#"##).skip(1).map(|rest| rest.split('"').next().unwrap()) {
+    for reference in
+        text.split(r##""$ref":"#"##).skip(1).map(|rest| rest.split('"').next().unwrap())
+    {
         assert!(document.0.pointer(reference).is_some(), "{reference} is not defined");
     }
     for (method, path, operation) in document.operations() {
         assert_eq!(
             operation.get("requestBody").is_some(),
-            matches!(method, "post" | "put") && !path.ends_with("promote") && !path.ends_with("migration"),
+            matches!(method, "post" | "put")
+                && !path.ends_with("promote")
+                && !path.ends_with("migration"),
             "{method} {path}"
         );
         let parameters = operation["parameters"].as_array().into_iter().flatten();

@@ -11,9 +11,11 @@ async fn a_node_that_serves_is_live_and_ready() {
     cluster.get_until("/livez", well).await;
     cluster.get_until("/readyz", well).await;
     let health = cluster.get_until("/readyz?verbose", |status, _| status == 200).await;
-    let names: Vec<_> = health["checks"].as_array().unwrap().iter().map(|check| &check["name"]).collect();
+    let names: Vec<_> =
+        health["checks"].as_array().unwrap().iter().map(|check| &check["name"]).collect();
     assert_eq!(names, ["loop", "member", "leader", "applied", "disk", "damage"], "{health}");
-    let health = cluster.get_until("/readyz?verbose&exclude=disk,applied", |status, _| status == 200).await;
+    let health =
+        cluster.get_until("/readyz?verbose&exclude=disk,applied", |status, _| status == 200).await;
     assert_eq!(health["checks"].as_array().unwrap().len(), 4);
     let (status, problem) = cluster.get("/readyz?exclude=nothing").await;
     assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")));
@@ -28,7 +30,8 @@ async fn a_node_without_a_quorum_is_live_and_not_ready() {
     cluster.get_until("/livez", |status, _| status == 200).await;
     let (status, problem) = cluster.get("/readyz").await;
     assert_eq!((status, problem["code"].as_str()), (503, Some("not_ready")), "{problem}");
-    let failed: Vec<_> = problem["checks"].as_array().unwrap().iter().map(|check| &check["name"]).collect();
+    let failed: Vec<_> =
+        problem["checks"].as_array().unwrap().iter().map(|check| &check["name"]).collect();
     assert!(failed.contains(&&json!("applied")), "{problem}");
     cluster.get_until("/readyz?exclude=applied,leader", |status, _| status == 200).await;
 }

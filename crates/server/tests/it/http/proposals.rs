@@ -1,4 +1,5 @@
-//! Tests the HTTP answers to proposals: outcomes, rejections, and the processing steps that the option `explain` reports.
+//! Tests the HTTP answers to proposals: outcomes, rejections, and the processing steps that the
+//! option `explain` reports.
 
 use serde_json::{Value, json};
 
@@ -51,7 +52,10 @@ async fn outcomes_are_those_of_the_format() {
         short(&outcome),
         json!({ "outcome": "committed", "event": "go", "from": "A", "to": "B", "revision": 2, "version": 1 })
     );
-    assert!(outcome["index"].as_u64().unwrap() > 0 && outcome["term"].as_u64().unwrap() > 0, "{outcome}");
+    assert!(
+        outcome["index"].as_u64().unwrap() > 0 && outcome["term"].as_u64().unwrap() > 0,
+        "{outcome}"
+    );
     let (status, outcome) = cluster.post(PROPOSALS, r#"{"event":"go"}"#).await;
     assert_eq!(status, 409);
     assert_eq!(
@@ -69,7 +73,9 @@ async fn every_rejection_has_its_status() {
     let cluster = cluster().await;
     cluster.post("/v1/machines/m/instances", r#"{"id":"end"}"#).await;
     for event in ["go", "end"] {
-        cluster.post("/v1/machines/m/instances/end/proposals", &json!({ "event": event }).to_string()).await;
+        cluster
+            .post("/v1/machines/m/instances/end/proposals", &json!({ "event": event }).to_string())
+            .await;
     }
     let large = json!({ "event": "go", "data": { "x": "x".repeat(70 << 10) } }).to_string();
     for (path, body, status, code) in [
@@ -89,7 +95,11 @@ async fn every_rejection_has_its_status() {
         assert!(!outcome["detail"].as_str().unwrap().is_empty(), "{outcome}");
     }
     let (_, shown) = cluster.get("/v1/machines/m/instances/x").await;
-    assert_eq!((shown["state"].as_str(), shown["revision"].as_u64()), (Some("A"), Some(1)), "nothing moved");
+    assert_eq!(
+        (shown["state"].as_str(), shown["revision"].as_u64()),
+        (Some("A"), Some(1)),
+        "nothing moved"
+    );
 }
 
 #[tokio::test]
@@ -105,18 +115,31 @@ async fn a_proposal_names_an_event_or_a_state_and_nothing_that_is_not_known() {
         r#"{"event":"no good"}"#,
     ] {
         let (status, problem) = cluster.post(PROPOSALS, bad).await;
-        assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")), "{bad} {problem}");
+        assert_eq!(
+            (status, problem["code"].as_str()),
+            (400, Some("invalid_argument")),
+            "{bad} {problem}"
+        );
     }
-    assert_eq!(cluster.post(&format!("{PROPOSALS}?explain=maybe"), r#"{"event":"go"}"#).await.0, 400);
+    assert_eq!(
+        cluster.post(&format!("{PROPOSALS}?explain=maybe"), r#"{"event":"go"}"#).await.0,
+        400
+    );
 }
 
 #[tokio::test]
 async fn explain_tells_each_step_from_the_node_that_took_it_to_the_answer() {
     let cluster = cluster().await;
-    let (status, outcome) = cluster.post(&format!("{PROPOSALS}?explain=true"), r#"{"event":"go"}"#).await;
+    let (status, outcome) =
+        cluster.post(&format!("{PROPOSALS}?explain=true"), r#"{"event":"go"}"#).await;
     assert_eq!(status, 200);
-    let steps: Vec<_> = outcome["explain"].as_array().unwrap().iter().map(|step| &step["step"]).collect();
-    assert_eq!(steps, ["accepted", "appended", "acknowledged", "committed", "applied"], "{outcome}");
+    let steps: Vec<_> =
+        outcome["explain"].as_array().unwrap().iter().map(|step| &step["step"]).collect();
+    assert_eq!(
+        steps,
+        ["accepted", "appended", "acknowledged", "committed", "applied"],
+        "{outcome}"
+    );
     let (_, silent) = cluster.post(PROPOSALS, r#"{"event":"end"}"#).await;
     assert!(silent.get("explain").is_none(), "{silent}");
 }

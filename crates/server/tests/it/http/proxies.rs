@@ -14,7 +14,11 @@ const NDJSON: &str = "application/x-ndjson";
 
 fn lines(ids: std::ops::Range<usize>, padding: usize) -> String {
     let line = |id: usize| {
-        format!("{}{}\n", json!({ "machine": "lifecycle", "id": id.to_string() }), " ".repeat(padding))
+        format!(
+            "{}{}\n",
+            json!({ "machine": "lifecycle", "id": id.to_string() }),
+            " ".repeat(padding)
+        )
     };
     ids.map(line).collect()
 }
@@ -27,21 +31,22 @@ async fn instances(cluster: &Cluster) -> Value {
     cluster.get("/v1/machines/lifecycle/count").await.1["total"].clone()
 }
 
-/// Uploads three parts like Caddy 2.11 or Traefik 3.7: once the response has begun, the proxy drops the
-/// part in the middle. Returns the response.
+/// Uploads three parts like Caddy 2.11 or Traefik 3.7: once the response has begun, the proxy drops
+/// the part in the middle. Returns the response.
 async fn upload_through_lossy_proxy(
     cluster: &Cluster,
     target: &str,
     parts: [String; 3],
     len: Option<usize>,
 ) -> String {
-    let framing = len.map_or("transfer-encoding: chunked".to_owned(), |len| format!("content-length: {len}"));
+    let framing =
+        len.map_or("transfer-encoding: chunked".to_owned(), |len| format!("content-length: {len}"));
     let mut stream = TcpStream::connect(cluster.address()).await.unwrap();
     let head = format!(
         "POST {target} HTTP/1.1\r\nhost: localhost\r\ncontent-type: {NDJSON}\r\nconnection: close\r\n{framing}\r\n\r\n"
     );
-    let [first, middle, mut last] =
-        parts.map(|part| if len.is_some() { part } else { format!("{:x}\r\n{part}\r\n", part.len()) });
+    let [first, middle, mut last] = parts
+        .map(|part| if len.is_some() { part } else { format!("{:x}\r\n{part}\r\n", part.len()) });
     if len.is_none() {
         write!(last, "0\r\n\r\n").unwrap();
     }
@@ -66,10 +71,14 @@ async fn the_response_to_a_batch_begins_only_after_its_body_has_ended() {
         ("/v1/proposals", 0, false),
     ];
     for (case, (target, padding, has_length)) in cases.into_iter().enumerate() {
-        let parts = [0, 10, 20].map(|start| lines(30 * case + start..30 * case + start + 10, padding));
+        let parts =
+            [0, 10, 20].map(|start| lines(30 * case + start..30 * case + start + 10, padding));
         let len = has_length.then(|| parts.concat().len());
         let response = upload_through_lossy_proxy(&cluster, target, parts, len).await;
-        assert!(response.contains(r#"{"complete":true,"responses":30}"#), "case {case}: {response}");
+        assert!(
+            response.contains(r#"{"complete":true,"responses":30}"#),
+            "case {case}: {response}"
+        );
         assert_eq!(instances(&cluster).await, 30 * (case + 1));
     }
 }
@@ -77,7 +86,8 @@ async fn the_response_to_a_batch_begins_only_after_its_body_has_ended() {
 #[tokio::test]
 async fn a_batch_that_is_shorter_than_announced_applies_nothing() {
     let cluster = Cluster::one().await;
-    let (body, mut stream) = (lines(0..10, 0), TcpStream::connect(cluster.address()).await.unwrap());
+    let (body, mut stream) =
+        (lines(0..10, 0), TcpStream::connect(cluster.address()).await.unwrap());
     let head = format!(
         "POST /v1/proposals HTTP/1.1\r\nhost: localhost\r\ncontent-type: {NDJSON}\r\ncontent-length: 3000000"
     );
@@ -105,8 +115,9 @@ async fn a_batch_that_cannot_be_buffered_must_be_streamed_and_not_through_a_prox
         .ends_with("too_large", "no length")
         .await;
     for name in ["via", "forwarded", "x-forwarded-for"] {
-        let (status, problem) =
-            cluster.check(batch("/v1/proposals?stream=true", body.clone()).header(name, "proxy")).await;
+        let (status, problem) = cluster
+            .check(batch("/v1/proposals?stream=true", body.clone()).header(name, "proxy"))
+            .await;
         assert!(status == 400 && problem["detail"].as_str().unwrap().contains(name), "{problem}");
     }
     assert_eq!(instances(&cluster).await, 0);
@@ -148,14 +159,15 @@ async fn streams_tell_proxies_not_to_buffer_them() {
     ] {
         let head = stream.read_until("200").await;
         assert!(
-            head.contains(r#""x-accel-buffering": "no""#) && head.contains(r#""cache-control": "no-cache"#),
+            head.contains(r#""x-accel-buffering": "no""#)
+                && head.contains(r#""cache-control": "no-cache"#),
             "{head}"
         );
     }
 }
 
-/// Regression test: httpx-sse 0.4 reported a tick without data as an empty event, and eventsource 4.1
-/// ignored its id and lost a change on reconnect.
+/// Regression test: httpx-sse 0.4 reported a tick without data as an empty event, and eventsource
+/// 4.1 ignored its id and lost a change on reconnect.
 #[tokio::test]
 async fn a_heartbeat_is_a_named_event_with_a_position_to_resume_from() {
     let cluster = Cluster::one().await;
@@ -199,7 +211,11 @@ async fn a_heartbeat_is_a_named_event_with_a_position_to_resume_from() {
 async fn probes_accept_any_host() {
     let cluster = Cluster::one().await;
     for path in ["/livez?exclude=loop", "/readyz?exclude=loop,applied"] {
-        assert_eq!(cluster.check(get(path).header("host", "quorate_cluster")).await.0, 200, "{path}");
+        assert_eq!(
+            cluster.check(get(path).header("host", "quorate_cluster")).await.0,
+            200,
+            "{path}"
+        );
     }
     let mut client = H2::plain(&cluster.servers[0]).await;
     client.host = "quorate_cluster";

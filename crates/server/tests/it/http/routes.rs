@@ -19,22 +19,27 @@ async fn the_first_page_names_every_route_and_each_of_them_exists() {
     }
 }
 
-/// Regression test: a web page of another origin could change the cluster (Q16).
-/// Routes that write must refuse each content type that a browser sends without a CORS preflight, and a missing content type.
+/// Regression test: a web page of another origin could change the cluster (Q16). Routes that write
+/// must refuse each content type that a browser sends without a CORS preflight, and a missing
+/// content type.
 #[tokio::test]
 async fn no_route_that_changes_something_takes_what_a_web_page_can_send_unasked() {
     let cluster = Cluster::one().await;
     let before = cluster.get("/v1/machines").await;
     let mut changing = 0;
     for (method, path) in all_routes(&cluster).await {
-        let simple = ["text/plain", "application/x-www-form-urlencoded", "multipart/form-data; boundary=x"];
+        let simple =
+            ["text/plain", "application/x-www-form-urlencoded", "multipart/form-data; boundary=x"];
         for media_type in simple.into_iter().map(Some).chain([None]) {
             let ask = get(&path).method(method).body("{}");
-            let ask =
-                media_type.into_iter().fold(ask, |ask, media_type| ask.header("content-type", media_type));
+            let ask = media_type
+                .into_iter()
+                .fold(ask, |ask, media_type| ask.header("content-type", media_type));
             let told = send(cluster.address(), ask).await;
-            let refused =
-                (told.status, String::from_utf8_lossy(&told.body).contains("Content-Type: application/json"));
+            let refused = (
+                told.status,
+                String::from_utf8_lossy(&told.body).contains("Content-Type: application/json"),
+            );
             assert_eq!(
                 refused == (415, true),
                 matches!(method, "POST" | "PUT"),
@@ -47,15 +52,21 @@ async fn no_route_that_changes_something_takes_what_a_web_page_can_send_unasked(
     assert_eq!(cluster.get("/v1/machines").await, before);
 }
 
-/// Regression test: every `Host` was accepted, so a web page could read every answer with DNS rebinding (Q16).
+/// Regression test: every `Host` was accepted, so a web page could read every answer with DNS
+/// rebinding (Q16).
 #[tokio::test]
 async fn no_route_answers_for_a_host_that_is_none_of_the_servers() {
-    let cluster = Cluster::one_with(|config| config.listen.hosts = vec!["api.example.com".to_owned()]).await;
+    let cluster =
+        Cluster::one_with(|config| config.listen.hosts = vec!["api.example.com".to_owned()]).await;
     let routes = all_routes(&cluster).await.into_iter();
     for (method, path) in routes.filter(|(_, path)| path != "/livez" && path != "/readyz") {
         let ask = post(&path, "{}").method(method).header("host", "evil.example:7480");
         let (status, problem) = cluster.check(ask).await;
-        assert_eq!((status, problem["code"].as_str()), (421, Some("unknown_host")), "{method} {path}");
+        assert_eq!(
+            (status, problem["code"].as_str()),
+            (421, Some("unknown_host")),
+            "{method} {path}"
+        );
         assert!(problem["detail"].as_str().unwrap().contains("evil.example"), "{problem}");
         assert!(problem["hint"].as_str().unwrap().contains("listen.hosts"), "{problem}");
     }
@@ -64,9 +75,11 @@ async fn no_route_answers_for_a_host_that_is_none_of_the_servers() {
     }
 }
 
-/// A request path for a route. `/v1/watch` gets an invalid `from`, because a valid request would stream forever.
+/// A request path for a route. `/v1/watch` gets an invalid `from`, because a valid request would
+/// stream forever.
 fn path_of(route: &serde_json::Value) -> String {
-    let path = route["path"].as_str().unwrap().replace("{file}", "console.js").replace(['{', '}'], "");
+    let path =
+        route["path"].as_str().unwrap().replace("{file}", "console.js").replace(['{', '}'], "");
     if path == "/v1/watch" { path + "?from=x" } else { path }
 }
 
@@ -85,7 +98,11 @@ async fn what_a_later_version_brings_is_named_and_never_answered_as_if_it_were()
     let cluster = Cluster::one().await;
     for (method, path, word) in [("GET", "/v1/machines/lifecycle/instances?label=x", "label")] {
         let (status, problem) = cluster.check(post(path, "").method(method)).await;
-        assert_eq!((status, problem["code"].as_str()), (501, Some("not_supported")), "{method} {path}");
+        assert_eq!(
+            (status, problem["code"].as_str()),
+            (501, Some("not_supported")),
+            "{method} {path}"
+        );
         assert!(problem["detail"].as_str().unwrap().contains(word), "{problem}");
         assert_eq!(problem["applied"], "no");
     }

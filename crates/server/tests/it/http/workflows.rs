@@ -28,7 +28,8 @@ async fn three() -> Cluster {
 }
 
 async fn create(cluster: &Cluster, id: &str) {
-    let (status, _) = cluster.post("/v1/machines/job/instances", &json!({ "id": id }).to_string()).await;
+    let (status, _) =
+        cluster.post("/v1/machines/job/instances", &json!({ "id": id }).to_string()).await;
     assert_eq!(status, 201);
 }
 
@@ -37,7 +38,8 @@ fn take(key: &str, query: &str) -> TestRequest {
         .header("Idempotency-Key", key)
 }
 
-/// A worker retries after a broken connection, perhaps on another node. It must get the same job, or that job would be stuck until its timeout.
+/// A worker retries after a broken connection, perhaps on another node. It must get the same job,
+/// or that job would be stuck until its timeout.
 #[tokio::test]
 async fn a_repeated_take_gets_the_same_job_on_each_node() {
     let cluster = three().await;
@@ -50,7 +52,8 @@ async fn a_repeated_take_gets_the_same_job_on_each_node() {
     }
 }
 
-/// Several workers wait in `take` and compete for new jobs. If a worker then retries its call, it must get the same job again.
+/// Several workers wait in `take` and compete for new jobs. If a worker then retries its call, it
+/// must get the same job again.
 #[tokio::test]
 async fn workers_that_waited_find_their_jobs_again() {
     let cluster = three().await;
@@ -77,7 +80,8 @@ async fn workers_that_waited_find_their_jobs_again() {
     }
 }
 
-/// A follower learns of a commit later than the leader, but a `take` on the follower must still see all jobs that were created before.
+/// A follower learns of a commit later than the leader, but a `take` on the follower must still see
+/// all jobs that were created before.
 #[tokio::test]
 async fn a_take_sees_the_jobs_that_exist_when_it_begins() {
     let cluster = three().await;
@@ -85,7 +89,8 @@ async fn a_take_sees_the_jobs_that_exist_when_it_begins() {
     let follower = usize::from(status["leader"] == 1);
     for number in 0..10 {
         create(&cluster, &number.to_string()).await;
-        let unnamed = post("/v1/machines/job/take?wait=10ms", r#"{"state":"Queued","event":"start"}"#);
+        let unnamed =
+            post("/v1/machines/job/take?wait=10ms", r#"{"state":"Queued","event":"start"}"#);
         let (_, answer) = cluster.check_on(follower, unnamed).await;
         assert_eq!(answer["id"], number.to_string(), "{answer}");
     }
@@ -107,17 +112,23 @@ async fn instances_move_to_a_new_version_in_steps() {
     cluster.check(put_toml("/v1/machines/job", &next)).await;
     let plan = cluster.get("/v1/machines/job/migration").await.1;
     assert_eq!(plan["rows"][0]["error"], "version 2 has no state \"Queued\"", "{plan}");
-    let with =
-        next.replace("version = 2", "version = 3") + "[migrate]\nfrom = 1\nstates.Queued = \"Waiting\"\n";
+    let with = next.replace("version = 2", "version = 3")
+        + "[migrate]\nfrom = 1\nstates.Queued = \"Waiting\"\n";
     cluster.check(put_toml("/v1/machines/job", &with)).await;
     let plan = cluster.get("/v1/machines/job/migration").await.1;
     assert_eq!((&plan["version"], &plan["rows"][0]["to"]), (&json!(3), &json!("Waiting")));
     let (status, moved) = cluster.post("/v1/machines/job/migration", "").await;
-    assert_eq!((status, &moved["moved"], &moved["cursor"]), (200, &json!(5), &Value::Null), "{moved}");
+    assert_eq!(
+        (status, &moved["moved"], &moved["cursor"]),
+        (200, &json!(5), &Value::Null),
+        "{moved}"
+    );
     let picture = send(cluster.address(), get("/v1/machines/job/diagram")).await;
     assert!(String::from_utf8_lossy(&picture.body).contains("▶ Waiting (5)"));
     let picture = send(cluster.address(), get("/v1/machines/job/diagram?format=svg")).await;
-    assert!(picture.body.starts_with(b"<svg") && picture.headers["content-type"] == "image/svg+xml");
+    assert!(
+        picture.body.starts_with(b"<svg") && picture.headers["content-type"] == "image/svg+xml"
+    );
 }
 
 #[tokio::test]
@@ -130,7 +141,10 @@ async fn what_is_wrong_can_be_set_right_and_deleted() {
         cluster.post(&format!("{instance}/proposals"), r#"{"to":"Done","force":"by hand"}"#).await;
     assert_eq!((status, &answer["to"]), (200, &json!("Done")), "{answer}");
     let record = cluster.get(&format!("{instance}/history")).await.1["records"][1].clone();
-    assert_eq!((&record["outcome"], &record["data"]["reason"]), (&json!("forced"), &json!("by hand")));
+    assert_eq!(
+        (&record["outcome"], &record["data"]["reason"]),
+        (&json!("forced"), &json!("by hand"))
+    );
     for body in [r#"{"event":"start","force":"x"}"#, r#"{"to":"Done","force":"x","data":{}}"#] {
         assert_eq!(cluster.post(&format!("{instance}/proposals"), body).await.0, 400, "{body}");
     }
@@ -154,7 +168,8 @@ async fn a_transaction_names_the_step_that_was_not_possible() {
         event.into_iter().for_each(|event| step["event"] = event.into());
         step
     };
-    let steps = json!({ "steps": [step("1", None), step("1", Some("start")), step("1", Some("start"))] });
+    let steps =
+        json!({ "steps": [step("1", None), step("1", Some("start")), step("1", Some("start"))] });
     let (status, answer) = cluster.post("/v1/transactions", &steps.to_string()).await;
     assert_eq!(
         (status, &answer["step"], &answer["code"]),

@@ -31,8 +31,11 @@ async fn closed_after(cluster: &Cluster, bytes: &str) {
 
 #[tokio::test]
 async fn a_connection_that_says_nothing_whole_is_closed() {
-    let cluster = Cluster::one_with(|config| config.timeouts.header = Duration::from_millis(50)).await;
-    for bytes in ["", "P", "PRI * HT", "GET / HTTP/1.1\r\nho", "GET / HTTP/1.1\r\nhost: localhost\r\n\r\n"] {
+    let cluster =
+        Cluster::one_with(|config| config.timeouts.header = Duration::from_millis(50)).await;
+    for bytes in
+        ["", "P", "PRI * HT", "GET / HTTP/1.1\r\nho", "GET / HTTP/1.1\r\nhost: localhost\r\n\r\n"]
+    {
         closed_after(&cluster, bytes).await;
     }
 }
@@ -45,14 +48,17 @@ async fn open_connections(cluster: &Cluster) -> u64 {
     line.unwrap().parse().unwrap()
 }
 
-/// Regression test: if a client did not read its answers, the server kept them in memory forever (Q12).
+/// Regression test: if a client did not read its answers, the server kept them in memory forever
+/// (Q12).
 #[tokio::test]
 async fn a_client_that_does_not_read_its_answers_is_cut_off() {
-    let cluster = Cluster::one_with(|config| config.timeouts.response = Duration::from_secs(3)).await;
+    let cluster =
+        Cluster::one_with(|config| config.timeouts.response = Duration::from_secs(3)).await;
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.set_recv_buffer_size(4_096).unwrap();
     let mut stream = socket.connect(cluster.address()).await.unwrap();
-    // Send so many requests that the unread answers overflow the socket buffers. The write may fail if the server closes the connection first.
+    // Send so many requests that the unread answers overflow the socket buffers. The write may fail
+    // if the server closes the connection first.
     let ask = "GET / HTTP/1.1\r\nhost: localhost\r\n\r\n".repeat(20_000);
     let sent = tokio::time::timeout(DEADLINE, stream.write_all(ask.as_bytes())).await;
     assert!(sent.is_ok(), "the server neither reads on nor closes");
@@ -62,7 +68,8 @@ async fn a_client_that_does_not_read_its_answers_is_cut_off() {
     }
 }
 
-/// Regression test: an HTTP/2 connection that answers pings but sends no requests stayed open forever (Q12).
+/// Regression test: an HTTP/2 connection that answers pings but sends no requests stayed open
+/// forever (Q12).
 #[tokio::test]
 async fn an_idle_connection_of_http2_ends() {
     let cluster = Cluster::one_with(|config| config.timeouts.header = Duration::from_secs(3)).await;
@@ -72,8 +79,9 @@ async fn an_idle_connection_of_http2_ends() {
             .await
             .unwrap();
     let ended = tokio::spawn(connection);
-    let request =
-        hyper::Request::get(format!("http://{}/", cluster.address())).body(Full::default()).unwrap();
+    let request = hyper::Request::get(format!("http://{}/", cluster.address()))
+        .body(Full::default())
+        .unwrap();
     assert_eq!(sender.send_request(request).await.unwrap().status(), 200);
     assert!(
         tokio::time::timeout(DEADLINE, ended).await.is_ok(),
@@ -81,8 +89,8 @@ async fn an_idle_connection_of_http2_ends() {
     );
 }
 
-/// The server limits the number of concurrent requests on an HTTP/2 connection; further requests wait. The server also refuses a request whose
-/// headers are too large.
+/// The server limits the number of concurrent requests on an HTTP/2 connection; further requests
+/// wait. The server also refuses a request whose headers are too large.
 #[tokio::test]
 async fn many_requests_and_huge_heads_on_one_connection_of_http2_are_bounded() {
     let cluster = Cluster::one_with(|config| config.limits.max_streams = 4).await;
@@ -93,10 +101,12 @@ async fn many_requests_and_huge_heads_on_one_connection_of_http2_are_bounded() {
             .unwrap();
     tokio::spawn(connection);
     let request = |value: &str| {
-        let request = hyper::Request::get(format!("http://{}/", cluster.address())).header("x", value);
+        let request =
+            hyper::Request::get(format!("http://{}/", cluster.address())).header("x", value);
         request.body(Full::default()).unwrap()
     };
-    // Complete one request first, so that the client has received the server's HTTP/2 limit for concurrent streams.
+    // Complete one request first, so that the client has received the server's HTTP/2 limit for
+    // concurrent streams.
     assert_eq!(sender.clone().send_request(request("first")).await.unwrap().status(), 200);
     let mut answers = tokio::task::JoinSet::new();
     for _ in 0..100 {
@@ -125,7 +135,8 @@ async fn one_connection_too_many_is_told_so() {
     let problem: quorate_api::problem::Problem = serde_json::from_str(&text).unwrap();
     assert_eq!(problem.code, quorate_api::problem::ProblemCode::Overloaded);
     drop(first);
-    // The server allows only one connection at a time. Retry until the server has noticed that the connection `first` is closed.
+    // The server allows only one connection at a time. Retry until the server has noticed that the
+    // connection `first` is closed.
     while send(cluster.address(), get("/")).await.status != 200 {
         tokio::task::yield_now().await;
     }
@@ -145,7 +156,8 @@ async fn a_stopping_server_answers_what_it_has_heard_and_takes_nothing_new() {
     stream.read_exact(&mut go_on).await.unwrap();
     assert_eq!(&go_on, b"HTTP/1.1 100 Continue\r\n\r\n");
     let stopping = tokio::spawn(cluster.stop());
-    // Wait until the server closes the idle connection. This shows that the server's shutdown has begun.
+    // Wait until the server closes the idle connection. This shows that the server's shutdown has
+    // begun.
     let mut nothing = Vec::new();
     let _ = idle.read_to_end(&mut nothing).await;
     stream.write_all(br#"{"event":"start"}"#).await.unwrap();
@@ -167,7 +179,10 @@ async fn metrics_are_in_the_text_form_of_openmetrics() {
     cluster.get("/no/such/route").await;
     let told = send(cluster.address(), get("/metrics")).await;
     assert_eq!(told.status, 200);
-    assert_eq!(told.headers["content-type"], "application/openmetrics-text; version=1.0.0; charset=utf-8");
+    assert_eq!(
+        told.headers["content-type"],
+        "application/openmetrics-text; version=1.0.0; charset=utf-8"
+    );
     let page = String::from_utf8(told.body.to_vec()).unwrap();
     assert!(page.ends_with("# EOF\n"));
     for line in [

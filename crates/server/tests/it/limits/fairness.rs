@@ -52,8 +52,14 @@ async fn a_principal_with_all_connections_makes_room_for_another() {
         assert_eq!(watch.status().await, 200);
         watches.push(watch);
     }
-    assert_eq!(secure.connect(Some("bob")).await.post(INSTANCES, r#"{"id":"a"}"#).status().await, 201);
-    assert!(watches[0].read_until("created").await.contains("created"), "her oldest connection stays");
+    assert_eq!(
+        secure.connect(Some("bob")).await.post(INSTANCES, r#"{"id":"a"}"#).status().await,
+        201
+    );
+    assert!(
+        watches[0].read_until("created").await.contains("created"),
+        "her oldest connection stays"
+    );
 }
 
 #[tokio::test]
@@ -69,7 +75,8 @@ async fn a_principal_with_many_connections_leaves_memory_for_another() {
             secure.connect(Some("ann")).await.open("POST", INSTANCES, JSON, vec![b' '; 80 << 10]);
         uploads.spawn(async move { upload.status().await });
     }
-    // Half of the budget holds at most eight of these uploads; the whole budget would hold fourteen.
+    // Half of the budget holds at most eight of these uploads; the whole budget would hold
+    // fourteen.
     for _ in 0..16 {
         assert_eq!(bounded(uploads.join_next()).await.unwrap().unwrap(), 429);
     }
@@ -99,7 +106,9 @@ async fn watchers_and_waiters_of_one_principal_get_half_of_the_places() {
 
 #[tokio::test]
 async fn one_principal_gets_half_of_the_requests_in_progress() {
-    let secure = Secure::start(|config| (config.limits.max_requests, config.timeouts.body) = (8, HOUR)).await;
+    let secure =
+        Secure::start(|config| (config.limits.max_requests, config.timeouts.body) = (8, HOUR))
+            .await;
     let ann = secure.connect(Some("ann")).await;
     let mut uploads = JoinSet::new();
     for _ in 0..8 {
@@ -114,7 +123,9 @@ async fn one_principal_gets_half_of_the_requests_in_progress() {
 
 #[tokio::test]
 async fn strangers_cannot_make_the_liveness_probe_fail() {
-    let secure = Secure::start(|config| (config.limits.max_requests, config.timeouts.body) = (8, HOUR)).await;
+    let secure =
+        Secure::start(|config| (config.limits.max_requests, config.timeouts.body) = (8, HOUR))
+            .await;
     let stranger = secure.connect(None).await;
     let mut requests = JoinSet::new();
     for _ in 0..8 {

@@ -1,4 +1,5 @@
-//! Every request that waits or streams ends with the reason: shutdown, revocation, removal of the node, or no leader.
+//! Every request that waits or streams ends with the reason: shutdown, revocation, removal of the
+//! node, or no leader.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +17,10 @@ async fn open_all(client: &H2) -> Vec<(&'static str, Open)> {
     let mut all = vec![
         (
             "take",
-            client.post("/v1/machines/lifecycle/take?wait=1h", r#"{"state":"Stopped","event":"reset"}"#),
+            client.post(
+                "/v1/machines/lifecycle/take?wait=1h",
+                r#"{"state":"Stopped","event":"reset"}"#,
+            ),
         ),
         ("gRPC Take", client.call("/quorate.v1.Quorate/Take", &take)),
         ("watch", client.get("/v1/watch")),
@@ -44,18 +48,30 @@ async fn three() -> (Cluster, usize) {
     for server in &cluster.servers {
         server.node().wait(|status| status.feature_level >= Some(1)).await.unwrap();
     }
-    let leader =
-        cluster.servers[0].node().wait(|status| status.leader.is_some()).await.unwrap().leader.unwrap().get();
+    let leader = cluster.servers[0]
+        .node()
+        .wait(|status| status.leader.is_some())
+        .await
+        .unwrap()
+        .leader
+        .unwrap()
+        .get();
     (cluster, usize::try_from(leader).unwrap() - 1)
 }
 
 /// Writes about 3 MB of events and history, more than the buffers of a stream hold.
 async fn write_much(client: &H2) {
     for id in 0..5 {
-        assert_eq!(client.post(INSTANCES, &json!({ "id": id.to_string() }).to_string()).status().await, 201);
+        assert_eq!(
+            client.post(INSTANCES, &json!({ "id": id.to_string() }).to_string()).status().await,
+            201
+        );
         for event in ["start", "stop", "reset"].iter().cycle().take(9) {
             let body = json!({ "event": event, "data": { "x": "x".repeat(60_000) } }).to_string();
-            assert_eq!(client.post(&format!("{INSTANCES}/{id}/proposals"), &body).status().await, 200);
+            assert_eq!(
+                client.post(&format!("{INSTANCES}/{id}/proposals"), &body).status().await,
+                200
+            );
         }
     }
 }
@@ -97,7 +113,8 @@ async fn the_removal_of_the_node_ends_all_requests() {
     let follower = (leader + 1) % 3;
     let all = open_all(&H2::plain(&cluster.servers[follower]).await).await;
     let remove = get(&format!("/v1/cluster/members/{}", follower + 1)).method("DELETE");
-    let (status, body) = cluster.check_on(leader, remove.header("content-type", "application/json")).await;
+    let (status, body) =
+        cluster.check_on(leader, remove.header("content-type", "application/json")).await;
     assert_eq!(status, 200, "{body}");
     all_end_with("removed", all).await;
 }
@@ -136,8 +153,10 @@ async fn an_election_does_not_end_a_watch() {
 async fn a_stalled_reader_gets_nothing_new_after_its_revocation() {
     let secure = Secure::start(|config| config.timeouts.response = HOUR).await;
     let (ann, bob) = (secure.connect(Some("ann")).await, secure.connect(Some("bob")).await);
-    let mut stalled =
-        vec![("watch", ann.get("/v1/watch")), ("gRPC Watch", ann.call("/quorate.v1.Quorate/Watch", &[]))];
+    let mut stalled = vec![
+        ("watch", ann.get("/v1/watch")),
+        ("gRPC Watch", ann.call("/quorate.v1.Quorate/Watch", &[])),
+    ];
     for (_, stream) in &mut stalled {
         assert_eq!(stream.status().await, 200);
     }
@@ -161,22 +180,25 @@ async fn a_stalled_reader_gets_nothing_new_after_its_revocation() {
     }
 }
 
-/// Lines for one instance wait for each other, and advance only as the client reads their responses.
+/// Lines for one instance wait for each other, and advance only as the client reads their
+/// responses.
 #[tokio::test]
 async fn a_stalled_batch_applies_no_queued_line_after_its_revocation() {
     let secure = Secure::start(|config| config.timeouts.response = HOUR).await;
     let (ann, bob) = (secure.connect(Some("ann")).await, secure.connect(Some("bob")).await);
     assert_eq!(bob.post(INSTANCES, r#"{"id":"a"}"#).status().await, 201);
     let mut witness = ann.get("/v1/watch?id=none");
-    let line = |event| format!("{}\n", json!({ "machine": "lifecycle", "id": "a", "event": event }));
+    let line =
+        |event| format!("{}\n", json!({ "machine": "lifecycle", "id": "a", "event": event }));
     let lines = ["start", "stop", "reset"].map(line).concat().repeat(1_300);
     let mut batch = ann.open("POST", "/v1/proposals?stream=true", "application/x-ndjson", lines);
     assert_eq!((witness.status().await, batch.status().await), (200, 200));
     secure.revoke("ann").await;
     witness.ends_with("unauthenticated", "watch").await;
     let node = secure.cluster.servers[0].node();
-    let revision =
-        async || node.read(|state| state.instance("lifecycle", "a").unwrap().revision).await.unwrap();
+    let revision = async || {
+        node.read(|state| state.instance("lifecycle", "a").unwrap().revision).await.unwrap()
+    };
     let before = revision().await;
     batch.ends_with("unauthenticated", "batch").await;
     assert!(revision().await <= before + 1, "only the line in flight may still be applied");
@@ -185,10 +207,13 @@ async fn a_stalled_batch_applies_no_queued_line_after_its_revocation() {
 #[tokio::test]
 async fn stalled_readers_do_not_delay_a_shutdown() {
     let secure =
-        Secure::start(|config| (config.timeouts.response, config.timeouts.shutdown) = (HOUR, HOUR)).await;
+        Secure::start(|config| (config.timeouts.response, config.timeouts.shutdown) = (HOUR, HOUR))
+            .await;
     let connect = async || secure.connect(Some("ann")).await;
-    let mut stalled =
-        vec![connect().await.get("/v1/watch"), connect().await.call("/quorate.v1.Quorate/Watch", &[])];
+    let mut stalled = vec![
+        connect().await.get("/v1/watch"),
+        connect().await.call("/quorate.v1.Quorate/Watch", &[]),
+    ];
     for stream in &mut stalled {
         assert_eq!(stream.status().await, 200);
     }

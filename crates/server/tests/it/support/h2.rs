@@ -1,4 +1,5 @@
-//! An HTTP/2 client for tests that control when a request is sent and when its response is read. It also speaks raw gRPC.
+//! An HTTP/2 client for tests that control when a request is sent and when its response is read. It
+//! also speaks raw gRPC.
 
 use std::convert::Infallible;
 use std::fmt::Write as _;
@@ -54,7 +55,9 @@ impl Secure {
             let root = config.node.data_dir.parent().unwrap();
             let (node, client) = (root.join("node"), root.join("client"));
             let authority = CertificateAuthority::create(root, "test").unwrap();
-            authority.issue(&Holder::Node(1), &[], valid_for(Duration::from_secs(86_400)), &node).unwrap();
+            authority
+                .issue(&Holder::Node(1), &[], valid_for(Duration::from_secs(86_400)), &node)
+                .unwrap();
             std::fs::create_dir(&client).unwrap();
             std::fs::copy(node.join("ca.crt"), client.join("ca.crt")).unwrap();
             tls = Some(ClientTls::open(&client).unwrap());
@@ -65,9 +68,12 @@ impl Secure {
         let node = cluster.servers[0].node();
         node.wait(|status| status.feature_level >= Some(1)).await.unwrap();
         for name in ["root", "ann", "bob"] {
-            let (token, grants) = (Some(Hash::of(&[name.as_bytes()])), vec!["operator".parse().unwrap()]);
+            let (token, grants) =
+                (Some(Hash::of(&[name.as_bytes()])), vec!["operator".parse().unwrap()]);
             let principal = Principal { token, grants, key: None };
-            node.propose(Command::Access(AccessChange::Add { name: name.into(), principal })).await.unwrap();
+            node.propose(Command::Access(AccessChange::Add { name: name.into(), principal }))
+                .await
+                .unwrap();
         }
         Secure { cluster, tls: tls.unwrap() }
     }
@@ -100,8 +106,15 @@ impl H2 {
     }
 
     /// Sends the head of a request and `first`, the beginning of its body.
-    pub(crate) fn open(&self, method: &str, path: &str, media_type: &str, first: impl Into<Bytes>) -> Open {
-        let mut request = Request::builder().method(method).uri(format!("http://{}{path}", self.host));
+    pub(crate) fn open(
+        &self,
+        method: &str,
+        path: &str,
+        media_type: &str,
+        first: impl Into<Bytes>,
+    ) -> Open {
+        let mut request =
+            Request::builder().method(method).uri(format!("http://{}{path}", self.host));
         if let Some(token) = self.token {
             request = request.header("authorization", format!("Bearer {token}"));
         }
@@ -121,7 +134,8 @@ impl H2 {
         self.open("POST", path, JSON, body.to_owned()).finish()
     }
 
-    /// Calls a gRPC method with one message. `fields` are the string fields of the message, by number.
+    /// Calls a gRPC method with one message. `fields` are the string fields of the message, by
+    /// number.
     pub(crate) fn call(&self, path: &str, fields: &[(u32, &str)]) -> Open {
         self.open("POST", path, GRPC, message(fields)).finish()
     }
@@ -147,7 +161,8 @@ impl Open {
         self.response.as_ref().unwrap().status().as_u16()
     }
 
-    /// Reads until the response contains `text` or ends. Returns its headers, data and trailers as text.
+    /// Reads until the response contains `text` or ends. Returns its headers, data and trailers as
+    /// text.
     pub(crate) async fn read_until(&mut self, text: &str) -> String {
         let status = self.status().await;
         let response = self.response.as_mut().unwrap();
@@ -156,7 +171,9 @@ impl Open {
             while text.is_empty() || !all.contains(text) {
                 match response.body_mut().frame().await.map(|frame| frame.map(Frame::into_data)) {
                     Some(Ok(Ok(data))) => all.push_str(&String::from_utf8_lossy(&data)),
-                    Some(Ok(Err(trailers))) => write!(all, "\n{:?}", trailers.trailers_ref()).unwrap(),
+                    Some(Ok(Err(trailers))) => {
+                        write!(all, "\n{:?}", trailers.trailers_ref()).unwrap()
+                    }
                     Some(Err(error)) => return write!(all, "\nbroken: {error}").unwrap(),
                     None => return,
                 }
@@ -175,9 +192,13 @@ impl Open {
     pub(crate) async fn ends_with(&mut self, code: &str, what: &str) -> String {
         let all = self.read().await;
         // A gRPC status has its message twice, once in the details.
-        let tail = String::from_utf8_lossy(&all.as_bytes()[all.len().saturating_sub(2_000)..]).into_owned();
+        let tail = String::from_utf8_lossy(&all.as_bytes()[all.len().saturating_sub(2_000)..])
+            .into_owned();
         let forms = [format!(r#""code":"{code}""#), format!(r#""quorate-code": "{code}""#)];
-        assert!(forms.iter().any(|form| tail.contains(form)), "{what} must end with {code}: {tail}");
+        assert!(
+            forms.iter().any(|form| tail.contains(form)),
+            "{what} must end with {code}: {tail}"
+        );
         all
     }
 }

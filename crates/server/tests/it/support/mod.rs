@@ -1,4 +1,5 @@
-//! Starts servers and sends requests for the tests. [`Cluster::check`] also checks that each answer is well-formed.
+//! Starts servers and sends requests for the tests. [`Cluster::check`] also checks that each answer
+//! is well-formed.
 
 pub(crate) mod h2;
 
@@ -44,7 +45,8 @@ pub(crate) struct TestResponse {
 /// The time limit of every wait. It only ends a test that hangs.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(180);
 
-/// Settings for tests. Nodes may be slow on a busy machine, so the election timeout is the default one, and requests get more time.
+/// Settings for tests. Nodes may be slow on a busy machine, so the election timeout is the default
+/// one, and requests get more time.
 pub(crate) fn settings(directory: &Path) -> ServerConfig {
     let mut config = ServerConfig::default();
     config.node.data_dir = directory.to_owned();
@@ -66,7 +68,8 @@ impl Cluster {
     pub(crate) async fn one_with(change: impl FnOnce(&mut ServerConfig)) -> Cluster {
         let directory = tempfile::tempdir().unwrap();
         let mut config = settings(&directory.path().join("1"));
-        // In a cluster of one node, a short election timeout speeds up the start and cannot cause leader changes.
+        // In a cluster of one node, a short election timeout speeds up the start and cannot cause
+        // leader changes.
         config.timeouts.election = Duration::from_millis(50);
         config.timeouts.heartbeat = Duration::from_millis(10);
         change(&mut config);
@@ -126,8 +129,13 @@ impl Cluster {
         self.check(get(path)).await
     }
 
-    /// Sends a GET request until the answer is the expected one, because the nodes need some time to learn about each other.
-    pub(crate) async fn get_until(&self, path: &str, wanted: impl Fn(u16, &Value) -> bool) -> Value {
+    /// Sends a GET request until the answer is the expected one, because the nodes need some time
+    /// to learn about each other.
+    pub(crate) async fn get_until(
+        &self,
+        path: &str,
+        wanted: impl Fn(u16, &Value) -> bool,
+    ) -> Value {
         let begin = Instant::now();
         loop {
             let (status, told) = self.get(path).await;
@@ -146,7 +154,10 @@ impl Cluster {
             if (status, &told["leader"]) == (200, &Value::from(to)) {
                 return;
             }
-            assert!(status != 400 && begin.elapsed() < DEADLINE, "node {to} does not lead: {status} {told}");
+            assert!(
+                status != 400 && begin.elapsed() < DEADLINE,
+                "node {to} does not lead: {status} {told}"
+            );
         }
     }
 
@@ -164,12 +175,13 @@ impl Cluster {
     }
 }
 
-/// Parses the body as JSON. Also checks the media type and the status, and that an error has a hint and shows no server internals.
+/// Parses the body as JSON. Also checks the media type and the status, and that an error has a hint
+/// and shows no server internals.
 pub(crate) fn json_of(ask: &TestRequest, told: &TestResponse) -> (u16, Value) {
     let media_type =
         told.headers.get(CONTENT_TYPE).unwrap_or_else(|| panic!("no media type: {ask:?} {told:?}"));
-    let value: Value =
-        serde_json::from_slice(&told.body).unwrap_or_else(|error| panic!("{error}: {ask:?} {told:?}"));
+    let value: Value = serde_json::from_slice(&told.body)
+        .unwrap_or_else(|error| panic!("{error}: {ask:?} {told:?}"));
     if media_type == MEDIA_TYPE {
         let problem: Problem = serde_json::from_value(value.clone()).unwrap();
         assert_eq!(problem.status_codes().status, told.status, "the status of {value}");

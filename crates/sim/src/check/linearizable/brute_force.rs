@@ -1,5 +1,5 @@
-//! A brute-force linearizability checker that tries every order of a history. It is simple enough to trust, but works only for a few
-//! operations. Tests compare `search.rs` with it.
+//! A brute-force linearizability checker that tries every order of a history. It is simple enough
+//! to trust, but works only for a few operations. Tests compare `search.rs` with it.
 
 use crate::check::linearizable::history::{History, Operation, Output};
 use crate::check::linearizable::reference::{Objects, is_consistent};
@@ -10,15 +10,16 @@ pub fn is_linearizable(history: &History) -> bool {
     some_order(&Objects::default(), &operations)
 }
 
-/// Whether some order of the `waiting` operations explains their responses, starting from `objects`. Unfinished operations may be left out.
+/// Whether some order of the `waiting` operations explains their responses, starting from
+/// `objects`. Unfinished operations may be left out.
 fn some_order(objects: &Objects, waiting: &[&Operation]) -> bool {
     if waiting.iter().all(|operation| operation.completion.is_none()) {
         return true;
     }
     waiting.iter().enumerate().any(|(place, next)| {
-        let comes_too_late = waiting
-            .iter()
-            .any(|other| other.completion.as_ref().is_some_and(|completion| completion.at < next.called_at));
+        let comes_too_late = waiting.iter().any(|other| {
+            other.completion.as_ref().is_some_and(|completion| completion.at < next.called_at)
+        });
         if comes_too_late {
             return false;
         }

@@ -1,16 +1,19 @@
-//! The calls of clients and their responses, in the order in which they happened. A process has one operation open at a time. An
-//! operation with an unknown outcome stays open forever: it may take effect at any later time, or never. A definite refusal is a
-//! response like any other: such an operation must have changed nothing.
+//! The calls of clients and their responses, in the order in which they happened. A process has one
+//! operation open at a time. An operation with an unknown outcome stays open forever: it may take
+//! effect at any later time, or never. A definite refusal is a response like any other: such an
+//! operation must have changed nothing.
 
 use std::collections::BTreeMap;
 
-/// The input of a linearizability check: all operations that clients called during a run, with their responses.
+/// The input of a linearizability check: all operations that clients called during a run, with
+/// their responses.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     operations: Vec<Operation>,
     /// Maps each client that waits for a response to the position of its operation in `operations`.
     open: BTreeMap<u64, usize>,
-    /// The number of calls and responses so far, used as a logical clock. Invariant: no time in `operations` is higher.
+    /// The number of calls and responses so far, used as a logical clock. Invariant: no time in
+    /// `operations` is higher.
     events_len: u64,
 }
 
@@ -38,7 +41,8 @@ pub struct Completion {
     pub output: Output,
 }
 
-/// Identifies an object on which clients operate. Objects are independent, so each is checked separately.
+/// Identifies an object on which clients operate. Objects are independent, so each is checked
+/// separately.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Object {
     /// The data type under test: register, list, counter or instance.
@@ -56,11 +60,13 @@ pub enum Kind {
     List,
     /// A counter that starts at 0. Additions wrap around at 2^64.
     Counter,
-    /// An instance of the built-in machine `lifecycle`. It does not exist until a client creates it.
+    /// An instance of the built-in machine `lifecycle`. It does not exist until a client creates
+    /// it.
     Instance,
 }
 
-/// The kind and the arguments of an operation that a client calls on a register, list, counter or instance.
+/// The kind and the arguments of an operation that a client calls on a register, list, counter or
+/// instance.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Call {
     /// Reads the current value of a register, list, counter or instance.
@@ -120,7 +126,8 @@ pub enum Output {
     Refused,
     /// The call succeeded, but the client received no value.
     Done,
-    /// The value of a register or counter after the call, the position (from 0) of an appended value, or the length of a list.
+    /// The value of a register or counter after the call, the position (from 0) of an appended
+    /// value, or the length of a list.
     Number(u64),
     /// The values of a list.
     Values(Vec<u64>),
@@ -154,7 +161,8 @@ impl History {
         self.operations[place].completion = Some(Completion { at, output });
     }
 
-    /// Records that `process` stops waiting for its open operation, whose outcome stays unknown. The process may then begin another operation.
+    /// Records that `process` stops waiting for its open operation, whose outcome stays unknown.
+    /// The process may then begin another operation.
     ///
     /// # Panics
     /// If the process has no open operation.
@@ -173,7 +181,8 @@ impl History {
     /// # Panics
     /// If the operation at position `place` has no response.
     pub fn forge(&mut self, place: usize, output: Output) {
-        let completion = self.operations[place].completion.as_mut().expect("the operation has completed");
+        let completion =
+            self.operations[place].completion.as_mut().expect("the operation has completed");
         completion.output = output;
     }
 

@@ -1,16 +1,19 @@
-//! The sequential model of each object for the linearizability search: a compact state that is cheap to copy and compare, and its transitions.
+//! The sequential model of each object for the linearizability search: a compact state that is
+//! cheap to copy and compare, and its transitions.
 
 use crate::check::linearizable::history::{Call, Event, InstanceState, Kind, Output, Phase};
 use crate::rng::{HASH_START, hash_word};
 
-/// The state of one register, counter, list or instance in the model that the linearizability checker uses.
+/// The state of one register, counter, list or instance in the model that the linearizability
+/// checker uses.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum State {
     /// A register or counter.
     Number(u64),
     /// A list: its length and the hash of its values.
     List(u64, Fingerprint),
-    /// An instance of a declared machine: its state and revision, or `None` if the instance does not exist yet.
+    /// An instance of a declared machine: its state and revision, or `None` if the instance does
+    /// not exist yet.
     Instance(Option<InstanceState>),
 }
 
@@ -36,8 +39,9 @@ impl State {
         }
     }
 
-    /// Applies `call` to this state and returns the next state. Returns `None` if the call cannot produce `output` here, which is
-    /// always the case for [`Output::Refused`]. If `output` is `None`, any result is accepted.
+    /// Applies `call` to this state and returns the next state. Returns `None` if the call cannot
+    /// produce `output` here, which is always the case for [`Output::Refused`]. If `output` is
+    /// `None`, any result is accepted.
     #[must_use]
     pub fn step(self, call: Call, output: Option<&Output>) -> Option<State> {
         match (self, call) {
@@ -53,7 +57,8 @@ impl State {
             (State::List(len, values), Call::Read) => match output {
                 Some(Output::Values(seen)) => {
                     let same = seen.len() as u64 == len
-                        && seen.iter().fold(Fingerprint::EMPTY, |print, value| print.with(*value)) == values;
+                        && seen.iter().fold(Fingerprint::EMPTY, |print, value| print.with(*value))
+                            == values;
                     same.then_some(self)
                 }
                 other => admit(self, other, Some(len)),
@@ -64,8 +69,9 @@ impl State {
     }
 }
 
-/// Returns `Some(next)` if the response that a client received agrees with the model. A missing response and `Done` always agree. A numeric response must
-/// equal `number`, the result that the model expects.
+/// Returns `Some(next)` if the response that a client received agrees with the model. A missing
+/// response and `Done` always agree. A numeric response must equal `number`, the result that the
+/// model expects.
 fn admit(next: State, output: Option<&Output>, number: Option<u64>) -> Option<State> {
     let admitted = match output {
         None | Some(Output::Done) => true,
@@ -75,7 +81,11 @@ fn admit(next: State, output: Option<&Output>, number: Option<u64>) -> Option<St
     admitted.then_some(next)
 }
 
-fn step_instance(instance: Option<InstanceState>, call: Call, output: Option<&Output>) -> Option<State> {
+fn step_instance(
+    instance: Option<InstanceState>,
+    call: Call,
+    output: Option<&Output>,
+) -> Option<State> {
     let moved = match (instance, call) {
         (None, Call::Create) => Some(InstanceState { phase: Phase::Init, revision: 1 }),
         (Some(now), Call::Propose { event, revision })

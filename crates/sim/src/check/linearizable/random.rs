@@ -1,9 +1,12 @@
-//! Generates random histories. They are linearizable (valid) by construction: a single copy of the objects executes each call between
-//! its start and its response. Forging one response makes most of them non-linearizable.
+//! Generates random histories. They are linearizable (valid) by construction: a single copy of the
+//! objects executes each call between its start and its response. Forging one response makes most
+//! of them non-linearizable.
 
 use std::collections::BTreeMap;
 
-use crate::check::linearizable::history::{Call, Event, History, InstanceState, Kind, Object, Output, Phase};
+use crate::check::linearizable::history::{
+    Call, Event, History, InstanceState, Kind, Object, Output, Phase,
+};
 use crate::check::linearizable::reference::Objects;
 use crate::rng::Rng;
 
@@ -16,10 +19,11 @@ pub struct HistoryShape {
     pub clients: u64,
     /// The number of objects, at least 1. The kinds of object are assigned in rotation.
     pub objects: u64,
-    /// The probability, in units of 1/1,000, that the outcome of a generated operation is unknown. Half of these operations still take effect,
-    /// possibly much later.
+    /// The probability, in units of 1/1,000, that the outcome of a generated operation is unknown.
+    /// Half of these operations still take effect, possibly much later.
     pub unknown_per_mille: u64,
-    /// The probability, in units of 1/1,000, that a client operation in the random history gets the response `Refused` and has no effect.
+    /// The probability, in units of 1/1,000, that a client operation in the random history gets the
+    /// response `Refused` and has no effect.
     pub refused_per_mille: u64,
 }
 
@@ -57,7 +61,9 @@ pub fn valid(rng: &mut Rng, shape: HistoryShape) -> History {
                 open.insert(process, OpenCall { object, call, output: None });
             }
             None => {}
-            Some(OpenCall { object, call, output: None }) if rng.chance(shape.unknown_per_mille) => {
+            Some(OpenCall { object, call, output: None })
+                if rng.chance(shape.unknown_per_mille) =>
+            {
                 history.give_up(process);
                 if rng.chance(500) {
                     late.push((object, call));
@@ -79,7 +85,8 @@ pub fn valid(rng: &mut Rng, shape: HistoryShape) -> History {
     history
 }
 
-/// Falsifies one random response in `history`. Returns `false` if there is no response. The changed history may still be linearizable.
+/// Falsifies one random response in `history`. Returns `false` if there is no response. The changed
+/// history may still be linearizable.
 pub fn forge(rng: &mut Rng, history: &mut History) -> bool {
     let is_completed = |place: &usize| history.operations()[*place].completion.is_some();
     let completion: Vec<usize> = (0..history.operations().len()).filter(is_completed).collect();
@@ -102,10 +109,9 @@ pub fn forge(rng: &mut Rng, history: &mut History) -> bool {
         Output::Rejected(instance) => {
             Output::Moved(instance.unwrap_or(InstanceState { phase: Phase::Init, revision: 1 }))
         }
-        Output::InstanceState(instance) => Output::InstanceState(
-            instance
-                .map(|instance| InstanceState { revision: instance.revision.saturating_sub(1), ..instance }),
-        ),
+        Output::InstanceState(instance) => Output::InstanceState(instance.map(|instance| {
+            InstanceState { revision: instance.revision.saturating_sub(1), ..instance }
+        })),
     };
     history.forge(*place, forged);
     true
@@ -127,14 +133,16 @@ fn draw_call(rng: &mut Rng, kind: Kind, unique: u64) -> Call {
         Kind::Counter => Call::Add(rng.between(1, 2)),
         Kind::Instance if rng.chance(200) => Call::Create,
         Kind::Instance => {
-            let event = *rng.pick(&[Event::Start, Event::Stop, Event::Reset]).expect("three events");
+            let event =
+                *rng.pick(&[Event::Start, Event::Stop, Event::Reset]).expect("three events");
             let revision = if rng.chance(200) { Some(rng.between(1, 4)) } else { None };
             Call::Propose { event, revision }
         }
     }
 }
 
-/// Sometimes removes detail from a response: a number becomes `Done`, and a list becomes its length.
+/// Sometimes removes detail from a response: a number becomes `Done`, and a list becomes its
+/// length.
 fn drop_detail(rng: &mut Rng, output: Output) -> Output {
     let (says_little, says_len) = (rng.chance(200), rng.chance(300));
     if matches!(output, Output::Number(_)) && says_little {

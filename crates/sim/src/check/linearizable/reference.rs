@@ -1,11 +1,14 @@
-//! A simple reference implementation of the objects: it stores whole lists and executes each call directly. Tests compare the compact
-//! model in `model.rs` with it.
+//! A simple reference implementation of the objects: it stores whole lists and executes each call
+//! directly. Tests compare the compact model in `model.rs` with it.
 
 use std::collections::BTreeMap;
 
-use crate::check::linearizable::history::{Call, Event, InstanceState, Kind, Object, Output, Phase};
+use crate::check::linearizable::history::{
+    Call, Event, InstanceState, Kind, Object, Output, Phase,
+};
 
-/// The current values of the registers, lists, counters and instances in a linearizability test. This is a single copy, without replication.
+/// The current values of the registers, lists, counters and instances in a linearizability test.
+/// This is a single copy, without replication.
 #[derive(Clone, Debug, Default)]
 pub struct Objects {
     numbers: BTreeMap<Object, u64>,
@@ -14,7 +17,8 @@ pub struct Objects {
 }
 
 impl Objects {
-    /// Executes `call` on `object` and returns the full response. For example, a read of a list returns all its values, not only its length.
+    /// Executes `call` on `object` and returns the full response. For example, a read of a list
+    /// returns all its values, not only its length.
     pub fn perform(&mut self, object: Object, call: Call) -> Output {
         match object.kind {
             Kind::Register | Kind::Counter => self.perform_number(object, call),
@@ -62,7 +66,9 @@ impl Objects {
                     (Phase::Init, Event::Start) if expected == now.revision => Phase::Running,
                     (Phase::Running, Event::Stop) if expected == now.revision => Phase::Stopped,
                     (Phase::Stopped, Event::Reset) if expected == now.revision => Phase::Init,
-                    (Phase::Init | Phase::Running | Phase::Stopped, _) => return Output::Rejected(Some(now)),
+                    (Phase::Init | Phase::Running | Phase::Stopped, _) => {
+                        return Output::Rejected(Some(now));
+                    }
                 }
             }
             (Some(_), Call::Create) | (None, Call::Propose { .. }) => return Output::Rejected(now),
@@ -74,7 +80,8 @@ impl Objects {
     }
 }
 
-/// Whether `seen`, a client's possibly less detailed response, is consistent with the complete response `full`.
+/// Whether `seen`, a client's possibly less detailed response, is consistent with the complete
+/// response `full`.
 pub fn is_consistent(full: &Output, call: Call, seen: &Output) -> bool {
     match (full, seen) {
         (Output::Values(values), Output::Number(len)) => *len == values.len() as u64,

@@ -1,13 +1,18 @@
-//! The linearizability checker. It uses only the calls and responses that clients saw. For each object, it searches for an order of the operations that
-//! explains every response (Wing and Gong 1993). It never tries the same set of operations in the same state twice (Lowe 2017). The search can take
-//! exponential time, so it has a limit. The limit counts steps, not time, so a history gets the same verdict on every host.
+//! The linearizability checker. It uses only the calls and responses that clients saw. For each
+//! object, it searches for an order of the operations that explains every response (Wing and Gong
+//! 1993). It never tries the same set of operations in the same state twice (Lowe 2017). The search
+//! can take exponential time, so it has a limit. The limit counts steps, not time, so a history
+//! gets the same verdict on every host.
 //!
 //! These rules keep the search cheap:
 //! - Each object is checked separately.
-//! - Operations with an unknown outcome are tried last. If several of them have the same kind and arguments, they are tried only in the order of their calls.
+//! - Operations with an unknown outcome are tried last. If several of them have the same kind and
+//!   arguments, they are tried only in the order of their calls.
 //! - If a response reveals the value at a list position, no other value is tried at that position.
-//! - If a response reveals which operation produced a revision of an instance, no other operation is tried for that revision.
-//! - A list never shrinks, so all reads that saw length n are ordered before the append that makes the length n + 1.
+//! - If a response reveals which operation produced a revision of an instance, no other operation
+//!   is tried for that revision.
+//! - A list never shrinks, so all reads that saw length n are ordered before the append that makes
+//!   the length n + 1.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,14 +29,17 @@ pub enum Verdict {
     Broken {
         /// The object whose history is not linearizable.
         object: Object,
-        /// The operation at which the search got stuck: it could not be added to the longest valid order of operations.
+        /// The operation at which the search got stuck: it could not be added to the longest valid
+        /// order of operations.
         blocked: Operation,
         /// The number of operations in the longest valid order that was found.
         explained: u64,
     },
-    /// The linearizability check found no violation, but it reached its step limit for at least one object, such as a register.
+    /// The linearizability check found no violation, but it reached its step limit for at least one
+    /// object, such as a register.
     Undecided {
-        /// The first object (for example a register) whose linearizability check reached the step limit.
+        /// The first object (for example a register) whose linearizability check reached the step
+        /// limit.
         object: Object,
     },
 }
@@ -39,18 +47,22 @@ pub enum Verdict {
 /// The amount of work that a linearizability check took.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Effort {
-    /// How often the linearizability check tried to add one more operation to a candidate order of operations.
+    /// How often the linearizability check tried to add one more operation to a candidate order of
+    /// operations.
     pub steps: u64,
     /// The number of objects that were checked.
     pub objects: u64,
 }
 
-/// Checks whether a history is linearizable. `max_steps` is the step limit for each object; if one object reaches it, the others are still checked.
+/// Checks whether a history is linearizable. `max_steps` is the step limit for each object; if one
+/// object reaches it, the others are still checked.
 pub fn check_history(history: &History, max_steps: u64) -> (Verdict, Effort) {
     let mut objects: BTreeMap<Object, Vec<&Operation>> = BTreeMap::new();
     for operation in history.operations() {
-        // Skip refused operations, which must have no effect. If one had an effect, no order explains the responses of the other operations.
-        if operation.completion.as_ref().is_none_or(|completed| completed.output != Output::Refused) {
+        // Skip refused operations, which must have no effect. If one had an effect, no order
+        // explains the responses of the other operations.
+        if operation.completion.as_ref().is_none_or(|completed| completed.output != Output::Refused)
+        {
             objects.entry(operation.object).or_default().push(operation);
         }
     }
@@ -64,15 +76,16 @@ pub fn check_history(history: &History, max_steps: u64) -> (Verdict, Effort) {
         match verdict {
             Verdict::Linearizable => {}
             Verdict::Broken { .. } => return (verdict, effort),
-            // The search gave no verdict for this object. Continue, because the operations on another object may still show that the history is not
-            // linearizable.
+            // The search gave no verdict for this object. Continue, because the operations on
+            // another object may still show that the history is not linearizable.
             Verdict::Undecided { .. } => undecided = undecided.or(Some(verdict)),
         }
     }
     (undecided.unwrap_or(Verdict::Linearizable), effort)
 }
 
-/// Checks that the history of a run is linearizable. Returns `false` if the search reached its step limit without finding a violation.
+/// Checks that the history of a run is linearizable. Returns `false` if the search reached its step
+/// limit without finding a violation.
 ///
 /// # Errors
 /// When the history is not linearizable.
@@ -90,7 +103,8 @@ pub fn check(history: &History, max_steps: u64) -> Result<bool, Violation> {
 /// The search for a valid order of the operations on one object.
 struct Search<'a> {
     object: Object,
-    /// The completed operations, followed by the operations with an unknown outcome. Each group is sorted by call time.
+    /// The completed operations, followed by the operations with an unknown outcome. Each group is
+    /// sorted by call time.
     operations: Vec<&'a Operation>,
     /// The number of completed operations.
     completed_len: usize,
@@ -98,9 +112,11 @@ struct Search<'a> {
     twins: Vec<Option<usize>>,
     /// Maps each list position to its value, if a response to a client reveals that value.
     places: BTreeMap<u64, u64>,
-    /// For each list length: the number of reads that returned this length and that the search has not linearized yet.
+    /// For each list length: the number of reads that returned this length and that the search has
+    /// not linearized yet.
     readers: BTreeMap<u64, usize>,
-    /// For each revision of a `lifecycle` instance that clients saw: the instance's state, and the operation that produced it, if known.
+    /// For each revision of a `lifecycle` instance that clients saw: the instance's state, and the
+    /// operation that produced it, if known.
     revisions: BTreeMap<u64, (Phase, Option<usize>)>,
     pending: Pending,
     placed: Vec<u64>,
@@ -109,7 +125,8 @@ struct Search<'a> {
     max_steps: u64,
 }
 
-/// A backtracking frame of the linearizability search: an operation that was linearized, and the state before that operation.
+/// A backtracking frame of the linearizability search: an operation that was linearized, and the
+/// state before that operation.
 struct Frame {
     operation: usize,
     before: State,
@@ -190,8 +207,9 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Finds the first operation, from position `from` on, that can come next in the linearization. Returns the operation and the state after it. An
-    /// operation cannot come next if it was called after the response to an operation that is not linearized yet.
+    /// Finds the first operation, from position `from` on, that can come next in the linearization.
+    /// Returns the operation and the state after it. An operation cannot come next if it was called
+    /// after the response to an operation that is not linearized yet.
     fn candidate(&mut self, state: State, from: usize) -> Option<(usize, State)> {
         let horizon = self.pending.horizon(&self.operations);
         let mut at = if from < self.completed_len { self.pending.call_from(from) } else { None };
@@ -219,8 +237,9 @@ impl<'a> Search<'a> {
         None
     }
 
-    /// Tries to linearize `operation` next, and returns the resulting state. Returns `None` if that contradicts a client's
-    /// response, or is redundant: for example, the search has already reached the same state with the same set of operations.
+    /// Tries to linearize `operation` next, and returns the resulting state. Returns `None` if that
+    /// contradicts a client's response, or is redundant: for example, the search has already
+    /// reached the same state with the same set of operations.
     fn attempt(&mut self, state: State, operation: usize) -> Option<State> {
         self.steps += 1;
         let Operation { call, completion: completed, .. } = self.operations[operation];
@@ -238,7 +257,8 @@ impl<'a> Search<'a> {
         {
             return None;
         }
-        // Skip an unfinished operation that would not change the state: any valid order is also valid without it.
+        // Skip an unfinished operation that would not change the state: any valid order is also
+        // valid without it.
         if completed.is_none() && next == state {
             return None;
         }
@@ -285,8 +305,9 @@ fn length_seen(operation: &Operation) -> Option<u64> {
     }
 }
 
-/// Reconstructs a list from the responses to its appends and reads. Returns a map from list position to value. If two responses disagree about a
-/// position, either value may be kept: the history is not linearizable anyway.
+/// Reconstructs a list from the responses to its appends and reads. Returns a map from list
+/// position to value. If two responses disagree about a position, either value may be kept: the
+/// history is not linearizable anyway.
 fn shown_places(completed: &[&Operation]) -> BTreeMap<u64, u64> {
     let mut places = BTreeMap::new();
     let mut longest: &[u64] = &[];
@@ -295,7 +316,9 @@ fn shown_places(completed: &[&Operation]) -> BTreeMap<u64, u64> {
             (Call::Append(value), Some(Output::Number(place))) => {
                 places.insert(*place, value);
             }
-            (Call::Read, Some(Output::Values(values))) if values.len() > longest.len() => longest = values,
+            (Call::Read, Some(Output::Values(values))) if values.len() > longest.len() => {
+                longest = values
+            }
             _ => {}
         }
     }
@@ -303,8 +326,9 @@ fn shown_places(completed: &[&Operation]) -> BTreeMap<u64, u64> {
     places
 }
 
-/// Collects the revisions of a `lifecycle` instance from the responses to clients: the state at each revision, and the operation
-/// that produced it, if known. If two responses disagree, either may be kept, because the search then fails anyway.
+/// Collects the revisions of a `lifecycle` instance from the responses to clients: the state at
+/// each revision, and the operation that produced it, if known. If two responses disagree, either
+/// may be kept, because the search then fails anyway.
 fn shown_revisions(completed: &[&Operation]) -> BTreeMap<u64, (Phase, Option<usize>)> {
     let mut revisions: BTreeMap<u64, (Phase, Option<usize>)> = BTreeMap::new();
     for (place, operation) in completed.iter().enumerate() {
@@ -321,8 +345,9 @@ fn shown_revisions(completed: &[&Operation]) -> BTreeMap<u64, (Phase, Option<usi
     revisions
 }
 
-/// The completed operations that the search has not linearized yet, in two linked lists: by call time and by response time. Linked
-/// lists make it cheap to remove an operation, and to reinsert it when the search backtracks.
+/// The completed operations that the search has not linearized yet, in two linked lists: by call
+/// time and by response time. Linked lists make it cheap to remove an operation, and to reinsert it
+/// when the search backtracks.
 struct Pending {
     calls: Links,
     completions: Links,
@@ -334,8 +359,9 @@ struct Pending {
 impl Pending {
     fn new(completed: &[&Operation]) -> Pending {
         let mut by_completion: Vec<usize> = (0..completed.len()).collect();
-        by_completion
-            .sort_by_key(|place| completed[*place].completion.as_ref().map(|completed| completed.at));
+        by_completion.sort_by_key(|place| {
+            completed[*place].completion.as_ref().map(|completed| completed.at)
+        });
         let mut rank = vec![0; completed.len()];
         for (place, operation) in by_completion.iter().enumerate() {
             rank[*operation] = place;
@@ -349,9 +375,11 @@ impl Pending {
         self.completions.from(0).map(|place| self.by_completion[place])
     }
 
-    /// The earliest response time among the operations that are not linearized yet. An operation called after that time cannot be linearized next.
+    /// The earliest response time among the operations that are not linearized yet. An operation
+    /// called after that time cannot be linearized next.
     fn horizon(&self, operations: &[&Operation]) -> u64 {
-        let first = self.first_completion().and_then(|operation| operations[operation].completion.as_ref());
+        let first =
+            self.first_completion().and_then(|operation| operations[operation].completion.as_ref());
         first.map_or(u64::MAX, |completed| completed.at)
     }
 
@@ -374,22 +402,27 @@ impl Pending {
     }
 }
 
-/// A doubly linked list of the numbers `0..len`, with a sentinel at each end. A removed number keeps its links, so removals can be
-/// undone in reverse order (Knuth's dancing links).
+/// A doubly linked list of the numbers `0..len`, with a sentinel at each end. A removed number
+/// keeps its links, so removals can be undone in reverse order (Knuth's dancing links).
 struct Links {
-    /// For each slot of the linked list, the index of the next slot. Slot 0 is the front sentinel, and slot n + 1 stands for the number n.
+    /// For each slot of the linked list, the index of the next slot. Slot 0 is the front sentinel,
+    /// and slot n + 1 stands for the number n.
     next: Vec<usize>,
     previous: Vec<usize>,
 }
 
 impl Links {
     fn new(len: usize) -> Links {
-        Links { next: (1..len + 3).collect(), previous: (0..len + 2).map(|n| n.saturating_sub(1)).collect() }
+        Links {
+            next: (1..len + 3).collect(),
+            previous: (0..len + 2).map(|n| n.saturating_sub(1)).collect(),
+        }
     }
 
     /// Returns the smallest element of this linked list that is at least `number`.
     ///
-    /// The lookup follows the link from `number - 1`, so that element must be in the list, unless `number` is 0.
+    /// The lookup follows the link from `number - 1`, so that element must be in the list, unless
+    /// `number` is 0.
     fn from(&self, number: usize) -> Option<usize> {
         let next = self.next[number];
         (next < self.previous.len() - 1).then(|| next - 1)

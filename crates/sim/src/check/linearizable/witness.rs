@@ -1,5 +1,7 @@
-//! Checks that reads are linearizable (thesis 6.4). The log gives the order of the writes, so the check only compares log indexes. A read must see
-//! every write that was acknowledged before the read began. It must also see a state at least as new as that of every read that had returned by then.
+//! Checks that reads are linearizable (thesis 6.4). The log gives the order of the writes, so the
+//! check only compares log indexes. A read must see every write that was acknowledged before the
+//! read began. It must also see a state at least as new as that of every read that had returned by
+//! then.
 
 use quorate_raft::types::Index;
 
@@ -26,7 +28,8 @@ impl Witness {
         self.shown = self.shown.max(index);
     }
 
-    /// Checks a read that returned the state at index `saw`. `floor` is the highest index that clients had seen when the read began.
+    /// Checks a read that returned the state at index `saw`. `floor` is the highest index that
+    /// clients had seen when the read began.
     ///
     /// # Errors
     /// When the read is stale: `saw` is below `floor`.
@@ -39,7 +42,9 @@ impl Witness {
         if saw < floor {
             return Err(Violation::safety(
                 "a read sees every write acknowledged before it began",
-                format!("{who} saw the state of index {saw}, but {floor} was known before it began"),
+                format!(
+                    "{who} saw the state of index {saw}, but {floor} was known before it began"
+                ),
             ));
         }
         self.reads += 1;

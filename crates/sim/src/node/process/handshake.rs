@@ -1,4 +1,5 @@
-//! The handshakes of a simulated node. Nodes exchange incarnations and start numbers, and a node learns whether its own start is outdated.
+//! The handshakes of a simulated node. Nodes exchange incarnations and start numbers, and a node
+//! learns whether its own start is outdated.
 
 use quorate_raft::bootstrap::ClusterRecord;
 use quorate_raft::types::StartId;
@@ -44,13 +45,17 @@ impl Process {
             Err(LogError::StaleStart { known, .. }) => {
                 env.count("stale start rejected");
                 env.log_node(node, || {
-                    format!("is refused by {peer} as start {}: it knows start {}", start.number, known.number)
+                    format!(
+                        "is refused by {peer} as start {}: it knows start {}",
+                        start.number, known.number
+                    )
                 });
                 self.enqueue(env, Input::StaleStart { peer, known: known.number });
                 return false;
             }
             Err(LogError::IncarnationMismatch { .. }) => {
-                // The peer dials this node too, and finds the new incarnation at its address. Then the next attempt succeeds.
+                // The peer dials this node too, and finds the new incarnation at its address. Then
+                // the next attempt succeeds.
                 if other.identity.admit_outbound(node, self.claim()).is_ok() {
                     env.count("wiped node accepted by a peer");
                 }

@@ -1,5 +1,5 @@
-//! The log worker of a running node. The write of a batch and its sync are separate events, so a crash can happen between them.
-//! Messages that wait for durability are sent after the sync.
+//! The log worker of a running node. The write of a batch and its sync are separate events, so a
+//! crash can happen between them. Messages that wait for durability are sent after the sync.
 
 use quorate_replica::input::Input;
 use quorate_replica::wire::PeerMessage;
@@ -35,15 +35,19 @@ impl Process {
         Stopped::No
     }
 
-    /// Handles a full disk: drops the unwritten part of the batch and all later writes. The core is notified after the sync.
+    /// Handles a full disk: drops the unwritten part of the batch and all later writes. The core is
+    /// notified after the sync.
     fn on_full(&mut self, env: &mut Env) {
         let written = self.log.written();
-        let first = self.writing.iter().find(|write| write.number > written).map(|write| write.number);
+        let first =
+            self.writing.iter().find(|write| write.number > written).map(|write| write.number);
         self.refused = Some(first.expect("a failed batch contains an unwritten write"));
         self.refuses = true;
         self.writing.retain(|write| write.number <= written);
         self.writes.clear();
-        env.log_node(self.pid.node, || format!("has no disk space for {:?} and later writes", self.refused));
+        env.log_node(self.pid.node, || {
+            format!("has no disk space for {:?} and later writes", self.refused)
+        });
     }
 
     /// The log worker's sync returns: the messages that waited for it leave.
@@ -77,7 +81,8 @@ impl Process {
         Ok(Stopped::No)
     }
 
-    /// Simulates the thread that preallocates log segments. One call prepares a segment file, and the following call gives that file to the log.
+    /// Simulates the thread that preallocates log segments. One call prepares a segment file, and
+    /// the following call gives that file to the log.
     fn prepare_next_segment(&mut self) -> Result<(), LogError> {
         if let Some(spare) = self.spare.take() {
             self.log.set_preallocated(spare);

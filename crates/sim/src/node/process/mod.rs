@@ -1,6 +1,7 @@
-//! A running node: the production replica, log and applier, over the simulated disk. This file replaces the async runtime: it
-//! executes effects and feeds their results back as inputs. Turns, writes, syncs and applies are separate events with their own
-//! delays, so a crash can happen between any two.
+//! A running node: the production replica, log and applier, over the simulated disk. This file
+//! replaces the async runtime: it executes effects and feeds their results back as inputs. Turns,
+//! writes, syncs and applies are separate events with their own delays, so a crash can happen
+//! between any two.
 
 mod handshake;
 mod log_worker;
@@ -63,29 +64,36 @@ pub(crate) struct Process {
     /// Writes that are being written or synced.
     pub(crate) writing: Vec<Write>,
     pub(crate) log_is_busy: bool,
-    /// The preallocated file for the next log segment, until the log takes it. `Some(None)` if the disk had no space for the file.
+    /// The preallocated file for the next log segment, until the log takes it. `Some(None)` if the
+    /// disk had no space for the file.
     pub(crate) spare: Option<Option<PreallocatedSegment<SimFile>>>,
-    /// Whether new writes are dropped: a write failed on a full disk, and the core has not reacted to that yet.
+    /// Whether new writes are dropped: a write failed on a full disk, and the core has not reacted
+    /// to that yet.
     pub(crate) refuses: bool,
-    /// The first write that failed on a full disk. It is reported to the core after the earlier writes are synced.
+    /// The first write that failed on a full disk. It is reported to the core after the earlier
+    /// writes are synced.
     pub(crate) refused: Option<WriteNumber>,
     to_apply: VecDeque<ToApply>,
     applier_is_busy: bool,
-    /// The state machine records a hash of its state after each command. This field counts the hashes already compared with those of other nodes.
+    /// The state machine records a hash of its state after each command. This field counts the
+    /// hashes already compared with those of other nodes.
     pub(crate) fingerprints_seen: usize,
     /// How many results of the user's state machine have been compared with those on other nodes.
     records_seen: usize,
     pub(crate) snapshots: SnapshotWork,
     requests: BTreeMap<Ticket, Request>,
-    /// The pending operator requests, by ticket. The value is true for a leadership transfer, and false for a membership change.
+    /// The pending operator requests, by ticket. The value is true for a leadership transfer, and
+    /// false for a membership change.
     cluster_tickets: BTreeMap<Ticket, bool>,
     ticket_last: u64,
-    /// The replica's two read counters at the last update of the run's statistics: reads confirmed by the lease, and reads confirmed by a heartbeat round.
+    /// The replica's two read counters at the last update of the run's statistics: reads confirmed
+    /// by the lease, and reads confirmed by a heartbeat round.
     reads_counted: (u64, u64),
     /// How many reads confirmed by heartbeat rounds have been checked.
     reads_checked: u64,
     status_line: String,
-    /// Whether this process must stop, because a peer has seen a newer process with the same node id.
+    /// Whether this process must stop, because a peer has seen a newer process with the same node
+    /// id.
     is_superseded: bool,
     /// Tracks whether peers have warned the node that it runs on an older copy of its disk.
     rollback: RollbackMonitor,
@@ -100,7 +108,8 @@ pub(crate) struct SnapshotWork {
     pub(crate) taken: Option<(SnapshotMeta, Snapshot)>,
     /// A snapshot that is written and not durable yet.
     pub(crate) written: Option<SnapshotWriter<SimDisk>>,
-    /// The received snapshot chunks that wait to be stored, in order. `None` is a request to discard the chunks stored so far.
+    /// The received snapshot chunks that wait to be stored, in order. `None` is a request to
+    /// discard the chunks stored so far.
     pub(crate) to_store: VecDeque<Option<(u64, Bytes)>>,
     /// Whether an event is already scheduled to store the next received snapshot chunk.
     pub(crate) storing: bool,
@@ -115,7 +124,8 @@ pub(crate) enum Stopped {
     No,
     /// The node stops because its disk failed.
     Disk,
-    /// The simulator stops the node: it runs on an older copy of its disk, no peer has warned it, and it is about to give an unsafe vote.
+    /// The simulator stops the node: it runs on an older copy of its disk, no peer has warned it,
+    /// and it is about to give an unsafe vote.
     UndetectedRollback,
     /// The process stops itself, because a peer has seen a newer process with the same node id.
     Superseded,
@@ -143,7 +153,8 @@ enum ToApply {
 }
 
 impl Process {
-    /// Opens the log and starts the node from it. `incarnation` is used only if the data directory is new.
+    /// Opens the log and starts the node from it. `incarnation` is used only if the data directory
+    /// is new.
     pub(crate) fn start(
         pid: ProcessId,
         disk: SimDisk,
@@ -155,7 +166,8 @@ impl Process {
         let node = pid.node;
         let limits = &env.profile.limits;
         let max_level = levels::max_level(pid, &env.profile);
-        let opened = storage::open_directory(&disk, Owner { cluster, node }, incarnation, limits, max_level);
+        let opened =
+            storage::open_directory(&disk, Owner { cluster, node }, incarnation, limits, max_level);
         let opened = opened.map_err(|error| {
             if matches!(error, LogError::LevelTooNew(_)) {
                 StartError::Level
@@ -173,7 +185,8 @@ impl Process {
         let mut timer = Timer::start(pid, clock, env.now_us);
         timer.set_deadline(env, 1);
         let factory = env.user_check.as_ref().map(UserMachineCheck::factory);
-        let raft = Raft::new(config::core_config(pid, identity.incarnation(), &env.profile), stored);
+        let raft =
+            Raft::new(config::core_config(pid, identity.incarnation(), &env.profile), stored);
         let mut running = Process {
             pid,
             replica: Replica::new(config::replica_config(pid, &env.profile), raft),
@@ -252,7 +265,8 @@ impl Process {
         self.timer.on_clock(env, clock);
     }
 
-    /// Puts the elapsed ticks into the node's inbox. Consecutive ticks are merged into one input that carries their number.
+    /// Puts the elapsed ticks into the node's inbox. Consecutive ticks are merged into one input
+    /// that carries their number.
     fn take_ticks(&mut self, env: &Env) {
         let elapsed = self.timer.take_ticks(env.now_us);
         match self.inbox.back_mut() {
@@ -275,9 +289,12 @@ impl Process {
         self.ticket_last += 1;
         let ticket = Ticket(self.ticket_last);
         let input = match &request.kind {
-            RequestKind::Propose(command) => {
-                Input::Propose { ticket, command: command.clone(), explain: false, timeout_ticks: None }
-            }
+            RequestKind::Propose(command) => Input::Propose {
+                ticket,
+                command: command.clone(),
+                explain: false,
+                timeout_ticks: None,
+            },
             RequestKind::Read { .. } => Input::Read { ticket },
         };
         self.requests.insert(ticket, request);
@@ -293,7 +310,8 @@ impl Process {
         self.enqueue(env, Input::Admin { ticket, request });
     }
 
-    /// Runs one turn: gives the queued inputs to the replica, runs the checks, and executes the effects.
+    /// Runs one turn: gives the queued inputs to the replica, runs the checks, and executes the
+    /// effects.
     pub(crate) fn turn(&mut self, env: &mut Env, now: Now) -> Result<Stopped, Violation> {
         self.turn_is_due = false;
         self.take_ticks(env);
@@ -307,25 +325,34 @@ impl Process {
             }
             self.rollback.on_input(env, self.replica.raft(), &input);
             if let Input::Received { from, message: PeerMessage::Raft(envelope) } = &input {
-                let is_forged =
-                    matches!(envelope.message, Message::HeartbeatResponse { round: FORGED_ROUND, .. });
+                let is_forged = matches!(
+                    envelope.message,
+                    Message::HeartbeatResponse { round: FORGED_ROUND, .. }
+                );
                 let raft = self.replica.raft();
                 let leads = raft.role() == Role::Leader && raft.term() == envelope.term;
                 if leads && !is_forged {
                     env.checks.on_response(self.pid.node, env.now_us, envelope);
                 }
-                if let Message::HeartbeatResponse { round, rollback_id: loss, .. } = envelope.message
+                if let Message::HeartbeatResponse { round, rollback_id: loss, .. } =
+                    envelope.message
                     && !is_forged
                 {
-                    env.checks.on_round_response(self.pid.node, envelope.term, *from, round, loss != 0);
+                    env.checks.on_round_response(
+                        self.pid.node,
+                        envelope.term,
+                        *from,
+                        round,
+                        loss != 0,
+                    );
                 }
             }
             self.replica.step(input);
         }
         let effects = self.replica.drain();
-        let write = effects
-            .iter()
-            .find_map(|effect| if let Effect::Persist(write) = effect { Some(write) } else { None });
+        let write = effects.iter().find_map(|effect| {
+            if let Effect::Persist(write) = effect { Some(write) } else { None }
+        });
         let raft = self.replica.raft();
         let node = self.pid.node;
         let vote = write.and_then(|write| write.hard_state);
@@ -374,15 +401,19 @@ impl Process {
         Ok(())
     }
 
-    /// In runs with leases, counts whether reads were confirmed by the lease or by a heartbeat round.
+    /// In runs with leases, counts whether reads were confirmed by the lease or by a heartbeat
+    /// round.
     fn count_reads(&mut self, env: &mut Env) {
         let metrics = self.replica.metrics();
         let reads = (metrics.reads_by_lease, metrics.reads_by_round);
         if reads == self.reads_counted || env.profile.limits.leases.drift_percent == 0 {
             return;
         }
-        let name =
-            if reads.0 > self.reads_counted.0 { "lease: read" } else { "lease: none, read by a round" };
+        let name = if reads.0 > self.reads_counted.0 {
+            "lease: read"
+        } else {
+            "lease: none, read by a round"
+        };
         env.count(name);
         self.reads_counted = reads;
     }
@@ -410,7 +441,8 @@ impl Process {
                 env.log_node(node, || format::write(&write));
                 self.refuses &= !write.after_disk_full;
                 if self.refuses {
-                    // The core issued this write before it learned that the disk is full, so the write is dropped.
+                    // The core issued this write before it learned that the disk is full, so the
+                    // write is dropped.
                     env.checks.on_disk_full(node, write.number);
                 } else {
                     self.writes.push_back(write);
@@ -428,7 +460,9 @@ impl Process {
                 let wanted = Fetch { purpose, from, through, max_bytes };
                 env.after(50, Event::Work(self.pid, Work::FetchPlan(wanted)));
             }
-            Effect::TakeSnapshot { term } => self.hand_to_applier(env, ToApply::TakeSnapshot { term }),
+            Effect::TakeSnapshot { term } => {
+                self.hand_to_applier(env, ToApply::TakeSnapshot { term })
+            }
             Effect::Restore { last } => self.hand_to_applier(env, ToApply::Restore { last }),
             Effect::Compact { through, keep } => {
                 let delay = env.delays.between(10, 2_000);
@@ -454,7 +488,8 @@ impl Process {
                 env.count(admin_counter(is_transfer, &result));
             }
             Effect::RaiseStartNumber { known } => {
-                // Reconnect with a start number above the number that the peer knows. If storing it fails, the peer will refuse the node again.
+                // Reconnect with a start number above the number that the peer knows. If storing it
+                // fails, the peer will refuse the node again.
                 if self.identity.raise_start_above(known, env.delays.next_u64()).is_ok() {
                     self.connect(env);
                 }
@@ -469,7 +504,8 @@ impl Process {
         Ok(())
     }
 
-    /// Handles a node's report that its state hash differs from those of the peers `from`. That is a violation, unless an attacker forged the hash.
+    /// Handles a node's report that its state hash differs from those of the peers `from`. That is
+    /// a violation, unless an attacker forged the hash.
     fn note_difference(
         &self,
         env: &mut Env,
@@ -477,27 +513,32 @@ impl Process {
         from: &[NodeId],
         outvoted: bool,
     ) -> Result<(), Violation> {
-        // A forged state hash must not convince the node that its own state is wrong (`outvoted`), unless the cluster has only one voter.
+        // A forged state hash must not convince the node that its own state is wrong (`outvoted`),
+        // unless the cluster has only one voter.
         let is_tolerable = !outvoted || self.replica.raft().membership().voters.len() == 1;
         if is_tolerable && from.iter().all(|peer| env.impersonated == Some(*peer)) {
             env.count("forgery: false state checksum");
             return Ok(());
         }
-        let what = format!("{} differs at {index} from {from:?}, outvoted: {outvoted}", self.pid.node);
+        let what =
+            format!("{} differs at {index} from {from:?}, outvoted: {outvoted}", self.pid.node);
         Err(Violation::safety("state checksums agree on all nodes", what))
     }
 
     fn on_event(&self, env: &mut Env, event: &RaftEvent) -> Result<(), Violation> {
         let node = self.pid.node;
         if let RaftEvent::InvalidMessage { from, reason } = event
-            // A node must never reject a peer's message as invalid, unless a simulated attacker forges messages in the name of either node. The
-            // attacker can send invalid messages, and can cause responses to requests that the real node never sent.
+            // A node must never reject a peer's message as invalid, unless a simulated attacker
+            // forges messages in the name of either node. The attacker can send invalid messages,
+            // and can cause responses to requests that the real node never sent.
             && env.impersonated.is_none_or(|impersonated| impersonated != *from && impersonated != node)
         {
             let what = format!("{node} refuses a message of {from}: {reason}");
             return Err(Violation::safety("no message from a correct node is rejected", what));
         }
-        if env.profile.calm && matches!(event, RaftEvent::VoteWithheld { from, .. } if *from == node) {
+        if env.profile.calm
+            && matches!(event, RaftEvent::VoteWithheld { from, .. } if *from == node)
+        {
             let what = format!("{node} was asked to take over and may not vote yet");
             return Err(Violation::liveness("a transfer target is allowed to vote", what));
         }
@@ -509,13 +550,17 @@ impl Process {
         Ok(())
     }
 
-    /// Looks up the positions of the wanted entries in the log. The entries are read in a later event, while writes continue.
+    /// Looks up the positions of the wanted entries in the log. The entries are read in a later
+    /// event, while writes continue.
     pub(crate) fn plan(&mut self, env: &mut Env, wanted: Fetch) -> Stopped {
         let Fetch { purpose, from, through, max_bytes } = wanted;
         match self.log.plan(from, through, max_bytes) {
             Some(plan) => {
                 let delay = env.delays.between(50, 2_000);
-                env.after(delay, Event::Work(self.pid, Work::FetchRead { purpose, plan: Box::new(plan) }));
+                env.after(
+                    delay,
+                    Event::Work(self.pid, Work::FetchRead { purpose, plan: Box::new(plan) }),
+                );
             }
             // The wanted entries have been compacted.
             None if from <= self.log.base().index => {
@@ -528,7 +573,12 @@ impl Process {
     }
 
     /// Reads the log entries that `plan` lists from the disk, and gives them to the replica.
-    pub(crate) fn read_back(&mut self, env: &mut Env, purpose: FetchPurpose, plan: &ReadPlan) -> Stopped {
+    pub(crate) fn read_back(
+        &mut self,
+        env: &mut Env,
+        purpose: FetchPurpose,
+        plan: &ReadPlan,
+    ) -> Stopped {
         match plan.read(&self.disk) {
             Ok(entries) => {
                 self.enqueue(env, Input::Fetched { purpose, entries });
@@ -546,7 +596,8 @@ impl Process {
         }
     }
 
-    /// Executes the applier's next task: applies a batch, serves a read, or takes or restores a snapshot.
+    /// Executes the applier's next task: applies a batch, serves a read, or takes or restores a
+    /// snapshot.
     pub(crate) fn apply_next(&mut self, env: &mut Env) -> Result<Stopped, Violation> {
         self.applier_is_busy = false;
         let mut stopped = Stopped::No;
@@ -594,13 +645,17 @@ impl Process {
         Ok(Stopped::No)
     }
 
-    /// Compares the replies and states of the user's state machine, if there is one, with those on other nodes.
+    /// Compares the replies and states of the user's state machine, if there is one, with those on
+    /// other nodes.
     fn compare_user_machine(&mut self, env: &mut Env) -> Result<(), Violation> {
-        let (Some(user_check), Some(user)) = (&mut env.user_check, self.applier.state().user()) else {
+        let (Some(user_check), Some(user)) = (&mut env.user_check, self.applier.state().user())
+        else {
             return Ok(());
         };
         for record in user.records_from(self.records_seen) {
-            env.trace.line(env.now_us, self.pid.node, || format!("applied {}", user_check.describe(record)));
+            env.trace.line(env.now_us, self.pid.node, || {
+                format!("applied {}", user_check.describe(record))
+            });
             user_check.on_record(self.pid.node, record)?;
         }
         self.records_seen = user.records_len();
@@ -613,13 +668,21 @@ impl Process {
     }
 
     /// Gives a message to the network: encoded here, decoded where it arrives.
-    pub(crate) fn send(&self, env: &mut Env, to: NodeId, message: &PeerMessage) -> Result<(), Violation> {
+    pub(crate) fn send(
+        &self,
+        env: &mut Env,
+        to: NodeId,
+        message: &PeerMessage,
+    ) -> Result<(), Violation> {
         let from = self.pid.node;
         if !env.duplicates.is_linked(self.pid, to) {
             return Ok(());
         }
         if let PeerMessage::Raft(envelope) = message {
-            assert!(envelope.from == from && envelope.to == to, "an envelope carries its true addresses");
+            assert!(
+                envelope.from == from && envelope.to == to,
+                "an envelope carries its true addresses"
+            );
             env.checks.on_sent(envelope)?;
             env.checks.on_heartbeat(envelope, env.now_us, self.log.base().index)?;
         }
@@ -630,7 +693,8 @@ impl Process {
         self.trace_message(env, to, message, arrivals);
         let Arrivals { first: Some(first_us), copy } = arrivals else { return Ok(()) };
         let arrival = |body| Event::Deliver { from: self.pid, to, kind, body, sent_us, cluster };
-        // Clone the body only for a duplicate: a move is cheaper, and nearly all messages arrive once.
+        // Clone the body only for a duplicate: a move is cheaper, and nearly all messages arrive
+        // once.
         let repeated = copy.map(|copy_us| (copy_us, body.clone()));
         env.at(first_us, arrival(body));
         if let Some((copy_us, body)) = repeated {
@@ -648,7 +712,9 @@ impl Process {
         let arrival = match (arrivals.first, arrivals.copy) {
             (None, _) => "LOST".to_string(),
             (Some(one), None) => format!("+{} us", one - now_us),
-            (Some(first), Some(copy)) => format!("+{} us and again +{} us", first - now_us, copy - now_us),
+            (Some(first), Some(copy)) => {
+                format!("+{} us and again +{} us", first - now_us, copy - now_us)
+            }
         };
         env.log(from, || format!("-> {to} {kind} {what}  {arrival}"));
         env.trace.draw(|diagram| diagram.message(now_us, (from, to), (kind, what), arrivals));
@@ -676,5 +742,6 @@ impl Process {
     }
 }
 
-/// A heartbeat round number that no leader ever reaches. Forged heartbeat responses use it (`faults/forgery.rs`).
+/// A heartbeat round number that no leader ever reaches. Forged heartbeat responses use it
+/// (`faults/forgery.rs`).
 pub(crate) const FORGED_ROUND: u64 = 1 << 61;

@@ -1,6 +1,7 @@
 //! The snapshots of a simulated node. The production code writes, checks and installs them.
 //!
-//! Each step is a separate simulator event: taking a snapshot, writing it, making it durable, reading a chunk for a peer, and storing a received chunk.
+//! Each step is a separate simulator event: taking a snapshot, writing it, making it durable,
+//! reading a chunk for a peer, and storing a received chunk.
 
 use std::io;
 
@@ -9,7 +10,8 @@ use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::input::{Chunk, Input};
 use quorate_wal::{
-    IncomingSnapshot, LogError, SnapshotFile, SnapshotOptions, SnapshotReader, SnapshotWriter, incoming,
+    IncomingSnapshot, LogError, SnapshotFile, SnapshotOptions, SnapshotReader, SnapshotWriter,
+    incoming,
 };
 
 use crate::check::Violation;
@@ -21,7 +23,8 @@ use crate::world::env::Env;
 use crate::world::event::{Event, Work};
 
 impl Process {
-    /// The node's snapshot settings: the chunk size, and the highest feature level that its binary can read.
+    /// The node's snapshot settings: the chunk size, and the highest feature level that its binary
+    /// can read.
     fn snapshot_options(&self, env: &Env) -> SnapshotOptions {
         storage::snapshot_options(
             self.cluster().id,
@@ -33,7 +36,8 @@ impl Process {
     /// Restores the applier from the newest snapshot, if there is one.
     pub(crate) fn start_from_snapshot(&mut self, env: &mut Env) -> Result<(), StartError> {
         let options = self.snapshot_options(env);
-        let Some(found) = SnapshotFile::newest(&self.disk, &options).map_err(StartError::Disk)? else {
+        let Some(found) = SnapshotFile::newest(&self.disk, &options).map_err(StartError::Disk)?
+        else {
             return Ok(());
         };
         let (name, meta) = (found.name(), found.meta().clone());
@@ -65,12 +69,14 @@ impl Process {
         env.checks.on_state(self.pid.node, state.last().index, state.fingerprint())
     }
 
-    /// The applier takes a snapshot of its state and continues at once. A separate event writes the snapshot.
+    /// The applier takes a snapshot of its state and continues at once. A separate event writes the
+    /// snapshot.
     pub(crate) fn take_snapshot(&mut self, env: &mut Env, term: Term) -> Result<(), Violation> {
         assert!(self.snapshots.taken.is_none(), "one snapshot is taken at a time");
         let (meta, write) = self.applier.snapshot(term);
         env.checks.on_snapshot(self.pid.node, &meta)?;
-        // Comparing whole states between nodes is expensive, and some runs take a snapshot after every entry. So compare only at fixed indices.
+        // Comparing whole states between nodes is expensive, and some runs take a snapshot after
+        // every entry. So compare only at fixed indices.
         if meta.last.index.0.is_multiple_of(COMPARED_EVERY) {
             env.checks.replay.on_state(self.pid.node, "took a snapshot", &self.applier)?;
         }
@@ -85,16 +91,17 @@ impl Process {
     pub(crate) fn snapshot_write(&mut self, env: &mut Env) -> Stopped {
         let (meta, write) = self.snapshots.taken.take().expect("a snapshot was taken");
         let options = self.snapshot_options(env);
-        let written = SnapshotWriter::begin(self.disk.clone(), options, meta).and_then(|mut writer| {
-            match write(&mut writer) {
-                Ok(()) => Ok(writer),
-                Err(error) => {
-                    let error = writer.failure(error);
-                    writer.discard()?;
-                    Err(error)
+        let written =
+            SnapshotWriter::begin(self.disk.clone(), options, meta).and_then(|mut writer| {
+                match write(&mut writer) {
+                    Ok(()) => Ok(writer),
+                    Err(error) => {
+                        let error = writer.failure(error);
+                        writer.discard()?;
+                        Err(error)
+                    }
                 }
-            }
-        });
+            });
         match written {
             Ok(writer) => {
                 self.snapshots.written = Some(writer);
@@ -158,7 +165,9 @@ impl Process {
     pub(crate) fn restore(&mut self, env: &mut Env, last: EntryId) -> Result<Stopped, Violation> {
         let options = self.snapshot_options(env);
         let found = match SnapshotFile::open(&self.disk, &options, last) {
-            Ok(found) => found.expect("a snapshot that was installed is there until a newer one is taken"),
+            Ok(found) => {
+                found.expect("a snapshot that was installed is there until a newer one is taken")
+            }
             Err(error) => return Ok(self.stops(env, &error)),
         };
         let meta = found.meta().clone();
@@ -178,7 +187,13 @@ impl Process {
     }
 
     /// Reads one chunk of a snapshot for a peer.
-    pub(crate) fn read_chunk(&mut self, env: &mut Env, to: NodeId, last: EntryId, chunk: u64) -> Stopped {
+    pub(crate) fn read_chunk(
+        &mut self,
+        env: &mut Env,
+        to: NodeId,
+        last: EntryId,
+        chunk: u64,
+    ) -> Stopped {
         let options = self.snapshot_options(env);
         let read = SnapshotFile::open(&self.disk, &options, last).and_then(|file| {
             let Some(file) = file else { return Ok(Chunk::Gone) };
@@ -259,12 +274,15 @@ impl Process {
             }
             self.snapshots.incoming = Some(begun);
         } else {
-            let Some(arriving) = &mut self.snapshots.incoming else { return Ok(Input::ChunkInvalid) };
+            let Some(arriving) = &mut self.snapshots.incoming else {
+                return Ok(Input::ChunkInvalid);
+            };
             if !arriving.take(chunk, bytes)? {
                 return Ok(Input::ChunkInvalid);
             }
         }
-        let arriving = self.snapshots.incoming.take().expect("a chunk belongs to a snapshot that has begun");
+        let arriving =
+            self.snapshots.incoming.take().expect("a chunk belongs to a snapshot that has begun");
         let (name, next, chunks) = (arriving.name(), arriving.next(), arriving.chunks());
         let whole = if next == chunks {
             Some(arriving.finish()?)
@@ -286,7 +304,8 @@ impl Process {
 const STARTED: &str = "started from a snapshot";
 const INSTALLED: &str = "installed a snapshot";
 
-/// When a snapshot's last index is a multiple of this number, the simulator compares the node's whole state with other nodes' states at that index.
+/// When a snapshot's last index is a multiple of this number, the simulator compares the node's
+/// whole state with other nodes' states at that index.
 const COMPARED_EVERY: u64 = 16;
 
 /// A snapshot reader that records whether a read from the disk failed.
@@ -311,8 +330,13 @@ impl io::Read for Source {
 
 /// Converts an I/O error of a snapshot stream into a `LogError`.
 fn unreadable(source: io::Error) -> LogError {
-    if source.kind() == io::ErrorKind::InvalidData || source.kind() == io::ErrorKind::UnexpectedEof {
-        return LogError::Corrupt { file: "snapshot".to_owned(), offset: 0, reason: source.to_string() };
+    if source.kind() == io::ErrorKind::InvalidData || source.kind() == io::ErrorKind::UnexpectedEof
+    {
+        return LogError::Corrupt {
+            file: "snapshot".to_owned(),
+            offset: 0,
+            reason: source.to_string(),
+        };
     }
     LogError::Io { action: "cannot read or write", file: "snapshot".to_owned(), source }
 }

@@ -1,5 +1,6 @@
-//! A full disk does not stop the node. An operation that finds no space leaves the old files unchanged, frees the space that it took, and can be
-//! repeated. The log still writes term and vote. Each test makes one operation run out of space. Then it simulates a power loss at every
+//! A full disk does not stop the node. An operation that finds no space leaves the old files
+//! unchanged, frees the space that it took, and can be repeated. The log still writes term and
+//! vote. Each test makes one operation run out of space. Then it simulates a power loss at every
 //! following disk access.
 
 use std::io::Write;
@@ -13,8 +14,8 @@ use quorate_wal::{
 };
 
 use crate::support::fixtures::{
-    CLUSTER, START, command, commands, covers, newest, open, persist, receive, snapshot_options, state, take,
-    vote,
+    CLUSTER, START, command, commands, covers, newest, open, persist, receive, snapshot_options,
+    state, take, vote,
 };
 
 fn sim() -> SimDisk {
@@ -33,8 +34,8 @@ fn has_leftovers(disk: &SimDisk) -> bool {
     disk.names().iter().any(|name| name.ends_with(".tmp"))
 }
 
-/// If the disk has no space for a whole list of writes, the log still stores as many writes from the front of the list as fit. Here the first write
-/// is a vote, and it must become durable.
+/// If the disk has no space for a whole list of writes, the log still stores as many writes from
+/// the front of the list as fit. Here the first write is a vote, and it must become durable.
 #[test]
 fn leading_writes_that_fit_succeed() {
     let disk = sim();
@@ -56,7 +57,8 @@ fn leading_writes_that_fit_succeed() {
     assert_eq!((stored.hard_state, stored.last), (vote(2, 2), EntryId::new(1, 20)));
 }
 
-/// Writes entries until the current segment is half full and the log asks its caller to prepare the next segment file. Returns the size of that file.
+/// Writes entries until the current segment is half full and the log asks its caller to prepare the
+/// next segment file. Returns the size of that file.
 fn fill_half(log: &mut Log<SimDisk>, last: &mut u64) -> u64 {
     loop {
         *last += 1;
@@ -67,7 +69,8 @@ fn fill_half(log: &mut Log<SimDisk>, last: &mut u64) -> u64 {
     }
 }
 
-/// The prepared file can arrive after the log has started the next segment. The log must not ask for a second file, and must accept the late file.
+/// The prepared file can arrive after the log has started the next segment. The log must not ask
+/// for a second file, and must accept the late file.
 #[test]
 fn a_prepared_segment_may_arrive_late() {
     let disk = sim();
@@ -84,8 +87,10 @@ fn a_prepared_segment_may_arrive_late() {
 
 /// The log asks its caller to allocate the next segment file in advance. The test checks two cases:
 ///
-/// - The allocation fails because the disk is full. The log keeps working, and repeats its request in the next segment.
-/// - The allocation succeeds, and then the disk becomes full. The log can still write to the allocated file.
+/// - The allocation fails because the disk is full. The log keeps working, and repeats its request
+///   in the next segment.
+/// - The allocation succeeds, and then the disk becomes full. The log can still write to the
+///   allocated file.
 #[test]
 fn segment_is_preallocated_while_there_is_space() {
     let disk = sim();
@@ -137,8 +142,9 @@ fn every_segment_reserves_space_for_a_vote() {
     }
 }
 
-/// Installs a received snapshot while the disk reports "full" once. `skipped` is the number of operations that still get space before this error. If
-/// the install fails, writes a vote and repeats the install.
+/// Installs a received snapshot while the disk reports "full" once. `skipped` is the number of
+/// operations that still get space before this error. If the install fails, writes a vote and
+/// repeats the install.
 fn install_on_a_full_disk(disk: &SimDisk, skipped: u64) -> Result<bool, LogError> {
     let (mut log, _) = open(disk, 4096)?;
     persist(&mut log, 1, Some(vote(1, 1)), &commands(1, 2..=4))?;
@@ -183,14 +189,19 @@ fn install_on_a_full_disk_is_retried_and_crash_safe() {
             let _ = install_on_a_full_disk(&disk, skipped);
             disk.heal();
             disk.crash();
-            // The log must open with its state from before or after the snapshot install. If the crash happened while the log was first being
-            // created, `open` creates a new log.
-            let (_, stored) = open(&disk, 4096).unwrap_or_else(|error| panic!("{skipped}, {stop}: {error}"));
+            // The log must open with its state from before or after the snapshot install. If the
+            // crash happened while the log was first being created, `open` creates a new log.
+            let (_, stored) =
+                open(&disk, 4096).unwrap_or_else(|error| panic!("{skipped}, {stop}: {error}"));
             let snapshot = newest(&disk).map(|(last, _)| last);
             assert_eq!(stored.snapshot.map(|meta| meta.last), snapshot, "{skipped}, {stop}");
             if snapshot.is_some() {
                 assert_eq!(stored.base, EntryId::new(2, 9), "{skipped}, {stop}");
-                assert!(stored.hard_state.term.0 >= 2, "{skipped}, {stop}: {:?}", stored.hard_state);
+                assert!(
+                    stored.hard_state.term.0 >= 2,
+                    "{skipped}, {stop}: {:?}",
+                    stored.hard_state
+                );
             } else {
                 assert!(stored.last <= EntryId::new(1, 4), "{skipped}, {stop}: {}", stored.last);
             }
@@ -199,8 +210,8 @@ fn install_on_a_full_disk_is_retried_and_crash_safe() {
     assert!(refusals >= 3, "the segment's file, its space, and the file LOG: {refusals}");
 }
 
-/// On a full disk, compaction cannot record the new beginning of the log. It then removes older snapshots but no segment. A retry
-/// succeeds when there is space.
+/// On a full disk, compaction cannot record the new beginning of the log. It then removes older
+/// snapshots but no segment. A retry succeeds when there is space.
 #[test]
 fn compaction_on_a_full_disk_is_retried() {
     let disk = sim();
@@ -224,7 +235,8 @@ fn compaction_on_a_full_disk_is_retried() {
     assert_eq!(open(&disk, 4096).unwrap().1.last, EntryId::new(1, 27));
 }
 
-/// The disk becomes full at each possible step of writing a snapshot. Each time the incomplete file is removed, and the older files are unchanged.
+/// The disk becomes full at each possible step of writing a snapshot. Each time the incomplete file
+/// is removed, and the older files are unchanged.
 #[test]
 fn snapshot_on_a_full_disk_leaves_no_files() {
     let (before, last) = (EntryId::new(1, 5), EntryId::new(1, 9));
@@ -233,16 +245,15 @@ fn snapshot_on_a_full_disk_leaves_no_files() {
         let (log, _) = open(&disk, 4096).unwrap();
         take(&disk, before, 3_000).unwrap();
         disk.inject(Fault::Full, skipped);
-        let taken = SnapshotWriter::begin(disk.clone(), snapshot_options(700), covers(last)).and_then(
-            |mut writer| match writer.write_all(&state(last, 3_000)) {
+        let taken = SnapshotWriter::begin(disk.clone(), snapshot_options(700), covers(last))
+            .and_then(|mut writer| match writer.write_all(&state(last, 3_000)) {
                 Ok(()) => writer.finish(),
                 Err(error) => {
                     let error = writer.failure(error);
                     writer.discard()?;
                     Err(error)
                 }
-            },
-        );
+            });
         if disk.count(Fault::Full) == 0 {
             assert!(taken.is_ok() && skipped > 3, "{skipped}");
             break;
@@ -254,7 +265,8 @@ fn snapshot_on_a_full_disk_leaves_no_files() {
     }
 }
 
-/// `PEERS` grows with each new peer. On a full disk it stays unchanged, and the handshake is refused and repeated later.
+/// `PEERS` grows with each new peer. On a full disk it stays unchanged, and the handshake is
+/// refused and repeated later.
 #[test]
 fn recording_a_peer_on_a_full_disk_is_retried() {
     let disk = sim();
@@ -272,7 +284,10 @@ fn recording_a_peer_on_a_full_disk_is_retried() {
     disk.crash_losing_all();
     let dir = DataDir::open(disk.clone()).unwrap();
     let (identity, _) = Identity::open_or_create(&dir, wanted, 7).unwrap();
-    assert_eq!((identity.known_incarnation(known), identity.known_incarnation(met)), (Some(8), Some(9)));
+    assert_eq!(
+        (identity.known_incarnation(known), identity.known_incarnation(met)),
+        (Some(8), Some(9))
+    );
 }
 
 /// A node also starts on a full disk, because its files exist already.

@@ -8,13 +8,16 @@ use quorate_sim::disk::{Fault, SimDisk};
 use quorate_sim::rng::Rng;
 use quorate_wal::{DataDir, Identity, Log, LogError, Owner, RealDisk, WriteRequest};
 
-use crate::support::fixtures::{CLUSTER, START, command, commands, members, open, persist, receive, vote};
+use crate::support::fixtures::{
+    CLUSTER, START, command, commands, members, open, persist, receive, vote,
+};
 
 fn sim() -> SimDisk {
     SimDisk::new(Rng::new(1))
 }
 
-/// After a failed sync, the kernel may mark unwritten pages as clean, and a retry would falsely succeed. So the log must never retry. Known bugs R59, T78.
+/// After a failed sync, the kernel may mark unwritten pages as clean, and a retry would falsely
+/// succeed. So the log must never retry. Known bugs R59, T78.
 #[test]
 fn a_failed_sync_or_write_poisons_the_log_for_good() {
     for fault in [Fault::SyncError, Fault::WriteError] {
@@ -22,7 +25,10 @@ fn a_failed_sync_or_write_poisons_the_log_for_good() {
         let (mut log, _) = open(&disk, 4096).unwrap();
         persist(&mut log, 1, None, &commands(1, 2..=3)).unwrap();
         disk.inject(fault, 0);
-        assert!(matches!(persist(&mut log, 2, None, &commands(1, 4..=5)), Err(LogError::Io { .. })));
+        assert!(matches!(
+            persist(&mut log, 2, None, &commands(1, 4..=5)),
+            Err(LogError::Io { .. })
+        ));
         disk.heal();
         assert!(matches!(log.sync(), Err(LogError::Poisoned)));
         assert!(matches!(persist(&mut log, 3, Some(vote(1, 1)), &[]), Err(LogError::Poisoned)));
@@ -30,7 +36,8 @@ fn a_failed_sync_or_write_poisons_the_log_for_good() {
     }
 }
 
-/// The switch to a new segment needs several fsyncs. If any of them fails, the log refuses all further calls. Known bugs R58 and T30.
+/// The switch to a new segment needs several fsyncs. If any of them fails, the log refuses all
+/// further calls. Known bugs R58 and T30.
 #[test]
 fn a_failed_sync_within_a_rotation_poisons_the_log() {
     let mut poisoned = 0;
@@ -78,7 +85,8 @@ fn full_disk_is_not_fatal_and_votes_still_fit() {
         !disk.names().iter().any(|name| name.ends_with(".tmp")),
         "what was taken of the last space is given back"
     );
-    // Reuse the write number of the failed write. A vote still fits on the full disk, because each segment reserves space for hard state.
+    // Reuse the write number of the failed write. A vote still fits on the full disk, because each
+    // segment reserves space for hard state.
     persist(&mut log, number, Some(vote(2, 2)), &[]).unwrap();
     disk.heal();
     persist(&mut log, number + 1, None, &commands(2, last + 1..=last + 5)).unwrap();
@@ -88,7 +96,8 @@ fn full_disk_is_not_fatal_and_votes_still_fit() {
     assert_eq!((stored.hard_state, stored.last), (vote(2, 2), EntryId::new(2, last + 5)));
 }
 
-/// `sync` returns the number of the last durable write. A log index would be ambiguous, because a truncated index is written again. Known bug T27.
+/// `sync` returns the number of the last durable write. A log index would be ambiguous, because a
+/// truncated index is written again. Known bug T27.
 #[test]
 fn several_writes_become_one_batch_and_the_last_number_is_attested() {
     let disk = sim();
@@ -105,7 +114,8 @@ fn several_writes_become_one_batch_and_the_last_number_is_attested() {
     log.write(&[content(1, &first)]).unwrap();
     log.sync().unwrap();
     let before = disk.operations();
-    log.write(&[content(4, &first), content(5, &second), content(9, &[]), content(10, &third)]).unwrap();
+    log.write(&[content(4, &first), content(5, &second), content(9, &[]), content(10, &third)])
+        .unwrap();
     assert_eq!(log.sync().unwrap().number(), WriteNumber(10));
     assert_eq!(disk.operations() - before, 2, "one write and one sync");
     log.write(&[content(11, &[])]).unwrap();
@@ -140,7 +150,8 @@ fn many_terms_and_oversized_batches_round_trip() {
     assert_eq!(read, [command(100, 101, 100_000)]);
 }
 
-/// Recovery returns only as many of the newest entries as fit into `max_window_bytes`, but always the last entry.
+/// Recovery returns only as many of the newest entries as fit into `max_window_bytes`, but always
+/// the last entry.
 #[test]
 fn recovery_keeps_the_newest_entries_that_fit_and_at_least_one() {
     let disk = sim();
@@ -157,8 +168,9 @@ fn recovery_keeps_the_newest_entries_that_fit_and_at_least_one() {
     }
 }
 
-/// A reader thread gets the entries of its `ReadPlan` even while the writer truncates and replaces these entries. Each read names its file offset, so
-/// the two threads share no file cursor. Known bug R63.
+/// A reader thread gets the entries of its `ReadPlan` even while the writer truncates and replaces
+/// these entries. Each read names its file offset, so the two threads share no file cursor. Known
+/// bug R63.
 #[test]
 fn read_plan_works_while_the_log_is_written() {
     let dir = tempfile::tempdir().unwrap();
@@ -198,8 +210,8 @@ fn reads_verify_checksums() {
     assert!(matches!(plan.read(&disk), Err(LogError::Corrupt { file, .. }) if file == name));
 }
 
-/// If a peer loses its data directory and creates a new one, the peer has a new incarnation. This node refuses that peer with the error
-/// `OtherIncarnation`. Known bug T87.
+/// If a peer loses its data directory and creates a new one, the peer has a new incarnation. This
+/// node refuses that peer with the error `OtherIncarnation`. Known bug T87.
 #[test]
 fn wrong_node_cluster_or_incarnation_is_refused() {
     let disk = sim();
@@ -237,13 +249,17 @@ fn peers_are_remembered_up_to_a_bound() {
     for node in 1..=max {
         identity.remember(NodeId::new(node), u128::from(node), START).unwrap();
     }
-    assert!(matches!(identity.remember(NodeId::new(max + 1), 1, START), Err(LogError::TooManyPeers { .. })));
+    assert!(matches!(
+        identity.remember(NodeId::new(max + 1), 1, START),
+        Err(LogError::TooManyPeers { .. })
+    ));
     let (identity, _) = Identity::open_or_create(&dir, wanted, 6).unwrap();
     assert_eq!(identity.known_incarnation(NodeId::new(max)), Some(u128::from(max)));
 }
 
-/// A temporary read error while the log is opened is reported as an I/O error, never as damage. The test includes the read of a segment that an
-/// interrupted snapshot install left behind. Known bug Q23.
+/// A temporary read error while the log is opened is reported as an I/O error, never as damage. The
+/// test includes the read of a segment that an interrupted snapshot install left behind. Known bug
+/// Q23.
 #[test]
 fn read_error_at_startup_is_not_reported_as_damage() {
     let disk = sim();
@@ -257,7 +273,8 @@ fn read_error_at_startup_is_not_reported_as_damage() {
         repaired: &[],
         entries: &[],
     };
-    // Make the snapshot installation fail halfway: it has already given a new log segment its final name, but `LOG` does not refer to that segment yet.
+    // Make the snapshot installation fail halfway: it has already given a new log segment its final
+    // name, but `LOG` does not refer to that segment yet.
     disk.inject(Fault::SyncError, 3);
     assert!(matches!(log.write(&[install]), Err(LogError::Io { .. })));
     drop(log);

@@ -1,5 +1,6 @@
-//! Simulates a power failure after each change and each sync of the disk, and compares the reopened log with a model. The log must hold all synced
-//! writes. It must hold no partial write, and no data that was never written. Known bugs R57, R58, R60, R62, R64, T29, T30, T81 and T89.
+//! Simulates a power failure after each change and each sync of the disk, and compares the reopened
+//! log with a model. The log must hold all synced writes. It must hold no partial write, and no
+//! data that was never written. Known bugs R57, R58, R60, R62, R64, T29, T30, T81 and T89.
 
 use quorate_raft::entry::{Entry, HardState};
 use quorate_raft::stored::Stored;
@@ -8,7 +9,9 @@ use quorate_sim::disk::{Fault, SimDisk};
 use quorate_sim::rng::Rng;
 use quorate_wal::{Log, LogError, WriteRequest};
 
-use crate::support::fixtures::{Workload, command, crash, members, open, prepare_next_segment, vote};
+use crate::support::fixtures::{
+    Workload, command, crash, members, open, prepare_next_segment, vote,
+};
 
 /// The content of a log.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -17,7 +20,8 @@ struct State {
     entries: Vec<Entry>,
 }
 
-/// The reference model: the history of the log's states, and the newest state that is known to be durable.
+/// The reference model: the history of the log's states, and the newest state that is known to be
+/// durable.
 #[derive(Clone, Debug)]
 struct Model {
     states: Vec<State>,
@@ -28,7 +32,11 @@ struct Model {
 impl Model {
     fn new() -> Model {
         let entries = vec![Entry::bootstrap(members())];
-        Model { states: vec![State { hard_state: HardState::default(), entries }], durable: 0, number: 0 }
+        Model {
+            states: vec![State { hard_state: HardState::default(), entries }],
+            durable: 0,
+            number: 0,
+        }
     }
 
     fn last(&self) -> &State {
@@ -65,7 +73,8 @@ impl Model {
         Ok(())
     }
 
-    /// Opens the log and asserts that its state is the model's last durable state or a later one. The model then continues from the recovered state.
+    /// Opens the log and asserts that its state is the model's last durable state or a later one.
+    /// The model then continues from the recovered state.
     fn reopen(&mut self, disk: &SimDisk) -> Result<Log<SimDisk>, LogError> {
         let (log, stored) = open(disk, SEGMENT_BYTES)?;
         let found = State { hard_state: stored.hard_state, entries: stored.tail.clone() };
@@ -74,18 +83,26 @@ impl Model {
         let Some(place) = place else {
             panic!("found {found:?}\nwhich is none of {:?}", &self.states[self.durable..]);
         };
-        *self = Model { states: vec![self.states[self.durable + place].clone()], durable: 0, number: 0 };
+        *self = Model {
+            states: vec![self.states[self.durable + place].clone()],
+            durable: 0,
+            number: 0,
+        };
         Ok(log)
     }
 }
 
-/// Generates a random write of a follower (vote, append, truncation), applies it to `state`, and returns its hard state and entries.
+/// Generates a random write of a follower (vote, append, truncation), applies it to `state`, and
+/// returns its hard state and entries.
 fn draw_part(state: &mut State, rng: &mut Rng) -> (Option<HardState>, Vec<Entry>) {
     let hard_state = rng.chance(300).then(|| vote(state.hard_state.term.0 + 1, rng.below(4)));
     state.hard_state = hard_state.unwrap_or(state.hard_state);
     let last = state.entries.last().unwrap().id;
-    let first =
-        if rng.chance(200) { rng.between(last.index.0 / 2 + 1, last.index.0) } else { last.index.0 + 1 };
+    let first = if rng.chance(200) {
+        rng.between(last.index.0 / 2 + 1, last.index.0)
+    } else {
+        last.index.0 + 1
+    };
     let first = first.max(2);
     let term = last.term.0 + u64::from(first <= last.index.0 || rng.chance(200));
     let len = if hard_state.is_some() && rng.chance(500) { 0 } else { rng.between(1, 5) };
@@ -146,8 +163,9 @@ fn a_crash_within_recovery_loses_nothing() {
     }
 }
 
-/// Recovers one log from many failures in a row. After a failed sync, the page cache may hold data that is not on the disk (R59,
-/// T78). If only the process restarts, the log that it recovers must still survive the next power failure.
+/// Recovers one log from many failures in a row. After a failed sync, the page cache may hold data
+/// that is not on the disk (R59, T78). If only the process restarts, the log that it recovers must
+/// still survive the next power failure.
 #[test]
 fn recovery_survives_repeated_crashes() {
     for seed in 0..40 {
@@ -182,7 +200,10 @@ fn recovery_survives_repeated_crashes() {
                 }
             }
         }
-        assert!(model.last().entries.last().unwrap().id > EntryId::new(0, 1), "the rounds wrote something");
+        assert!(
+            model.last().entries.last().unwrap().id > EntryId::new(0, 1),
+            "the rounds wrote something"
+        );
     }
 }
 

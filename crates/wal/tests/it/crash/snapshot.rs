@@ -1,8 +1,9 @@
-//! Crash tests for the log and its snapshots. The workload appends entries, compacts the log, and takes and installs snapshots. The tests simulate a
-//! power failure after each disk change and each sync, and then reopen the log.
+//! Crash tests for the log and its snapshots. The workload appends entries, compacts the log, and
+//! takes and installs snapshots. The tests simulate a power failure after each disk change and each
+//! sync, and then reopen the log.
 //!
-//! The log and the snapshot must still fit together. The newest finished snapshot and the durable entries after it must survive. Known bugs T31, T36,
-//! T61, T88, R54 and R55.
+//! The log and the snapshot must still fit together. The newest finished snapshot and the durable
+//! entries after it must survive. Known bugs T31, T36, T61, T88, R54 and R55.
 
 use quorate_raft::entry::{Entry, HardState};
 use quorate_raft::snapshot::SnapshotMeta;
@@ -16,15 +17,16 @@ use crate::support::fixtures::{
     Workload, command, covers, crash, members, newest, open, receive, state, take, vote,
 };
 
-/// The expected content of the log, as if it were never compacted. The entries that a received snapshot covers are
-/// placeholders.
+/// The expected content of the log, as if it were never compacted. The entries that a received
+/// snapshot covers are placeholders.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct State {
     pub(crate) hard_state: HardState,
     pub(crate) entries: Vec<Entry>,
 }
 
-/// The reference model: the history of the log's states, the newest state that is known to be durable, and the commit index.
+/// The reference model: the history of the log's states, the newest state that is known to be
+/// durable, and the commit index.
 #[derive(Clone, Debug)]
 pub(crate) struct Model {
     pub(crate) states: Vec<State>,
@@ -47,7 +49,11 @@ impl Model {
         self.states.last().unwrap()
     }
 
-    pub(crate) fn step<D: Disk + Clone>(&mut self, log: &mut Log<D>, rng: &mut Rng) -> Result<(), LogError> {
+    pub(crate) fn step<D: Disk + Clone>(
+        &mut self,
+        log: &mut Log<D>,
+        rng: &mut Rng,
+    ) -> Result<(), LogError> {
         match rng.below(10) {
             0..=1 => self.take(log, rng),
             2..=3 => self.compact(log, rng),
@@ -93,12 +99,14 @@ impl Model {
         Ok(())
     }
 
-    /// Syncs the log, and takes a snapshot at a random entry unless the newest snapshot already covers that entry.
+    /// Syncs the log, and takes a snapshot at a random entry unless the newest snapshot already
+    /// covers that entry.
     fn take<D: Disk + Clone>(&mut self, log: &mut Log<D>, rng: &mut Rng) -> Result<(), LogError> {
         self.sync(log)?;
         let entries = &self.last().entries;
-        let last =
-            entries[usize::try_from(rng.between(self.committed, entries.len() as u64) - 1).unwrap()].id;
+        let last = entries
+            [usize::try_from(rng.between(self.committed, entries.len() as u64) - 1).unwrap()]
+        .id;
         if self.snapshot.is_some_and(|snapshot| snapshot.index >= last.index) {
             return Ok(());
         }
@@ -108,7 +116,11 @@ impl Model {
         Ok(())
     }
 
-    fn compact<D: Disk + Clone>(&mut self, log: &mut Log<D>, rng: &mut Rng) -> Result<(), LogError> {
+    fn compact<D: Disk + Clone>(
+        &mut self,
+        log: &mut Log<D>,
+        rng: &mut Rng,
+    ) -> Result<(), LogError> {
         let Some(snapshot) = self.snapshot else { return Ok(()) };
         let before = log.base();
         let through = Index(rng.between(snapshot.index.0 / 2, snapshot.index.0));
@@ -119,18 +131,27 @@ impl Model {
     }
 
     /// Receives and installs a random snapshot that extends beyond the log or conflicts with it.
-    fn install<D: Disk + Clone>(&mut self, log: &mut Log<D>, rng: &mut Rng) -> Result<(), LogError> {
+    fn install<D: Disk + Clone>(
+        &mut self,
+        log: &mut Log<D>,
+        rng: &mut Rng,
+    ) -> Result<(), LogError> {
         let mut state = self.last().clone();
         let from = self.committed + 1;
         let term = state.hard_state.term.0.max(state.entries.last().unwrap().id.term.0) + 1;
         let through = rng.between(from, state.entries.len() as u64 + 9);
-        let meta = receive(log.disk(), EntryId::new(term, through), state_len(EntryId::new(term, through)))?;
+        let meta = receive(
+            log.disk(),
+            EntryId::new(term, through),
+            state_len(EntryId::new(term, through)),
+        )?;
         assert_eq!(meta, covers(EntryId::new(term, through)));
         let hard_state = vote(term, rng.below(4));
         state.entries.truncate(usize::try_from(from - 1).unwrap());
         state.entries.extend((from..=through).map(|index| command(term, index, 0)));
-        // Add one more allowed log state to the test's model. If a crash interrupts the snapshot installation, recovery may complete the
-        // installation. The log then has the snapshot's term and no vote.
+        // Add one more allowed log state to the test's model. If a crash interrupts the snapshot
+        // installation, recovery may complete the installation. The log then has the snapshot's
+        // term and no vote.
         assert!(self.states.iter().all(|before| before.hard_state.term.0 < term));
         self.states.push(State { hard_state: vote(term, 0), ..state.clone() });
         state.hard_state = hard_state;
@@ -145,7 +166,8 @@ impl Model {
         self.sync(log)
     }
 
-    /// Opens the log and asserts that its state is the model's last durable state or a later one. The model then continues from the recovered state.
+    /// Opens the log and asserts that its state is the model's last durable state or a later one.
+    /// The model then continues from the recovered state.
     fn reopen(&mut self, disk: &SimDisk) -> Result<Log<SimDisk>, LogError> {
         let (mut log, stored) = open(disk, SEGMENT_BYTES)?;
         let base = usize::try_from(stored.base.index.0).unwrap();
@@ -163,7 +185,10 @@ impl Model {
             panic!("found {stored:?}\nwhich is none of {:?}", &self.states[self.durable..]);
         };
         let snapshot = newest(disk);
-        assert_eq!(snapshot.as_ref().map(|(last, _)| *last), stored.snapshot.as_ref().map(|meta| meta.last));
+        assert_eq!(
+            snapshot.as_ref().map(|(last, _)| *last),
+            stored.snapshot.as_ref().map(|meta| meta.last)
+        );
         if let Some((last, content)) = &snapshot {
             assert_eq!(*content, state(*last, state_len(*last)));
             assert_eq!(stored.snapshot, Some(covers(*last)));
@@ -190,7 +215,8 @@ impl Model {
     }
 }
 
-/// Generates a random write of a follower, applies it to `state`, and returns its hard state and entries. Never truncates committed entries.
+/// Generates a random write of a follower, applies it to `state`, and returns its hard state and
+/// entries. Never truncates committed entries.
 fn draw_part(state: &mut State, committed: u64, rng: &mut Rng) -> (Option<HardState>, Vec<Entry>) {
     let last = state.entries.last().unwrap().id;
     let cut = rng.chance(250) && last.index.0 > committed;
@@ -200,7 +226,9 @@ fn draw_part(state: &mut State, committed: u64, rng: &mut Rng) -> (Option<HardSt
         .then(|| vote(term.max(state.hard_state.term.0 + 1), rng.below(4)));
     state.hard_state = hard_state.unwrap_or(state.hard_state);
     let entries: Vec<Entry> = (first..first + rng.between(1, 4))
-        .map(|index| command(term, index, [0, 30, 400, 1100][usize::try_from(rng.below(4)).unwrap()]))
+        .map(|index| {
+            command(term, index, [0, 30, 400, 1100][usize::try_from(rng.below(4)).unwrap()])
+        })
         .collect();
     state.entries.truncate(usize::try_from(first - 1).unwrap());
     state.entries.extend(entries.clone());
@@ -262,7 +290,8 @@ fn a_crash_within_the_recovery_of_an_install_or_a_compaction_loses_nothing() {
     }
 }
 
-/// A failed write, sync or rename of a snapshot or of `LOG` stops the log, and the next startup finds all durable data.
+/// A failed write, sync or rename of a snapshot or of `LOG` stops the log, and the next startup
+/// finds all durable data.
 #[test]
 fn rounds_of_failing_disks_and_crashes_keep_snapshot_and_log_together() {
     let mut snapshots = 0;
@@ -286,8 +315,8 @@ fn rounds_of_failing_disks_and_crashes_keep_snapshot_and_log_together() {
             }
             drop(log);
             disk.heal();
-            // In some rounds only the process ends, without a power failure. Files and data that are not durable then stay
-            // visible in the cache of the operating system.
+            // In some rounds only the process ends, without a power failure. Files and data that
+            // are not durable then stay visible in the cache of the operating system.
             if way == 2 || rng.chance(400) {
                 crash(&disk, rng.below(4));
             }

@@ -1,4 +1,6 @@
-//! Tests of `CLOSED`, which records where the log ended at a clean shutdown. With this file, a restarting node detects that the disk lost data while the node was stopped. If the file itself is lost, the log still opens, without this check.
+//! Tests of `CLOSED`, which records where the log ended at a clean shutdown. With this file, a
+//! restarting node detects that the disk lost data while the node was stopped. If the file itself
+//! is lost, the log still opens, without this check.
 
 use quorate_raft::types::{EntryId, NodeId};
 use quorate_sim::disk::SimDisk;
@@ -19,14 +21,16 @@ fn identity(disk: &SimDisk) -> Result<Identity<SimDisk>, LogError> {
     Ok(Identity::open_or_create(&dir, Owner { cluster: CLUSTER, node: NodeId::new(1) }, 7)?.0)
 }
 
-/// Writes a log of three segments with two clean shutdowns. Returns the disk after the first shutdown and after the second.
+/// Writes a log of three segments with two clean shutdowns. Returns the disk after the first
+/// shutdown and after the second.
 fn stopped_twice() -> (SimDisk, SimDisk) {
     let disk = SimDisk::new(Rng::new(1));
     let mut known = identity(&disk).unwrap();
     let (mut log, _) = open(&disk, SEGMENT_BYTES).unwrap();
     known.remember(NodeId::new(2), 22, START).unwrap();
     for number in 1..=12 {
-        persist(&mut log, number, Some(vote(number, 1)), &commands(1, number + 1..=number + 1)).unwrap();
+        persist(&mut log, number, Some(vote(number, 1)), &commands(1, number + 1..=number + 1))
+            .unwrap();
     }
     log.close().unwrap();
     let before = disk.fork(Rng::new(2));
@@ -36,7 +40,10 @@ fn stopped_twice() -> (SimDisk, SimDisk) {
     log.close().unwrap();
     disk.crash_losing_all();
     let last = |disk: &SimDisk| disk.names().into_iter().rfind(|name| name.ends_with(".seg"));
-    assert_eq!((last(&before), last(&disk)), (Some(LAST_SEGMENT.to_owned()), Some(LAST_SEGMENT.to_owned())));
+    assert_eq!(
+        (last(&before), last(&disk)),
+        (Some(LAST_SEGMENT.to_owned()), Some(LAST_SEGMENT.to_owned()))
+    );
     (before, disk)
 }
 
@@ -45,15 +52,18 @@ fn put_back(disk: &SimDisk, before: &SimDisk, name: &str) {
     disk.overwrite(name, &before.contents(name).unwrap());
 }
 
-/// Asserts that the log cannot be opened, whether the option `allow_damage` is on or off. Both error messages and one finding of `inspect` must
-/// contain the text `words`.
+/// Asserts that the log cannot be opened, whether the option `allow_damage` is on or off. Both
+/// error messages and one finding of `inspect` must contain the text `words`.
 fn check_refused(disk: &SimDisk, words: &str) {
     for opened in [
         open(&disk.fork(Rng::new(1)), SEGMENT_BYTES).map(|_| ()),
         open_damaged(&disk.fork(Rng::new(1)), SEGMENT_BYTES).map(|_| ()),
     ] {
         let error = opened.unwrap_err();
-        assert!(matches!(&error, LogError::Corrupt { reason, .. } if reason.contains(words)), "{error}");
+        assert!(
+            matches!(&error, LogError::Corrupt { reason, .. } if reason.contains(words)),
+            "{error}"
+        );
     }
     let mut damages = Vec::new();
     let look = inspect(disk, Detail::Batches, &mut |finding| {
@@ -70,7 +80,8 @@ fn older_last_segment_is_detected_after_a_clean_shutdown() {
     let (before, disk) = stopped_twice();
     put_back(&disk, &before, LAST_SEGMENT);
     check_refused(&disk, "according to CLOSED it was durable");
-    // An older copy of the whole data directory is consistent, so the log opens. Only the peers can detect such a copy.
+    // An older copy of the whole data directory is consistent, so the log opens. Only the peers can
+    // detect such a copy.
     let (_, stored) = open(&before, SEGMENT_BYTES).unwrap();
     assert_eq!((stored.last, stored.hard_state), (EntryId::new(1, 13), vote(12, 1)));
 }
@@ -100,7 +111,11 @@ fn a_log_without_closed_or_with_one_of_the_two_is_opened() {
             }
             let (log, stored) = open(&disk, SEGMENT_BYTES).unwrap();
             assert_eq!((stored.last, stored.hard_state), (EntryId::new(1, 14), vote(99, 2)));
-            assert!(log.warnings()[0].starts_with(&format!("{gone} at byte 0")), "{:?}", log.warnings());
+            assert!(
+                log.warnings()[0].starts_with(&format!("{gone} at byte 0")),
+                "{:?}",
+                log.warnings()
+            );
         }
     }
     disk.delete(FILES[0]);
@@ -123,8 +138,9 @@ fn older_or_missing_peers_file_is_detected() {
     assert!(open(&disk, SEGMENT_BYTES).is_ok());
 }
 
-/// A node raises its start number at a restart if any peer has seen the old number. This test connects to the same peer after each restart. Peers use
-/// the number to detect that a node runs on an older copy of its data directory.
+/// A node raises its start number at a restart if any peer has seen the old number. This test
+/// connects to the same peer after each restart. Peers use the number to detect that a node runs on
+/// an older copy of its data directory.
 #[test]
 fn each_start_that_a_peer_has_seen_gives_the_next_start_a_higher_number() {
     let disk = SimDisk::new(Rng::new(1));
@@ -140,7 +156,10 @@ fn closed_is_removed_by_the_first_change() {
     let (_, disk) = stopped_twice();
     drop(open(&disk, SEGMENT_BYTES).unwrap());
     disk.crash_keeping_all();
-    assert!(FILES.iter().all(|name| disk.contents(name).is_some()), "to open a log changes nothing of it");
+    assert!(
+        FILES.iter().all(|name| disk.contents(name).is_some()),
+        "to open a log changes nothing of it"
+    );
     let change: [fn(&mut Log<SimDisk>, &SimDisk); 3] = [
         |log, _| persist(log, 1, None, &commands(100, 15..=15)).unwrap(),
         |log, disk| {

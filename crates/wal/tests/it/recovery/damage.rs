@@ -1,5 +1,6 @@
-//! Tests that damage is never hidden: after its bytes were changed, a log either refuses to open or has exactly its old content
-//! (T79, T80, T83, T84, R60). The tests produce each case of damage in docs/log-format.md.
+//! Tests that damage is never hidden: after its bytes were changed, a log either refuses to open or
+//! has exactly its old content (T79, T80, T83, T84, R60). The tests produce each case of damage in
+//! docs/log-format.md.
 
 use quorate_raft::entry::Entry;
 use quorate_raft::stored::Stored;
@@ -9,9 +10,12 @@ use quorate_sim::rng::Rng;
 use quorate_wal::inspect::{Detail, FindingState, inspect};
 use quorate_wal::{DataDir, Identity, Log, LogError, LogOptions, Owner, WriteRequest};
 
-use crate::support::fixtures::{CLUSTER, START, command, commands, members, open, options, persist, vote};
+use crate::support::fixtures::{
+    CLUSTER, START, command, commands, members, open, options, persist, vote,
+};
 
-/// Builds an intact, durable log of three segments. Its writes include a truncation, several votes, and an entry whose payload is all zeros.
+/// Builds an intact, durable log of three segments. Its writes include a truncation, several votes,
+/// and an entry whose payload is all zeros.
 fn sound() -> (SimDisk, Stored) {
     let disk = SimDisk::new(Rng::new(1));
     let dir = DataDir::open(disk.clone()).unwrap();
@@ -52,7 +56,8 @@ fn changed(name: &str, change: impl FnOnce(&mut Vec<u8>)) -> Result<Stored, LogE
     open(&disk, SEGMENT_BYTES).map(|(_, stored)| stored)
 }
 
-/// Asserts that opening failed because of damage in `file` at `offset`, with a description that contains `words`.
+/// Asserts that opening failed because of damage in `file` at `offset`, with a description that
+/// contains `words`.
 fn check_damage(result: Result<Stored, LogError>, file: &str, offset: u64, words: &str) {
     match result {
         Err(LogError::Corrupt { file: found, offset: at, reason: what }) => {
@@ -66,7 +71,8 @@ fn check_damage(result: Result<Stored, LogError>, file: &str, offset: u64, words
 /// The offsets of the last batch of the log and of its footer.
 fn last_batch(disk: &SimDisk) -> (usize, usize) {
     let bytes = disk.contents(&segment(3)).unwrap();
-    let used = bytes.chunks(SECTOR).rposition(|sector| sector.iter().any(|byte| *byte != 0)).unwrap();
+    let used =
+        bytes.chunks(SECTOR).rposition(|sector| sector.iter().any(|byte| *byte != 0)).unwrap();
     let mut starts = Vec::new();
     inspect(disk, Detail::Batches, &mut |finding| {
         if finding.file == segment(3) && finding.what.starts_with("batch ") {
@@ -98,7 +104,8 @@ fn a_flipped_bit_anywhere_is_found_or_changes_nothing() {
     assert!(found > 10_000, "{found} flips were found");
 }
 
-/// Opens the node's identity files (`NODE` and `PEERS`) and its log. Returns `None` if any of them is reported as corrupt.
+/// Opens the node's identity files (`NODE` and `PEERS`) and its log. Returns `None` if any of them
+/// is reported as corrupt.
 fn open_all(disk: &SimDisk) -> Option<Stored> {
     let dir = DataDir::open(disk.clone()).unwrap();
     let wanted = Owner { cluster: CLUSTER, node: quorate_raft::types::NodeId::new(1) };
@@ -117,23 +124,26 @@ fn open_all(disk: &SimDisk) -> Option<Stored> {
     }
 }
 
-/// A crash before the sync can leave the last batch incomplete. Recovery removes that batch and keeps all earlier batches. See cases T1, T2 and T3 in
-/// `docs/log-format.md`.
+/// A crash before the sync can leave the last batch incomplete. Recovery removes that batch and
+/// keeps all earlier batches. See cases T1, T2 and T3 in `docs/log-format.md`.
 #[test]
 fn torn_tail_is_truncated() {
     let (disk, stored) = sound();
     let (start, footer) = last_batch(&disk);
-    let zero = |from: usize, len: usize| changed(&segment(3), |bytes| bytes[from..from + len].fill(0));
-    for result in
-        [zero(start, SECTOR), zero(footer, SECTOR), zero(start + SECTOR.min(footer - start - SECTOR), SECTOR)]
-    {
+    let zero =
+        |from: usize, len: usize| changed(&segment(3), |bytes| bytes[from..from + len].fill(0));
+    for result in [
+        zero(start, SECTOR),
+        zero(footer, SECTOR),
+        zero(start + SECTOR.min(footer - start - SECTOR), SECTOR),
+    ] {
         let cut = result.unwrap();
         assert_eq!((cut.last, cut.hard_state), (EntryId::new(3, 11), stored.hard_state));
     }
 }
 
-/// A sector of the last batch has wrong bytes but is not empty. A crash cannot cause that, so the log reports damage.
-/// See cases D1, D2 and R1 in `docs/log-format.md`.
+/// A sector of the last batch has wrong bytes but is not empty. A crash cannot cause that, so the
+/// log reports damage. See cases D1, D2 and R1 in `docs/log-format.md`.
 #[test]
 fn damaged_last_batch_is_not_mistaken_for_a_torn_tail() {
     let (start, footer) = last_batch(&sound().0);
@@ -144,7 +154,8 @@ fn damaged_last_batch_is_not_mistaken_for_a_torn_tail() {
     check_damage(flip(footer - 1), &segment(3), start as u64 + 840, "not zero");
 }
 
-/// Case D11: a batch reads as zeros, although a later batch records that it was synced. The log reports damage, not a torn tail.
+/// Case D11: a batch reads as zeros, although a later batch records that it was synced. The log
+/// reports damage, not a torn tail.
 #[test]
 fn missing_sectors_that_were_durable_are_damage() {
     let (disk, _) = sound();
@@ -169,7 +180,8 @@ fn a_misplaced_batch_is_damage() {
     check_damage(moved, &segment(3), to, "misdirected write");
 }
 
-/// The log reports damage if whole files were replaced, truncated or deleted. See cases D4 to D10, D13 and D14 in `docs/log-format.md`.
+/// The log reports damage if whole files were replaced, truncated or deleted. See cases D4 to D10,
+/// D13 and D14 in `docs/log-format.md`.
 #[test]
 fn missing_swapped_empty_or_older_segment_is_damage() {
     let reopened = |disk: &SimDisk| open(disk, SEGMENT_BYTES).map(|(_, stored)| stored);
@@ -207,10 +219,13 @@ fn missing_swapped_empty_or_older_segment_is_damage() {
         check_damage(short, &segment(number), SECTOR as u64, "bytes instead of");
     }
     let unsealed = changed(&segment(1), |bytes| {
-        let seal = bytes.chunks(SECTOR).rposition(|sector| sector.iter().any(|byte| *byte != 0)).unwrap();
+        let seal =
+            bytes.chunks(SECTOR).rposition(|sector| sector.iter().any(|byte| *byte != 0)).unwrap();
         bytes[seal * SECTOR..].fill(0);
     });
-    assert!(matches!(unsealed, Err(LogError::Corrupt { reason, .. }) if reason.contains("not sealed")));
+    assert!(
+        matches!(unsealed, Err(LogError::Corrupt { reason, .. }) if reason.contains("not sealed"))
+    );
     let after_seal = changed(&segment(1), |bytes| *bytes.last_mut().unwrap() = 1);
     assert!(
         matches!(after_seal, Err(LogError::Corrupt { reason, .. }) if reason.contains("after the segment's seal"))
@@ -222,18 +237,25 @@ fn missing_swapped_empty_or_older_segment_is_damage() {
     check_damage(reopened(&disk), "LOG", 0, "the log is not new");
 }
 
-/// A node that has connected to peers and then lost its log must not start with a new, empty log. The node still has its identity, so its peers would
-/// accept it, and it could vote twice in the same term. Known bug R49.
+/// A node that has connected to peers and then lost its log must not start with a new, empty log.
+/// The node still has its identity, so its peers would accept it, and it could vote twice in the
+/// same term. Known bug R49.
 #[test]
 fn lost_log_is_not_recreated_once_peers_are_known() {
     let (disk, _) = sound();
     for name in ["LOG".to_owned(), segment(3), segment(2), segment(1)] {
         disk.delete(&name);
-        check_damage(open(&disk, SEGMENT_BYTES).map(|(_, stored)| stored), "LOG", 0, "connected to peers");
+        check_damage(
+            open(&disk, SEGMENT_BYTES).map(|(_, stored)| stored),
+            "LOG",
+            0,
+            "connected to peers",
+        );
     }
 }
 
-/// A data directory that lost its identity must not get a new one, because its peers know the old one.
+/// A data directory that lost its identity must not get a new one, because its peers know the old
+/// one.
 #[test]
 fn log_without_a_node_file_is_refused() {
     let (disk, _) = sound();
@@ -248,7 +270,10 @@ fn log_without_a_node_file_is_refused() {
     let dir = DataDir::open(disk.clone()).unwrap();
     disk.delete(&segment(1));
     let wanted = Owner { cluster: CLUSTER, node: quorate_raft::types::NodeId::new(1) };
-    assert!(Identity::open_or_create(&dir, wanted, 78).unwrap().1, "an empty data directory is a new store");
+    assert!(
+        Identity::open_or_create(&dir, wanted, 78).unwrap().1,
+        "an empty data directory is a new store"
+    );
 }
 
 #[test]
@@ -263,11 +288,17 @@ fn a_segment_of_another_history_is_damage_and_one_of_another_cluster_is_named() 
     };
     let (disk, _) = sound();
     disk.overwrite(&segment(2), &other_history().contents(&segment(2)).unwrap());
-    check_damage(open(&disk, SEGMENT_BYTES).map(|(_, stored)| stored), &segment(2), 0, "does not continue");
+    check_damage(
+        open(&disk, SEGMENT_BYTES).map(|(_, stored)| stored),
+        &segment(2),
+        0,
+        "does not continue",
+    );
 
     let (disk, _) = sound();
     let cluster = ClusterId([9; 16]);
-    let other = LogOptions { segment_bytes: SEGMENT_BYTES, ..LogOptions::new(cluster, Some(members())) };
+    let other =
+        LogOptions { segment_bytes: SEGMENT_BYTES, ..LogOptions::new(cluster, Some(members())) };
     let opened = Log::open(DataDir::open(disk.clone()).unwrap(), other.clone());
     assert!(
         matches!(opened, Err(LogError::ClusterMismatch { found, expected: wanted, .. }) if found == CLUSTER && wanted == cluster)
@@ -279,8 +310,8 @@ fn a_segment_of_another_history_is_damage_and_one_of_another_cluster_is_named() 
     assert!(matches!(opened, Err(LogError::ClusterMismatch { file, .. }) if file == segment(1)));
 }
 
-/// A disk that reports a sync without doing it is outside of the crash model. The log still notices it if anything
-/// was written afterwards.
+/// A disk that reports a sync without doing it is outside of the crash model. The log still notices
+/// it if anything was written afterwards.
 #[test]
 fn lost_sync_is_detected_if_later_batches_exist() {
     let mut noticed = 0;
@@ -301,9 +332,13 @@ fn lost_sync_is_detected_if_later_batches_exist() {
         disk.crash();
         match open(&disk, 64 << 10) {
             Ok((_, stored)) => {
-                let entries: Vec<Entry> =
-                    std::iter::once(Entry::bootstrap(members())).chain(commands(1, 2..=19)).collect();
-                assert!(entries.starts_with(&stored.tail), "what opens is a part of what was written");
+                let entries: Vec<Entry> = std::iter::once(Entry::bootstrap(members()))
+                    .chain(commands(1, 2..=19))
+                    .collect();
+                assert!(
+                    entries.starts_with(&stored.tail),
+                    "what opens is a part of what was written"
+                );
             }
             Err(error) => {
                 assert!(matches!(error, LogError::Corrupt { .. }));
@@ -334,7 +369,10 @@ fn a_refused_log_is_left_as_it_was_and_inspect_finds_the_same() {
     })
     .unwrap();
     assert_eq!(damages, [(segment(3), start as u64)]);
-    assert_eq!((totals.segments, totals.damages, totals.repairables, totals.lost_entries), (3, 0, 1, 0));
+    assert_eq!(
+        (totals.segments, totals.damages, totals.repairables, totals.lost_entries),
+        (3, 0, 1, 0)
+    );
 }
 
 const SEGMENT_BYTES: u64 = 6144;

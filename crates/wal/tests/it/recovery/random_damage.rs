@@ -1,9 +1,10 @@
-//! Damages the files of stopped nodes at random, a thousand times, and opens the log each time. Opening must never lose acknowledged data silently or
-//! return an older state; `support/oracle.rs` checks this. The files come from a log on the real disk, with rotation, truncation, votes, snapshots,
-//! compaction and installs.
+//! Damages the files of stopped nodes at random, a thousand times, and opens the log each time.
+//! Opening must never lose acknowledged data silently or return an older state; `support/oracle.rs`
+//! checks this. The files come from a log on the real disk, with rotation, truncation, votes,
+//! snapshots, compaction and installs.
 //!
-//! `cargo test -p quorate-wal --test it damaged_files -- --nocapture` prints the outcomes for each kind of damage. With `QUORATE_DAMAGES=20` the
-//! tests make twenty times as many runs.
+//! `cargo test -p quorate-wal --test it damaged_files -- --nocapture` prints the outcomes for each
+//! kind of damage. With `QUORATE_DAMAGES=20` the tests make twenty times as many runs.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -27,7 +28,8 @@ struct Directory {
     /// Earlier contents of files, including deleted ones.
     older: Vec<(String, Vec<u8>)>,
     truth: Truth,
-    /// Earlier acknowledged states of the node. After a crash, a disk that ignores syncs may fall back to one of them.
+    /// Earlier acknowledged states of the node. After a crash, a disk that ignores syncs may fall
+    /// back to one of them.
     earlier: Vec<Truth>,
     closed: bool,
 }
@@ -77,7 +79,8 @@ fn written(seed: u64, closed: bool) -> Directory {
                 drop(log);
             }
             older.extend(read(&root));
-            log = Log::open(DataDir::open(disk.clone()).unwrap(), options(SEGMENT_BYTES)).unwrap().0;
+            log =
+                Log::open(DataDir::open(disk.clone()).unwrap(), options(SEGMENT_BYTES)).unwrap().0;
             model.restart();
         }
         model.step(&mut log, &mut rng).unwrap();
@@ -156,7 +159,8 @@ fn damage(files: &mut Files, older: &[(String, Vec<u8>)], way: Damage, rng: &mut
     let name = names[pick(rng, names.len())].clone();
     let bytes = files.get_mut(&name).unwrap();
     let before = bytes.clone();
-    // Most of a small segment is empty. So in three of four runs, the damage is aimed at the written part of the file.
+    // Most of a small segment is empty. So in three of four runs, the damage is aimed at the
+    // written part of the file.
     let written = bytes.chunks(SECTOR).rposition(|sector| sector.iter().any(|byte| *byte != 0));
     let sectors = bytes.len().div_ceil(SECTOR);
     let area = if rng.chance(750) { written.map_or(1, |last| last + 1) } else { sectors };
@@ -191,7 +195,9 @@ fn damage(files: &mut Files, older: &[(String, Vec<u8>)], way: Damage, rng: &mut
             return true;
         }
         Damage::OlderCopy => {
-            let Some((name, content)) = older.get(pick(rng, older.len().max(1))) else { return false };
+            let Some((name, content)) = older.get(pick(rng, older.len().max(1))) else {
+                return false;
+            };
             files.insert(name.clone(), content.clone());
             return true;
         }
@@ -220,11 +226,12 @@ impl Table {
     }
 }
 
-/// In each run, applies `damages` random faults to a copy of a directory and starts a node on it. Panics at the first
-/// silent loss or unsafe start.
+/// In each run, applies `damages` random faults to a copy of a directory and starts a node on it.
+/// Panics at the first silent loss or unsafe start.
 fn run(directories: &[Directory], runs: u64, damages: usize, seed: u64) -> Table {
     let (mut table, place) = (Table::default(), Place::new());
-    let times = std::env::var("QUORATE_DAMAGES").ok().and_then(|times| times.parse().ok()).unwrap_or(1);
+    let times =
+        std::env::var("QUORATE_DAMAGES").ok().and_then(|times| times.parse().ok()).unwrap_or(1);
     let (mut done, mut tried, runs) = (0, 0, runs * times);
     while done < runs {
         tried += 1;
@@ -273,7 +280,9 @@ fn difference(sound: &Files, damaged: &Files) -> String {
         .map(|name| {
             let (one, other) = (sound.get(name), damaged.get(name));
             let lens = (one.map(Vec::len), other.map(Vec::len));
-            let at = one.zip(other).and_then(|(one, other)| one.iter().zip(other).position(|(a, b)| a != b));
+            let at = one
+                .zip(other)
+                .and_then(|(one, other)| one.iter().zip(other).position(|(a, b)| a != b));
             format!("{name}: lengths {lens:?}, first difference at {at:?}\n")
         })
         .collect()
@@ -286,10 +295,12 @@ fn directories(closed: bool) -> Vec<Directory> {
 #[test]
 fn random_damage_never_loses_data_silently() {
     let directories = directories(true);
-    let compacted =
-        directories.iter().filter(|directory| !directory.files.contains_key("wal/0000000000000001.seg"));
-    let received =
-        directories.iter().filter(|directory| directory.files.keys().any(|name| name.ends_with(".received")));
+    let compacted = directories
+        .iter()
+        .filter(|directory| !directory.files.contains_key("wal/0000000000000001.seg"));
+    let received = directories
+        .iter()
+        .filter(|directory| directory.files.keys().any(|name| name.ends_with(".received")));
     assert!(compacted.count() > 2 && received.count() > 2, "the directories are too plain");
     let table = run(&directories, 1000, 1, 1);
     table.print("1,000 single damages to nodes that were stopped in order");
@@ -301,8 +312,8 @@ fn random_damage_never_loses_data_silently() {
     two.print("200 pairs of damages");
 }
 
-/// If a node was killed and the disk then loses the very end of its log, recovery cannot detect the loss. The recovered log must
-/// then equal an earlier state of the node.
+/// If a node was killed and the disk then loses the very end of its log, recovery cannot detect the
+/// loss. The recovered log must then equal an earlier state of the node.
 #[test]
 fn after_a_crash_only_a_lost_tail_goes_undetected() {
     let directories = directories(false);
@@ -312,7 +323,8 @@ fn after_a_crash_only_a_lost_tail_goes_undetected() {
     assert!(back > 0 && back * 10 < all, "{back} of {all}");
 }
 
-/// Tests the test oracle itself: it must reject a log that has silently lost or changed entries, or has forgotten a vote.
+/// Tests the test oracle itself: it must reject a log that has silently lost or changed entries, or
+/// has forgotten a vote.
 #[test]
 fn oracle_detects_truncated_forgetful_and_rolled_back_logs() {
     let place = Place::new();
@@ -332,17 +344,29 @@ fn oracle_detects_truncated_forgetful_and_rolled_back_logs() {
     let truth = Truth { hard_state: vote(3, 2), entries, peers: BTreeMap::new(), state_len };
     let check = |disk: &Unsynced, truth: &Truth| truth.check(disk, SEGMENT_BYTES).unwrap_err();
     assert_eq!(truth.check(&made(true, &truth.entries[1..]), SEGMENT_BYTES), Ok(Outcome::Whole));
-    assert!(check(&made(true, &truth.entries[1..5]), &truth).contains("entries are gone"), "cut at damage");
-    assert!(check(&made(false, &truth.entries[1..]), &truth).contains("went back"), "a forgotten vote");
+    assert!(
+        check(&made(true, &truth.entries[1..5]), &truth).contains("entries are gone"),
+        "cut at damage"
+    );
+    assert!(
+        check(&made(false, &truth.entries[1..]), &truth).contains("went back"),
+        "a forgotten vote"
+    );
     let mut other = truth.entries.clone();
     other[4].timestamp_ms += 1;
-    assert!(check(&made(true, &other[1..]), &truth).contains("holds something else"), "wrong bytes");
+    assert!(
+        check(&made(true, &other[1..]), &truth).contains("holds something else"),
+        "wrong bytes"
+    );
     let mut terms = truth.clone();
     terms.entries[8].id = EntryId::new(2, 9);
     assert!(check(&made(true, &truth.entries[1..]), &terms).contains("gone"), "another id");
     let mut peers = truth.clone();
     peers.peers.insert(2, 2);
-    assert!(check(&made(true, &truth.entries[1..]), &peers).contains("forgotten"), "a forgotten peer");
+    assert!(
+        check(&made(true, &truth.entries[1..]), &peers).contains("forgotten"),
+        "a forgotten peer"
+    );
 }
 
 const DIRECTORIES: u64 = 12;

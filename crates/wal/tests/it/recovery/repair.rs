@@ -1,5 +1,5 @@
-//! Limited damage: the log lists the entries whose bytes are lost, serves all others, and takes new copies of the
-//! lost ones. It never guesses (T79, T80, Protocol-Aware Recovery).
+//! Limited damage: the log lists the entries whose bytes are lost, serves all others, and takes new
+//! copies of the lost ones. It never guesses (T79, T80, Protocol-Aware Recovery).
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,13 @@ use quorate_wal::inspect::{Detail, inspect};
 use quorate_wal::{DataDir, Identity, Log, LogError, Owner, WriteRequest};
 
 use crate::support::fixtures::{
-    CLUSTER, START, command, commands, covers, crash, members, open, open_damaged, persist, receive, state,
-    take, vote,
+    CLUSTER, START, command, commands, covers, crash, members, open, open_damaged, persist,
+    receive, state, take, vote,
 };
 use crate::support::oracle::{INCARNATION, Outcome, Truth};
 
-/// A log of three segments with a truncation, votes, a membership and a payload of zeros; closed cleanly if `closed`.
+/// A log of three segments with a truncation, votes, a membership and a payload of zeros; closed
+/// cleanly if `closed`.
 fn sound(closed: bool) -> (SimDisk, Truth) {
     let disk = SimDisk::new(Rng::new(1));
     let wanted = Owner { cluster: CLUSTER, node: NodeId::new(1) };
@@ -60,7 +61,11 @@ fn segment(number: u64) -> String {
 fn places(disk: &SimDisk) -> Vec<(String, usize, String)> {
     let mut places = Vec::new();
     let listed = inspect(disk, Detail::Records, &mut |finding| {
-        places.push((finding.file.clone(), usize::try_from(finding.offset).unwrap(), finding.what.clone()));
+        places.push((
+            finding.file.clone(),
+            usize::try_from(finding.offset).unwrap(),
+            finding.what.clone(),
+        ));
     });
     listed.unwrap();
     places
@@ -82,7 +87,8 @@ fn flip(disk: &SimDisk, places: &[(String, usize)]) {
     }
 }
 
-/// Opens the damaged log and asserts that exactly the entries `lost` are lost, and that all others are intact.
+/// Opens the damaged log and asserts that exactly the entries `lost` are lost, and that all others
+/// are intact.
 fn check(disk: &SimDisk, truth: &Truth, lost: &[(u64, u64)]) {
     let (_, stored) = open_damaged(&disk.fork(Rng::new(1)), SEGMENT_BYTES).unwrap();
     let lost: Vec<EntryId> = lost.iter().map(|(term, index)| EntryId::new(*term, *index)).collect();
@@ -102,7 +108,8 @@ fn an_entry_whose_record_is_damaged_is_listed_and_all_others_are_served() {
             ("membership 2:10", vec![(2, 10)]),
             ("command 3:11", vec![(3, 11)]),
             ("command 3:16", vec![(3, 16)]),
-            // Damage to the next three records loses nothing: entry 1:7 was truncated later, and the batch footer has a copy of term and vote.
+            // Damage to the next three records loses nothing: entry 1:7 was truncated later, and
+            // the batch footer has a copy of term and vote.
             ("command 1:7", vec![]),
             ("hard state t4", vec![]),
             ("hard state t3", vec![]),
@@ -134,7 +141,8 @@ fn a_batch_with_its_start_or_its_footer_damaged_loses_nothing() {
             flip(&disk, &[(file.clone(), at + within)]);
             check(&disk, &truth, &[]);
         }
-        // The start record and the footer of the batch are both damaged. So its content is unknown, and the log refuses to open.
+        // The start record and the footer of the batch are both damaged. So its content is unknown,
+        // and the log refuses to open.
         let disk = disk.fork(Rng::new(1));
         flip(&disk, &[(file.clone(), at + 20), (file.clone(), at + len - SECTOR + 20)]);
         assert_eq!(truth.check(&disk, SEGMENT_BYTES), Ok(Outcome::Refused), "{file} {at}");
@@ -154,8 +162,9 @@ fn sectors_of_a_durable_batch_that_were_zeroed_are_damage_and_no_torn_tail() {
         bytes[start + sector * SECTOR..][..SECTOR].fill(0);
         disk.overwrite(&file, &bytes);
         let outcome = truth.check(&disk, SEGMENT_BYTES);
-        // Sectors 0 and 1 hold the entries of the damaged batch: zeroing either sector loses entries. Sector 2 is the batch's footer: zeroing it
-        // loses no entries, but the log still reports the damage.
+        // Sectors 0 and 1 hold the entries of the damaged batch: zeroing either sector loses
+        // entries. Sector 2 is the batch's footer: zeroing it loses no entries, but the log still
+        // reports the damage.
         let wanted = [Outcome::Listed, Outcome::Listed, Outcome::Told][sector];
         assert_eq!(outcome, Ok(wanted), "sector {sector}");
     }
@@ -170,8 +179,9 @@ fn data_after_a_cleanly_closed_log_is_ignored() {
     let (disk, _) = sound(false);
     let bytes = disk.contents(&segment(3)).unwrap();
     let end = (bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1).next_multiple_of(SECTOR);
-    // Without a clean shutdown, a stray byte directly after the last batch could be the rest of a damaged batch, so the log
-    // refuses to open. A stray byte further away is removed like a torn tail.
+    // Without a clean shutdown, a stray byte directly after the last batch could be the rest of a
+    // damaged batch, so the log refuses to open. A stray byte further away is removed like a torn
+    // tail.
     for (at, closed, wanted) in [
         (end + 7, true, Outcome::Told),
         (end + 7, false, Outcome::Refused),
@@ -186,7 +196,8 @@ fn data_after_a_cleanly_closed_log_is_ignored() {
     }
 }
 
-/// The disk writes the last batch to a wrong offset, perhaps over older batches. The loss must not go unnoticed. Known bug T83.
+/// The disk writes the last batch to a wrong offset, perhaps over older batches. The loss must not
+/// go unnoticed. Known bug T83.
 #[test]
 fn misdirected_write_is_never_lost_silently() {
     let (mut ended, mut misdirected) = (BTreeMap::new(), 0);
@@ -204,8 +215,10 @@ fn misdirected_write_is_never_lost_silently() {
         drop(log);
         disk.crash_losing_all();
         let entries = [vec![Entry::bootstrap(members())], one, other].concat();
-        let truth = Truth { hard_state: vote(2, 1), entries, peers: BTreeMap::new(), state_len: |_| 0 };
-        let outcome = truth.check(&disk, 32 << 10).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
+        let truth =
+            Truth { hard_state: vote(2, 1), entries, peers: BTreeMap::new(), state_len: |_| 0 };
+        let outcome =
+            truth.check(&disk, 32 << 10).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
         *ended.entry(outcome).or_insert(0) += 1;
         let refused = open_damaged(&disk, 32 << 10).err().map(|error| error.to_string());
         misdirected += u64::from(refused.is_some_and(|words| words.contains("misdirected write")));
@@ -253,7 +266,10 @@ fn a_repaired_entry_is_served_and_stays_repaired_and_its_record_may_be_damaged_a
     log.write(&[content]).unwrap();
     log.sync().unwrap();
     assert_eq!(log.damaged(), [EntryId::new(3, 12)]);
-    assert_eq!(log.plan(Index(6), Index(9), 10_000).unwrap().read(&disk).unwrap(), truth.entries[5..9]);
+    assert_eq!(
+        log.plan(Index(6), Index(9), 10_000).unwrap().read(&disk).unwrap(),
+        truth.entries[5..9]
+    );
     drop(log);
     disk.crash_losing_all();
     check(&disk, &truth, &[(3, 12)]);
@@ -261,9 +277,12 @@ fn a_repaired_entry_is_served_and_stays_repaired_and_its_record_may_be_damaged_a
     check(&disk, &truth, &[(2, 6), (3, 12)]);
 }
 
-/// A damaged batch that was once durable must never be removed as a torn tail (an unfinished last write), even after several restarts. Known bug Q26.
+/// A damaged batch that was once durable must never be removed as a torn tail (an unfinished last
+/// write), even after several restarts. Known bug Q26.
 ///
-/// Only a later batch or `CLOSED` proves that the damaged batch was durable. Both proofs can disappear: a restart removes the later batch if that batch is torn, and the first write after a restart removes CLOSED.
+/// Only a later batch or `CLOSED` proves that the damaged batch was durable. Both proofs can
+/// disappear: a restart removes the later batch if that batch is torn, and the first write after a
+/// restart removes CLOSED.
 #[test]
 fn a_damaged_batch_stays_damaged_when_the_proof_that_it_was_durable_is_gone() {
     for closed in [false, true] {
@@ -360,7 +379,10 @@ fn lost_snapshot_is_reported_and_replaced_without_truncation() {
         } else {
             flip(&disk, &[(SNAPSHOT.to_owned(), at)]);
         }
-        assert!(matches!(open(&disk, 4096), Err(LogError::Corrupt { .. })), "refused unless peers may help");
+        assert!(
+            matches!(open(&disk, 4096), Err(LogError::Corrupt { .. })),
+            "refused unless peers may help"
+        );
         let known = if at == len { base } else { EntryId::new(1, 30) };
         let (log, stored) = open_damaged(&disk, 4096).unwrap();
         assert_eq!(
@@ -369,7 +391,8 @@ fn lost_snapshot_is_reported_and_replaced_without_truncation() {
         );
         assert!(stored.snapshot.is_none() && !log.warnings().is_empty());
         drop(log);
-        // The next start reports the lost snapshot again. Then a peer offers a snapshot that is older than the lost one.
+        // The next start reports the lost snapshot again. Then a peer offers a snapshot that is
+        // older than the lost one.
         let (mut log, stored) = open_damaged(&disk, 4096).unwrap();
         assert_eq!(stored.snapshot_lost, Some(known));
         let last = EntryId::new(1, base.index.0 + 2);
@@ -383,7 +406,11 @@ fn lost_snapshot_is_reported_and_replaced_without_truncation() {
         };
         log.write(&[content]).unwrap();
         log.sync().unwrap();
-        assert_eq!((log.base(), log.last()), (last, EntryId::new(1, 40)), "later entries were acknowledged");
+        assert_eq!(
+            (log.base(), log.last()),
+            (last, EntryId::new(1, 40)),
+            "later entries were acknowledged"
+        );
         drop(log);
         disk.crash_losing_all();
         let (_, stored) = open(&disk, 4096).unwrap();
@@ -413,11 +440,17 @@ fn older_snapshot_replaces_a_damaged_one() {
 fn damage_covered_by_a_snapshot_needs_no_repair() {
     let (disk, truth) = sound(false);
     take(&disk, EntryId::new(2, 8), 400).unwrap();
-    flip(&disk, &[place(&disk, "command 2:6"), place(&disk, "command 1:3"), place(&disk, "command 3:12")]);
+    flip(
+        &disk,
+        &[place(&disk, "command 2:6"), place(&disk, "command 1:3"), place(&disk, "command 3:12")],
+    );
     let (log, stored) = open_damaged(&disk, SEGMENT_BYTES).unwrap();
     assert_eq!(stored.damaged, [EntryId::new(3, 12)]);
     assert_eq!(stored.base, EntryId::new(2, 6), "the log begins after the covered damage");
-    assert_eq!(log.plan(Index(7), Index(11), 9000).unwrap().read(&disk).unwrap(), truth.entries[6..11]);
+    assert_eq!(
+        log.plan(Index(7), Index(11), 9000).unwrap().read(&disk).unwrap(),
+        truth.entries[6..11]
+    );
     drop(log);
     // The install of a snapshot that covers the last damaged entry completes the repair.
     let (mut log, _) = open_damaged(&disk, SEGMENT_BYTES).unwrap();
@@ -430,7 +463,10 @@ fn damage_covered_by_a_snapshot_needs_no_repair() {
         entries: &[],
     };
     log.write(&[content]).unwrap();
-    assert_eq!((log.damaged(), log.base(), log.last()), (vec![], EntryId::new(3, 13), EntryId::new(3, 16)));
+    assert_eq!(
+        (log.damaged(), log.base(), log.last()),
+        (vec![], EntryId::new(3, 13), EntryId::new(3, 16))
+    );
     let (log, stored) = open_damaged(
         &{
             drop(log);
@@ -444,7 +480,8 @@ fn damage_covered_by_a_snapshot_needs_no_repair() {
     drop(log);
 }
 
-/// The log crashes after each change and each sync, while repairs are written and while it is closed.
+/// The log crashes after each change and each sync, while repairs are written and while it is
+/// closed.
 #[test]
 fn a_crash_at_every_change_and_sync_of_a_repair_keeps_what_was_repaired() {
     let total = repairing(None).0.operations();
@@ -458,9 +495,9 @@ fn a_crash_at_every_change_and_sync_of_a_repair_keeps_what_was_repaired() {
             let (_, truth) = sound(false);
             assert!(stored.damaged.iter().all(|id| DAMAGED.contains(&(id.term.0, id.index.0))));
             assert!(
-                DAMAGED[..synced]
-                    .iter()
-                    .all(|(term, index)| { !stored.damaged.contains(&EntryId::new(*term, *index)) })
+                DAMAGED[..synced].iter().all(|(term, index)| {
+                    !stored.damaged.contains(&EntryId::new(*term, *index))
+                })
             );
             let mut truth = Truth { hard_state: stored.hard_state, ..truth };
             truth.entries.extend(commands(4, 17..=stored.last.index.0));
@@ -473,15 +510,18 @@ fn a_crash_at_every_change_and_sync_of_a_repair_keeps_what_was_repaired() {
     assert!(points > 100, "{points}");
 }
 
-/// The term and index of each entry that is damaged and then repaired in the function [`repairing`].
+/// The term and index of each entry that is damaged and then repaired in the function
+/// [`repairing`].
 const DAMAGED: [(u64, u64); 4] = [(1, 3), (2, 9), (3, 11), (3, 14)];
 
-/// Repairs a damaged log and closes it. The disk fails after `stop_after` operations, if given. Returns the disk and the number
-/// of repaired entries that were synced.
+/// Repairs a damaged log and closes it. The disk fails after `stop_after` operations, if given.
+/// Returns the disk and the number of repaired entries that were synced.
 fn repairing(stop_after: Option<u64>) -> (SimDisk, usize) {
     let (disk, truth) = sound(true);
-    let places: Vec<_> =
-        DAMAGED.iter().map(|(term, index)| place(&disk, &format!("command {term}:{index},"))).collect();
+    let places: Vec<_> = DAMAGED
+        .iter()
+        .map(|(term, index)| place(&disk, &format!("command {term}:{index},")))
+        .collect();
     flip(&disk, &places);
     let disk = disk.fork(Rng::new(5));
     if let Some(stop_after) = stop_after {
@@ -490,11 +530,14 @@ fn repairing(stop_after: Option<u64>) -> (SimDisk, usize) {
     let mut synced = 0;
     let mut run = || -> Result<(), LogError> {
         let (mut log, _) = open_damaged(&disk, SEGMENT_BYTES)?;
-        let of = |place: usize| truth.entries[usize::try_from(DAMAGED[place].1 - 1).unwrap()].clone();
+        let of =
+            |place: usize| truth.entries[usize::try_from(DAMAGED[place].1 - 1).unwrap()].clone();
         let more = commands(4, 17..=18);
-        for (number, repaired, entries) in
-            [(1, vec![of(0)], &[][..]), (2, vec![of(1), of(2)], &more[..1]), (3, vec![of(3)], &more[1..])]
-        {
+        for (number, repaired, entries) in [
+            (1, vec![of(0)], &[][..]),
+            (2, vec![of(1), of(2)], &more[..1]),
+            (3, vec![of(3)], &more[1..]),
+        ] {
             let number = WriteNumber(number);
             log.write(&[WriteRequest {
                 number,

@@ -57,14 +57,18 @@ fn truncated_oversized_or_foreign_backup_is_refused() {
     let whole = backup();
     for len in 0..whole.len() {
         let (offset, what) = damage(&whole[..len]);
-        assert!(offset == 0 || offset == len && what.contains("the complete backup has"), "{len}: {what}");
+        assert!(
+            offset == 0 || offset == len && what.contains("the complete backup has"),
+            "{len}: {what}"
+        );
     }
     assert_eq!(damage(&[&whole[..], &[0]].concat()).0, whole.len());
     assert_eq!(damage(&[]).1, "the file is empty");
     assert!(damage(b"id,event\n").1.starts_with("this is not a backup"));
     let disk = SimDisk::new(Rng::new(2));
     disk.overwrite(NAME, &whole);
-    let refused = SnapshotFile::open_backup(&disk, NAME, Level { machine: 0, ..Level::FIRST }).map(drop);
+    let refused =
+        SnapshotFile::open_backup(&disk, NAME, Level { machine: 0, ..Level::FIRST }).map(drop);
     assert!(matches!(refused, Err(LogError::LevelTooNew(_))), "{refused:?}");
 }
 

@@ -1,5 +1,6 @@
-//! Snapshot files: a snapshot is read in chunks and as a stream; chunks from a peer are checked, resumed and never
-//! mixed; and a snapshot that does not fit the log is reported (D16 to D18 of docs/log-format.md).
+//! Snapshot files: a snapshot is read in chunks and as a stream; chunks from a peer are checked,
+//! resumed and never mixed; and a snapshot that does not fit the log is reported (D16 to D18 of
+//! docs/log-format.md).
 
 use std::io::Read;
 
@@ -10,15 +11,16 @@ use quorate_sim::rng::Rng;
 use quorate_wal::{IncomingSnapshot, Log, LogError, SnapshotFile, WriteRequest, incoming};
 
 use crate::support::fixtures::{
-    CHUNK_BYTES, chunks_of, command, commands, covers, newest, open, persist, receive, snapshot_options,
-    state, take, vote,
+    CHUNK_BYTES, chunks_of, command, commands, covers, newest, open, persist, receive,
+    snapshot_options, state, take, vote,
 };
 
 fn sim() -> SimDisk {
     SimDisk::new(Rng::new(1))
 }
 
-/// Creates an intact, durable log of several segments, with a snapshot that ends at term 1, index 9.
+/// Creates an intact, durable log of several segments, with a snapshot that ends at term 1,
+/// index 9.
 fn sound() -> (SimDisk, Log<SimDisk>) {
     let disk = sim();
     let (mut log, _) = open(&disk, SEGMENT_BYTES).unwrap();
@@ -37,7 +39,9 @@ fn reopened(disk: &SimDisk) -> Result<Stored, LogError> {
 
 fn check_damage(result: Result<Stored, LogError>, words: &str) {
     match result {
-        Err(error @ LogError::Corrupt { .. }) => assert!(error.to_string().contains(words), "{error}"),
+        Err(error @ LogError::Corrupt { .. }) => {
+            assert!(error.to_string().contains(words), "{error}")
+        }
         Err(error) => panic!("{error}"),
         Ok(stored) => panic!("opened with last {}", stored.last),
     }
@@ -45,7 +49,9 @@ fn check_damage(result: Result<Stored, LogError>, words: &str) {
 
 #[test]
 fn a_state_of_any_length_is_read_as_it_was_written_and_no_chunk_exceeds_its_length() {
-    for len in [0, 1, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, 5 * CHUNK_BYTES, 5 * CHUNK_BYTES + 3] {
+    for len in
+        [0, 1, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, 5 * CHUNK_BYTES, 5 * CHUNK_BYTES + 3]
+    {
         let disk = sim();
         drop(open(&disk, SEGMENT_BYTES).unwrap());
         let name = take(&disk, LAST, len).unwrap();
@@ -60,11 +66,14 @@ fn a_state_of_any_length_is_read_as_it_was_written_and_no_chunk_exceeds_its_leng
             bytes += chunk.len() as u64;
         }
         assert_eq!(bytes, name.bytes);
-        assert!(SnapshotFile::open(&disk, &snapshot_options(1), EntryId::new(2, 9)).unwrap().is_none());
+        assert!(
+            SnapshotFile::open(&disk, &snapshot_options(1), EntryId::new(2, 9)).unwrap().is_none()
+        );
     }
 }
 
-/// A flipped bit is detected when the snapshot is opened or while its state is read. Damaged bytes never reach the state machine.
+/// A flipped bit is detected when the snapshot is opened or while its state is read. Damaged bytes
+/// never reach the state machine.
 #[test]
 fn a_flipped_bit_in_a_snapshot_is_found() {
     let (disk, log) = sound();
@@ -86,8 +95,9 @@ fn a_flipped_bit_in_a_snapshot_is_found() {
     check_damage(reopened(&disk), "contradicts its header or file name");
 }
 
-/// A node receives a snapshot in chunks. It ignores a chunk that is out of order, repeated, damaged or part of another snapshot. After a restart, the
-/// node needs only the missing chunks. Known bugs R54 and R56.
+/// A node receives a snapshot in chunks. It ignores a chunk that is out of order, repeated, damaged
+/// or part of another snapshot. After a restart, the node needs only the missing chunks. Known bugs
+/// R54 and R56.
 #[test]
 fn a_snapshot_arrives_in_chunks_that_are_checked_and_resumed_and_never_mixed() {
     let disk = sim();
@@ -124,11 +134,15 @@ fn a_snapshot_arrives_in_chunks_that_are_checked_and_resumed_and_never_mixed() {
     incoming::remove(&disk).unwrap();
     let mut header = chunks[0].to_vec();
     header[50] ^= 1;
-    assert!(matches!(IncomingSnapshot::begin(&disk, options, &header.into()), Err(LogError::Corrupt { .. })));
+    assert!(matches!(
+        IncomingSnapshot::begin(&disk, options, &header.into()),
+        Err(LogError::Corrupt { .. })
+    ));
 }
 
-/// Regression test: the length limit for a snapshot header was checked when a snapshot file was opened, but not when the header arrived from a peer.
-/// So a node could install a snapshot with too long a header, and then fail to open it.
+/// Regression test: the length limit for a snapshot header was checked when a snapshot file was
+/// opened, but not when the header arrived from a peer. So a node could install a snapshot with too
+/// long a header, and then fail to open it.
 #[test]
 fn unreadable_header_is_refused_on_arrival() {
     let disk = sim();
@@ -153,17 +167,26 @@ fn compaction_keeps_needed_entries_and_reports_the_rest() {
     assert!(log.plan(base.index, LAST.index, usize::MAX).is_none());
     let read = log.plan(base.index.next(), Index(14), usize::MAX).unwrap().read(&disk).unwrap();
     assert!(read[0].id.index == base.index.next() && read.last().unwrap().id.index == Index(14));
-    assert_eq!(log.compact(LAST.index, &[]).unwrap(), base, "nothing more goes without a newer snapshot");
+    assert_eq!(
+        log.compact(LAST.index, &[]).unwrap(),
+        base,
+        "nothing more goes without a newer snapshot"
+    );
 
     let newer = EntryId::new(1, 14);
     take(&disk, newer, 10).unwrap();
     let kept = log.compact(newer.index, &[LAST]).unwrap();
-    assert!(kept > base && SnapshotFile::open(&disk, &snapshot_options(1), LAST).unwrap().is_some());
+    assert!(
+        kept > base && SnapshotFile::open(&disk, &snapshot_options(1), LAST).unwrap().is_some()
+    );
     log.compact(newer.index, &[]).unwrap();
     assert!(SnapshotFile::open(&disk, &snapshot_options(1), LAST).unwrap().is_none());
     drop(log);
     let stored = reopened(&disk).unwrap();
-    assert_eq!((stored.base, stored.snapshot, stored.last), (kept, Some(covers(newer)), EntryId::new(1, 14)));
+    assert_eq!(
+        (stored.base, stored.snapshot, stored.last),
+        (kept, Some(covers(newer)), EntryId::new(1, 14))
+    );
     assert_eq!(
         stored.memberships,
         [(Index(1), covers(newer).membership)],
@@ -171,17 +194,24 @@ fn compaction_keeps_needed_entries_and_reports_the_rest() {
     );
 }
 
-/// The log can be reopened after a truncation and a compaction. Because of the truncation, a later segment repeats indices of an earlier segment.
-/// Compaction must choose the new base so that all entries in the remaining segments have higher indices. Known bug T36.
+/// The log can be reopened after a truncation and a compaction. Because of the truncation, a later
+/// segment repeats indices of an earlier segment. Compaction must choose the new base so that all
+/// entries in the remaining segments have higher indices. Known bug T36.
 #[test]
 fn compaction_keeps_segments_needed_after_a_truncation() {
     let disk = sim();
     let (mut log, _) = open(&disk, SEGMENT_BYTES).unwrap();
-    persist(&mut log, 1, Some(vote(9, 1)), &(2..=6).map(|index| command(1, index, 700)).collect::<Vec<_>>())
-        .unwrap();
+    persist(
+        &mut log,
+        1,
+        Some(vote(9, 1)),
+        &(2..=6).map(|index| command(1, index, 700)).collect::<Vec<_>>(),
+    )
+    .unwrap();
     persist(&mut log, 2, None, &[command(1, 7, 1500)]).unwrap();
     persist(&mut log, 3, None, &[command(2, 5, 1500)]).unwrap();
-    persist(&mut log, 4, None, &(5..=7).map(|index| command(1, index, 700)).collect::<Vec<_>>()).unwrap();
+    persist(&mut log, 4, None, &(5..=7).map(|index| command(1, index, 700)).collect::<Vec<_>>())
+        .unwrap();
     persist(&mut log, 5, None, &[command(1, 8, 1500)]).unwrap();
     persist(&mut log, 6, None, &[command(1, 9, 1500)]).unwrap();
     let last = EntryId::new(1, 7);
@@ -218,7 +248,10 @@ fn install_resets_the_log_to_follow_the_snapshot() {
     persist(&mut log, 100, None, &commands(3, 34..=60)).unwrap();
     drop(log);
     let stored = reopened(&disk).unwrap();
-    assert_eq!((stored.base, stored.last, stored.hard_state), (last, EntryId::new(3, 60), vote(3, 2)));
+    assert_eq!(
+        (stored.base, stored.last, stored.hard_state),
+        (last, EntryId::new(3, 60), vote(3, 2))
+    );
     assert_eq!((stored.snapshot, newest(&disk)), (Some(meta), Some((last, state(last, 3000)))));
     assert_eq!(stored.tail, commands(3, 31..=60));
 }
@@ -233,7 +266,10 @@ fn gap_between_snapshot_and_log_is_reported() {
         reopened(&disk)
     };
     let name = "snapshot/0000000000000009-0000000000000001.taken";
-    check_damage(without(&|disk| disk.delete(name)), "the snapshot of the earlier entries is missing");
+    check_damage(
+        without(&|disk| disk.delete(name)),
+        "the snapshot of the earlier entries is missing",
+    );
     check_damage(without(&|disk| disk.delete("LOG")), "there is a snapshot");
     let older = |disk: &SimDisk| {
         disk.delete(name);
@@ -246,7 +282,8 @@ fn gap_between_snapshot_and_log_is_reported() {
     check_damage(without(&other), "does not contain 2:12");
 }
 
-/// If writing a snapshot fails, the older snapshot stays intact. Writing the next snapshot removes the leftover temporary files.
+/// If writing a snapshot fails, the older snapshot stays intact. Writing the next snapshot removes
+/// the leftover temporary files.
 #[test]
 fn a_snapshot_that_was_not_finished_leaves_everything_as_it_was() {
     let (disk, mut log) = sound();

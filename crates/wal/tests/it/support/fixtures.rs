@@ -13,8 +13,8 @@ use quorate_sim::disk::SimDisk;
 use quorate_sim::rng::Rng;
 use quorate_wal::disk::Disk;
 use quorate_wal::{
-    DataDir, IncomingSnapshot, Log, LogError, LogOptions, PreallocatedSegment, SnapshotFile, SnapshotOptions,
-    SnapshotWriter, WriteRequest,
+    DataDir, IncomingSnapshot, Log, LogError, LogOptions, PreallocatedSegment, SnapshotFile,
+    SnapshotOptions, SnapshotWriter, WriteRequest,
 };
 
 /// The cluster id that the tests use.
@@ -53,7 +53,10 @@ pub(crate) fn vote(term: u64, node: u64) -> HardState {
 }
 
 /// Opens the log on a disk.
-pub(crate) fn open<D: Disk + Clone>(disk: &D, segment_bytes: u64) -> Result<(Log<D>, Stored), LogError> {
+pub(crate) fn open<D: Disk + Clone>(
+    disk: &D,
+    segment_bytes: u64,
+) -> Result<(Log<D>, Stored), LogError> {
     Log::open(DataDir::open(disk.clone())?, options(segment_bytes))
 }
 
@@ -85,7 +88,8 @@ pub(crate) fn persist<D: Disk>(
     Ok(())
 }
 
-/// Prepares the pre-zeroed file for the next segment if the log asks for one. Errors are ignored, because the log also works without the file.
+/// Prepares the pre-zeroed file for the next segment if the log asks for one. Errors are ignored,
+/// because the log also works without the file.
 pub(crate) fn prepare_next_segment(log: &mut Log<SimDisk>) {
     if let Some(len) = log.preallocation_due() {
         let preallocated = PreallocatedSegment::prepare(log.disk(), len).ok();
@@ -102,7 +106,8 @@ pub(crate) fn crash(disk: &SimDisk, way: u64) {
     }
 }
 
-/// A crash test workload: `step` changes the log and the reference model `M`; `reopen` opens the log and compares it with the model.
+/// A crash test workload: `step` changes the log and the reference model `M`; `reopen` opens the
+/// log and compares it with the model.
 #[derive(Copy, Clone)]
 pub(crate) struct Workload<M> {
     pub(crate) steps: usize,
@@ -111,7 +116,8 @@ pub(crate) struct Workload<M> {
 }
 
 impl<M> Workload<M> {
-    /// Runs the workload with a seed on a new disk until the disk stops or the log is closed cleanly.
+    /// Runs the workload with a seed on a new disk until the disk stops or the log is closed
+    /// cleanly.
     pub(crate) fn run(self, mut model: M, seed: u64, stop_after: Option<u64>) -> (SimDisk, M) {
         let disk = SimDisk::new(Rng::stream(seed, "disk"));
         let mut rng = Rng::stream(seed, "workload");
@@ -149,15 +155,26 @@ pub(crate) fn covers(last: EntryId) -> SnapshotMeta {
 /// The deterministic content, `len` bytes long, of a test snapshot that ends with the entry `last`.
 pub(crate) fn state(last: EntryId, len: usize) -> Vec<u8> {
     (0..len)
-        .map(|at| u8::try_from((at as u64 * 7 + last.index.0 * 3 + last.term.0) % 256).expect("below 256"))
+        .map(|at| {
+            u8::try_from((at as u64 * 7 + last.index.0 * 3 + last.term.0) % 256).expect("below 256")
+        })
         .collect()
 }
 
 /// Takes a snapshot that ends with this entry.
-pub(crate) fn take<D: Disk + Clone>(disk: &D, last: EntryId, len: usize) -> Result<SnapshotId, LogError> {
-    let mut writer = SnapshotWriter::begin(disk.clone(), snapshot_options(CHUNK_BYTES), covers(last))?;
+pub(crate) fn take<D: Disk + Clone>(
+    disk: &D,
+    last: EntryId,
+    len: usize,
+) -> Result<SnapshotId, LogError> {
+    let mut writer =
+        SnapshotWriter::begin(disk.clone(), snapshot_options(CHUNK_BYTES), covers(last))?;
     let written = writer.write_all(&state(last, len));
-    written.map_err(|source| LogError::Io { action: "cannot write", file: "snapshot".to_owned(), source })?;
+    written.map_err(|source| LogError::Io {
+        action: "cannot write",
+        file: "snapshot".to_owned(),
+        source,
+    })?;
     writer.finish()
 }
 

@@ -1,5 +1,6 @@
-//! The test oracle for opening a damaged log. The log must return each acknowledged entry unchanged, or list it as lost, or
-//! refuse to open. It must never lose data silently or fall back to an older state.
+//! The test oracle for opening a damaged log. The log must return each acknowledged entry
+//! unchanged, or list it as lost, or refuse to open. It must never lose data silently or fall back
+//! to an older state.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,8 @@ pub(crate) struct Truth {
     pub(crate) entries: Vec<Entry>,
     /// The peers that the node has recorded: a map from node id to incarnation.
     pub(crate) peers: BTreeMap<u64, u128>,
-    /// A function that returns the expected size of a snapshot's state, given the last entry of the snapshot.
+    /// A function that returns the expected size of a snapshot's state, given the last entry of the
+    /// snapshot.
     pub(crate) state_len: fn(EntryId) -> usize,
 }
 
@@ -49,9 +51,14 @@ impl Truth {
         if index == Index(0) { EntryId::ZERO } else { self.entry(index).id }
     }
 
-    /// Opens the log on `disk` and compares it with the acknowledged data. If the log reports damage, also repairs the damaged
-    /// entries, appends an entry, and opens and compares the log again.
-    pub(crate) fn check<D: Disk + Clone>(&self, disk: &D, segment_bytes: u64) -> Result<Outcome, String> {
+    /// Opens the log on `disk` and compares it with the acknowledged data. If the log reports
+    /// damage, also repairs the damaged entries, appends an entry, and opens and compares the log
+    /// again.
+    pub(crate) fn check<D: Disk + Clone>(
+        &self,
+        disk: &D,
+        segment_bytes: u64,
+    ) -> Result<Outcome, String> {
         let options = LogOptions { allow_damage: true, ..options(segment_bytes) };
         let (mut log, stored) = match self.open(disk, &options)? {
             Some(opened) => opened,
@@ -68,9 +75,11 @@ impl Truth {
         if outcome == Outcome::Whole {
             return Ok(outcome);
         }
-        // Repair the damaged entries with their original content, and append one new entry. Then reopen the log and check it again.
+        // Repair the damaged entries with their original content, and append one new entry. Then
+        // reopen the log and check it again.
         let failed = |error: LogError| format!("after the start: {error}");
-        let repaired: Vec<Entry> = stored.damaged.iter().map(|id| self.entry(id.index).clone()).collect();
+        let repaired: Vec<Entry> =
+            stored.damaged.iter().map(|id| self.entry(id.index).clone()).collect();
         let next = command(self.last().term.0, self.last().index.0 + 1, 77);
         let content = WriteRequest {
             number: WriteNumber(1),
@@ -93,7 +102,8 @@ impl Truth {
         Ok(outcome)
     }
 
-    /// Opens the node's `Identity` and its log. Returns `None` if opening fails because a file is corrupt or belongs to another cluster.
+    /// Opens the node's `Identity` and its log. Returns `None` if opening fails because a file is
+    /// corrupt or belongs to another cluster.
     fn open<D: Disk + Clone>(
         &self,
         disk: &D,
@@ -101,8 +111,11 @@ impl Truth {
     ) -> Result<Option<(Log<D>, Stored)>, String> {
         let opened = || -> Result<(Identity<D>, bool, Log<D>, Stored), LogError> {
             let dir = DataDir::open(disk.clone())?;
-            let (identity, created) =
-                Identity::open_or_create(&dir, Owner { cluster: CLUSTER, node: NodeId::new(1) }, 1)?;
+            let (identity, created) = Identity::open_or_create(
+                &dir,
+                Owner { cluster: CLUSTER, node: NodeId::new(1) },
+                1,
+            )?;
             let (log, stored) = Log::open(dir, options.clone())?;
             Ok((identity, created, log, stored))
         };
@@ -124,7 +137,12 @@ impl Truth {
         Ok(Some((log, stored)))
     }
 
-    fn compare<D: Disk + Clone>(&self, disk: &D, log: &Log<D>, stored: &Stored) -> Result<(), String> {
+    fn compare<D: Disk + Clone>(
+        &self,
+        disk: &D,
+        log: &Log<D>,
+        stored: &Stored,
+    ) -> Result<(), String> {
         let wrong = |what: &str| Err(format!("{what}: {stored:?}"));
         if stored.hard_state != self.hard_state {
             return wrong("term or vote went back");
@@ -147,7 +165,9 @@ impl Truth {
         let covered = match (&stored.snapshot, stored.snapshot_lost) {
             (Some(meta), None) => {
                 let content = state(meta.last, (self.state_len)(meta.last));
-                if meta.last != self.id(meta.last.index) || newest(disk) != Some((meta.last, content)) {
+                if meta.last != self.id(meta.last.index)
+                    || newest(disk) != Some((meta.last, content))
+                {
                     return wrong("the state is another one");
                 }
                 if meta.last.index < stored.base.index {
@@ -155,7 +175,9 @@ impl Truth {
                 }
                 meta.last.index
             }
-            (None, Some(lost)) if stored.base.index > Index(0) && lost.index >= stored.base.index => {
+            (None, Some(lost))
+                if stored.base.index > Index(0) && lost.index >= stored.base.index =>
+            {
                 stored.base.index
             }
             (None, None) if stored.base == EntryId::ZERO => Index(0),
@@ -163,7 +185,8 @@ impl Truth {
         };
         let ids: Vec<EntryId> = stored.damaged.iter().map(|id| self.id(id.index)).collect();
         let ascending = stored.damaged.is_sorted_by(|one, other| one.index < other.index);
-        if ids != stored.damaged || !ascending || ids.first().is_some_and(|id| id.index <= covered) {
+        if ids != stored.damaged || !ascending || ids.first().is_some_and(|id| id.index <= covered)
+        {
             return wrong("what is listed as damaged is not in the log, or is covered");
         }
         self.compare_tail(stored)?;
@@ -173,8 +196,13 @@ impl Truth {
 
     fn compare_tail(&self, stored: &Stored) -> Result<(), String> {
         let Some(first) = stored.tail.first() else {
-            let may_lack = stored.damaged.last() == Some(&stored.last) || stored.base == stored.last;
-            return if may_lack { Ok(()) } else { Err("the last entry is not in the tail".to_owned()) };
+            let may_lack =
+                stored.damaged.last() == Some(&stored.last) || stored.base == stored.last;
+            return if may_lack {
+                Ok(())
+            } else {
+                Err("the last entry is not in the tail".to_owned())
+            };
         };
         let sound = first.id.index > stored.damaged.last().map_or(Index(0), |id| id.index)
             && stored.tail == self.entries[usize::try_from(first.id.index.0 - 1).unwrap()..];
@@ -189,9 +217,14 @@ impl Truth {
                 && entry.id.index > from
                 && !stored.damaged.contains(&entry.id)
         });
-        let wanted: Vec<Index> = carried.into_iter().chain(in_log.map(|entry| entry.id.index)).collect();
+        let wanted: Vec<Index> =
+            carried.into_iter().chain(in_log.map(|entry| entry.id.index)).collect();
         let found: Vec<Index> = stored.memberships.iter().map(|(index, _)| *index).collect();
-        if wanted == found { Ok(()) } else { Err(format!("memberships {found:?} instead of {wanted:?}")) }
+        if wanted == found {
+            Ok(())
+        } else {
+            Err(format!("memberships {found:?} instead of {wanted:?}"))
+        }
     }
 
     /// Intact entries are read back with their bytes, and damaged ones are not served.
@@ -203,11 +236,13 @@ impl Truth {
     ) -> Result<(), String> {
         let (mut index, last) = (log.base().index.next(), self.last().index);
         while index <= last {
-            let hole = damaged.iter().find(|id| id.index >= index).map_or(last.next(), |id| id.index);
+            let hole =
+                damaged.iter().find(|id| id.index >= index).map_or(last.next(), |id| id.index);
             let mut next = index;
             for through in [index, last] {
                 let plan = log.plan(index, through, usize::MAX);
-                let read = plan.map(|plan| plan.read(disk).map_err(|error| format!("{index}: {error}")));
+                let read =
+                    plan.map(|plan| plan.read(disk).map_err(|error| format!("{index}: {error}")));
                 let read = read.transpose()?.unwrap_or_default();
                 let wanted: Vec<Entry> = self.entries[usize::try_from(index.0 - 1).unwrap()..]
                     .iter()
@@ -223,7 +258,8 @@ impl Truth {
                 }
                 next = index.plus(wanted.len() as u64);
             }
-            // Chooses the first index of the next read: advance by one after a damaged entry, and otherwise by up to seven.
+            // Chooses the first index of the next read: advance by one after a damaged entry, and
+            // otherwise by up to seven.
             index = if next == index { index.next() } else { Index(next.0.min(index.0 + 7)) };
         }
         Ok(())

@@ -1,5 +1,5 @@
-//! The operating system's disk without syncs. The log writes the same files; these tests cut no power, and a thousand
-//! starts with all their syncs would take minutes.
+//! The operating system's disk without syncs. The log writes the same files; these tests cut no
+//! power, and a thousand starts with all their syncs would take minutes.
 
 use std::fs::File;
 use std::io;

@@ -25,6 +25,9 @@ use crate::error::{ApiError, Result};
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A guard that depends on the time can become true without a new log entry.
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The largest `after`. It leaves room to count up: a repeated attempt would get its cached reply
+/// forever.
+const MAX_AFTER: u64 = 1 << 53;
 
 pub(crate) struct TakeOptions {
     /// How long to wait for an instance, such as `30s`.
@@ -61,6 +64,10 @@ impl Service {
     ) -> Result<TakeOutcome> {
         self.authorize_machine(context, Role::Proposer, &machine)?;
         let wait = wait.map(|text| parse_duration("wait", &text)).transpose()?;
+        if after.is_some_and(|after| after > MAX_AFTER) {
+            let hint = "pass the `after` of the previous response";
+            return Err(ApiError::invalid_argument(format!("after exceeds {MAX_AFTER}"), hint));
+        }
         let deadline = Instant::now() + wait.unwrap_or_default().min(MAX_TIMEOUT);
         let Take { state, event, condition, data } = request;
         let (data, roles) =
@@ -107,7 +114,13 @@ impl Service {
                 Ok(_) => return Err(ApiError::unexpected_reply()),
                 Err(rejection) => return Ok(TakeOutcome::Rejected(rejection)),
             };
-            attempt = attempt.saturating_add(1);
+            attempt += 1;
+            // Replaying many earlier attempts can take a while, and must not outlive a revocation.
+            if let Some(caller) = &context.caller
+                && cached_through.is_some_and(|cached_through| index <= cached_through)
+            {
+                self.auth.recheck(caller).await?;
+            }
             match cached_through {
                 None => cached_through = Some(self.read_index().await?),
                 Some(cached_through) if index <= cached_through => {}

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::support::{Cluster, DEADLINE, get, json_of, put_toml, send};
+use crate::support::{Cluster, DEADLINE, get, json_of, post, put_toml, send};
 
 const INSTANCES: &str = "/v1/machines/lifecycle/instances";
 
@@ -181,4 +181,19 @@ async fn invalid_http_ends_only_its_connection() {
     let answer = raw(&cluster, &long).await;
     assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 431"), "{answer}");
     assert_eq!(cluster.get("/").await.0, 200);
+}
+
+/// Regression test: the attempt counter of `take` saturated, so one request replayed its last
+/// attempt forever and wrote a log entry each time (Q33).
+#[tokio::test]
+async fn a_take_whose_attempt_counter_would_overflow_is_refused() {
+    let cluster = Cluster::one().await;
+    for (after, expected) in [(1 << 53, 200), (u64::MAX, 400)] {
+        let path = format!("/v1/machines/lifecycle/take?after={after}");
+        let take =
+            post(&path, r#"{"state":"Stopped","event":"reset"}"#).header("Idempotency-Key", "k");
+        let (status, body) =
+            tokio::time::timeout(DEADLINE, cluster.check(take)).await.expect("the request ends");
+        assert_eq!(status, expected, "{body}");
+    }
 }

@@ -66,7 +66,7 @@ fn each_problem_of_a_status_is_named_and_the_heaviest_comes_first() {
     check(
         &[status(None, [empty, down(), down()])],
         &["no_leader null"],
-        "all are up and empty; node 3: refused",
+        "to be up and empty; node 3: refused",
     );
     check(&one(json!({"lag": 9_999})), &[], "");
     check(

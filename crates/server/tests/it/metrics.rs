@@ -12,7 +12,8 @@ use crate::support::{Cluster, get, send};
 
 const INTRO: &str = "# Metrics and alerts
 
-Every node serves its metrics at `GET /metrics`, on its API address. This `prometheus.yml` scrapes them and loads the alerts:
+Every node serves its metrics at `GET /metrics`, on its API address. This `prometheus.yml` scrapes
+them and loads the alerts:
 
 ```yaml
 rule_files: [alerts.yml]         # deploy/alerts.yml
@@ -22,9 +23,11 @@ scrape_configs:
       - targets: [\"10.0.0.1:7480\", \"10.0.0.2:7480\", \"10.0.0.3:7480\"]
 ```
 
-Import `deploy/dashboard.json` into Grafana for a dashboard. To diagnose a cluster without Prometheus, run `quorate doctor`.
+Import `deploy/dashboard.json` into Grafana for a dashboard. To diagnose a cluster without
+Prometheus, run `quorate doctor`.
 
-This page is generated. After changing a metric or an alert, run `QUORATE_PAGE_UPDATE=1 cargo test -p quorate-server --test it metrics`.
+This page is generated. After changing a metric or an alert, run
+`QUORATE_PAGE_UPDATE=1 cargo test -p quorate-server --test it metrics`.
 ";
 
 /// Reads `/metrics` from a node. Returns a map from each metric's name to its type and description.
@@ -82,9 +85,8 @@ async fn page_is_current_and_alerts_use_only_existing_metrics() {
     let read = |name: &str| std::fs::read_to_string(root.join(name)).unwrap();
     let (metrics, alerts) = (metrics().await, alerts(&read("deploy/alerts.yml")));
 
-    let mut page = format!(
-        "{INTRO}\n## Alerts\n\n| Alert | StatusCodes | Cause | Action |\n|---|---|---|---|\n"
-    );
+    let mut page =
+        format!("{INTRO}\n## Alerts\n\n| Alert | Meaning | Cause | Action |\n|---|---|---|---|\n");
     for (name, of) in &alerts {
         writeln!(page, "| `{name}` | {} | {} | {} |", of["summary"], of["cause"], of["action"])
             .unwrap();

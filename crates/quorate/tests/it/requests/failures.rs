@@ -107,15 +107,19 @@ async fn wiped_nodes_form_no_new_cluster_while_a_member_has_the_data() {
     let mut nodes = start_all(&mut cluster).await;
     bounded(nodes[0].propose("kept".into())).await.expect("a quorum is running");
     all_connected(&nodes).await;
+    // Stop both first. Otherwise node 3 could rejoin while node 2 still has its data.
+    for node in nodes.drain(1..) {
+        stop(&node).await;
+    }
     let mut wiped = Vec::new();
     for id in [n(3), n(2)] {
-        stop(&nodes.pop().expect("three nodes")).await;
         std::fs::remove_dir_all(cluster.data_dir(id)).expect("the directory is unlocked");
         wiped.push(start(&mut cluster, id).await);
     }
     for node in &wiped {
         let status = bounded(node.wait(|status| status.catching_up)).await.expect("the node runs");
-        assert_eq!(status.leader, None);
+        // Node 1 may lead until it notices that it has no quorum.
+        assert!(status.leader.is_none_or(|leader| leader == n(1)), "{:?}", status.leader);
     }
     assert!(
         bounded(wiped[0].read(|words| words.0.len())).await.is_err(),

@@ -6,17 +6,17 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
     cargo build --locked --profile dist && cp target/dist/quorate /quorate
 
-# The same Debian release as above, because the program uses its libc.
+# The same Debian release as above, because the binary uses its libc.
 FROM debian:bookworm-slim
 COPY --from=build /quorate /usr/bin/quorate
 RUN install -d -m 700 -o 7480 -g 7480 /var/lib/quorate
 USER 7480:7480
-# The program finds `quorate.toml` here, and writes its data below.
+# The binary finds `quorate.toml` here, and writes its data below.
 WORKDIR /var/lib/quorate
 VOLUME /var/lib/quorate
 # Clients, other nodes.
 EXPOSE 7480 7481
-# This succeeds if the node answers, with or without a leader. A node with certificates needs the variable QUORATE_CERTS for it.
+# This succeeds if the node responds, with or without a leader. A node with certificates needs the variable QUORATE_CERTS for it.
 HEALTHCHECK --interval=30s --timeout=10s --start-period=60s CMD ["quorate", "cluster", "status", "--timeout", "5s"]
 ENTRYPOINT ["quorate"]
 CMD ["server"]

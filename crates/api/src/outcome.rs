@@ -60,7 +60,7 @@ pub(crate) enum OutcomeKind {
 
 impl ResponseFields {
     /// The error message for a response that lacks a required field.
-    pub(crate) const INCOMPLETE: &str = "the answer lacks a field that its outcome needs";
+    pub(crate) const INCOMPLETE: &str = "the response lacks a field that its outcome needs";
 
     pub(crate) fn outcome(self) -> Option<Outcome> {
         let ResponseFields { machine, id, event, from, to, state, allowed, .. } = self;

@@ -20,7 +20,7 @@ pub(crate) async fn run(node: Node<Registry>, seed: String, tls: Option<Tls>) {
         match ask(&node, &seed, tls.as_ref()).await {
             Ok(status) => {
                 last_error = None;
-                // Only members that answered the seed: its addresses of the others may be outdated
+                // Only members that responded to the seed: its addresses of the others may be outdated
                 // too.
                 for member in status.members {
                     if let (Some(id), Some(address)) = (NodeId::checked(member.id), member.peer) {

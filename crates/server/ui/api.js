@@ -46,7 +46,7 @@ async function send(path, request) {
     answer = await fetch(path, { ...request, signal: AbortSignal.timeout(12_000) });
     text = await answer.text();
   } catch {
-    throw new Missing("This node does not answer: it may be stopped. The page continues when the node is back.");
+    throw new Missing("This node is not responding: it may be stopped. The page continues when the node is back.");
   }
   const type = answer.headers.get("content-type") ?? "";
   if (!type.includes("json")) return text;
@@ -96,7 +96,7 @@ export async function follow(filter, signal, take, most = Infinity) {
         report((await answer.json()).detail);
       }
     } catch {
-      if (!signal.aborted) report("this node does not answer");
+      if (!signal.aborted) report("this node is not responding");
     }
     clearTimeout(timer);
     if (most < Infinity) position = undefined;

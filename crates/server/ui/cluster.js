@@ -64,7 +64,7 @@ function nodeTable(status, processes) {
   ]]);
   for (const node of status.failed) {
     const process = processes.find((process) => process.id === node.id);
-    const state = process && process.state !== "running" ? process.state : "no answer";
+    const state = process && process.state !== "running" ? process.state : "no response";
     rows.push([node.id, [`n${node.id}`, make("span", { class: "bad state" }, state), "", "", "", "", "", process ? process.api : `${node.peer} (for nodes)`, process ? "" : node.reason]]);
   }
   rows.sort(([one], [other]) => one - other);
@@ -159,7 +159,7 @@ function showWriter(place) {
   const result = wrong ? bad : checked ? [`The cluster has all of the first ${number(checked)}. `, good] : "";
   put(place,
     make("p", { class: "hint" }, "Let the page change an instance all the time, and kill or pause nodes meanwhile."),
-    make("div", { class: "row" }, make("button", { "data-writes": "true" }, on ? "Stop the changes" : runs ? "Waiting for the last answer" : "Start write load"),
+    make("div", { class: "row" }, make("button", { "data-writes": "true" }, on ? "Stop write load" : runs ? "Waiting for the last response" : "Start write load"),
       acknowledged ? make("span", { role: "status" }, `${number(acknowledged)} changes acknowledged. `, result, ` The longest took ${milliseconds(longest * 1000)}. `, instanceLink("lifecycle", id)) : ""),
   );
 }

@@ -236,7 +236,7 @@ fn the_leader_is_killed_from_the_page_and_no_acknowledged_change_is_lost() {
         before = next;
     }
     browser.click("[data-writes]").unwrap();
-    browser.wait("document.querySelector('[data-writes]').innerText.startsWith('Change')").unwrap();
+    browser.wait("document.querySelector('[data-writes]').innerText.startsWith('Start')").unwrap();
     let text = browser.value("document.querySelector('main').innerText").unwrap().to_string();
     assert!(text.contains("None is lost, none was applied twice."), "{text}");
     // The page lists the periods without a leader, newest first. The newest is that of the paused

@@ -13,7 +13,7 @@ export async function cluster(signal, repeat) {
     make("h1", {}, "Cluster"),
     section("Nodes", nodes),
     dev ? section("Is anything lost?", trial) : "",
-    make("div", { class: "columns" }, section("Entries each second", rate), section("Time until a change is safe", duration)),
+    make("div", { class: "columns" }, section("Entries per second", rate), section("Commit latency", duration)),
     make("div", { class: "columns" }, section("Leaders", leaders), section("Last changes", changes)),
   );
   nodes.addEventListener("click", ({ target }) => target.dataset.order && order(target));
@@ -158,7 +158,7 @@ function showWriter(place) {
   const bad = make("strong", { class: "bad" }, `The cluster has ${number(applied)} of ${number(checked)}. This is a bug: please report it.`);
   const result = wrong ? bad : checked ? [`The cluster has all of the first ${number(checked)}. `, good] : "";
   put(place,
-    make("p", { class: "hint" }, "Let the page change an instance all the time, and kill or pause nodes meanwhile."),
+    make("p", { class: "hint" }, "Start a write load, then kill or pause nodes while it runs."),
     make("div", { class: "row" }, make("button", { "data-writes": "true" }, on ? "Stop write load" : runs ? "Waiting for the last response" : "Start write load"),
       acknowledged ? make("span", { role: "status" }, `${number(acknowledged)} changes acknowledged. `, result, ` The longest took ${milliseconds(longest * 1000)}. `, instanceLink("lifecycle", id)) : ""),
   );

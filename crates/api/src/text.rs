@@ -29,7 +29,7 @@ pub fn escape_lines(text: &str) -> Cow<'_, str> {
 /// only inside JSON strings.
 pub fn escape_json(json: String) -> String {
     // Fast path: serialized JSON that is plain ASCII needs no further escaping.
-    if json.bytes().all(|byte| byte < 0x7f) {
+    if json.is_ascii() && !json.contains('\x7f') {
         return json;
     }
     let lines = json.split('\n').map(|line| {

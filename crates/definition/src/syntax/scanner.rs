@@ -99,9 +99,7 @@ impl<'a> Scanner<'a> {
         let mut text = Cow::Borrowed("");
         loop {
             let rest = &self.source[self.at..];
-            let special =
-                rest.bytes().position(|byte| byte == b'"' || byte == b'\\' || byte < b' ');
-            let plain = &rest[..special.unwrap_or(rest.len())];
+            let plain = &rest[..plain_len(rest.as_bytes())];
             text += plain;
             self.at += plain.len();
             match self.peek() {
@@ -240,5 +238,15 @@ impl<'a> Scanner<'a> {
         let next = self.source[self.at..].chars().next().map_or(0, char::len_utf8);
         let end = if self.at > start { self.at } else { self.at + next };
         SyntaxError { span: Span { start, end }, message: message.into(), hint: None }
+    }
+}
+
+/// The number of bytes before the first quote, backslash or control character. Both passes are
+/// vectorized, which a single loop with an early exit is not.
+fn plain_len(bytes: &[u8]) -> usize {
+    let plain = &bytes[..memchr::memchr2(b'"', b'\\', bytes).unwrap_or(bytes.len())];
+    match plain.iter().copied().min() {
+        Some(..b' ') => plain.iter().take_while(|byte| **byte >= b' ').count(),
+        _ => plain.len(),
     }
 }

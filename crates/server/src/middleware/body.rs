@@ -4,8 +4,6 @@
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
-use axum::extract::Request;
-use axum::middleware::Next;
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -30,14 +28,31 @@ const GRPC_STREAM_BUFFER_BYTES: usize = 16 << 10;
 /// HTTP/2).
 const GRPC_PREFIX_BYTES: usize = 5;
 
-pub(super) async fn read(request: Request, next: Next) -> Result<Response> {
-    let route = Route::of(&request);
-    let (mut head, body) = request.into_parts();
-    let (Some(service), Some(context)) =
-        (head.extensions.remove::<Service>(), head.extensions.get_mut::<RequestContext>())
-    else {
-        return Err(ApiError::internal("no request context"));
-    };
+/// The memory that a request body occupies.
+#[derive(Default)]
+pub(super) struct BodyMemory {
+    /// Released when the handler returns.
+    _request: Option<Reservation>,
+    /// Released when the response ends.
+    stream: Option<Reservation>,
+}
+
+impl BodyMemory {
+    pub(super) fn release_after(self, response: Response) -> Response {
+        match self.stream {
+            Some(reservation) => response.map(|body| keep_alive(body, reservation)),
+            None => response,
+        }
+    }
+}
+
+/// Returns the body for the handler: in memory, unless the route streams it.
+pub(super) async fn read(
+    service: &Service,
+    route: &Route,
+    context: &mut RequestContext,
+    body: Body,
+) -> Result<(Body, BodyMemory)> {
     let is_small =
         route.is_public || matches!(route.kind, RouteKind::Grpc(method) if method.is_reflection());
     let max_bytes = if is_small { MAX_SMALL_BODY_BYTES } else { service.limits.max_body_bytes };
@@ -45,7 +60,7 @@ pub(super) async fn read(request: Request, next: Next) -> Result<Response> {
 
     match route.kind {
         RouteKind::Unmatched | RouteKind::Http { body: HttpBody::Streamed, .. } => {
-            Ok(next.run(Request::from_parts(head, body)).await)
+            Ok((body, BodyMemory::default()))
         }
         RouteKind::Http { body: expected, .. } => {
             if body.size_hint().lower() > max_bytes as u64 {
@@ -53,7 +68,7 @@ pub(super) async fn read(request: Request, next: Next) -> Result<Response> {
             }
             // Only bytes that have arrived are charged, never the announced length.
             let bytes =
-                buffer(&service, context, body, |chunk| match reservation.bytes() + chunk.len() {
+                buffer(service, context, body, |chunk| match reservation.bytes() + chunk.len() {
                     len if len > max_bytes => Err(body_too_large(max_bytes)),
                     len => {
                         reservation.grow_to(len).then_some(()).ok_or_else(ApiError::out_of_memory)
@@ -67,27 +82,20 @@ pub(super) async fn read(request: Request, next: Next) -> Result<Response> {
                 let hint = "pass the options as query parameters; see /openapi.json";
                 return Err(ApiError::invalid_argument("this route takes no request body", hint));
             }
-            Ok(next.run(Request::from_parts(head, Body::from(bytes))).await)
+            Ok((bytes.into(), BodyMemory { _request: Some(reservation), stream: None }))
         }
         RouteKind::Grpc(method) => {
             let mut scanner = MessageScanner::new(method, max_bytes, context.connection.reserve());
             if method.is_server_streaming && !reservation.grow(GRPC_STREAM_BUFFER_BYTES) {
                 return Err(ApiError::out_of_memory());
             }
-            let (body, _scanner) = if method.is_client_streaming {
-                (scan_stream(body, scanner, service.timeouts.body), None)
-            } else {
-                (
-                    buffer(&service, context, body, |chunk| scanner.scan(chunk)).await?.into(),
-                    Some(scanner),
-                )
-            };
-            let response = next.run(Request::from_parts(head, body)).await;
-            Ok(if method.is_server_streaming {
-                response.map(|body| keep_alive(body, reservation))
-            } else {
-                response
-            })
+            let stream = method.is_server_streaming.then_some(reservation);
+            if method.is_client_streaming {
+                let body = scan_stream(body, scanner, service.timeouts.body);
+                return Ok((body, BodyMemory { _request: None, stream }));
+            }
+            let bytes = buffer(service, context, body, |chunk| scanner.scan(chunk)).await?;
+            Ok((bytes.into(), BodyMemory { _request: Some(scanner.reservation), stream }))
         }
     }
 }

@@ -6,13 +6,10 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::Arc;
 
 use axum::body::HttpBody;
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::{HeaderMap, Method, header};
-use axum::middleware::Next;
-use axum::response::Response;
 use quorate_api::problem::ProblemCode;
 
 use super::route::{Route, RouteKind};
@@ -20,18 +17,12 @@ use crate::config::ServerConfig;
 use crate::error::{ApiError, Result};
 use crate::{grpc, http};
 
-pub(super) async fn check(
-    State(hosts): State<AllowedHosts>,
-    request: Request,
-    next: Next,
-) -> Result<Response> {
-    let route = Route::of(&request);
+pub(super) fn check(hosts: &AllowedHosts, route: &Route, request: &Request) -> Result<()> {
     // Load balancers send probes with a host name of their own, such as the name of the backend.
     if !route.is_probe {
-        hosts.check(&request)?;
+        hosts.check(request)?;
     }
-    check_csrf(route, &request)?;
-    Ok(next.run(request).await)
+    check_csrf(route, request)
 }
 
 /// Requires writes to have a property that a cross-origin request cannot have without a preflight.
@@ -75,8 +66,8 @@ pub(crate) fn media_type(headers: &HeaderMap) -> Option<String> {
 }
 
 /// The host names under which this server may be addressed.
-#[derive(Clone, Debug)]
-pub(crate) struct AllowedHosts(Arc<BTreeSet<String>>);
+#[derive(Debug)]
+pub(crate) struct AllowedHosts(BTreeSet<String>);
 
 impl AllowedHosts {
     /// Collects `localhost` and all names in the settings.
@@ -87,9 +78,9 @@ impl AllowedHosts {
         let advertised = [&config.advertise.api, &config.advertise.peer].into_iter().flatten();
         let addresses =
             members.chain(advertised).chain([&config.listen.api]).chain(&config.listen.hosts);
-        AllowedHosts(Arc::new(
+        AllowedHosts(
             addresses.map(|address| host_of(address)).chain(["localhost".to_owned()]).collect(),
-        ))
+        )
     }
 
     /// IP addresses are safe because DNS rebinding needs a name. A request without a host does not

@@ -2,13 +2,11 @@
 //! deadline by which the client must read the response.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
-use axum::extract::{Request, State};
-use axum::middleware::Next;
+use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -19,7 +17,7 @@ use hyper::body::Frame;
 use super::route::{Route, RouteKind};
 use crate::error::{ApiError, Result};
 use crate::grpc;
-use crate::net::connection::{Connection, Exchange};
+use crate::net::connection::Exchange;
 use crate::service::Interrupt;
 
 /// The estimated memory for handling a request, without its head and body.
@@ -38,20 +36,17 @@ pub(crate) struct Interruptible {
     pub(crate) last_frame: fn(ApiError) -> BodyFrame,
 }
 
-pub(super) async fn charge(
-    State(timeout): State<Duration>,
-    request: Request,
-    next: Next,
-) -> Result<Response> {
-    let route = Route::of(&request);
-    let connection = request.extensions().get::<Arc<Connection>>();
-    let mut exchange = connection.ok_or_else(|| ApiError::internal("no connection"))?.begin();
-    let mut response = if exchange.grow(REQUEST_OVERHEAD_BYTES + head_bytes(&request)) {
-        next.run(request).await
-    } else {
-        ApiError::out_of_memory().into_response()
-    };
+pub(super) fn charge_head(exchange: &mut Exchange, request: &Request) -> Result<()> {
+    let bytes = REQUEST_OVERHEAD_BYTES + head_bytes(request);
+    exchange.grow(bytes).then_some(()).ok_or_else(ApiError::out_of_memory)
+}
 
+pub(super) async fn charge_response(
+    route: &Route,
+    mut response: Response,
+    mut exchange: Exchange,
+    timeout: Duration,
+) -> Result<Response> {
     let Some(len) = response.body().size_hint().exact() else {
         return Ok(meter_stream(route, response, exchange, timeout));
     };

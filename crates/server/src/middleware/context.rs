@@ -4,10 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
-use axum::middleware::Next;
 use axum::response::Response;
 use quorate::NodeStatus;
 use quorate_api::header::{
@@ -20,20 +18,18 @@ use super::route::{Route, RouteKind};
 use crate::auth::{AuditEntry, Caller};
 use crate::error::{ApiError, Result};
 use crate::net::connection::{Access, Connection};
-use crate::net::quota::ClientId;
+use crate::net::quota::{ClientId, Permit};
 use crate::service::{RequestContext, Service, WriteMetadata, parse_request_id};
 
-pub(super) async fn attach(
-    State(service): State<Service>,
-    request: Request,
-    next: Next,
-) -> Result<Response> {
-    let route = Route::of(&request);
-    let (mut head, body) = request.into_parts();
-    let connection: Arc<Connection> =
-        head.extensions.remove().ok_or_else(|| ApiError::internal("no connection"))?;
+/// The request counts against its client's quota until the permit is dropped.
+pub(super) async fn build(
+    service: &Service,
+    route: &Route,
+    connection: Arc<Connection>,
+    head: &Parts,
+) -> Result<(RequestContext, Option<Permit>)> {
     let caller =
-        if route.is_public { None } else { authenticate(&service, &connection, &head).await? };
+        if route.is_public { None } else { authenticate(service, &connection, head).await? };
     let mut context =
         RequestContext::new(connection, caller, head.method.clone(), head.uri.clone());
 
@@ -45,7 +41,6 @@ pub(super) async fn attach(
         return Err(ApiError::new(ProblemCode::Overloaded, "too many requests in progress", hint));
     }
 
-    context.trace = head.extensions.remove();
     match &route.kind {
         RouteKind::Http { parameters: Some(known), .. } => {
             read_query(head.uri.query().unwrap_or_default(), known, &mut context)?;
@@ -59,16 +54,16 @@ pub(super) async fn attach(
     if !route.is_read {
         context.write = write_metadata(&head.headers)?;
     }
-    head.extensions.insert(context);
-    head.extensions.insert(service.clone());
+    Ok((context, permit))
+}
 
-    let mut response = next.run(Request::from_parts(head, body)).await;
+/// Tells a writer whether this node is the leader, so that it can avoid forwarding next time.
+pub(super) fn report_leadership(service: &Service, route: &Route, response: &mut Response) {
     if !route.is_read {
         let is_leader = if service.node.inspect(NodeStatus::is_leader) { "true" } else { "false" };
         let name = const { HeaderName::from_static(QUORATE_IS_LEADER) };
         response.headers_mut().insert(name, HeaderValue::from_static(is_leader));
     }
-    Ok(response)
 }
 
 /// Returns `None` if the server has no certificates, and therefore no authentication.

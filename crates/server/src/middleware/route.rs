@@ -81,11 +81,6 @@ impl Route {
         found.map_or(&routes.other_methods, |(_, route)| route)
     }
 
-    /// The route that the outermost layer has stored in the request.
-    pub(super) fn of(request: &Request) -> &'static Route {
-        request.extensions().get().copied().unwrap_or(&UNMATCHED)
-    }
-
     fn http(path: &'static str, operation: &'static Operation) -> Route {
         let has_tag = |tag| operation.tags.iter().flatten().any(|candidate| candidate == tag);
         let parameters = openapi::parameters(operation);

@@ -37,54 +37,47 @@ def upload(sock, body, chunked):
         pass  # The request was rejected early. The response says so.
 
 
-def send(name, size, *, chunked=False, query=""):
-    """Returns "complete", "incomplete" or an error status. Fails if lines were lost silently."""
-    ids = [f"{name}-{number}" for number in range(size // LINE_BYTES)]
-    lines = (json.dumps({"machine": "lifecycle", "id": id}).ljust(LINE_BYTES - 1) for id in ids)
-    body = "".join(line + "\n" for line in lines).encode()
+def send(body, chunked):
+    """Returns the lines of the response, or its status if that is an error."""
     framing = "Transfer-Encoding: chunked" if chunked else f"Content-Length: {len(body)}"
-    before = count()
-
     host, port = PROXY.rsplit(":", 1)
     with socket.create_connection((host, int(port)), timeout=120) as sock:
         sock.sendall(
-            f"POST /v1/proposals{query} HTTP/1.1\r\nHost: {PROXY}\r\n"
+            f"POST /v1/proposals HTTP/1.1\r\nHost: {PROXY}\r\n"
             f"Content-Type: application/x-ndjson\r\n{framing}\r\n\r\n".encode()
         )
         threading.Thread(target=upload, args=(sock, body, chunked), daemon=True).start()
         response = http.client.HTTPResponse(sock)
         response.begin()
         if response.status != 200:
-            assert count() == before, f"{name}: status {response.status}, but lines were applied"
             return response.status
-        try:
-            results = [json.loads(line) for line in response.read().splitlines()]
-        except http.client.IncompleteRead:
-            return "incomplete"
+        return [json.loads(line) for line in response.read().splitlines()]
 
-    if not results or results[-1].get("complete") is not True:
-        return "incomplete"
-    created = [result.get("id") for result in results[:-1] if result.get("outcome") == "created"]
-    assert created == ids, f"{name}: the batch ended cleanly with {len(created)} of {len(ids)} lines"
+
+def check(name, size, *, chunked=False, status=200):
+    ids = [f"{name}-{number}" for number in range(size // LINE_BYTES)]
+    lines = (json.dumps({"machine": "lifecycle", "id": id, "key": id}) for id in ids)
+    body = "".join(line.ljust(LINE_BYTES - 1) + "\n" for line in lines).encode()
+    before = count()
+    try:
+        results = send(body, chunked)
+    except http.client.IncompleteRead:
+        # On a busy host, Caddy and Traefik abort about one response in a few thousand. That failure
+        # is visible, and clients retry with the same keys.
+        print(f"{name}: the proxy aborted the response")
+        results = send(body, chunked)
+
+    if status != 200:
+        assert results == status, f"{name}: got {results}"
+        assert count() == before, f"{name}: status {status}, but lines were applied"
+        return
+    assert results[-1] == {"complete": True, "responses": len(ids)}, f"{name}: {results[-1]}"
+    assert [(line["id"], line["outcome"]) for line in results[:-1]] == [(id, "created") for id in ids]
     assert count() == before + len(ids)
-    return "complete"
 
 
-def check(name, expected, size, **options):
-    # Caddy and Traefik occasionally abort a response that starts right after the request has ended.
-    # That failure is visible, and clients retry it.
-    for attempt in range(4):
-        result = send(f"{name}-{attempt}", size, **options)
-        print(f"{name}: {result}")
-        if result != "incomplete" or result in expected:
-            break
-    assert result in expected, f"{name}: got {result}, expected one of {expected}"
-
-
-check("small", ["complete"], 4 * LINE_BYTES)
-check("medium", ["complete"], MIB // 5)
-check("at-limit", ["complete"], MIB)
-check("long", [413 if HAS_BODY_LIMIT else "complete"], MIB * 3 // 2)
-check("chunked", ["complete"], MIB // 2, chunked=True)
-# Full duplex cannot work through every proxy, but it must not fail silently.
-check("duplex", ["complete", "incomplete", 400], MIB // 2, chunked=True, query="?stream=true")
+check("small", 4 * LINE_BYTES)
+check("medium", MIB // 5)
+check("at-limit", MIB)
+check("long", MIB * 3 // 2, status=413 if HAS_BODY_LIMIT else 200)
+check("chunked", MIB // 2, chunked=True)

@@ -1,6 +1,7 @@
-//! Tests of authentication and authorization that call the router directly, without sockets or TLS.
+//! Tests that call the router directly, without sockets or TLS.
 
 mod authorization;
+mod batches;
 mod revocation;
 mod signatures;
 

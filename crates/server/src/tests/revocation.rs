@@ -105,17 +105,6 @@ async fn a_body_that_arrives_after_the_revocation_is_refused() {
     assert!(grpc.contains("p0%20was%20revoked"), "{grpc}");
 }
 
-#[tokio::test]
-async fn a_streamed_batch_proposes_no_line_after_the_revocation() {
-    let lines = [concat!(r#"{"machine":"lifecycle","id":"a","event":"start"}"#, "\n"); 2];
-    let text =
-        send_while_revoked("POST", "/v1/proposals?stream=true", "application/x-ndjson", &lines)
-            .await;
-    let lines: Vec<_> = text.lines().skip(1).collect();
-    assert!(matches!(lines[..], [end] if end.contains("p0 was revoked")), "{text}");
-    assert!(lines[0].starts_with(r#"{"complete":false,"responses":0,"#), "{text}");
-}
-
 /// Regression test: a client with a certificate kept its roles in an open stream.
 #[tokio::test]
 async fn a_recheck_fails_once_the_caller_has_lost_its_roles() {

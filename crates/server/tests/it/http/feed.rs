@@ -11,7 +11,6 @@ use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
@@ -39,32 +38,6 @@ async fn answers(address: SocketAddr, ask: TestRequest) -> Vec<Value> {
 
 fn line_numbers(responses: &[Value]) -> Vec<u64> {
     responses.iter().map(|response| response["line"].as_u64().expect("a line number")).collect()
-}
-
-/// Regression test: a node that stopped ended the response as if the batch were complete.
-#[tokio::test]
-async fn a_batch_that_a_shutdown_cuts_says_so() {
-    let cluster = Cluster::one().await;
-    let mut stream = TcpStream::connect(cluster.address()).await.unwrap();
-    // The body is shorter than announced, so the request stays open. HTTP/1.0 avoids a chunked
-    // response.
-    let head = "POST /v1/proposals?stream=true HTTP/1.0\r\nhost: localhost\r\ncontent-type: application/x-ndjson\r\ncontent-length: 9999999";
-    let request = format!("{head}\r\n\r\n{}\n", json!({ "machine": "lifecycle", "id": "a" }));
-    stream.write_all(request.as_bytes()).await.unwrap();
-    let mut lines = BufReader::new(stream).lines();
-    while !lines
-        .next_line()
-        .await
-        .unwrap()
-        .expect("a response")
-        .starts_with(r#"{"line":1,"outcome":"created""#)
-    {}
-    cluster.stop().await;
-    let end: Value =
-        serde_json::from_str(&lines.next_line().await.unwrap().expect("an end line")).unwrap();
-    let found =
-        json!([end["complete"], end["responses"], end["error"]["code"], end["error"]["applied"]]);
-    assert_eq!(found, json!([false, 1, "stopping", "no"]));
 }
 
 #[tokio::test]

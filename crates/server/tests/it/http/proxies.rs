@@ -23,8 +23,8 @@ fn lines(ids: std::ops::Range<usize>, padding: usize) -> String {
     ids.map(line).collect()
 }
 
-fn batch(path: &str, body: String) -> TestRequest {
-    get(path).method("POST").header("content-type", NDJSON).body(body)
+fn batch(body: String) -> TestRequest {
+    get("/v1/proposals").method("POST").header("content-type", NDJSON).body(body)
 }
 
 async fn instances(cluster: &Cluster) -> Value {
@@ -35,7 +35,6 @@ async fn instances(cluster: &Cluster) -> Value {
 /// the part in the middle. Returns the response.
 async fn upload_through_lossy_proxy(
     cluster: &Cluster,
-    target: &str,
     parts: [String; 3],
     len: Option<usize>,
 ) -> String {
@@ -43,7 +42,7 @@ async fn upload_through_lossy_proxy(
         len.map_or("transfer-encoding: chunked".to_owned(), |len| format!("content-length: {len}"));
     let mut stream = TcpStream::connect(cluster.address()).await.unwrap();
     let head = format!(
-        "POST {target} HTTP/1.1\r\nhost: localhost\r\ncontent-type: {NDJSON}\r\nconnection: close\r\n{framing}\r\n\r\n"
+        "POST /v1/proposals HTTP/1.1\r\nhost: localhost\r\ncontent-type: {NDJSON}\r\nconnection: close\r\n{framing}\r\n\r\n"
     );
     let [first, middle, mut last] = parts
         .map(|part| if len.is_some() { part } else { format!("{:x}\r\n{part}\r\n", part.len()) });
@@ -64,17 +63,12 @@ async fn upload_through_lossy_proxy(
 #[tokio::test]
 async fn the_response_to_a_batch_begins_only_after_its_body_has_ended() {
     let cluster = Cluster::one().await;
-    let cases = [
-        ("/v1/proposals", 0, true),
-        ("/v1/proposals?stream=true", 0, true),
-        ("/v1/proposals", 50_000, true),
-        ("/v1/proposals", 0, false),
-    ];
-    for (case, (target, padding, has_length)) in cases.into_iter().enumerate() {
+    let cases = [(0, true), (50_000, true), (0, false)];
+    for (case, (padding, has_length)) in cases.into_iter().enumerate() {
         let parts =
             [0, 10, 20].map(|start| lines(30 * case + start..30 * case + start + 10, padding));
         let len = has_length.then(|| parts.concat().len());
-        let response = upload_through_lossy_proxy(&cluster, target, parts, len).await;
+        let response = upload_through_lossy_proxy(&cluster, parts, len).await;
         assert!(
             response.contains(r#"{"complete":true,"responses":30}"#),
             "case {case}: {response}"
@@ -100,38 +94,28 @@ async fn a_batch_that_is_shorter_than_announced_applies_nothing() {
 }
 
 #[tokio::test]
-async fn a_batch_that_cannot_be_buffered_must_be_streamed_and_not_through_a_proxy() {
+async fn a_batch_that_cannot_be_buffered_applies_nothing() {
     let cluster = Cluster::one_with(|config| {
         (config.limits.max_body_bytes, config.limits.max_http_bytes) = (1 << 20, 8 << 20)
     })
     .await;
     let body = lines(0..50, 50_000);
-    let (status, problem) = cluster.check(batch("/v1/proposals", body.clone())).await;
+    let (status, problem) = cluster.check(batch(body.clone())).await;
     assert_eq!((status, &problem["code"]), (413, &json!("too_large")), "{problem}");
     let client = H2::plain(&cluster.servers[0]).await;
     client
-        .open("POST", "/v1/proposals", NDJSON, body.clone())
+        .open("POST", "/v1/proposals", NDJSON, body)
         .finish()
         .ends_with("too_large", "no length")
         .await;
-    for name in ["via", "forwarded", "x-forwarded-for"] {
-        let (status, problem) = cluster
-            .check(batch("/v1/proposals?stream=true", body.clone()).header(name, "proxy"))
-            .await;
-        assert!(status == 400 && problem["detail"].as_str().unwrap().contains(name), "{problem}");
-    }
     assert_eq!(instances(&cluster).await, 0);
-
-    let response = send(cluster.address(), batch("/v1/proposals?stream=true", body)).await;
-    assert!(response.body.ends_with(b"{\"complete\":true,\"responses\":50}\n"), "{response:?}");
-    assert_eq!(instances(&cluster).await, 50);
 }
 
 #[tokio::test]
 async fn an_oversized_line_fails_alone_and_keeps_the_numbering() {
     let cluster = Cluster::one_with(|config| config.limits.max_body_bytes = 4_096).await;
     let body = [lines(0..1, 0), lines(1..2, 5_000), lines(2..3, 300_000), lines(3..4, 0)].concat();
-    let response = send(cluster.address(), batch("/v1/proposals", body)).await;
+    let response = send(cluster.address(), batch(body)).await;
     let summary = |line: Value| json!([line["line"], line["id"], line["code"]]);
     let lines: Vec<_> = serde_json::Deserializer::from_slice(&response.body)
         .into_iter()

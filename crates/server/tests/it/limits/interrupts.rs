@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::support::h2::{GRPC, H2, Open, REFLECTION, Secure, bounded, message};
 use crate::support::{Cluster, get};
@@ -23,14 +23,14 @@ async fn open_all(client: &H2) -> Vec<(&'static str, Open)> {
             ),
         ),
         ("gRPC Take", client.call("/quorate.v1.Quorate/Take", &take)),
+        ("batch", client.open("POST", "/v1/proposals", "application/x-ndjson", "\n")),
         ("watch", client.get("/v1/watch")),
-        ("batch", client.open("POST", "/v1/proposals?stream=true", "application/x-ndjson", "\n")),
         ("gRPC Watch", client.call("/quorate.v1.Quorate/Watch", &[])),
         ("gRPC ProposeAll", client.open("POST", "/quorate.v1.Quorate/ProposeAll", GRPC, "")),
         ("gRPC reflection", client.open("POST", REFLECTION, GRPC, message(&[(7, "*")]))),
         ("gRPC health", client.call("/grpc.health.v1.Health/Watch", &[])),
     ];
-    for (what, stream) in &mut all[2..] {
+    for (what, stream) in &mut all[3..] {
         assert_eq!(stream.status().await, 200, "{what}");
     }
     all
@@ -191,7 +191,7 @@ async fn a_stalled_batch_applies_no_queued_line_after_its_revocation() {
     let line =
         |event| format!("{}\n", json!({ "machine": "lifecycle", "id": "a", "event": event }));
     let lines = ["start", "stop", "reset"].map(line).concat().repeat(1_300);
-    let mut batch = ann.open("POST", "/v1/proposals?stream=true", "application/x-ndjson", lines);
+    let mut batch = ann.open("POST", "/v1/proposals", "application/x-ndjson", lines).finish();
     assert_eq!((witness.status().await, batch.status().await), (200, 200));
     secure.revoke("ann").await;
     witness.ends_with("unauthenticated", "watch").await;
@@ -202,6 +202,24 @@ async fn a_stalled_batch_applies_no_queued_line_after_its_revocation() {
     let before = revision().await;
     batch.ends_with("unauthenticated", "batch").await;
     assert!(revision().await <= before + 1, "only the line in flight may still be applied");
+}
+
+/// Regression test: a node that stopped ended the response as if the batch were complete.
+#[tokio::test]
+async fn a_batch_that_a_shutdown_cuts_says_so() {
+    let cluster = Cluster::one().await;
+    let client = H2::plain(&cluster.servers[0]).await;
+    // The server reads far fewer lines than this ahead of their responses.
+    let lines = format!("{}\n", json!({ "machine": "lifecycle", "id": "a" })).repeat(10_000);
+    let mut batch = client.open("POST", "/v1/proposals", "application/x-ndjson", lines).finish();
+    assert_eq!(batch.status().await, 200);
+    let (_directory, response) = tokio::join!(cluster.stop(), batch.read());
+
+    let mut lines = response.lines().filter(|line| line.starts_with(r#"{""#));
+    let end: Value = serde_json::from_str(lines.next_back().unwrap()).unwrap();
+    let error = &end["error"];
+    let found = json!([end["complete"], end["responses"], error["code"], error["applied"]]);
+    assert_eq!(found, json!([false, lines.count(), "stopping", "no"]));
 }
 
 #[tokio::test]

@@ -121,3 +121,53 @@ async fn read_page(feed: &Feed, after: LogPosition, filter: &EventFilter) -> Res
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use quorate_machine::Command;
+
+    use super::{EventFilter, Notification, OVERLOAD_BACKOFF, ReadError, State, mpsc, read_page};
+    use crate::tests::TestServer;
+
+    /// Regression test: the reader took a refused read for the end of the feed, and went on with
+    /// the hub's newer events.
+    #[tokio::test]
+    async fn a_reader_skips_no_event_while_the_node_refuses_reads() {
+        let server = TestServer::start(&[]).await;
+        let (node, feed) = (&server.service.node, &server.service.feed);
+        let start = feed.resolve(None).await.unwrap();
+        for id in ["old", "new"] {
+            let (machine, id) = ("lifecycle".into(), id.into());
+            node.propose(Command::Create { machine, id, context: None }).await.unwrap();
+        }
+        // The reader subscribed between the two events.
+        let mut page = read_page(feed, start, &EventFilter::default()).await.unwrap();
+        let (hub, live) = mpsc::channel(1);
+        hub.try_send(Notification::Event(page.events.pop().unwrap())).unwrap();
+        let mut reader = feed.reader(EventFilter::default(), start);
+        reader.state = State::CatchingUp { events: Vec::new().into_iter(), through: start, live };
+
+        // Block the thread that runs reads, and use up the node's limit of 32,768 queued ones.
+        let (unblock, blocked) = std::sync::mpsc::channel::<()>();
+        let mut blocker = Box::pin(node.read_stale(move |_| blocked.recv()));
+        assert!((&mut blocker).now_or_never().is_none());
+        let mut queued = 0;
+        loop {
+            match node.read_stale(|_| ()).now_or_never() {
+                None => queued += 1,
+                Some(Err(ReadError::Overloaded)) if queued > 32_000 => break,
+                Some(Err(ReadError::Overloaded)) => {}
+                Some(other) => panic!("{other:?}"),
+            }
+            tokio::task::yield_now().await;
+        }
+        let unblock = async {
+            tokio::time::sleep(OVERLOAD_BACKOFF / 2).await;
+            drop(unblock);
+        };
+        let (first, ()) = tokio::join!(reader.next(), unblock);
+        assert_eq!(&*first.unwrap().id, "old");
+        assert_eq!(&*reader.next().await.unwrap().id, "new");
+    }
+}

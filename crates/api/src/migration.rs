@@ -16,6 +16,9 @@ pub struct MigrationPlan {
     pub version: u64,
     /// The instances to migrate, grouped into one row for each pair of old version and state.
     pub rows: Vec<MigrationRow>,
+    /// The value of `?cursor=` for more rows; absent if these are the last.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
 }
 
 /// One row of a migration plan. It counts the instances that have the same old version and the same

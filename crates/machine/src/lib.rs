@@ -39,7 +39,7 @@ pub use command::{
     Command, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, ProposeCommand,
     TakeCommand, Trigger,
 };
-pub use limits::Limits;
+pub use limits::{Limits, MAX_STATES_IN_USE};
 pub use quorate_api::feed::{EventFilter, LogPosition};
 pub use quorate_api::history::HistoryKind;
 pub use quorate_api::outcome::{Committed, Created, Ignored, RejectionCode};
@@ -52,11 +52,11 @@ pub use quorate_definition::{
     MAX_SOURCE_BYTES, NameError, Severity, StateId, check_id, check_name, diagram, did_you_mean,
     parse, parse_bytes,
 };
-pub use registry::{MAX_FEATURE_LEVEL, Registry};
+pub use registry::{ApplyObserver, MAX_FEATURE_LEVEL, Registry};
 pub use store::feed::{FeedEvent, FeedPage};
 pub use store::instance::StateChange;
 pub use store::principals::{
-    AccessChange, MAX_GRANTS, Principal, Principals, PublicKey, Requester,
+    AccessChange, MAX_GRANTS, Principal, Principals, PublicKey, Requester, principal_of,
 };
 pub use store::query::{Filter, MAX_LIST_SCAN, QueryError};
 pub use store::webhooks::{

@@ -1,10 +1,15 @@
 //! Capacity limits of the registry.
 
+/// The maximum number of states in a machine's newest version and its versions that have instances,
+/// all together. It bounds the queries that look at every state, such as counts.
+pub const MAX_STATES_IN_USE: usize = 16_384;
+
 /// The limits of the registry. They must be the same on every node, because they affect the outcome
 /// of commands.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// The maximum number of definitions; each version counts. Further definitions are refused.
+    /// The maximum number of definitions; each version counts. Further definitions are refused. A
+    /// principal may add one only if at least as many as it already holds stay free.
     pub max_definitions: usize,
     /// The maximum number of instances. Further creations are rejected with `limit_reached`, except
     /// that machines with few instances may exceed this limit and `max_bytes` by a tenth.

@@ -47,25 +47,38 @@ pub struct Registry {
     pub(crate) definitions_bytes: u64,
     pub(crate) feed: Feed,
     pub(crate) webhooks: Webhooks,
-    observer: Observer,
+    /// The definitions of deleted machines. Freeing thousands of large ones at once would take
+    /// seconds, so each command frees one.
+    pub(crate) dropped: Vec<Arc<Definition>>,
+    observers: Observers,
 }
 
-/// The callback of [`Registry::observe_principals`]. It belongs to one node and is not replicated,
-/// so a clone does not inherit it.
+/// Sees each command being applied, for example to time it. It must not block.
+pub trait ApplyObserver: Send + Sync {
+    /// Called before a command is applied.
+    fn before(&mut self);
+    /// Called after the command has been applied.
+    fn after(&mut self, context: &Context);
+}
+
+/// Observers belong to one node and are not replicated, so a clone does not inherit them.
 #[derive(Default)]
-struct Observer(Option<Box<ObserverFn>>);
+struct Observers {
+    principals: Option<Box<ObserverFn>>,
+    apply: Option<Box<dyn ApplyObserver>>,
+}
 
 type ObserverFn = dyn Fn(&Principals) + Send + Sync;
 
-impl Clone for Observer {
-    fn clone(&self) -> Observer {
-        Observer(None)
+impl Clone for Observers {
+    fn clone(&self) -> Observers {
+        Observers::default()
     }
 }
 
-impl std::fmt::Debug for Observer {
+impl std::fmt::Debug for Observers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Observer").finish_non_exhaustive()
+        f.debug_struct("Observers").finish_non_exhaustive()
     }
 }
 
@@ -92,7 +105,8 @@ impl Registry {
             definitions_bytes: 0,
             feed: Feed::default(),
             webhooks: Webhooks::default(),
-            observer: Observer::default(),
+            dropped: Vec::new(),
+            observers: Observers::default(),
         };
         registry.add_definition(Arc::new(Definition::lifecycle()));
         registry
@@ -119,11 +133,17 @@ impl Registry {
     /// It runs inside `apply`, before the reply is sent, so it must not block. It replaces any
     /// earlier callback, and clones of the registry do not inherit it.
     pub fn observe_principals(&mut self, observer: impl Fn(&Principals) + Send + Sync + 'static) {
-        self.observer = Observer(Some(Box::new(observer)));
+        self.observers.principals = Some(Box::new(observer));
+    }
+
+    /// Registers an observer of all commands. It replaces any earlier one, and clones of the
+    /// registry do not inherit it.
+    pub fn observe_apply(&mut self, observer: impl ApplyObserver + 'static) {
+        self.observers.apply = Some(Box::new(observer));
     }
 
     pub(crate) fn notify_principals(&self) {
-        if let Some(observer) = &self.observer.0 {
+        if let Some(observer) = &self.observers.principals {
             observer(&self.principals);
         }
     }
@@ -143,9 +163,17 @@ impl StateMachine for Registry {
     }
 
     fn apply(&mut self, context: &Context, command: Command) -> Reply {
+        // First, so that the observer does not attribute this work to the command.
+        self.dropped.pop();
+        if let Some(observer) = &mut self.observers.apply {
+            observer.before();
+        }
         self.feed.begin(context);
         let reply = self.dispatch(context, command);
         self.feed.evict_to_fit(self.limits.max_feed_bytes);
+        if let Some(observer) = &mut self.observers.apply {
+            observer.after(context);
+        }
         reply
     }
 
@@ -173,14 +201,15 @@ impl StateMachine for Registry {
             definitions_bytes: 0,
             feed: self.feed.clone(),
             webhooks: self.webhooks.clone(),
-            observer: Observer::default(),
+            dropped: Vec::new(),
+            observers: Observers::default(),
         };
         Box::new(move |out| snapshot::write(&copy, out))
     }
 
     fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()> {
         let restored = snapshot::read(source, self.limits.clone())?;
-        *self = Registry { observer: std::mem::take(&mut self.observer), ..restored };
+        *self = Registry { observers: std::mem::take(&mut self.observers), ..restored };
         self.notify_principals();
         Ok(())
     }

@@ -219,6 +219,11 @@ impl From<QueryError> for ApiError {
                 format!("`GET /v1/machines/{machine}/count` lists all states"),
                 Some(HintCode::ListStates),
             ),
+            QueryError::UnknownStateInAnyMachine { .. } => (
+                ProblemCode::InvalidArgument,
+                "`GET /v1/machines` lists all machines".to_owned(),
+                Some(HintCode::ListMachines),
+            ),
             QueryError::Condition { .. } => (
                 ProblemCode::InvalidArgument,
                 "use an expression such as `ctx.amount > 100`".to_owned(),

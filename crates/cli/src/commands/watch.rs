@@ -28,7 +28,7 @@ pub(crate) struct WatchArgs {
 pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, CliError> {
     let WatchArgs { target, state, from } = args;
     let filter = filter(target.as_deref(), state)?;
-    warn_unknown_names(context, &filter).await;
+    let machine = filter.machine.clone();
     let mut watch = match from {
         Some(position) => context.client.watch_from(filter, position),
         None => context.client.watch(filter),
@@ -61,7 +61,10 @@ pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, 
         }
         note(&format!("resume with --from {position}"));
     }
-    Ok(ended?)
+    ended.map_err(|error| match &machine {
+        Some(machine) => CliError::from_read(error, machine),
+        None => error.into(),
+    })
 }
 
 fn line(event: &Event) -> String {
@@ -79,20 +82,6 @@ fn line(event: &Event) -> String {
         (false, false) => format!("{from} ─{name}─▶ {to}"),
     };
     format!("{:24}  {instance:30}  {:<9}  {way}", timestamp(record.time_ms), record.revision)
-}
-
-/// Warns if the filter names an unknown machine or state, because it would match nothing. This is
-/// not an error: the name may be defined later.
-pub(super) async fn warn_unknown_names(context: &Context, filter: &EventFilter) {
-    let Some(machine) = &filter.machine else { return };
-    match (context.client.count(machine).await, &filter.state) {
-        (Err(ClientError::Refused { problem, .. }), _) => warn(&problem.detail),
-        (Ok(count), Some(state)) if !count.states.contains_key(state) => {
-            let states = count.states.into_keys().collect::<Vec<_>>().join(", ");
-            warn(&format!("{machine} has no state {state}; known states: {states}"));
-        }
-        _ => {}
-    }
 }
 
 pub(super) fn filter(target: Option<&str>, state: Option<String>) -> Result<EventFilter, CliError> {

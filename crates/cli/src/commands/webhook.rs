@@ -4,7 +4,7 @@ use quorate_api::feed::Position;
 use quorate_api::status_codes::Exit;
 use quorate_api::webhooks::{SetWebhook, WebhookState, WebhookStatus};
 
-use crate::commands::watch::{filter, warn_unknown_names};
+use crate::commands::watch::filter;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::number;
@@ -74,7 +74,6 @@ pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Resul
                     (true, Err(failure)) if failure.exit != Exit::NotFound => return Err(failure),
                     _ => filter(of.as_deref(), state)?,
                 };
-            warn_unknown_names(context, &filter).await;
             (name, SetWebhook { url, filter, paused: false, from })
         }
         WebhookCommand::Pause { name } => {

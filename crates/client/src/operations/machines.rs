@@ -86,8 +86,16 @@ impl Client {
     }
 
     /// Shows where [`migrate`](Self::migrate) would move the instances of older versions.
+    /// Fetches all pages of the plan.
     pub async fn migration(&self, machine: &str) -> Result<MigrationPlan, ClientError> {
-        self.call(&Operation::get(&["v1", "machines", machine, "migration"])).await
+        let page = || Operation::get(&["v1", "machines", machine, "migration"]);
+        let mut plan: MigrationPlan = self.call(&page()).await?;
+        while let Some(cursor) = plan.cursor.take() {
+            let next: MigrationPlan = self.call(&page().query("cursor", Some(cursor))).await?;
+            plan.rows.extend(next.rows);
+            plan.cursor = next.cursor;
+        }
+        Ok(plan)
     }
 
     /// Migrates a first batch of instances to the latest version. While the response has a

@@ -81,7 +81,8 @@ impl Watch {
     ///
     /// - [`ClientError::Refused`] with the code `compacted`: the changes after the position are no
     ///   longer retained. Read the current state and start a new watch.
-    /// - [`ClientError::Refused`] with another code: for example, the token was revoked.
+    /// - [`ClientError::Refused`] with another code: for example, the filter names an unknown
+    ///   machine or state, or the token was revoked.
     /// - [`ClientError::NotAccepted`]: no node served the feed within the call timeout (30 seconds
     ///   if there is none). Call `next` again to keep trying; no change is lost.
     /// - [`ClientError::InvalidResponse`]: the next change cannot be parsed. It is not skipped.

@@ -481,3 +481,15 @@ async fn connections_are_reused_and_no_request_is_written_twice() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_migration_plan_is_fetched_page_by_page() {
+    let page = |state: &str, cursor: &str| {
+        let row = format!(r#"{{"version":1,"state":"{state}","instances":1}}"#);
+        reply(200, &format!(r#"{{"machine":"m","version":2,"rows":[{row}],"cursor":{cursor}}}"#))
+    };
+    let fake = FakeServer::start(vec![page("A", r#""c1""#), page("B", "null")]).await;
+    let plan = client(&[&fake]).migration("m").await.expect("a plan");
+    assert_eq!(plan.rows.iter().map(|row| &row.state).collect::<Vec<_>>(), ["A", "B"]);
+    assert!(fake.seen()[1].contains("cursor=c1"), "{:?}", fake.seen());
+}

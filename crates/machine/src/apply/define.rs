@@ -6,16 +6,19 @@ use quorate_definition::{Definition, Hash};
 use quorate_replica::state_machine::Context;
 
 use crate::command::reply::{DefineOutcome, Defined, Reply};
+use crate::limits::MAX_STATES_IN_USE;
 use crate::registry::Registry;
 use crate::store::feed::EventKind;
 use crate::store::instance::RecordMeta;
+use crate::store::principals::principal_of;
 
 impl Registry {
     pub(crate) fn define(&mut self, context: &Context, canonical_json: &str, hash: Hash) -> Reply {
         let (outcome, machine, version) = match verify_and_parse(canonical_json, hash) {
             Ok(definition) => {
                 let (name, version) = (definition.name().to_owned(), definition.version());
-                let outcome = self.outcome_of(&definition);
+                let author = context.actor.as_deref().map(principal_of);
+                let outcome = self.outcome_of(&definition, author);
                 if outcome == DefineOutcome::New {
                     self.feed.emit_machine_event(
                         &definition,
@@ -23,6 +26,11 @@ impl Registry {
                         RecordMeta::new(context, None),
                     );
                     self.add_definition(Arc::new(definition));
+                    let machine = self.machines.get_mut(&*name).expect("it was just added");
+                    machine.authors.extend(author.map(|author| (version, author.to_owned())));
+                    // Otherwise these would grow with every version that ever had an instance.
+                    machine.remove_empty_totals();
+                    self.indexes.remove_empty(&name);
                 }
                 (outcome, name, version)
             }
@@ -33,7 +41,7 @@ impl Registry {
     }
 
     /// Decides whether a valid definition can be added.
-    fn outcome_of(&self, definition: &Definition) -> DefineOutcome {
+    fn outcome_of(&self, definition: &Definition, author: Option<&str>) -> DefineOutcome {
         if let Some(machine) = self.machines.get(definition.name()) {
             if let Some(existing) = machine.versions.get(&definition.version()) {
                 return if existing.hash() == definition.hash() {
@@ -46,6 +54,10 @@ impl Registry {
             if definition.version() < latest {
                 return DefineOutcome::NotNewer { latest };
             }
+            let in_use: usize = machine.versions_in_use().map(|old| old.state_count()).sum();
+            if in_use + definition.state_count() > MAX_STATES_IN_USE {
+                return DefineOutcome::TooManyStatesInUse;
+            }
         }
         if let Some((state, version)) = self.unknown_old_state(definition) {
             return DefineOutcome::UnknownOldState { state, version };
@@ -53,6 +65,11 @@ impl Registry {
         let definitions: usize = self.machines.values().map(|machine| machine.versions.len()).sum();
         if definitions >= self.limits.max_definitions {
             return DefineOutcome::LimitReached { max_definitions: self.limits.max_definitions };
+        }
+        let authors = self.machines.values().flat_map(|machine| machine.authors.values());
+        let held = authors.filter(|known| Some(known.as_str()) == author).count();
+        if held >= self.limits.max_definitions - definitions {
+            return DefineOutcome::ShareReached { held };
         }
         if self.bytes() >= self.limits.max_bytes {
             return DefineOutcome::Full { max_bytes: self.limits.max_bytes };

@@ -69,8 +69,9 @@ impl Registry {
             EventKind::Deleted,
             RecordMeta::new(context, None),
         );
-        self.machines.remove(name);
-        self.indexes.remove_machine(name);
+        let machine = self.machines.remove(name).expect("the machine exists");
+        self.dropped.extend(machine.versions.into_values());
+        self.indexes.remove_empty(name);
         Reply::Dropped { index: context.entry.index.0, term: context.entry.term.0 }
     }
 }

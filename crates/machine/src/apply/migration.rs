@@ -30,6 +30,17 @@ const MAX_MIGRATION_BATCH: usize = 1_000;
 /// The targets of `migrate.from`: for a version, the newest version that names it.
 type Shortcuts = BTreeMap<u64, u64>;
 
+/// A problem that blocks the migration of all instances with some version and state.
+#[derive(Debug, thiserror::Error)]
+enum Blocker {
+    #[error("version {version} has no state {state:?}")]
+    NoState { version: u64, state: String },
+    #[error("version {version} adds the field {field:?} without a default or an assignment")]
+    NoValue { version: u64, field: String },
+    #[error("the chain of versions is too long; add a version whose `migrate.from` skips them")]
+    TooLong,
+}
+
 impl Machine {
     fn shortcuts(&self) -> Shortcuts {
         let all = self
@@ -59,6 +70,32 @@ impl Machine {
         })
     }
 
+    /// Returns the state that a migration gives to the instances with this version and state, or
+    /// why none of them can migrate.
+    fn migration_target<'a>(
+        &'a self,
+        shortcuts: &'a Shortcuts,
+        (version, state): (u64, StateId),
+        meter: &Meter,
+    ) -> Result<&'a str, Blocker> {
+        let mut old = &self.versions[&version];
+        let mut name = old.state_name(state);
+        // A step costs less here than in a migration, so a chain that is too long here fails there.
+        let own = Meter::default();
+        for new in self.migration_path(shortcuts, version) {
+            if own.is_exhausted() {
+                return Err(Blocker::TooLong);
+            }
+            let cost = LOOKUP_COST + new.context().len();
+            own.charge(cost);
+            meter.charge(cost);
+            name = renamed_state(old, new, name);
+            check_step(old, new, name)?;
+            old = new;
+        }
+        Ok(name)
+    }
+
     /// The (version, state) pairs that have instances, except those of the newest version.
     fn occupied_in_old_versions(&self) -> Vec<(u64, StateId)> {
         let latest = self.latest().version();
@@ -71,32 +108,43 @@ impl Registry {
     /// computes the new context of the oldest instances, and reports the first instance that cannot
     /// migrate.
     ///
+    /// If the plan is too expensive for one call, it has a cursor. Pass that as `from` to get more
+    /// rows.
+    ///
     /// # Errors
     /// If the machine does not exist.
-    pub fn migration(&self, machine: &str, now_ms: u64) -> Result<MigrationPlan, QueryError> {
+    pub fn migration(
+        &self,
+        machine: &str,
+        now_ms: u64,
+        from: Option<&str>,
+    ) -> Result<MigrationPlan, QueryError> {
         let found = self.machine(machine)?;
-        let (shortcuts, meter) = (found.shortcuts(), Meter::default());
-        let row = |(version, state): (u64, StateId)| {
-            let old = &found.versions[&version];
-            let (mut name, mut error, mut before) = (old.state_name(state), None, old);
-            for next in found.migration_path(&shortcuts, version) {
-                name = renamed_state(before, next, name);
-                error = error.or_else(|| blocker(before, next, name));
-                before = next;
+        // Trying instances is only a sample, so it does not shorten the page.
+        let (shortcuts, page_meter, sample_meter) =
+            (found.shortcuts(), Meter::default(), Meter::default());
+        let from = from.and_then(read_plan_cursor);
+        let (mut rows, mut cursor) = (Vec::new(), None);
+        for slot in found.occupied_in_old_versions().into_iter().filter(|slot| Some(*slot) >= from)
+        {
+            let (version, state) = slot;
+            if page_meter.is_exhausted() {
+                cursor = Some(format!("{version} {}", state.0));
+                break;
             }
-            let to = error.is_none().then(|| name.to_owned());
-            let error =
-                error.or_else(|| self.dry_run(found, &shortcuts, (version, state), now_ms, &meter));
-            MigrationRow {
-                version,
-                state: old.state_name(state).to_owned(),
-                to,
-                instances: found.counts[&version][usize::from(state.0)],
-                error,
-            }
-        };
-        let rows = found.occupied_in_old_versions().into_iter().map(row).collect();
-        Ok(MigrationPlan { machine: machine.to_owned(), version: found.latest().version(), rows })
+            let (to, error) = match found.migration_target(&shortcuts, slot, &page_meter) {
+                Ok(to) => (
+                    Some(to.to_owned()),
+                    self.dry_run(found, &shortcuts, slot, now_ms, &sample_meter),
+                ),
+                Err(blocker) => (None, Some(blocker.to_string())),
+            };
+            let instances = found.counts[&version][usize::from(state.0)];
+            let state = found.versions[&version].state_name(state).to_owned();
+            rows.push(MigrationRow { version, state, to, instances, error });
+        }
+        let version = found.latest().version();
+        Ok(MigrationPlan { machine: machine.to_owned(), version, rows, cursor })
     }
 
     /// Dry run: tries to migrate the instances with the given version and state, until the budget
@@ -226,6 +274,12 @@ fn read_cursor(cursor: &str) -> Option<(u64, Option<AgeKey>)> {
     Some((version.parse().ok()?, parse_age_cursor(last)))
 }
 
+/// The cursor of a plan names the version and the state of the next row.
+fn read_plan_cursor(cursor: &str) -> Option<(u64, StateId)> {
+    let (version, state) = cursor.split_once(' ')?;
+    Some((version.parse().ok()?, StateId(state.parse().ok()?)))
+}
+
 /// Computes the state, context and deadline that the instance would have after a migration to the
 /// newest version.
 fn migrate_to_latest(
@@ -267,27 +321,25 @@ fn renamed_state<'a>(old: &Definition, new: &'a Definition, name: &'a str) -> &'
     renamed.map_or(name, String::as_str)
 }
 
-/// Checks for a problem that blocks every migration from `old` into `state`: the state does not
-/// exist, or a new required field gets no value. Returns the error message.
-fn blocker(old: &Definition, new: &Definition, state: &str) -> Option<String> {
+/// Checks that `new` has `state`, and that each of its required fields gets a value.
+fn check_step(old: &Definition, new: &Definition, state: &str) -> Result<(), Blocker> {
+    let version = new.version();
     if new.state(state).is_none() {
-        return Some(format!("version {} has no state {state:?}", new.version()));
+        return Err(Blocker::NoState { version, state: state.to_owned() });
     }
     let assigned = |index| {
         migration_of(old, new)
             .is_some_and(|migration| migration.assign.iter().any(|(field, _)| *field == index))
     };
     let is_missing = |(index, field): &(usize, &Field)| {
-        let has_value =
-            old.context().iter().any(|known| known.name == field.name && known.kind == field.kind);
+        let has_value = field::position(old.context(), &field.name)
+            .is_some_and(|known| old.context()[known].kind == field.kind);
         field.default.is_none() && !has_value && !assigned(*index)
     };
-    let (_, field) = new.context().iter().enumerate().find(is_missing)?;
-    Some(format!(
-        "version {} adds the field {:?} without a default or an assignment",
-        new.version(),
-        field.name
-    ))
+    match new.context().iter().enumerate().find(is_missing) {
+        Some((_, field)) => Err(Blocker::NoValue { version, field: field.name.clone() }),
+        None => Ok(()),
+    }
 }
 
 /// Migrates the state, context and deadline of an instance from `old` to `new`.

@@ -164,6 +164,14 @@ pub enum DefineOutcome {
         /// The maximum number of definitions.
         max_definitions: usize,
     },
+    /// The principal has reached its share of the limit of definitions.
+    ShareReached {
+        /// The number of definitions that the principal has added.
+        held: usize,
+    },
+    /// The new version and the versions that have instances would together exceed
+    /// [`MAX_STATES_IN_USE`](crate::MAX_STATES_IN_USE).
+    TooManyStatesInUse,
     /// The instances and definitions have reached the memory limit.
     Full {
         /// The memory limit, in bytes.

@@ -101,12 +101,13 @@ impl Indexes {
         self.by_deadline.first()
     }
 
-    /// Removes the empty indexes of a deleted machine.
-    pub(crate) fn remove_machine(&mut self, machine: &str) {
+    /// Removes the indexes of a machine's states that have no instances.
+    pub(crate) fn remove_empty(&mut self, machine: &str) {
         let name: Arc<str> = machine.into();
-        let occupied = (Arc::clone(&name), 0, StateId(0))..=(name, u64::MAX, StateId(u16::MAX));
-        let occupied: Vec<_> = self.by_age.range(occupied).map(|(key, _)| key.clone()).collect();
-        for key in occupied {
+        let states = (Arc::clone(&name), 0, StateId(0))..=(name, u64::MAX, StateId(u16::MAX));
+        let empty = self.by_age.range(states).filter(|(_, ids)| ids.is_empty());
+        let empty: Vec<_> = empty.map(|(key, _)| key.clone()).collect();
+        for key in empty {
             self.by_age.remove(&key);
         }
     }

@@ -13,6 +13,8 @@ use crate::store::instance::Instance;
 pub(crate) struct Machine {
     /// The definitions of the machine, by version. Invariant: never empty.
     pub(crate) versions: BTreeMap<u64, Arc<Definition>>,
+    /// The principal that added each version, if the command had an actor.
+    pub(crate) authors: BTreeMap<u64, String>,
     /// The instances. They are shared with snapshots, so a change after a snapshot copies the
     /// instance first.
     pub(crate) instances: SharedMap<Arc<str>, Arc<Instance>>,
@@ -22,6 +24,8 @@ pub(crate) struct Machine {
     /// `counts` summed over all versions by state name, so that checking a limit does not depend on
     /// the number of versions.
     totals: BTreeMap<Arc<str>, u64>,
+    /// The number of instances of each version. Invariant: no value is zero.
+    by_version: BTreeMap<u64, u64>,
 }
 
 impl Machine {
@@ -50,20 +54,35 @@ impl Machine {
         let states = self.counts.get_mut(&version).expect("every version has counters");
         let count = &mut states[usize::from(state.0)];
         let total = self.totals.entry(self.versions[&version].shared_state(state)).or_default();
-        for count in [count, total] {
+        let in_version = self.by_version.entry(version).or_default();
+        for count in [count, total, &mut *in_version] {
             *count = count
                 .checked_add_signed(change)
                 .expect("an instance leaves a state only after it entered it");
         }
+        if *in_version == 0 {
+            self.by_version.remove(&version);
+        }
+    }
+
+    /// Removes the totals of states without instances.
+    pub(crate) fn remove_empty_totals(&mut self) {
+        self.totals.retain(|_, total| *total > 0);
+    }
+
+    /// The versions that have instances, oldest first. Together they have at most
+    /// [`MAX_STATES_IN_USE`](crate::MAX_STATES_IN_USE) states.
+    pub(crate) fn versions_in_use(&self) -> impl Iterator<Item = &Arc<Definition>> {
+        self.by_version.keys().map(|version| &self.versions[version])
     }
 
     /// Returns the (version, state) pairs called `state` that have instances.
     pub(crate) fn occupied(&self, state: &str) -> Vec<(u64, StateId)> {
-        let place = |(version, counts): (&u64, &Vec<u64>)| {
-            let state = self.versions.get(version)?.state(state)?;
-            (counts[usize::from(state.0)] > 0).then_some((*version, state))
+        let place = |definition: &Arc<Definition>| {
+            let (version, state) = (definition.version(), definition.state(state)?);
+            (self.counts[&version][usize::from(state.0)] > 0).then_some((version, state))
         };
-        self.counts.iter().filter_map(place).collect()
+        self.versions_in_use().filter_map(place).collect()
     }
 
     /// The (version, state) pairs of one version that have instances.
@@ -76,6 +95,6 @@ impl Machine {
 
     /// All (version, state) pairs that have instances.
     pub(crate) fn all_occupied(&self) -> Vec<(u64, StateId)> {
-        self.versions.keys().flat_map(|version| self.occupied_in_version(*version)).collect()
+        self.by_version.keys().flat_map(|version| self.occupied_in_version(*version)).collect()
     }
 }

@@ -240,3 +240,8 @@ impl AccessChange {
 
 /// The maximum number of roles of one principal.
 pub const MAX_GRANTS: usize = 16;
+
+/// Returns the principal in the actor of a command: `alice` for both `alice` and `alice for bob`.
+pub fn principal_of(actor: &str) -> &str {
+    actor.split_once(" for ").map_or(actor, |(principal, _)| principal)
+}

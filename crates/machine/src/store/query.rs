@@ -77,6 +77,14 @@ pub enum QueryError {
         /// An existing state name that is similar to the requested name, for a "did you mean" hint.
         suggestion: Option<String>,
     },
+    /// A feed filter names a state but no machine, and no machine has this state.
+    #[error("no machine has a state {state:?}{}", hint(.suggestion.as_ref()))]
+    UnknownStateInAnyMachine {
+        /// The requested state name.
+        state: String,
+        /// An existing state name that is similar to the requested name, for a "did you mean" hint.
+        suggestion: Option<String>,
+    },
     /// The `where` expression of a list query is invalid.
     #[error("invalid `where` expression: {what}")]
     Condition {
@@ -183,7 +191,8 @@ impl Registry {
     /// Returns at most `limit` instances that match the filter, sorted by id, or oldest first if
     /// `Filter::before_ms` is set. If more instances may follow, also returns the value of `after`
     /// for the next page. A page may be shorter than `limit`, because one call scans at most
-    /// [`MAX_LIST_SCAN`] instances, and fewer if the condition is expensive.
+    /// [`MAX_LIST_SCAN`] instances, and fewer if the condition is expensive or the order by age
+    /// spans many states.
     ///
     /// # Errors
     /// If the machine or the state does not exist, or the condition is not valid.
@@ -204,7 +213,16 @@ impl Registry {
             what: error.describe(filter.condition.as_deref().unwrap_or_default()),
         })?;
         let meter = Meter::new(MAX_LIST_SCAN);
-        let by_age = filter.before_ms.map(|before_ms| self.by_age(found, filter, before_ms, after));
+        // Finding the next instance by age looks at the index of each state.
+        let mut step_cost = 1;
+        let by_age = filter.before_ms.map(|before_ms| {
+            let states = match &filter.state {
+                Some(state) => found.occupied(state),
+                None => found.all_occupied(),
+            };
+            step_cost = states.len();
+            self.by_age(found, states, before_ms, after)
+        });
         let by_id =
             found.instances.after(after).map(|(id, instance)| (id.to_string(), id, instance));
         let range: Box<dyn Iterator<Item = (String, &Arc<str>, &Arc<Instance>)>> = match by_age {
@@ -213,7 +231,7 @@ impl Registry {
         };
         let (mut page, mut last_scanned) = (Vec::new(), None);
         for (cursor, id, instance) in range {
-            meter.charge(1);
+            meter.charge(step_cost);
             if page.len() >= limit || meter.is_exhausted() {
                 // If no instance was scanned (`limit` is 0), return the caller's cursor unchanged.
                 return Ok((page, last_scanned.or(after.map(str::to_owned))));
@@ -238,19 +256,15 @@ impl Registry {
         Ok((page, None))
     }
 
-    /// Returns the instances that entered their state at or before `before_ms`, earliest first.
+    /// Returns the instances that entered one of `states` at or before `before_ms`, earliest first.
     /// Each comes with its pagination cursor.
     fn by_age<'a>(
         &'a self,
         machine: &'a Machine,
-        filter: &Filter,
+        states: Vec<(u64, StateId)>,
         before_ms: u64,
         after: Option<&str>,
     ) -> impl Iterator<Item = (String, &'a Arc<str>, &'a Arc<Instance>)> + use<'a> {
-        let states = match &filter.state {
-            Some(state) => machine.occupied(state),
-            None => machine.all_occupied(),
-        };
         let (name, mut last) = (machine.latest().shared_name(), after.and_then(parse_age_cursor));
         std::iter::from_fn(move || {
             let next = self
@@ -269,17 +283,14 @@ impl Registry {
     /// If the machine does not exist.
     pub fn count(&self, machine: &str) -> Result<Count, QueryError> {
         let found = self.machine(machine)?;
-        let latest = found.latest().version();
-        let mut states = std::collections::BTreeMap::new();
-        for (version, definition) in &found.versions {
-            let counts = found.counts.get(version).into_iter().flatten();
-            for (state, count) in definition.states().zip(counts) {
-                if *version == latest || *count > 0 {
-                    *states.entry(definition.state_name(state).to_owned()).or_insert(0) += count;
-                }
-            }
-        }
-        Ok(Count { machine: machine.to_owned(), version: latest, total: found.total(), states })
+        let latest = found.latest();
+        let old = found.all_occupied().into_iter();
+        let states = (latest.states().map(|state| latest.state_name(state)))
+            .chain(old.map(|(version, state)| found.versions[&version].state_name(state)))
+            .map(|name| (name.to_owned(), found.count_in(name)))
+            .collect();
+        let (version, total) = (latest.version(), found.total());
+        Ok(Count { machine: machine.to_owned(), version, total, states })
     }
 
     /// The number of instances in each state, for one version of the machine.
@@ -409,6 +420,31 @@ impl Registry {
         self.feed.end()
     }
 
+    /// Checks that the machine and the state in a feed filter exist. For a state without a machine,
+    /// only machines whose name satisfies `is_visible` count.
+    ///
+    /// # Errors
+    /// If the machine or the state does not exist.
+    pub fn check_filter(
+        &self,
+        filter: &EventFilter,
+        is_visible: impl Fn(&str) -> bool,
+    ) -> Result<(), QueryError> {
+        let machine = filter.machine.as_ref().map(|name| self.machine(name)).transpose()?;
+        let Some(state) = &filter.state else { return Ok(()) };
+        if let Some(machine) = machine {
+            return machine.check_state(state);
+        }
+        let visible =
+            self.machines.iter().filter(|(name, _)| is_visible(name)).map(|(_, machine)| machine);
+        if visible.clone().any(|machine| machine.has_state(state)) {
+            return Ok(());
+        }
+        let names = visible.flat_map(Machine::state_names).take(MAX_SUGGESTION_CANDIDATES);
+        let suggestion = did_you_mean(state, names).map(str::to_owned);
+        Err(QueryError::UnknownStateInAnyMachine { state: state.clone(), suggestion })
+    }
+
     /// Returns at most `limit` feed events that come after `place` and match the filter. One call
     /// scans a limited number of events, because no command can be applied while a query runs.
     ///
@@ -438,28 +474,28 @@ impl Registry {
 }
 
 impl Machine {
-    /// Checks that `state` exists in the newest version of the machine, or in an older version that
+    /// Whether `state` exists in the newest version of the machine, or in an older version that
     /// still has instances.
+    fn has_state(&self, state: &str) -> bool {
+        let mut versions = std::iter::once(self.latest()).chain(self.versions_in_use());
+        versions.any(|definition| definition.state(state).is_some())
+    }
+
     fn check_state(&self, state: &str) -> Result<(), QueryError> {
-        let latest = self.latest();
-        let in_use = |definition: &&Arc<Definition>| {
-            definition.state(state).is_some()
-                && (definition.version() == latest.version()
-                    || self
-                        .counts
-                        .get(&definition.version())
-                        .is_some_and(|counts| counts.iter().any(|n| *n > 0)))
-        };
-        if self.versions.values().any(|definition| in_use(&definition)) {
+        if self.has_state(state) {
             return Ok(());
         }
-        let names = latest.states().map(|state| latest.state_name(state));
         Err(QueryError::UnknownState {
-            machine: latest.name().to_owned(),
+            machine: self.latest().name().to_owned(),
             state: state.to_owned(),
-            suggestion: did_you_mean(state, names.take(MAX_SUGGESTION_CANDIDATES))
+            suggestion: did_you_mean(state, self.state_names().take(MAX_SUGGESTION_CANDIDATES))
                 .map(str::to_owned),
         })
+    }
+
+    /// The states of the newest version.
+    fn state_names(&self) -> impl Iterator<Item = &str> {
+        self.latest().states().map(|state| self.latest().state_name(state))
     }
 
     fn name_of(&self, version: u64, state: StateId) -> String {

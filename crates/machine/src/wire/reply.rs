@@ -60,7 +60,7 @@ struct DefinedProto {
     version: u64,
     #[prost(bytes = "vec", tag = "3")]
     hash: Vec<u8>,
-    #[prost(oneof = "DefineKind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(oneof = "DefineKind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
     outcome: Option<DefineKind>,
 }
 
@@ -84,6 +84,10 @@ enum DefineKind {
     LimitReached(u64),
     #[prost(uint64, tag = "12")]
     Full(u64),
+    #[prost(uint64, tag = "13")]
+    ShareReached(u64),
+    #[prost(message, tag = "14")]
+    TooManyStatesInUse(()),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -420,6 +424,8 @@ impl From<DefineOutcome> for DefineKind {
             DefineOutcome::Invalid => DefineKind::Invalid(()),
             DefineOutcome::NotNewer { latest } => DefineKind::NotNewer(latest),
             DefineOutcome::Full { max_bytes } => DefineKind::Full(max_bytes),
+            DefineOutcome::ShareReached { held } => DefineKind::ShareReached(held as u64),
+            DefineOutcome::TooManyStatesInUse => DefineKind::TooManyStatesInUse(()),
             DefineOutcome::UnknownOldState { state, version } => {
                 DefineKind::UnknownOldState(OldStateProto { state, version })
             }
@@ -442,6 +448,8 @@ impl TryFrom<DefineKind> for DefineOutcome {
             DefineKind::Invalid(()) => DefineOutcome::Invalid,
             DefineKind::NotNewer(latest) => DefineOutcome::NotNewer { latest },
             DefineKind::Full(max_bytes) => DefineOutcome::Full { max_bytes },
+            DefineKind::ShareReached(held) => DefineOutcome::ShareReached { held: size(held)? },
+            DefineKind::TooManyStatesInUse(()) => DefineOutcome::TooManyStatesInUse,
             DefineKind::UnknownOldState(OldStateProto { state, version }) => {
                 DefineOutcome::UnknownOldState { state, version }
             }

@@ -239,6 +239,8 @@ fn replies() -> Vec<Reply> {
     replies.extend([
         defined(DefineOutcome::UnknownOldState { state: text("Old"), version: 1 }),
         defined(DefineOutcome::Full { max_bytes: 9 }),
+        defined(DefineOutcome::ShareReached { held: 3 }),
+        defined(DefineOutcome::TooManyStatesInUse),
         Reply::Transacted(Transacted {
             replies: vec![replies[10].clone()],
             failed: Some(0),

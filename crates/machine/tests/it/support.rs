@@ -161,6 +161,8 @@ pub(crate) fn summary(reply: &Reply) -> String {
                 DefineOutcome::LimitReached { max_definitions } => {
                     format!("limit {max_definitions} reached")
                 }
+                DefineOutcome::ShareReached { held } => format!("share of {held} reached"),
+                DefineOutcome::TooManyStatesInUse => "too many states in use".to_owned(),
                 DefineOutcome::Full { max_bytes } => format!("limit of {max_bytes} bytes reached"),
             };
             format!("{} {}: {outcome}", defined.machine, defined.version)

@@ -203,7 +203,7 @@ impl Quorate for GrpcApi {
     ) -> Reply<pb::MigrationPlan> {
         let (context, message) = split(request)?;
         let context = context.with_options(message.timeout, message.consistency)?;
-        read_reply(self.0.plan_migration(&context, message.machine).await?)
+        read_reply(self.0.plan_migration(&context, message.machine, message.cursor).await?)
     }
 
     async fn migrate(&self, request: Request<pb::MachineRequest>) -> Reply<pb::Migrated> {

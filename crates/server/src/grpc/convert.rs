@@ -518,7 +518,7 @@ impl From<MachineList> for pb::MachineList {
 }
 
 impl From<MigrationPlan> for pb::MigrationPlan {
-    fn from(MigrationPlan { machine, version, rows }: MigrationPlan) -> Self {
+    fn from(MigrationPlan { machine, version, rows, cursor }: MigrationPlan) -> Self {
         let row = |MigrationRow { version, state, to, instances, error }| pb::migration_plan::Row {
             version,
             state,
@@ -526,7 +526,7 @@ impl From<MigrationPlan> for pb::MigrationPlan {
             instances,
             error,
         };
-        pb::MigrationPlan { machine, version, rows: rows.into_iter().map(row).collect() }
+        pb::MigrationPlan { machine, version, rows: rows.into_iter().map(row).collect(), cursor }
     }
 }
 

@@ -133,17 +133,20 @@ async fn draw_machine(
 
 /// Preview a migration
 ///
-/// Shows the states to which the instances of older versions would migrate.
+/// Shows the states to which the instances of older versions would migrate. Repeat the request
+/// until the response has no `cursor`.
 #[utoipa::path(
-    get, path = "/v1/machines/{machine}/migration", tag = "machines", params(MachinePath, ReadParams),
+    get, path = "/v1/machines/{machine}/migration", tag = "machines",
+    params(MachinePath, MigrateParams, ReadParams),
     responses((status = 200, description = "The plan.", body = MigrationPlan)),
 )]
 async fn plan_migration(
     State(service): State<Service>,
     context: RequestContext,
     Path(path): Path<MachinePath>,
+    Query(query): Query<MigrateParams>,
 ) -> Result<Read<MigrationPlan>> {
-    service.plan_migration(&context, path.machine).await
+    service.plan_migration(&context, path.machine, query.cursor).await
 }
 
 #[derive(Deserialize, IntoParams)]

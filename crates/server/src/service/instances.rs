@@ -81,7 +81,7 @@ impl Service {
         machine: String,
     ) -> Result<Read<Count>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
-        self.read(context, move |registry, _| registry.count(&machine)).await
+        self.scan(context, move |registry, _| registry.count(&machine)).await
     }
 
     /// Returns one page of an instance's history, starting at the revision `from`.

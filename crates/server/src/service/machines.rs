@@ -8,7 +8,8 @@ use quorate_api::outcome::RejectionCode;
 use quorate_api::problem::{HintCode, ProblemCode};
 use quorate_api::take::{DeletedMachine, Deletion};
 use quorate_machine::{
-    BUILT_IN, Command, DefineOutcome, Defined, Definition, Format, Migrated, Reply, diagram,
+    BUILT_IN, Command, DefineOutcome, Defined, Definition, Format, MAX_STATES_IN_USE, Migrated,
+    Reply, diagram,
 };
 
 use super::read::{decode_cursor, encode_cursor, page_len};
@@ -146,7 +147,7 @@ impl Service {
         format: DiagramFormat,
     ) -> Result<Read<String>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
-        let read = self.read(context, move |registry, _| {
+        let read = self.scan(context, move |registry, _| {
             let definition = registry.definition(&machine, version)?;
             let counts = registry.count_version(&machine, definition.version())?;
             Ok((definition, registry.count(&machine)?.total - counts.total, counts.states))
@@ -169,9 +170,14 @@ impl Service {
         &self,
         context: &RequestContext,
         machine: String,
+        cursor: Option<String>,
     ) -> Result<Read<MigrationPlan>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
-        self.read(context, move |registry, now_ms| registry.migration(&machine, now_ms)).await
+        let from = decode_cursor(cursor)?;
+        let read = self.scan(context, move |registry, now_ms| {
+            registry.migration(&machine, now_ms, from.as_deref())
+        });
+        Ok(read.await?.map(|plan| MigrationPlan { cursor: encode_cursor(plan.cursor), ..plan }))
     }
 
     /// Migrates one batch of instances to the latest version.
@@ -270,6 +276,20 @@ fn was_created(defined: &Defined) -> Result<bool> {
             ProblemCode::LimitReached,
             format!("the cluster has reached its limit of {max_definitions} definitions"),
             "delete machines that are no longer used".to_owned(),
+        ),
+        DefineOutcome::ShareReached { held } => (
+            ProblemCode::LimitReached,
+            format!(
+                "you have added {held} definitions, which is your share of the cluster's limit"
+            ),
+            "delete machines that are no longer used".to_owned(),
+        ),
+        DefineOutcome::TooManyStatesInUse => (
+            ProblemCode::LimitReached,
+            format!(
+                "this version and the versions of {machine:?} that have instances would have more than {MAX_STATES_IN_USE} states"
+            ),
+            format!("run `quorate migrate {machine}` first"),
         ),
         DefineOutcome::Full { max_bytes } => (
             ProblemCode::LimitReached,

@@ -18,9 +18,11 @@
 //!
 //! - `context`: the caller and the options of a request, and the role checks
 //! - `read`, `write`: reading the state and proposing commands
+//! - `apply_time`: each principal's share of the thread that applies commands
 //! - `interrupt`: ending requests that wait or stream
 
 mod admin;
+mod apply_time;
 mod batch;
 mod cluster;
 mod context;
@@ -44,6 +46,7 @@ use quorate_api::cluster::SettingValue;
 use quorate_machine::{Principals, Registry};
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::apply_time::ApplyTime;
 pub(crate) use self::batch::BatchLine;
 pub(crate) use self::context::{RequestContext, WriteMetadata, parse_json, parse_request_id};
 pub(crate) use self::instances::InstanceFilter;
@@ -61,6 +64,8 @@ use crate::telemetry::Telemetry;
 
 /// Lists and histories run on the thread that applies commands, so only a few may queue there.
 const MAX_CONCURRENT_SCANS: usize = 4;
+/// A waiting `take` searches on that thread too. It is usually quick, and workers need throughput.
+const MAX_CONCURRENT_POLLS: usize = 64;
 /// Parsing a large definition occupies a core.
 const MAX_CONCURRENT_PARSES: usize = 2;
 
@@ -87,7 +92,9 @@ pub(crate) struct ServiceState {
     /// The node's capacity for pending proposals, in bytes.
     pending_proposals: Arc<Quota>,
     pub(crate) scans: FairSemaphore,
+    polls: FairSemaphore,
     parses: FairSemaphore,
+    apply_time: Arc<ApplyTime>,
     interrupts: interrupt::Interrupts,
     take_queues: take::TakeQueues,
     members: Vec<MemberSettings>,
@@ -108,6 +115,7 @@ impl Service {
     pub(crate) fn start(
         node: Node<Registry>,
         principals: tokio::sync::watch::Receiver<Principals>,
+        apply_time: Arc<ApplyTime>,
         config: &ServerConfig,
     ) -> Service {
         let service = Service(Arc::new(ServiceState {
@@ -128,7 +136,9 @@ impl Service {
             waiting_requests: Quota::new(config.limits.max_waiting_requests),
             pending_proposals: Quota::new(config.limits.max_pending_bytes),
             scans: FairSemaphore::new(MAX_CONCURRENT_SCANS),
+            polls: FairSemaphore::new(MAX_CONCURRENT_POLLS),
             parses: FairSemaphore::new(MAX_CONCURRENT_PARSES),
+            apply_time,
             interrupts: interrupt::Interrupts::default(),
             take_queues: take::TakeQueues::default(),
             members: config.cluster.members.clone(),

@@ -91,14 +91,17 @@ impl Service {
         let (mut attempt, mut interrupt) = (after.unwrap_or(0), None);
         loop {
             // Check once without the deadline, so that even a very short wait finds an instance.
-            if should_wait && !self.has_match(&command, actor).await {
+            if should_wait && !self.has_match(context, &command, actor).await {
                 let interrupt = match &interrupt {
                     Some(interrupt) => interrupt,
                     None => interrupt.insert(self.register_interrupt(context)?),
                 };
                 // Only the wait can be interrupted. A proposal runs to its end, so that the worker
                 // learns about an instance that it has taken.
-                let wait = tokio::time::timeout_at(deadline, self.wait_for_match(&command, actor));
+                let wait = tokio::time::timeout_at(
+                    deadline,
+                    self.wait_for_match(context, &command, actor),
+                );
                 if interrupt.guard(wait).await?.is_err() {
                     return Ok(TakeOutcome::None { after: attempt });
                 }
@@ -139,12 +142,17 @@ impl Service {
     }
 
     /// Waits until the local state has a matching instance. This writes nothing.
-    async fn wait_for_match(&self, command: &TakeCommand, actor: Option<&str>) {
+    async fn wait_for_match(
+        &self,
+        context: &RequestContext,
+        command: &TakeCommand,
+        actor: Option<&str>,
+    ) {
         let queue = self.take_queues.get(command);
         let _front = queue.lock().await;
         loop {
             let seen = self.node.inspect(|status| status.applied_index);
-            if self.has_match(command, actor).await {
+            if self.has_match(context, command, actor).await {
                 return;
             }
             tokio::time::sleep(MIN_POLL_INTERVAL).await;
@@ -156,11 +164,17 @@ impl Service {
         }
     }
 
-    async fn has_match(&self, command: &TakeCommand, actor: Option<&str>) -> bool {
+    async fn has_match(
+        &self,
+        context: &RequestContext,
+        command: &TakeCommand,
+        actor: Option<&str>,
+    ) -> bool {
         let (command, actor) = (command.clone(), actor.map(str::to_owned));
-        let read = self
-            .node
-            .read_stale(move |registry| registry.would_take(&command, actor.as_deref(), now_ms()));
+        let permit = self.polls.acquire(context.client.clone()).await;
+        let read = self.node.read_stale(move |registry| {
+            permit.run(|| registry.would_take(&command, actor.as_deref(), now_ms()))
+        });
         read.await.is_ok_and(|read| read.value)
     }
 

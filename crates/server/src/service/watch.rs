@@ -30,16 +30,30 @@ struct Watcher {
 
 impl Service {
     /// Streams the events after the position `from`, or only new events if it is `None`.
+    ///
+    /// The names in the filter must exist, unless the watch resumes: the events of a machine that
+    /// has since been deleted are still in the feed.
     pub(crate) async fn watch(
         &self,
         context: RequestContext,
         filter: EventFilter,
         from: Option<&str>,
     ) -> Result<Subscription<WatchItem>> {
-        self.authorize(&context, Role::Reader)?;
+        match &filter.machine {
+            Some(machine) => self.authorize_machine(&context, Role::Reader, machine)?,
+            None => self.authorize(&context, Role::Reader)?,
+        }
         let from = from.map(parse_position).transpose()?;
         let interrupt = self.register_interrupt(&context)?;
         let start = interrupt.guard(self.feed.resolve(from)).await??;
+        if from.is_none() {
+            // A stale read will do, because `resolve` has made this node catch up.
+            let (filter, context) = (filter.clone(), context.clone());
+            let check = self.node.read_stale(move |registry| {
+                registry.check_filter(&filter, |machine| context.has_role(Role::Reader, machine))
+            });
+            interrupt.guard(check).await??.value?;
+        }
         let mut heartbeats = tokio::time::interval(HEARTBEAT_INTERVAL);
         heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         heartbeats.reset();

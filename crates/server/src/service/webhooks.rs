@@ -35,6 +35,15 @@ impl Service {
         check_url(&url)?;
         // This also starts the feed if necessary, and only a started feed has an id.
         let place = self.feed.resolve(from).await?;
+        // A webhook whose machine was deleted can still be paused and resumed.
+        let check = self.node.read_stale({
+            let (name, filter) = (name.clone(), filter.clone());
+            move |registry| match registry.webhooks().get(&name) {
+                Some(webhook) if webhook.filter == filter => Ok(()),
+                _ => registry.check_filter(&filter, |_| true),
+            }
+        });
+        check.await?.value?;
         let (cluster, place) = (self.feed.id().await, from.map(|_| place));
         self.change_webhook(
             context,

@@ -114,6 +114,11 @@ impl Service {
         options: WriteOptions,
         command: Command,
     ) -> Result<Submitted, ProposeError> {
+        if let ClientId::Principal(name) = &options.client
+            && self.apply_time.is_over_share(name)
+        {
+            return Err(ProposeError::Overloaded);
+        }
         // The minimum charge makes this one quota also cover the node's limit on the count.
         let capacity = self.pending_proposals.capacity();
         let charge = options.bytes.clamp(capacity / MAX_PENDING_PROPOSALS, capacity);
@@ -220,7 +225,7 @@ pub(super) fn validate(command: &Command) -> Result<Option<Rejection>> {
 #[cfg(test)]
 mod tests {
     use quorate::ProposeError;
-    use quorate_machine::Command;
+    use quorate_machine::{Command, Format};
 
     use crate::tests::TestServer;
 
@@ -237,5 +242,33 @@ mod tests {
         let _pending: Vec<_> = (0..32).map(|_| submit("ann").unwrap()).collect();
         assert!(matches!(submit("ann"), Err(ProposeError::Overloaded)));
         submit("bob").unwrap().pending.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_principal_whose_expensive_commands_delay_another_is_refused() {
+        let server = TestServer::start(&[]).await;
+        let submit = |name: &str, command: &Command| {
+            let options = server.context_of(name).write_options().unwrap();
+            server.service.submit(options, command.clone())
+        };
+        let states: String = (0..1_000).map(|state| format!("[states.s{state}]\n")).collect();
+        let source = format!("format = 1\nmachine = 'm'\nversion = 1\ninitial = 's0'\n{states}");
+        let definition = quorate_machine::parse(&source, Format::Toml).definition.unwrap();
+        let expensive = Command::Define {
+            canonical_json: definition.canonical_json().to_owned(),
+            hash: definition.hash(),
+        };
+        let cheap = Command::Drop { machine: "none".into() };
+
+        // How many commands it takes depends on the host.
+        for burst in (4..12).map(|exponent| 1 << exponent) {
+            let pending: Result<Vec<_>, _> =
+                (0..burst).map(|_| submit("ann", &expensive)).collect();
+            submit("bob", &cheap).unwrap().pending.await.unwrap();
+            if let Err(error) = pending {
+                return assert_eq!(error, ProposeError::Overloaded);
+            }
+        }
+        panic!("ann was never refused");
     }
 }

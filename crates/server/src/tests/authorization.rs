@@ -218,6 +218,18 @@ async fn each_step_and_each_forced_change_is_authorized_separately() {
     );
 }
 
+#[tokio::test]
+async fn a_watch_reveals_no_state_of_a_machine_that_the_caller_may_not_read() {
+    let server = TestServer::start(&["reader:door"]).await;
+    let watch = async |query: &str| {
+        let path = format!("/v1/watch?{query}");
+        server.send("GET", &path, &[("authorization", "Bearer p0")], "").await
+    };
+    assert_eq!(watch("machine=lifecycle&state=Runing").await.0, 403);
+    let (status, body) = watch("state=Runing").await;
+    assert!(status == 400 && !body.contains("Running"), "{body}");
+}
+
 /// Regression test: in a cluster without an operator, this failed with "would lock you out".
 #[tokio::test]
 async fn revoking_the_key_of_an_unknown_principal_says_so() {
@@ -302,6 +314,9 @@ async fn only_scans_wait_for_scans_and_only_when_all_permits_are_taken() {
     tokio::join!(
         scan("/v1/machines"),
         scan(instances),
+        scan("/v1/machines/lifecycle/count"),
+        scan("/v1/machines/lifecycle/diagram"),
+        scan("/v1/machines/lifecycle/migration"),
         scan("/v1/machines/lifecycle/instances/a/history"),
         others
     );

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! snapshot = "QREG" version:u8 machine* principal* [feed-start feed-event*] webhook* end
-//! machine  = definition+ name (instance transition+ rejection*)*
+//! machine  = definition+ name author* (instance transition+ rejection*)*
 //! ```
 //!
 //! Every item after the version is one of the [`records`], prefixed with its length as a
@@ -19,7 +19,7 @@ use quorate_definition::{Definition, check_id};
 use quorate_replica::state_machine::DecodeError;
 
 use self::records::{
-    EndProto, FeedEventProto, FeedStartProto, InstanceProto, RecordKind, RecordProto,
+    AuthorProto, EndProto, FeedEventProto, FeedStartProto, InstanceProto, RecordKind, RecordProto,
     RejectionProto, TransitionProto,
 };
 use super::tables::{PrincipalProto, WebhookProto};
@@ -48,6 +48,10 @@ pub(crate) fn write(registry: &Registry, out: &mut dyn Write) -> io::Result<()> 
             writer.record(RecordKind::Definition(definition.canonical_json().to_owned()))?;
         }
         writer.record(RecordKind::Machine(name.to_string()))?;
+        for (&version, principal) in &machine.authors {
+            let principal = principal.clone();
+            writer.record(RecordKind::Author(AuthorProto { version, principal }))?;
+        }
         for (id, instance) in machine.instances.iter() {
             writer.record(RecordKind::Instance(InstanceProto::new(id, instance)))?;
             for transition in &instance.transitions {
@@ -185,6 +189,11 @@ impl Restorer {
         match record {
             RecordKind::Definition(json) => self.add_definition(&json)?,
             RecordKind::Machine(name) => self.machine = name,
+            RecordKind::Author(AuthorProto { version, principal }) => {
+                let machine = required(self.registry.machines.get_mut(&*self.machine), "machine")?;
+                ensure(machine.versions.contains_key(&version), "author of an unknown version")?;
+                machine.authors.insert(version, principal);
+            }
             RecordKind::Instance(instance) => {
                 self.instance = Some(instance.into_entry(self.machine()?)?)
             }

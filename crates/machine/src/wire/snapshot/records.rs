@@ -21,7 +21,7 @@ use crate::wire::{array, required, variant};
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct RecordProto {
-    #[prost(oneof = "RecordKind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "RecordKind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub(super) kind: Option<RecordKind>,
 }
 
@@ -51,6 +51,17 @@ pub(super) enum RecordKind {
     Webhook(WebhookProto),
     #[prost(message, tag = "10")]
     End(EndProto),
+    /// Belongs to the preceding machine.
+    #[prost(message, tag = "11")]
+    Author(AuthorProto),
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct AuthorProto {
+    #[prost(uint64, tag = "1")]
+    pub(super) version: u64,
+    #[prost(string, tag = "2")]
+    pub(super) principal: String,
 }
 
 #[derive(Clone, PartialEq, Message)]

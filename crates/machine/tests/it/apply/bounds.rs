@@ -1,8 +1,10 @@
 //! Tests of the limits on the memory and CPU time that commands can use.
 
 use quorate_machine::{Command, Limits, TakeCommand};
+use quorate_replica::state_machine::StateMachine;
 
 use crate::apply::contexts::{MINUTE_MS, ORDER, create, delete, driver};
+use crate::store::snapshot::snapshot_bytes;
 use crate::support::{Driver, summary};
 
 /// At the memory limit no new instance can be created, but existing instances can still finish.
@@ -137,4 +139,27 @@ fn a_small_machine_can_use_the_reserve_when_another_has_filled_the_cluster() {
         assert!(create(&mut driver, "1", r#"{"customer":"c1"}"#).starts_with("created"));
         assert!(create(&mut driver, "2", r#"{"customer":"c1"}"#).starts_with("limit_reached"));
     }
+}
+
+#[test]
+fn each_principal_gets_half_of_the_definitions_that_are_left() {
+    let mut driver = Driver::new(Limits { max_definitions: 17, ..Limits::default() });
+    let fill = |driver: &mut Driver, actor: &str, machine: &str| {
+        driver.actor = Some(actor.to_owned());
+        let source = |version| {
+            format!(
+                "format = 1\nmachine = '{machine}'\nversion = {version}\ninitial = 'A'\n[states.A]"
+            )
+        };
+        (1..).map(|version| driver.define(&source(version))).find(|r| !r.ends_with("new")).unwrap()
+    };
+    assert_eq!(fill(&mut driver, "ann", "a"), "a 9: share of 8 reached");
+    assert_eq!(fill(&mut driver, "bob", "b"), "b 5: share of 4 reached");
+
+    // Neither a restart nor another name for the history gives a new share, but a deletion does.
+    let bytes = snapshot_bytes(&driver.registry);
+    driver.registry.restore(&mut &bytes[..]).unwrap();
+    assert_eq!(fill(&mut driver, "ann for cy", "c"), "c 1: share of 8 reached");
+    driver.apply(&Command::Drop { machine: "a".to_owned() });
+    assert_eq!(fill(&mut driver, "ann", "c"), "c 7: share of 6 reached");
 }

@@ -188,7 +188,7 @@ fn migration_rules_apply_only_to_their_from_version() {
     assert_eq!((n(&driver, "1"), n(&driver, "2")), (300.into(), 3.into()));
     // A dry run of the migration must detect a context value that the new version does not allow.
     driver.define(&version(4, "").replace("max = 500", "max = 299"));
-    let plan = driver.registry.migration("bill", 0).unwrap().rows;
+    let plan = driver.registry.migration("bill", 0, None).unwrap().rows;
     let error = plan[0].error.as_deref().unwrap();
     assert!(
         error.starts_with("1: cannot migrate: ctx.n must be at most 299") && plan[0].to.is_some(),

@@ -3,7 +3,9 @@
 //! The tests count work instead of timing it: the bytes that `apply` allocates (a measure that does
 //! not depend on the meter under test), and the number of instances that one entry handles.
 
-use quorate_machine::{Command, Limits, Migrated, Reply, TakeCommand};
+use std::sync::Arc;
+
+use quorate_machine::{Command, Filter, Limits, Migrated, Reply, TakeCommand};
 use serde_json::json;
 
 use crate::apply::contexts::MINUTE_MS;
@@ -202,4 +204,72 @@ fn checking_a_limit_costs_the_same_with_many_versions() {
     create(&mut driver, 0..1_001);
     assert!(measure(&mut driver, &take(None, None)).0.starts_with("took 0"));
     assert_eq!(measure(&mut driver, &take(None, None)).0, "nothing");
+}
+
+/// The states `A`, `s1`, `s2` and so on.
+fn states(count: u64) -> String {
+    "[states.A]\n".to_owned() + &(1..count).map(|n| format!("[states.s{n}]\n")).collect::<String>()
+}
+
+/// A machine with one instance in each of its states.
+fn spread(count: u64) -> Driver {
+    let mut driver = machine(&states(count));
+    create(&mut driver, 0..count);
+    (1..count).for_each(|n| drop(driver.line(&format!("propose m/{n} !s{n}"))));
+    driver
+}
+
+#[test]
+fn a_list_by_age_pays_for_each_state_that_it_merges() {
+    let driver = spread(500);
+    let filter = Filter { before_ms: Some(u64::MAX), ..Filter::default() };
+    let list = |after: Option<&str>| driver.registry.list("m", &filter, 1_000, after).unwrap();
+    let (mut all, mut next) = list(None);
+    assert!((1..=200).contains(&all.len()), "{} instances", all.len());
+    while let Some(after) = next {
+        let page;
+        (page, next) = list(Some(&after));
+        all.extend(page);
+    }
+    assert!(all.into_iter().map(|instance| instance.id).eq((0..500).map(|id| id.to_string())));
+}
+
+#[test]
+fn a_migration_plan_through_many_versions_comes_in_pages() {
+    let mut driver = spread(150);
+    (2..=100).for_each(|version| define(&mut driver, version, &states(150)));
+    let first = driver.registry.migration("m", 0, None).unwrap();
+    assert!(first.rows.len() < 150);
+    let second = driver.registry.migration("m", 0, first.cursor.as_deref()).unwrap();
+    assert_eq!(second.cursor, None);
+    let rows: Vec<_> = first.rows.iter().chain(&second.rows).collect();
+    assert_eq!(rows.len(), 150);
+    assert!(rows.is_sorted_by(|a, b| a.state < b.state));
+    assert!(rows.iter().all(|row| row.to.as_ref() == Some(&row.state) && row.error.is_none()));
+}
+
+#[test]
+fn the_states_in_use_are_limited_until_a_migration() {
+    let mut driver = Driver::new(Limits::default());
+    for version in 1..=16 {
+        define(&mut driver, version, &states(1_024));
+        create(&mut driver, version..version + 1);
+    }
+    let next = "format = 1\nmachine = 'm'\nversion = 17\ninitial = 'A'\n[states.A]";
+    assert_eq!(driver.define(next), "m 17: too many states in use");
+    assert_eq!(migrate(&mut driver, None).moved, 15);
+    assert_eq!(driver.define(next), "m 17: new");
+}
+
+#[test]
+fn each_command_frees_one_definition_of_a_deleted_machine() {
+    let mut driver = Driver::new(Limits::default());
+    let versions = [1, 2, 3].map(|version| {
+        define(&mut driver, version, "[states.A]");
+        Arc::downgrade(&driver.registry.definition("m", None).unwrap())
+    });
+    for left in [3, 2, 1, 0] {
+        driver.apply(&Command::Drop { machine: "m".to_owned() });
+        assert_eq!(versions.iter().filter(|version| version.strong_count() > 0).count(), left);
+    }
 }

@@ -54,7 +54,7 @@ fn instances_of_older_versions_move_to_the_newest_one() {
         .replace("assign.cents = \"ctx.amount * 100\"", "")
         .replace("version = 3", "version = 2");
     assert_eq!(driver.define(&without), "order 2: new");
-    let rows = driver.registry.migration("order", 0).unwrap().rows;
+    let rows = driver.registry.migration("order", 0, None).unwrap().rows;
     let summary: Vec<_> =
         rows.iter().map(|row| (&*row.state, row.instances, row.to.as_deref())).collect();
     assert_eq!(summary, [("Cancelled", 1, None), ("New", 2, None)]);
@@ -68,7 +68,7 @@ fn instances_of_older_versions_move_to_the_newest_one() {
     );
     // Version 3 has `migrate.from = 1`, so instances of version 1 skip version 2.
     assert_eq!(driver.define(NEXT), "order 3: new");
-    let summary = driver.registry.migration("order", 0).unwrap().rows;
+    let summary = driver.registry.migration("order", 0, None).unwrap().rows;
     assert_eq!(
         summary.iter().map(|row| row.to.as_deref()).collect::<Vec<_>>(),
         [Some("Cancelled"), Some("Open")]
@@ -84,7 +84,7 @@ fn instances_of_older_versions_move_to_the_newest_one() {
     let history = driver.registry.history("order", "1", None, 10).unwrap();
     assert_eq!(history.records.last().unwrap().what, HistoryKind::Migrated { to: "Open".into() });
     assert_eq!(
-        (migrate(&mut driver), driver.registry.migration("order", 0).unwrap().rows.len()),
+        (migrate(&mut driver), driver.registry.migration("order", 0, None).unwrap().rows.len()),
         ("0 in version 3, 0 not".to_owned(), 0)
     );
     let bytes = snapshot_bytes(&driver.registry);

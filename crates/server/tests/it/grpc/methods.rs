@@ -214,7 +214,7 @@ async fn operator_methods() {
     );
     assert_eq!(stub.get_access(Empty {}).await.unwrap().into_inner().roles, ["operator"]);
 
-    let filter = Some(pb::Filter { machine: text("bill"), ..Default::default() });
+    let filter = Some(pb::Filter { machine: text("lifecycle"), ..Default::default() });
     let webhook = pb::WebhookRequest {
         name: "h".into(),
         url: "http://127.0.0.1:9/".into(),
@@ -288,6 +288,9 @@ async fn no_method_hides_a_rejection() {
         stub.migrate(machine(&name())).await.unwrap_err(),
         stub.plan_migration(machine(&name())).await.unwrap_err(),
         stub.get_machine(machine(&name())).await.unwrap_err(),
+        stub.watch(pb::WatchRequest { machine: Some(name()), ..Default::default() })
+            .await
+            .unwrap_err(),
         stub.count(machine(&name())).await.unwrap_err(),
         stub.get(pb::InstanceRequest { machine: name(), id: id(), ..Default::default() })
             .await

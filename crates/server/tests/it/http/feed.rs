@@ -190,6 +190,49 @@ async fn a_reader_sees_each_change_once_and_continues_on_another_node() {
     assert!(stopping.elapsed() < Duration::from_secs(60), "{:?}", stopping.elapsed());
 }
 
+#[tokio::test]
+async fn a_filter_with_an_unknown_machine_or_state_is_refused() {
+    let cluster = Cluster::one().await;
+    for (query, expected, suggestion) in [
+        ("machine=lifecicle", (404, "machine_not_found"), "lifecycle"),
+        ("machine=lifecycle&state=Runing", (400, "invalid_argument"), "Running"),
+        ("state=Runing", (400, "invalid_argument"), "Running"),
+    ] {
+        let filter = query.split('&').filter_map(|pair| pair.split_once('='));
+        let webhook = json!({ "url": "http://a.invalid/", "filter": Value::from_iter(filter) });
+        for request in [
+            post("/v1/webhooks/mail", &webhook.to_string()).method("PUT"),
+            get(&format!("/v1/watch?{query}")),
+        ] {
+            let (status, problem) = cluster.check(request).await;
+            assert_eq!((status, problem["code"].as_str().unwrap_or_default()), expected, "{query}");
+            let detail = problem["detail"].as_str().unwrap();
+            assert!(detail.ends_with(&format!("did you mean {suggestion:?}?")), "{detail}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_watch_and_a_webhook_can_resume_after_their_machine_was_deleted() {
+    let cluster = Cluster::one().await;
+    let door = "format=1\nmachine=\"door\"\nversion=1\ninitial=\"A\"\n[states.A]\n";
+    let webhook = |paused: bool| {
+        let filter = json!({ "machine": "door" });
+        let body = json!({ "url": "http://127.0.0.1:1/", "filter": filter, "paused": paused });
+        post("/v1/webhooks/mail", &body.to_string()).method("PUT")
+    };
+    let address = cluster.servers[0].api_address();
+    let mut watch = Watch::open(address, "").await;
+    cluster.check(put_toml("/v1/machines/door", door)).await;
+    assert_eq!(watch.next().await.unwrap()["outcome"], "defined");
+    assert_eq!(cluster.check(webhook(true)).await.0, 200);
+    assert_eq!(cluster.check(get("/v1/machines/door").method("DELETE")).await.0, 200);
+
+    let mut resumed = Watch::open(address, &format!("machine=door&from={}", watch.last)).await;
+    assert_eq!(resumed.next().await.unwrap()["outcome"], "deleted");
+    assert_eq!(cluster.check(webhook(false)).await.0, 200);
+}
+
 /// Starts a webhook receiver that refuses the first `refuse` deliveries.
 async fn receiver(refuse: usize) -> (String, mpsc::Receiver<(Option<String>, Value)>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -19,24 +19,12 @@
 //! # Ok::<(), serde_json::Error>(())
 //! ```
 
-pub mod access;
-pub mod batch;
-pub mod cluster;
-pub mod definition;
-pub mod diagnosis;
-pub mod feed;
-pub mod header;
-pub mod history;
-pub mod instance;
-pub mod log;
-pub mod migration;
-pub mod outcome;
-pub mod problem;
-pub mod proposal;
-pub mod signed;
-pub mod status_codes;
-pub mod strict;
-pub mod take;
-pub mod text;
-pub mod transaction;
-pub mod webhooks;
+mod admin;
+mod machines;
+mod protocol;
+mod writes;
+
+pub use admin::{access, cluster, diagnosis, log, webhooks};
+pub use machines::{definition, feed, history, instance, migration};
+pub use protocol::{header, problem, status_codes, strict, text};
+pub use writes::{batch, outcome, proposal, signed, take, transaction};

@@ -4,7 +4,7 @@
 //! A state consists of all nodes with their disks, the messages in flight, and the number of faults
 //! still allowed. The search tries every possible action in each state. The nodes are the
 //! production [`quorate_raft::raft::Raft`]; only the disk and the network are modelled. Node states
-//! and messages are interned, so a cluster state is only a few ids ([`state`]). The effect of an
+//! and messages are interned, so a cluster state is only a few ids ([`model::state`]). The effect of an
 //! event on a node state is cached.
 //!
 //! # Equal states
@@ -21,7 +21,7 @@
 //!   nothing and send nothing are skipped.
 //! - *Duplication*, if enabled, keeps delivered messages in flight. So a state does not record how
 //!   often a message arrived.
-//! - *Messages that can have no effect any more* are dropped (`dead.rs`). Tests check this against
+//! - *Messages that can have no effect any more* are dropped (`model/dead.rs`). Tests check this against
 //!   a search that keeps them.
 //! - *A snapshot* is the list of all entries that its node has committed and persisted. Any node
 //!   may receive it at any time, even if no leader has sent it.
@@ -38,23 +38,6 @@
 //! - pre-votes
 //! - aborted leadership transfers
 
-pub mod action;
-pub mod counterexample;
-mod dead;
-mod disk;
-pub mod event;
-pub mod fingerprint;
-mod frontier;
-pub mod interner;
-mod members;
 pub mod model;
 pub mod node;
-mod outcomes;
-mod rules;
 pub mod search;
-pub mod snapshot;
-mod start;
-pub mod state;
-pub mod summary;
-pub mod tables;
-pub mod topology;

@@ -7,14 +7,14 @@ use quorate_raft::entry::{Entry, Membership};
 use quorate_raft::message::Envelope;
 use quorate_raft::types::NodeId;
 
-use crate::explore::dead::Address;
-use crate::explore::fingerprint::key;
-use crate::explore::interner::Interner;
-use crate::explore::members;
+use crate::explore::model::dead::Address;
+use crate::explore::search::fingerprint::key;
+use crate::explore::model::interner::Interner;
+use crate::explore::node::members;
 use crate::explore::node::ModelNode;
-use crate::explore::snapshot::Snapshot;
-use crate::explore::state::State;
-use crate::explore::summary::{Enabled, NodeSummary};
+use crate::explore::node::snapshot::Snapshot;
+use crate::explore::model::state::State;
+use crate::explore::node::summary::{Enabled, NodeSummary};
 
 /// The interned components of all cluster states that the model checker has seen: node states,
 /// messages, entries, logs, memberships and snapshots.

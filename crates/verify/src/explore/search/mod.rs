@@ -4,11 +4,15 @@
 //! To save memory, the search keeps only a five-byte fingerprint of each explored state, and no
 //! paths. When it finds a violation, it runs a second time and records how each state was reached.
 
-use crate::explore::action::Action;
-use crate::explore::fingerprint::{Fingerprints, Insert};
-use crate::explore::frontier::Frontier;
+pub mod counterexample;
+pub mod fingerprint;
+mod frontier;
+
+use crate::explore::model::action::Action;
+use crate::explore::search::fingerprint::{Fingerprints, Insert};
+use crate::explore::search::frontier::Frontier;
 use crate::explore::model::{Bounds, Model};
-use crate::explore::state::{MAX_MESSAGES, State};
+use crate::explore::model::state::{MAX_MESSAGES, State};
 use quorate_sim::check::Violation;
 
 /// The resource limits of a search.

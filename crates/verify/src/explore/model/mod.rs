@@ -1,16 +1,25 @@
 //! The possible actions in a cluster state, and their successor states. `tables.rs` resolves the
 //! ids in a state, and `outcomes.rs` computes the effect of an event on a node.
 
+pub mod action;
+pub(super) mod dead;
+pub mod interner;
+mod outcomes;
+mod rules;
+mod start;
+pub mod state;
+pub mod tables;
+pub mod topology;
+
 use quorate_raft::status::Role;
 
-use crate::explore::action::{Action, spend};
-use crate::explore::dead;
-use crate::explore::fingerprint::scramble;
-use crate::explore::outcomes::{self, Outcome, Outcomes};
-use crate::explore::rules::{self, NodeStep};
-use crate::explore::state::{Budgets, State};
-use crate::explore::tables::Tables;
-use crate::explore::topology::Topology;
+use crate::explore::model::action::{Action, spend};
+use crate::explore::search::fingerprint::scramble;
+use crate::explore::model::outcomes::{Outcome, Outcomes};
+use crate::explore::model::rules::{self, NodeStep};
+use crate::explore::model::state::{Budgets, State};
+use crate::explore::model::tables::Tables;
+use crate::explore::model::topology::Topology;
 use quorate_sim::check::Violation;
 
 /// The bounds of a search: the size of the cluster, and how often each action may happen.

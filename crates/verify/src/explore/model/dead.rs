@@ -36,7 +36,7 @@
 use quorate_raft::message::{Envelope, Message};
 use quorate_raft::status::Role;
 
-use crate::explore::summary::NodeSummary;
+use crate::explore::node::summary::NodeSummary;
 
 /// The sender, receiver, term and kind of a message: enough to decide whether it can still have an
 /// effect.

@@ -4,6 +4,12 @@
 //! The explorer simulates the disk, as the tests of the core do: it decides when a write is
 //! durable.
 
+mod disk;
+pub mod event;
+pub(super) mod members;
+pub mod snapshot;
+pub mod summary;
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
@@ -18,11 +24,10 @@ use quorate_raft::ready::{Durable, Input, RaftEvent, Write};
 use quorate_raft::status::Role;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 
-use crate::explore::disk::{Disk, Pending, sort};
-use crate::explore::event::Event;
-use crate::explore::members;
-use crate::explore::snapshot::Snapshot;
-use crate::explore::topology::Topology;
+use crate::explore::node::disk::{Disk, Pending, sort};
+use crate::explore::node::event::Event;
+use crate::explore::node::snapshot::Snapshot;
+use crate::explore::model::topology::Topology;
 
 /// The state of one node in the explorer. Its hash covers only data that can affect the node's
 /// behaviour.

@@ -1,8 +1,8 @@
 //! The actions that the model checker can take in a cluster, such as delivering a message or
 //! crashing a node. Most kinds of action have a budget, which limits how often they may happen.
 
-use crate::explore::state::Budgets;
-use crate::explore::topology::ChangeRequest;
+use crate::explore::model::state::Budgets;
+use crate::explore::model::topology::ChangeRequest;
 
 /// One step of the cluster. A node is given by its position, which is its id minus one.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]

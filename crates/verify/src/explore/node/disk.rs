@@ -9,7 +9,7 @@ use quorate_raft::message::Envelope;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, Term, WriteNumber};
 
-use crate::explore::snapshot::Snapshot;
+use crate::explore::node::snapshot::Snapshot;
 
 /// The durable data of one node.
 #[derive(Clone, Default, Hash)]

@@ -8,7 +8,7 @@ use quorate_raft::level::Level;
 use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::types::{EntryId, Term};
 
-use crate::explore::members;
+use crate::explore::node::members;
 
 /// A snapshot whose state is the list of the entries that it covers.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

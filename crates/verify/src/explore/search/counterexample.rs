@@ -3,9 +3,9 @@
 use quorate_raft::message::Envelope;
 use quorate_sim::world::message_format;
 
-use crate::explore::action::Action;
+use crate::explore::model::action::Action;
 use crate::explore::model::Model;
-use crate::explore::state::State;
+use crate::explore::model::state::State;
 use quorate_sim::check::Violation;
 
 /// Formats each step of `path` with the resulting state of its node, and then the rule that the

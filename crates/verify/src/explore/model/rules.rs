@@ -3,8 +3,8 @@
 
 use quorate_raft::types::NodeId;
 
-use crate::explore::state::State;
-use crate::explore::tables::Tables;
+use crate::explore::model::state::State;
+use crate::explore::model::tables::Tables;
 use quorate_sim::check::Violation;
 use quorate_sim::check::members::is_quorum;
 

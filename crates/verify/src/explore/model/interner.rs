@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::explore::fingerprint::fingerprint;
+use crate::explore::search::fingerprint::fingerprint;
 
 /// Distinct values, numbered in the order in which they were first seen.
 pub struct Interner<T> {

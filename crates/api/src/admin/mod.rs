@@ -1,0 +1,7 @@
+//! Cluster administration: members, principals, webhooks, logging and diagnosis.
+
+pub mod access;
+pub mod cluster;
+pub mod diagnosis;
+pub mod log;
+pub mod webhooks;

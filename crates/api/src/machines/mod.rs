@@ -1,0 +1,7 @@
+//! Machines and their instances: definitions, queries, histories and the change feed.
+
+pub mod definition;
+pub mod feed;
+pub mod history;
+pub mod instance;
+pub mod migration;

@@ -1,0 +1,8 @@
+//! Requests that change instances, and their outcomes.
+
+pub mod batch;
+pub mod outcome;
+pub mod proposal;
+pub mod signed;
+pub mod take;
+pub mod transaction;

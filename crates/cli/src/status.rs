@@ -93,7 +93,7 @@ fn reason(responses: &[StatusResult]) -> String {
     let leader = best.leader.filter(|_| best.lost_leader().is_none());
     let leader =
         leader.map(|leader| format!("node {leader} is the leader but has not responded yet"));
-    let problems = findings(&statuses).into_iter().map(|finding| finding.what);
+    let problems = findings(&statuses).into_iter().map(|finding| finding.detail);
     leader.into_iter().chain(problems).collect::<Vec<_>>().join("; ")
 }
 

@@ -187,7 +187,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// every start.
     ///
     /// `name` has the form `term:index:checksum`; copy it from [`NodeError::Panicked`]. The skipped
-    /// proposal fails with [`ProposeError::Malformed`], even if it is retried with its request id.
+    /// proposal fails with [`ProposeError::InvalidCommand`], even if it is retried with its request id.
     ///
     /// Skip the entry on all nodes, including those that join later, until each has a snapshot that
     /// covers it. If some nodes have already applied the command, skipping it on the others makes
@@ -195,7 +195,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     ///
     /// [`NodeError::Panicked`]: crate::NodeError::Panicked
     /// [`NodeError::Diverged`]: crate::NodeError::Diverged
-    /// [`ProposeError::Malformed`]: crate::ProposeError::Malformed
+    /// [`ProposeError::InvalidCommand`]: crate::ProposeError::InvalidCommand
     pub fn skip_entry(mut self, name: impl Into<String>) -> Self {
         self.options.skipped_entries.push(name.into());
         self

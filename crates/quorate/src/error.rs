@@ -9,6 +9,7 @@ use std::{fmt, io};
 use quorate_raft::types::{EntryId, Index, NodeId};
 use quorate_replica::error::ReadError;
 use quorate_replica::state_machine::DecodeError;
+use quorate_transport::LinkStatus;
 use quorate_wal::error::LogError;
 
 /// A setting is out of range or contradicts another one.
@@ -171,17 +172,39 @@ impl NodeError {
     }
 }
 
+/// Why the connection to a peer failed or ended. It may have been reported by another node, so it
+/// has a message but no source.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct ConnectionError {
+    pub(crate) message: String,
+    pub(crate) rejected: bool,
+}
+
+impl ConnectionError {
+    /// Returns the last error of a link, if it has one.
+    pub(crate) fn of(link: &LinkStatus) -> Option<ConnectionError> {
+        Some(ConnectionError { message: link.last_error.clone()?, rejected: link.rejected })
+    }
+
+    /// Whether the peer was reached, but one side rejected the other's identity or certificate.
+    /// Unlike a network failure, this usually needs an operator.
+    pub fn is_rejection(&self) -> bool {
+        self.rejected
+    }
+}
+
 /// The status of a member is unavailable. See
 /// [`Node::cluster_status`](crate::Node::cluster_status).
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StatusError {
     /// This node has no connection to the member.
-    #[error("not connected: {}", .last_error.as_deref().unwrap_or("connecting"))]
+    #[error("not connected: {}", .last_error.as_ref().map_or("connecting", |error| &error.message))]
     NotConnected {
         /// Why the last connection attempt failed, as in
         /// [`PeerStatus::last_error`](crate::PeerStatus::last_error).
-        last_error: Option<String>,
+        last_error: Option<ConnectionError>,
     },
     /// The member did not respond within the timeout.
     #[error("no response within {0:?}")]

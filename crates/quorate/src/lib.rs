@@ -85,7 +85,7 @@ pub use quorate_raft::types::{
     ClusterId, EntryId, Index, InvalidClusterId, InvalidNodeId, NodeId, Term,
 };
 pub use quorate_replica::admin::ClusterError;
-pub use quorate_replica::error::{ProposeError, ReadError, WasApplied};
+pub use quorate_replica::error::{CommandError, ProposeError, ReadError, ReplyError, WasApplied};
 pub use quorate_replica::request::{PrincipalId, RequestId};
 pub use quorate_replica::state_machine::{
     BoxError, Codec, Context, DecodeError, Snapshot, StateMachine,
@@ -98,7 +98,9 @@ pub use quorate_wal::error::LogError;
 
 pub use crate::builder::NodeBuilder;
 pub use crate::config::{Config, ReadMode};
-pub use crate::error::{BackupError, ConfigError, NodeError, StartError, StatusError};
+pub use crate::error::{
+    BackupError, ConfigError, ConnectionError, NodeError, StartError, StatusError,
+};
 #[cfg(feature = "json")]
 pub use crate::json::Json;
 pub use crate::net::identity::NodeIdentity;

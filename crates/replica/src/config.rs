@@ -31,7 +31,7 @@ pub struct ReplicaConfig {
     /// A `Forward` or `ForwardResponses` message is full once its commands or replies reach this
     /// many bytes. The last item may exceed the limit.
     pub max_forward_bytes: usize,
-    /// The largest reply sent to a peer. A larger one fails with `ReplyMalformed`. This plus
+    /// The largest reply sent to a peer. A larger one fails with `InvalidReply`. This plus
     /// `max_forward_bytes` must fit in a frame.
     pub max_reply_bytes: usize,
     /// The most proposals from peers pending at the leader. More fail with `Overloaded`.

@@ -2,6 +2,8 @@
 
 use quorate_raft::types::NodeId;
 
+use crate::state_machine::DecodeError;
+
 /// Whether a failed request took effect, which determines whether it is safe to retry.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub enum WasApplied {
@@ -71,15 +73,12 @@ pub enum ProposeError {
     /// The request id was already used for a different command.
     #[error("the request id was already used for a different command")]
     IdempotencyConflict,
-    /// The command failed to decode, failed
-    /// [`StateMachine::check`](crate::state_machine::StateMachine::check), or its entry was skipped
-    /// by an operator. The message is for humans and may differ between nodes.
+    /// The command is invalid. Retrying will not help.
     #[error("invalid command: {0}")]
-    Malformed(String),
-    /// The command was applied, but its reply failed to decode on this node or was too large to
-    /// send from the leader. Do not retry without a request id.
+    InvalidCommand(CommandError),
+    /// The command was applied, but its reply is unavailable. Do not retry without a request id.
     #[error("the proposal was applied, but this node cannot return its reply: {0}")]
-    ReplyMalformed(String),
+    InvalidReply(ReplyError),
     /// The node is shutting down or has failed.
     #[error("the node has stopped{}", if *.sent { ": the outcome is unknown" } else { "" })]
     Stopped {
@@ -98,15 +97,57 @@ impl ProposeError {
             | ProposeError::Removed
             | ProposeError::TooLarge { .. }
             | ProposeError::IdempotencyConflict
-            | ProposeError::Malformed(_)
+            | ProposeError::InvalidCommand(_)
             | ProposeError::Stopped { sent: false } => WasApplied::No,
             ProposeError::TimedOut
             | ProposeError::RequestIdExpired
             | ProposeError::SessionUnknown
             | ProposeError::Stopped { sent: true } => WasApplied::Unknown,
-            ProposeError::ReplyMalformed(_) => WasApplied::Yes,
+            ProposeError::InvalidReply(_) => WasApplied::Yes,
         }
     }
+}
+
+/// Why a command is invalid. Messages are for humans and may differ between nodes.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CommandError {
+    /// The command failed to decode, or its request id or actor is invalid.
+    #[error(transparent)]
+    Decode(DecodeError),
+    /// [`StateMachine::check`](crate::state_machine::StateMachine::check) refused the command.
+    #[error("{message}")]
+    Check {
+        /// The message of the error that `check` returned.
+        message: String,
+    },
+    /// An operator skipped the command's entry, or the node that first applied it could not decode
+    /// it.
+    #[error("it was skipped or rejected when it was first applied")]
+    Skipped,
+}
+
+impl From<CommandError> for ProposeError {
+    fn from(error: CommandError) -> ProposeError {
+        ProposeError::InvalidCommand(error)
+    }
+}
+
+/// Why the reply to an applied command is unavailable.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ReplyError {
+    /// The reply failed to decode on this node.
+    #[error("cannot decode it: {0}")]
+    Decode(DecodeError),
+    /// The reply is too large to send from the leader.
+    #[error("it is {bytes} bytes, and the leader can send at most {max_bytes}")]
+    TooLarge {
+        /// The size of the encoded reply.
+        bytes: usize,
+        /// The limit.
+        max_bytes: usize,
+    },
 }
 
 /// Why a linearizable read failed. Reads are always safe to retry.

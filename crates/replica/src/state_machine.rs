@@ -80,7 +80,7 @@ pub trait StateMachine: Send + 'static {
     ///
     /// # Errors
     ///
-    /// The proposal fails with [`ProposeError::Malformed`](crate::error::ProposeError::Malformed),
+    /// The proposal fails with [`ProposeError::InvalidCommand`](crate::error::ProposeError::InvalidCommand),
     /// which carries the error's message.
     fn check(_command: &Self::Command) -> Result<(), BoxError> {
         Ok(())

@@ -23,7 +23,9 @@ pub(crate) async fn run(node: Node<Registry>, seed: String, tls: Option<Tls>) {
                 // Only members that responded to the seed: its addresses of the others may be outdated
                 // too.
                 for member in status.members {
-                    if let (Some(id), Some(address)) = (NodeId::checked(member.id), member.peer) {
+                    if let (Some(id), Some(address)) =
+                        (NodeId::checked(member.id.get()), member.peer)
+                    {
                         node.suggest_address(id, address).await;
                     }
                 }

@@ -1,7 +1,7 @@
 //! [`ApiError`], the error of every operation, and its conversions from the errors of the node.
 
 use quorate::{AdminRefusal, BackupError, ClusterError, ProposeError, ReadError};
-use quorate_api::problem::{HintCode, Place, Problem, ProblemCode, WasApplied};
+use quorate_api::problem::{HintCode, Location, Problem, ProblemCode, WasApplied};
 use quorate_machine::QueryError;
 
 /// A failed request. It is sent to the client, so it must not reveal internals of the server.
@@ -74,8 +74,8 @@ impl ApiError {
             format!("invalid {subject}: {}", quorate_api::strict::json_error_message(error)),
             "/openapi.json describes the fields of each request",
         );
-        invalid.0.place =
-            Some(Place { line: error.line() as u64, column: error.column().max(1) as u64 });
+        invalid.0.location =
+            Some(Location { line: error.line() as u64, column: error.column().max(1) as u64 });
         invalid
     }
 
@@ -327,13 +327,13 @@ mod tests {
             ProposeError::Removed,
             ProposeError::TooLarge { bytes: 2, max_bytes: 1 },
             ProposeError::IdempotencyConflict,
-            ProposeError::Malformed("no".into()),
+            quorate::CommandError::Skipped.into(),
             ProposeError::Stopped { sent: false },
             ProposeError::TimedOut,
             ProposeError::RequestIdExpired,
             ProposeError::SessionUnknown,
             ProposeError::Stopped { sent: true },
-            ProposeError::ReplyMalformed("no".into()),
+            ProposeError::InvalidReply(quorate::ReplyError::TooLarge { bytes: 2, max_bytes: 1 }),
         ]);
         assert_documented([
             ReadError::NoLeader { leader: None },

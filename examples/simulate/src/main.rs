@@ -113,7 +113,8 @@ fn simulation(choose: Choose) -> Simulation<Queue> {
     };
     Simulation::new(move || queue(choose), random_command).invariant(|queue| {
         let duplicate = queue.working.values().find(|job| queue.waiting.contains(job));
-        duplicate.map_or(Ok(()), |job| Err(format!("job {job} is both queued and in progress")))
+        duplicate
+            .map_or(Ok(()), |job| Err(format!("job {job} is both queued and in progress").into()))
     })
 }
 

@@ -74,21 +74,17 @@ impl fmt::Display for Grant {
 }
 
 impl FromStr for Grant {
-    type Err = String;
+    type Err = NameError;
 
-    fn from_str(text: &str) -> Result<Grant, String> {
+    fn from_str(text: &str) -> Result<Grant, NameError> {
         let (role, machines) = match text.split_once(':') {
-            Some((_, "")) => {
-                return Err(format!(
-                    "{text:?} has no prefix after the colon; omit the colon to cover all machines"
-                ));
-            }
+            Some((_, "")) => return Err(NameError::EmptyPrefix { grant: text.to_owned() }),
             Some((role, machines)) => (role, Some(machines)),
             None => (text, None),
         };
-        check_word(role).map_err(|why| format!("the role {role:?} {why}"))?;
+        check_name("role", role)?;
         if let Some(prefix) = machines {
-            check_word(prefix).map_err(|why| format!("the prefix {prefix:?} {why}"))?;
+            check_name("prefix", prefix)?;
         }
         Ok(Grant { role: role.to_owned(), machines: machines.unwrap_or_default().to_owned() })
     }
@@ -109,24 +105,52 @@ pub fn roles_for(grants: &[Grant], machine: &str) -> Vec<String> {
 /// Checks the name of a principal. The name of a client certificate follows the same rule.
 ///
 /// # Errors
-/// A message that names the violated rule.
-pub fn check_principal(name: &str) -> Result<(), String> {
-    check_word(name).map_err(|why| format!("the name {name:?} {why}"))
+/// If `name` is empty or too long, or contains a character that is not allowed.
+pub fn check_principal(name: &str) -> Result<(), NameError> {
+    check_name("name", name)
 }
 
-fn check_word(text: &str) -> Result<(), &'static str> {
-    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
-    if !(1..=MAX_WORD_BYTES).contains(&text.len()) {
-        Err("must have 1 to 64 characters")
-    } else if !text.bytes().all(fits) {
-        Err("may contain only ASCII letters, digits, `.`, `-` and `_`")
+fn check_name(kind: &'static str, name: &str) -> Result<(), NameError> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+    if !(1..=MAX_NAME_BYTES).contains(&name.len()) {
+        Err(NameError::Length { kind, name: name.to_owned() })
+    } else if !name.bytes().all(is_allowed) {
+        Err(NameError::Character { kind, name: name.to_owned() })
     } else {
         Ok(())
     }
 }
 
+/// An invalid principal name or [`Grant`].
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum NameError {
+    /// A name is empty or too long.
+    #[error("the {kind} {name:?} must have 1 to {MAX_NAME_BYTES} characters")]
+    Length {
+        /// `name`, `role` or `prefix`.
+        kind: &'static str,
+        /// The invalid name.
+        name: String,
+    },
+    /// A name contains a character that is not allowed.
+    #[error("the {kind} {name:?} may contain only ASCII letters, digits, `.`, `-` and `_`")]
+    Character {
+        /// `name`, `role` or `prefix`.
+        kind: &'static str,
+        /// The invalid name.
+        name: String,
+    },
+    /// A grant ends with its colon.
+    #[error("{grant:?} has no prefix after the colon; omit the colon to cover all machines")]
+    EmptyPrefix {
+        /// The invalid grant.
+        grant: String,
+    },
+}
+
 /// The maximum length of a principal name, role name or prefix, in bytes.
-const MAX_WORD_BYTES: usize = 64;
+const MAX_NAME_BYTES: usize = 64;
 
 /// The response to `GET /v1/access`: what the caller may do.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -179,7 +203,7 @@ pub struct PrincipalRow {
     /// The principal name.
     pub name: String,
     /// How the principal authenticates: `token` or `certificate`.
-    pub by: String,
+    pub auth_method: String,
     /// The roles, each as `ROLE` or `ROLE:PREFIX`.
     pub roles: Vec<String>,
     /// The public key for signed proposals, in hex.

@@ -1,9 +1,46 @@
 //! Bodies of `/v1/cluster` and the routes below it, `/v1/config`, `/v1/sessions`, `/livez` and
 //! `/readyz`.
 
+use std::fmt;
+use std::num::ParseIntError;
+use std::str::FromStr;
+
 use serde::{Deserialize, Serialize};
 
 use crate::webhooks::WebhookState;
+
+/// The id of a node: a number in JSON. Ids start at 1, and a cluster never reuses one. The server
+/// rejects ids that are out of range.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(transparent)]
+pub struct NodeId(u64);
+
+impl NodeId {
+    /// Creates an id from its number.
+    pub const fn new(number: u64) -> NodeId {
+        NodeId(number)
+    }
+
+    /// The node id as an integer.
+    pub const fn get(self) -> u64 {
+        self.0
+    }
+}
+
+impl fmt::Display for NodeId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl FromStr for NodeId {
+    type Err = ParseIntError;
+
+    fn from_str(text: &str) -> Result<NodeId, ParseIntError> {
+        text.parse().map(NodeId)
+    }
+}
 
 /// The response to `GET /v1/cluster`: the state of each member, or the reason why it did not
 /// respond.
@@ -16,18 +53,17 @@ pub struct ClusterStatus {
     pub cluster: Option<String>,
     /// The id of the reporting node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub node: Option<u64>,
+    pub node: Option<NodeId>,
     /// The node id of the leader, if a member that responded knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub leader: Option<u64>,
-    /// The number of voters, including voters that did not respond; absent if the node runs an
-    /// older version.
+    pub leader: Option<NodeId>,
+    /// The number of voters, including voters that did not respond; absent if no member knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub voters: Option<u64>,
     /// The members that responded to the status request, sorted by node id.
     pub members: Vec<Member>,
-    /// The members that did not respond the status request, sorted by node id.
-    pub failed: Vec<MemberFailed>,
+    /// The members that did not respond to the status request, sorted by node id.
+    pub failed: Vec<MemberFailure>,
     /// The webhooks that are not paused but are not receiving events, sorted by name; absent if
     /// none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -48,10 +84,10 @@ pub struct FailingWebhook {
 }
 
 impl ClusterStatus {
-    /// Returns the id of the reported leader if that node did not respond the status request. This
-    /// can happen because followers still report a dead leader until their election timeout
-    /// expires.
-    pub fn lost_leader(&self) -> Option<u64> {
+    /// Returns the id of the reported leader if that node did not respond to the status request.
+    /// This can happen because followers still report a dead leader until their election
+    /// timeout expires.
+    pub fn lost_leader(&self) -> Option<NodeId> {
         self.leader.filter(|leader| self.failed.iter().any(|failed| failed.id == *leader))
     }
 
@@ -68,7 +104,7 @@ impl ClusterStatus {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Member {
     /// The node id.
-    pub id: u64,
+    pub id: NodeId,
     /// The address at which other nodes reach this member, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
@@ -85,7 +121,7 @@ pub struct Member {
     /// Whether the node recently stepped down because it was a slow leader, and now avoids
     /// leadership. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub rests: bool,
+    pub avoiding_leadership: bool,
     /// Whether the node knows that it was removed from the cluster; absent if not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,
@@ -95,7 +131,7 @@ pub struct Member {
     /// Whether the node is new or has lost data, and therefore neither votes nor counts until it
     /// has rejoined. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub behind: bool,
+    pub catching_up: bool,
     /// Whether the node has an empty data directory and belongs to no cluster yet. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub bootstrapping: bool,
@@ -104,7 +140,7 @@ pub struct Member {
     pub damaged_entries: u64,
     /// Whether the snapshot is corrupt, so that the node needs one from a peer; absent if not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub state_lost: bool,
+    pub snapshot_lost: bool,
     /// The current term of the node.
     pub term: u64,
     /// The last index of the log.
@@ -134,7 +170,7 @@ pub struct Member {
     pub checksum: Option<StateChecksum>,
     /// The members to which this node's last connection has failed; absent if none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub unreachable: Vec<MemberFailed>,
+    pub unreachable: Vec<MemberFailure>,
     /// Seconds until the node's certificate expires, by the reporting node's clock; negative
     /// afterwards, absent without TLS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -178,9 +214,9 @@ pub struct StateChecksum {
 /// One member that did not respond.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct MemberFailed {
+pub struct MemberFailure {
     /// The node id.
-    pub id: u64,
+    pub id: NodeId,
     /// The peer address at which the member did not respond.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
@@ -202,15 +238,15 @@ pub struct MemberFailed {
 pub struct Transfer {
     /// The next leader; if it is absent, the current leader chooses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub to: Option<u64>,
+    pub to: Option<NodeId>,
 }
 
 /// The response to `POST /v1/cluster/transfer`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct LeaderIs {
+pub struct LeadershipTransferred {
     /// The current leader.
-    pub leader: u64,
+    pub leader: NodeId,
 }
 
 /// The body of `POST /v1/cluster/members`.
@@ -221,7 +257,7 @@ pub struct AddMember {
     /// The node id. It must be higher than every id that the cluster has ever used. If it is
     /// absent, the cluster chooses the next one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub id: Option<u64>,
+    pub id: Option<NodeId>,
     /// The address at which the other nodes reach the new node.
     pub peer: String,
     /// Whether the node becomes a voter as soon as it has caught up; otherwise it stays a learner
@@ -230,7 +266,7 @@ pub struct AddMember {
     pub voter: bool,
     /// The voter that the new node replaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replaces: Option<u64>,
+    pub replaces: Option<NodeId>,
     /// The highest feature level that the new node understands, if known. If it is below the level
     /// of the cluster, the cluster refuses the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -250,7 +286,7 @@ fn yes() -> bool {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MemberAdded {
     /// The node id.
-    pub id: u64,
+    pub id: NodeId,
     /// The cluster id: 32 hex digits.
     pub cluster: String,
 }
@@ -260,7 +296,7 @@ pub struct MemberAdded {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MemberChanged {
     /// The node id.
-    pub id: u64,
+    pub id: NodeId,
 }
 
 /// The body of `POST /v1/sessions`. If the session is already open, nothing changes.
@@ -286,7 +322,7 @@ pub struct SessionOpened {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeConfig {
     /// The node id.
-    pub node: u64,
+    pub node: NodeId,
     /// All settings of the node.
     pub settings: Vec<SettingValue>,
 }
@@ -302,7 +338,7 @@ pub struct SettingValue {
     /// Where the value comes from, such as the settings file or a flag.
     pub origin: String,
     /// The purpose of the setting.
-    pub about: String,
+    pub description: String,
 }
 
 /// The response to `/livez` and `/readyz`.

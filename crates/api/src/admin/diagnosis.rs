@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use crate::cluster::{ClusterStatus, FailingWebhook, Member, MemberFailed};
+use crate::cluster::{ClusterStatus, FailingWebhook, Member, MemberFailure, NodeId};
 use crate::webhooks::WebhookState;
 
 /// The kinds of problems, most severe first.
@@ -14,7 +14,7 @@ use crate::webhooks::WebhookState;
 #[serde(rename_all = "snake_case")]
 pub enum FindingCode {
     /// No node responds.
-    NoAnswer,
+    NoResponse,
     /// A node has an empty data directory, and waits for the other initial members.
     Bootstrapping,
     /// There is no leader, or it has no quorum, so writes and reads wait.
@@ -28,7 +28,7 @@ pub enum FindingCode {
     /// Two nodes reach each other, but one rejects the other's identity or certificate.
     Rejected,
     /// A node does not respond.
-    NotReached,
+    Unreachable,
     /// Two running nodes cannot reach each other, although other nodes reach them.
     PartialPartition,
     /// The certificate of a node or its CA has expired or expires soon.
@@ -40,11 +40,11 @@ pub enum FindingCode {
     /// A node is new or has lost data, and does not vote yet.
     Rejoining,
     /// A node is far behind in applying committed entries.
-    Behind,
+    Lagging,
     /// The disk of a node is slow.
     SlowDisk,
     /// The clock of a node differs from those of the others.
-    ClockOff,
+    ClockSkew,
     /// A webhook is not receiving events.
     WebhookFailing,
     /// The cluster has two voters, so it survives the loss of neither.
@@ -56,7 +56,7 @@ pub enum FindingCode {
 impl FindingCode {
     /// Whether the cluster serves no requests because of this problem.
     pub fn stops_cluster(self) -> bool {
-        matches!(self, FindingCode::NoAnswer | FindingCode::NoLeader)
+        matches!(self, FindingCode::NoResponse | FindingCode::NoLeader)
     }
 }
 
@@ -67,9 +67,9 @@ pub struct Finding {
     pub code: FindingCode,
     /// The node that has the problem; absent if it concerns the whole cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub node: Option<u64>,
+    pub node: Option<NodeId>,
     /// The problem in one sentence.
-    pub what: String,
+    pub detail: String,
     /// What to do about it.
     pub action: String,
 }
@@ -100,13 +100,13 @@ pub fn findings(statuses: &[ClusterStatus]) -> Vec<Finding> {
     findings.extend(running.values().copied().flat_map(of_member));
     findings.extend(diverged(&running, &views));
     findings.extend(broken_links(best, &running, &views));
-    findings.extend(clocks_off(best));
+    findings.extend(skewed_clocks(best));
     findings.extend(best.failing_webhooks.iter().map(failing_webhook));
     findings.extend(two_voters(best));
     if too_few_with_data(best).is_some() {
         // Without a quorum nobody catches up, so the advice to wait would be wrong.
         findings.retain(|finding| {
-            !matches!(finding.code, FindingCode::Rejoining | FindingCode::Behind)
+            !matches!(finding.code, FindingCode::Rejoining | FindingCode::Lagging)
         });
     }
     findings.sort_by_key(|finding| (finding.code, finding.node));
@@ -118,14 +118,14 @@ pub fn findings(statuses: &[ClusterStatus]) -> Vec<Finding> {
 fn running_members<'a>(
     best: &'a ClusterStatus,
     views: &[&'a ClusterStatus],
-) -> BTreeMap<u64, &'a Member> {
+) -> BTreeMap<NodeId, &'a Member> {
     let elsewhere = views.iter().flat_map(|status| &status.members);
     let missed = elsewhere.filter(|member| best.failed.iter().any(|failed| failed.id == member.id));
     missed.chain(&best.members).map(|member| (member.id, member)).collect()
 }
 
 fn different_clusters(statuses: &[ClusterStatus]) -> Option<Finding> {
-    let mut clusters = BTreeMap::<&str, BTreeSet<u64>>::new();
+    let mut clusters = BTreeMap::<&str, BTreeSet<NodeId>>::new();
     for status in statuses {
         if let Some(cluster) = &status.cluster {
             clusters
@@ -149,9 +149,9 @@ fn different_clusters(statuses: &[ClusterStatus]) -> Option<Finding> {
 /// Compares the checksums of members at the same applied index, and looks for two leaders in one
 /// term. The nodes compare their states themselves, but only every few entries and only while they
 /// are connected.
-fn diverged(running: &BTreeMap<u64, &Member>, views: &[&ClusterStatus]) -> Vec<Finding> {
-    let mut checksums = BTreeMap::<u64, BTreeMap<&str, BTreeSet<u64>>>::new();
-    let mut leaders = BTreeMap::<u64, BTreeSet<u64>>::new();
+fn diverged(running: &BTreeMap<NodeId, &Member>, views: &[&ClusterStatus]) -> Vec<Finding> {
+    let mut checksums = BTreeMap::<u64, BTreeMap<&str, BTreeSet<NodeId>>>::new();
+    let mut leaders = BTreeMap::<u64, BTreeSet<NodeId>>::new();
     let members = views.iter().flat_map(|status| &status.members);
     for member in members.filter(|member| running.contains_key(&member.id)) {
         if let Some(checksum) = &member.checksum {
@@ -182,7 +182,7 @@ fn diverged(running: &BTreeMap<u64, &Member>, views: &[&ClusterStatus]) -> Vec<F
     states
         .into_iter()
         .chain(leaders)
-        .map(|what| finding(FindingCode::Diverged, None, what, action))
+        .map(|detail| finding(FindingCode::Diverged, None, detail, action))
         .collect()
 }
 
@@ -190,16 +190,16 @@ fn diverged(running: &BTreeMap<u64, &Member>, views: &[&ClusterStatus]) -> Vec<F
 /// one for each other pair of members with a failure between them.
 fn broken_links(
     best: &ClusterStatus,
-    running: &BTreeMap<u64, &Member>,
+    running: &BTreeMap<NodeId, &Member>,
     views: &[&ClusterStatus],
 ) -> Vec<Finding> {
-    let is_reached = |id: u64| {
+    let is_reached = |id: NodeId| {
         let mut others = views.iter().filter(|status| status.node.is_some_and(|node| node != id));
         others.any(|status| status.members.iter().any(|member| member.id == id))
     };
     let isolated: Vec<_> = best.failed.iter().filter(|failed| !is_reached(failed.id)).collect();
     let is_connected =
-        |id: u64| running.contains_key(&id) && isolated.iter().all(|failed| failed.id != id);
+        |id: NodeId| running.contains_key(&id) && isolated.iter().all(|failed| failed.id != id);
     // A connection that silently drops packets still counts as open, so status requests that timed
     // out are evidence too.
     let requests = views.iter().filter_map(|status| Some((status.node?, &status.failed)));
@@ -212,7 +212,7 @@ fn broken_links(
 
     let mut findings: Vec<_> = isolated
         .iter()
-        .map(|failed| not_reached(failed, running.contains_key(&failed.id)))
+        .map(|failed| unreachable(failed, running.contains_key(&failed.id)))
         .collect();
     for (&(from, to), failed) in &failures {
         let back = failures.get(&(to, from));
@@ -224,13 +224,13 @@ fn broken_links(
     findings
 }
 
-fn broken_link(from: u64, failed: &MemberFailed, both_ways: bool) -> Finding {
-    let (MemberFailed { id, reason, .. }, at_address) = (failed, at_address(failed));
+fn broken_link(from: NodeId, failed: &MemberFailure, both_ways: bool) -> Finding {
+    let (MemberFailure { id, reason, .. }, at_address) = (failed, at_address(failed));
     if failed.rejected {
-        let what = format!(
+        let detail = format!(
             "the connection from node {from} to node {id}{at_address} is rejected: {reason}"
         );
-        return finding(FindingCode::Rejected, Some(*id), what, REJECTED_ACTION);
+        return finding(FindingCode::Rejected, Some(*id), detail, REJECTED_ACTION);
     }
     let back = if both_ways { " or vice versa" } else { "" };
     finding(
@@ -300,18 +300,18 @@ fn expiring(member: &Member) -> impl Iterator<Item = Finding> {
             left_s @ 7_200..172_800 => format!("expires in {} hours", left_s / 3_600),
             left_s => format!("expires in {} days", left_s / 86_400),
         };
-        let what = format!("the {which} of node {} {when}", member.id);
-        Some(finding(FindingCode::CertificateExpiry, Some(member.id), what, action))
+        let detail = format!("the {which} of node {} {when}", member.id);
+        Some(finding(FindingCode::CertificateExpiry, Some(member.id), detail, action))
     })
 }
 
 /// Formats node ids as `node 1` or `nodes 1, 2`.
-fn nodes(ids: &BTreeSet<u64>) -> String {
-    let list = ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+fn nodes(ids: &BTreeSet<NodeId>) -> String {
+    let list = ids.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
     format!("{} {list}", if ids.len() == 1 { "node" } else { "nodes" })
 }
 
-fn at_address(failed: &MemberFailed) -> String {
+fn at_address(failed: &MemberFailure) -> String {
     failed.peer.as_ref().map(|peer| format!(" at {peer}")).unwrap_or_default()
 }
 
@@ -345,7 +345,7 @@ pub fn of_member(member: &Member) -> Vec<Finding> {
             "keep the other nodes running until the repair is done, and check the disk",
         ),
         (
-            member.state_lost,
+            member.snapshot_lost,
             FindingCode::Damaged,
             format!(
                 "the snapshot of node {id} is corrupt: it cannot become leader until a peer has sent it one"
@@ -353,7 +353,7 @@ pub fn of_member(member: &Member) -> Vec<Finding> {
             "keep the other nodes running until the repair is done, and check the disk",
         ),
         (
-            member.behind,
+            member.catching_up,
             FindingCode::Rejoining,
             format!(
                 "node {id} is new or has lost data: it neither votes nor counts until the other voters have committed a new entry without it"
@@ -361,8 +361,8 @@ pub fn of_member(member: &Member) -> Vec<Finding> {
             "keep the other nodes running; it rejoins automatically",
         ),
         (
-            *lag >= MIN_LAG_LEN,
-            FindingCode::Behind,
+            *lag >= MIN_LAG_ENTRIES,
+            FindingCode::Lagging,
             format!("node {id} is {lag} committed entries behind"),
             "wait for it to catch up. If the lag does not shrink, check its disk and network",
         ),
@@ -381,27 +381,27 @@ pub fn of_member(member: &Member) -> Vec<Finding> {
     ];
     let found = all.into_iter().filter(|(holds, ..)| *holds);
     found
-        .map(|(_, code, what, action)| finding(code, Some(*id), what, action))
+        .map(|(_, code, detail, action)| finding(code, Some(*id), detail, action))
         .chain(bootstrapping(member))
         .chain(expiring(member))
         .collect()
 }
 
-fn finding(code: FindingCode, node: Option<u64>, what: String, action: &str) -> Finding {
-    Finding { code, node, what, action: action.to_owned() }
+fn finding(code: FindingCode, node: Option<NodeId>, detail: String, action: &str) -> Finding {
+    Finding { code, node, detail, action: action.to_owned() }
 }
 
 /// What a node without a cluster is waiting for.
 fn bootstrapping(member: &Member) -> Option<Finding> {
     member.bootstrapping.then(|| {
         let peers = member.unreachable.iter().map(|peer| format!("; node {}{}: {}", peer.id, at_address(peer), peer.reason));
-        let what = format!(
+        let detail = format!(
             "node {} has an empty data directory, and is waiting either for an initial member that belongs to a cluster, or for all of them to be up and empty{}",
             member.id,
             peers.collect::<String>()
         );
         let action = "start all nodes of `cluster.members`, with the same list and the same `cluster.token`";
-        finding(FindingCode::Bootstrapping, Some(member.id), what, action)
+        finding(FindingCode::Bootstrapping, Some(member.id), detail, action)
     })
 }
 
@@ -413,7 +413,7 @@ fn no_cluster(statuses: &[ClusterStatus]) -> Finding {
     Finding {
         code: FindingCode::NoLeader,
         node: None,
-        what: format!("there is no leader: {}", first.what),
+        detail: format!("there is no leader: {}", first.detail),
         ..first
     }
 }
@@ -422,20 +422,22 @@ fn no_cluster(statuses: &[ClusterStatus]) -> Finding {
 fn too_few_with_data(status: &ClusterStatus) -> Option<Finding> {
     let voters = status.voters?;
     // A voter with an empty log does not know that it is one.
-    let lost =
-        status.members.iter().filter(|member| member.behind && (member.voter || member.last == 0));
-    let lost: BTreeSet<u64> = lost.map(|member| member.id).collect();
+    let lost = status
+        .members
+        .iter()
+        .filter(|member| member.catching_up && (member.voter || member.last == 0));
+    let lost: BTreeSet<NodeId> = lost.map(|member| member.id).collect();
     let sound =
-        status.members.iter().filter(|member| member.voter && !member.behind).count() as u64;
+        status.members.iter().filter(|member| member.voter && !member.catching_up).count() as u64;
     // With two voters, one that has its data is enough.
     let needed = if voters == 2 { 1 } else { voters / 2 + 1 };
     (!lost.is_empty() && sound < needed).then(|| {
-        let what = format!(
+        let detail = format!(
             "there is no quorum: {} lost data, and only {sound} of {voters} voters are reachable and have theirs: reads and writes need {needed}",
             nodes(&lost)
         );
         let action = "start any node that is down, or start the empty nodes on their old data directories. If a majority of the disks is permanently lost, see docs/lost-quorum.md";
-        finding(FindingCode::NoLeader, None, what, action)
+        finding(FindingCode::NoLeader, None, detail, action)
     })
 }
 
@@ -453,7 +455,7 @@ fn no_leader(status: &ClusterStatus) -> Option<Finding> {
     let why = lost.map_or("there is no leader".to_owned(), |lost| {
         format!("the leader, node {lost}, is not responding")
     });
-    let (what, action) = if reachable < needed {
+    let (detail, action) = if reachable < needed {
         (
             format!(
                 "{why}, and only {reachable} of {voters} voters are reachable: reads and writes need {needed}"
@@ -468,18 +470,18 @@ fn no_leader(status: &ClusterStatus) -> Option<Finding> {
             "wait: an election takes about two seconds. If it takes longer, start the unreachable nodes, including any that you have just removed: the membership change may still need it",
         )
     };
-    Some(finding(FindingCode::NoLeader, None, what, action))
+    Some(finding(FindingCode::NoLeader, None, detail, action))
 }
 
 /// Builds the finding for a member that other nodes cannot reach. `runs` is true if the member
 /// still responds to the client.
-fn not_reached(failed: &MemberFailed, runs: bool) -> Finding {
-    let (MemberFailed { id, reason, .. }, at_address) = (failed, at_address(failed));
+fn unreachable(failed: &MemberFailure, runs: bool) -> Finding {
+    let (MemberFailure { id, reason, .. }, at_address) = (failed, at_address(failed));
     if failed.rejected {
-        let what = format!("the connection to node {id}{at_address} is rejected: {reason}");
-        return finding(FindingCode::Rejected, Some(*id), what, REJECTED_ACTION);
+        let detail = format!("the connection to node {id}{at_address} is rejected: {reason}");
+        return finding(FindingCode::Rejected, Some(*id), detail, REJECTED_ACTION);
     }
-    let (what, action) = if runs {
+    let (detail, action) = if runs {
         (
             format!(
                 "node {id} is running, but the other nodes cannot reach it{at_address}: {reason}"
@@ -492,12 +494,12 @@ fn not_reached(failed: &MemberFailed, runs: bool) -> Finding {
             "start this node, or check its network",
         )
     };
-    finding(FindingCode::NotReached, Some(*id), what, action)
+    finding(FindingCode::Unreachable, Some(*id), detail, action)
 }
 
 /// Finds clocks that are far from the median of all known clocks. The median is the reference,
 /// because the leader's clock may be wrong too.
-fn clocks_off(status: &ClusterStatus) -> Vec<Finding> {
+fn skewed_clocks(status: &ClusterStatus) -> Vec<Finding> {
     let skew = |member: &Member| {
         if status.leader == Some(member.id) { Some(0) } else { member.clock_skew_ms }
     };
@@ -513,11 +515,11 @@ fn clocks_off(status: &ClusterStatus) -> Vec<Finding> {
         .map(|(by_ms, id)| {
             let (by_ms, way) =
                 (by_ms.unsigned_abs(), if by_ms > 0 { "ahead of" } else { "behind" });
-            let what = format!("the clock of node {id} is {by_ms} ms {way} the other nodes");
+            let detail = format!("the clock of node {id} is {by_ms} ms {way} the other nodes");
             finding(
-                FindingCode::ClockOff,
+                FindingCode::ClockSkew,
                 Some(id),
-                what,
+                detail,
                 "check time synchronization on this host (NTP, chrony)",
             )
         })
@@ -531,7 +533,7 @@ const REJECTED_ACTION: &str = "the network is fine. Check the logs of both nodes
 pub const CERTIFICATE_WARNING_S: i64 = 14 * 86_400;
 /// A node is reported as lagging if it has at least this many committed entries left to apply.
 /// Under load, a few thousand are normal.
-pub const MIN_LAG_LEN: u64 = 10_000;
+pub const MIN_LAG_ENTRIES: u64 = 10_000;
 /// A disk is slow if the 99th percentile of its fsync duration is at least this value, in
 /// microseconds.
 pub const FSYNC_SLOW_US: u64 = 200_000;

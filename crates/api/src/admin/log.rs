@@ -14,9 +14,9 @@ pub struct LogLevel {
 /// The response to `PUT /v1/log-level`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct LogLevelSet {
+pub struct LogLevelChanged {
     /// The new log level.
     pub level: String,
     /// The previous log level.
-    pub before: String,
+    pub previous: String,
 }

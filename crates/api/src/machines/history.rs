@@ -28,7 +28,7 @@ pub struct HistoryPage<D = Map<String, Value>> {
     /// the error `compacted`.
     pub oldest_revision: u64,
     /// How many old rejections were removed because the history reached a limit.
-    pub rejections_forgotten: u64,
+    pub rejections_dropped: u64,
     /// The value of `?from=` for the next page; absent on the last page. The records of one
     /// revision (a transition and the following rejections) are never split across pages, so a page
     /// may exceed the requested limit.
@@ -43,7 +43,7 @@ pub struct HistoryPage<D = Map<String, Value>> {
 pub struct HistoryRecord<D = Map<String, Value>> {
     /// What happened.
     #[serde(flatten)]
-    pub what: HistoryKind,
+    pub kind: HistoryKind,
     /// The instance's revision after the recorded change or rejection.
     pub revision: u64,
     /// The definition version that was used.
@@ -142,11 +142,10 @@ impl<D> HistoryPage<D> {
         self,
         convert: impl Fn(D) -> Result<T, E>,
     ) -> Result<HistoryPage<T>, E> {
-        let HistoryPage { machine, id, records, oldest_revision, rejections_forgotten, next } =
-            self;
+        let HistoryPage { machine, id, records, oldest_revision, rejections_dropped, next } = self;
         let records = records.into_iter().map(|record| record.try_map_data(&convert));
         let records = records.collect::<Result<_, _>>()?;
-        Ok(HistoryPage { machine, id, records, oldest_revision, rejections_forgotten, next })
+        Ok(HistoryPage { machine, id, records, oldest_revision, rejections_dropped, next })
     }
 }
 
@@ -160,7 +159,7 @@ impl<D> HistoryRecord<D> {
         convert: impl Fn(D) -> Result<T, E>,
     ) -> Result<HistoryRecord<T>, E> {
         let HistoryRecord {
-            what,
+            kind,
             revision,
             version,
             index,
@@ -173,7 +172,7 @@ impl<D> HistoryRecord<D> {
         } = self;
         let data = data.map(convert).transpose()?;
         Ok(HistoryRecord {
-            what,
+            kind,
             revision,
             version,
             index,

@@ -52,17 +52,27 @@ pub const MAX_KEY_BYTES: usize = 64;
 /// Checks an `Idempotency-Key`.
 ///
 /// # Errors
-/// The reason why the key is invalid.
-pub fn check_key(key: &str) -> Result<(), String> {
+/// If `key` is empty or too long, or contains anything but visible ASCII characters.
+pub fn check_key(key: &str) -> Result<(), IdempotencyKeyError> {
     if key.is_empty() || key.len() > MAX_KEY_BYTES {
-        return Err(format!("must have 1 to {MAX_KEY_BYTES} bytes, but has {}", key.len()));
+        return Err(IdempotencyKeyError::Length(key.len()));
     }
     match key.chars().find(|c| !c.is_ascii_graphic()) {
-        Some(other) => Err(format!(
-            "may contain only ASCII letters, digits and punctuation, but contains {other:?}"
-        )),
+        Some(other) => Err(IdempotencyKeyError::Character(other)),
         None => Ok(()),
     }
+}
+
+/// An invalid `Idempotency-Key`.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum IdempotencyKeyError {
+    /// The key has this many bytes: none, or more than [`MAX_KEY_BYTES`].
+    #[error("must have 1 to {MAX_KEY_BYTES} bytes, but has {0}")]
+    Length(usize),
+    /// The key contains this character, which is not allowed.
+    #[error("may contain only ASCII letters, digits and punctuation, but contains {0:?}")]
+    Character(char),
 }
 
 /// The longest `Quorate-Actor`, in bytes.
@@ -81,16 +91,9 @@ pub struct SessionRequest {
 }
 
 /// An invalid `Quorate-Request` or session id.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+#[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct HeaderError(&'static str);
-
-impl fmt::Display for HeaderError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0)
-    }
-}
-
-impl std::error::Error for HeaderError {}
 
 impl fmt::Display for SessionRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

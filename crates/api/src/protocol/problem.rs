@@ -28,7 +28,7 @@ pub struct Problem {
     pub applied: WasApplied,
     /// The position of the error in the request body.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub place: Option<Place>,
+    pub location: Option<Location>,
     /// The validation errors in a machine definition that the server refused. After 100 errors, one
     /// last item says how many more there are.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -55,7 +55,7 @@ pub enum WasApplied {
 /// A line and a column in the request body. Both count from 1.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct Place {
+pub struct Location {
     /// The line in the request body, from 1.
     pub line: u64,
     /// The column in the line, from 1.
@@ -201,7 +201,7 @@ impl Problem {
             hint: hint.into(),
             hint_code: None,
             applied: WasApplied::No,
-            place: None,
+            location: None,
             errors: Vec::new(),
             checks: Vec::new(),
         }

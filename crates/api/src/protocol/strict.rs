@@ -17,12 +17,12 @@ pub struct JsonError {
     /// The path of the value, as in `data.items[2].price`.
     pub path: String,
     /// The error message.
-    pub what: String,
+    pub message: String,
 }
 
 impl fmt::Display for JsonError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.path, self.what)
+        write!(f, "{}: {}", self.path, self.message)
     }
 }
 
@@ -74,12 +74,12 @@ pub fn check_json(text: &str) -> Result<(), JsonError> {
                     level.has_key = true;
                     level.key.clone_from(&key);
                     if key.starts_with(RESERVED_KEY_PREFIX) {
-                        let what = "this key is reserved".to_owned();
-                        return Err(JsonError { path: path(&open), what });
+                        let message = "this key is reserved".to_owned();
+                        return Err(JsonError { path: path(&open), message });
                     }
                     if !level.keys.insert(key) {
-                        let what = "duplicate key; send each key only once".to_owned();
-                        return Err(JsonError { path: path(&open), what });
+                        let message = "duplicate key; send each key only once".to_owned();
+                        return Err(JsonError { path: path(&open), message });
                     }
                 }
                 at = end;
@@ -90,9 +90,9 @@ pub fn check_json(text: &str) -> Result<(), JsonError> {
                 let number = &text[at..at + len];
                 let is_whole = !number.contains(['.', 'e', 'E']);
                 if is_whole && number.parse::<i64>().is_err() && number.parse::<u64>().is_err() {
-                    let what = "the number does not fit in 64 bits and would be rounded; send it as a string"
+                    let message = "the number does not fit in 64 bits and would be rounded; send it as a string"
                         .to_owned();
-                    return Err(JsonError { path: path(&open), what });
+                    return Err(JsonError { path: path(&open), message });
                 }
                 at += len;
             }

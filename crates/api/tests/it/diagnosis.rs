@@ -33,7 +33,7 @@ fn check(statuses: &[ClusterStatus], expected: &[&str], words: &str) {
         found.iter().map(|one| name(&serde_json::to_value(one).unwrap())).collect();
     assert_eq!(names, expected, "{found:#?}");
     assert!(found.iter().all(|finding| !finding.action.is_empty()), "{found:#?}");
-    let first = found.first().map_or("", |finding| &finding.what);
+    let first = found.first().map_or("", |finding| &finding.detail);
     assert!(first.contains(words), "`{words}` is missing: {first}");
 }
 
@@ -46,20 +46,20 @@ fn each_problem_of_a_status_is_named_and_the_heaviest_comes_first() {
     check(&one(well()), &[], "");
     check(
         &one(down()),
-        &["not_reached 2"],
+        &["unreachable 2"],
         "node 2 at n2:7481 did not respond: connection refused",
     );
     check(&one(json!({"disk_full": true})), &["disk_full 2"], "the disk of node 2 is full");
     check(
-        &one(json!({"damaged_entries": 4, "state_lost": true})),
+        &one(json!({"damaged_entries": 4, "snapshot_lost": true})),
         &["damaged 2", "damaged 2"],
         "4 corrupt log entries",
     );
-    check(&one(json!({"behind": true})), &["rejoining 2"], "neither votes nor counts");
-    let wiped = || json!({"behind": true, "voter": false, "last": 0});
+    check(&one(json!({"catching_up": true})), &["rejoining 2"], "neither votes nor counts");
+    let wiped = || json!({"catching_up": true, "voter": false, "last": 0});
     check(
         &[status(Some(1), [well(), wiped(), down()])],
-        &["no_leader null", "not_reached 3"],
+        &["no_leader null", "unreachable 3"],
         "no quorum: node 2 lost data",
     );
     let empty = json!({"bootstrapping": true, "unreachable": [{"id": 3, "reason": "refused"}]});
@@ -71,7 +71,7 @@ fn each_problem_of_a_status_is_named_and_the_heaviest_comes_first() {
     check(&one(json!({"lag": 9_999})), &[], "");
     check(
         &one(json!({"lag": 10_000, "divergences": 1})),
-        &["diverged 2", "behind 2"],
+        &["diverged 2", "lagging 2"],
         "state of node 2",
     );
     check(
@@ -80,22 +80,22 @@ fn each_problem_of_a_status_is_named_and_the_heaviest_comes_first() {
         "node 2 is slow: its p99 fsync latency is 262 ms",
     );
     check(&one(json!({"removed": true})), &["removed 2"], "was removed");
-    check(&one(json!({"clock_skew_ms": -5_000})), &["clock_off 2"], "5000 ms behind");
+    check(&one(json!({"clock_skew_ms": -5_000})), &["clock_skew 2"], "5000 ms behind");
 
     let slow_leader = status(Some(1), [json!({"fsync_p99_us": 262_144}), well(), well()]);
     check(&[slow_leader], &["slow_disk 1"], "the disk of node 1, the leader, is slow");
     let skewed = || json!({"clock_skew_ms": 60_000});
     // Both followers are 60 s ahead of the leader. They agree with each other, so the diagnosis
     // must blame the leader's clock.
-    check(&[status(Some(1), [well(), skewed(), skewed()])], &["clock_off 1"], "60000 ms behind");
+    check(&[status(Some(1), [well(), skewed(), skewed()])], &["clock_skew 1"], "60000 ms behind");
 
     let no_quorum = status(None, [well(), down(), down()]);
-    let three = ["no_leader null", "not_reached 2", "not_reached 3"];
+    let three = ["no_leader null", "unreachable 2", "unreachable 3"];
     check(&[no_quorum], &three, "only 1 of 3 voters are reachable: reads and writes need 2");
     let dead_leader = status(Some(3), [well(), well(), down()]);
     check(
         &[dead_leader],
-        &["no_leader null", "not_reached 3"],
+        &["no_leader null", "unreachable 3"],
         "the leader, node 3, is not responding, but 2 of 3",
     );
 }
@@ -109,14 +109,18 @@ fn a_node_that_answers_only_the_caller_is_named_as_cut_off() {
     let others = status(Some(1), [json!({}), json!({}), silent()]);
     check(
         &[cut_off, others],
-        &["not_reached 3"],
+        &["unreachable 3"],
         "node 3 is running, but the other nodes cannot reach it at n3:7481",
     );
 }
 
 /// The status that `node` of cluster `a` reports while node 1 leads.
 fn view(node: u64, nodes: [Value; 3]) -> ClusterStatus {
-    ClusterStatus { node: Some(node), cluster: Some("a".to_owned()), ..status(Some(1), nodes) }
+    ClusterStatus {
+        node: Some(quorate_api::cluster::NodeId::new(node)),
+        cluster: Some("a".to_owned()),
+        ..status(Some(1), nodes)
+    }
 }
 
 /// Regression test: only the most complete status was examined, and node 2 reaches everybody.
@@ -145,7 +149,7 @@ fn a_cut_between_two_nodes_is_found_although_a_third_reaches_both() {
     );
     // A node that is down is one problem, not one for each link to it.
     let down = [1, 2].map(|node| view(node, [link(false), link(false), silent()]));
-    check(&down, &["not_reached 3"], "did not respond");
+    check(&down, &["unreachable 3"], "did not respond");
 }
 
 #[test]
@@ -155,7 +159,7 @@ fn the_problems_of_a_node_that_is_cut_off_are_found_too() {
         view(1, [well(), well(), silent()]),
         view(3, [silent(), silent(), json!({"disk_full": true})]),
     ];
-    check(&views, &["disk_full 3", "not_reached 3"], "the disk of node 3");
+    check(&views, &["disk_full 3", "unreachable 3"], "the disk of node 3");
     views[0].failed[0].rejected = true;
     check(&views[..1], &["rejected 3"], "the connection to node 3 at n3:7481 is rejected");
 }

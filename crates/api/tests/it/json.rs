@@ -102,7 +102,7 @@ fn history() {
              "index":6,"term":1,"time_ms":2,"actor":"ann","request_id":"b1f0c2","data":{"owner":"ann"}},
             {"outcome":"rejected","event":"start","state":"Running","code":"no_transition",
              "revision":2,"version":3,"index":7,"term":1,"time_ms":3}],
-           "oldest_revision":1,"rejections_forgotten":0,"next":3}"#,
+           "oldest_revision":1,"rejections_dropped":0,"next":3}"#,
     );
 }
 
@@ -128,7 +128,7 @@ fn problems() {
     );
     check::<Problem>(
         r#"{"code":"invalid_argument","detail":"expected `,`","hint":"correct the body","applied":"no",
-            "place":{"line":1,"column":9}}"#,
+            "location":{"line":1,"column":9}}"#,
     );
     check::<Problem>(
         r#"{"code":"invalid_definition","detail":"1 error","hint":"correct it","applied":"no",

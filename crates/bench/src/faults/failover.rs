@@ -144,7 +144,7 @@ impl System {
                 .context("the leader is not a member");
         }
         let client = Client::new(ClientConfig::new(Endpoint::parse_list(&addresses.join(","))?))?;
-        Ok(usize::try_from(client.cluster().await?.leader.context("no leader")?)? - 1)
+        Ok(usize::try_from(client.cluster().await?.leader.context("no leader")?.get())? - 1)
     }
 }
 

@@ -62,7 +62,7 @@ pub(crate) fn measure_stream(load: &Load, window: usize, dir: &Path) -> Result<M
     let runtime = runtime()?;
     runtime.block_on(async {
         let cluster = ServerCluster::start(load, window, dir).await?;
-        let leader = cluster.client.cluster().await?.leader.context("no leader")?;
+        let leader = cluster.client.cluster().await?.leader.context("no leader")?.get();
         let address = &cluster.addresses[usize::try_from(leader)? - 1];
         let (before, started) = (cluster.totals().await?[0], Instant::now());
         let latencies = stream(address, &cluster.ids, load).await?;
@@ -184,7 +184,7 @@ impl ServerCluster {
     /// The position of the leader in `addresses`, and its process id.
     pub(crate) async fn leader(&self) -> Result<(usize, u32)> {
         let leader =
-            usize::try_from(self.client.cluster().await?.leader.context("no leader")?)? - 1;
+            usize::try_from(self.client.cluster().await?.leader.context("no leader")?.get())? - 1;
         Ok((leader, self.servers[leader].child.id()))
     }
 

@@ -1,6 +1,6 @@
 //! `quorate cluster`: status, membership changes and leadership transfer.
 
-use quorate_api::cluster::{AddMember, ClusterStatus, Member, MemberChanged};
+use quorate_api::cluster::{AddMember, ClusterStatus, Member, MemberChanged, NodeId};
 use quorate_api::diagnosis::findings;
 use quorate_api::status_codes::Exit;
 use quorate_client::Endpoint;
@@ -21,28 +21,28 @@ pub(crate) enum ClusterCommand {
         peer: String,
         /// The new node's id; must be higher than any id used before [default: the next one]
         #[arg(long, value_name = "N")]
-        id: Option<u64>,
+        id: Option<NodeId>,
         /// Add the node as a learner, which does not vote until it is promoted
         #[arg(long)]
         learner: bool,
         /// Remove this voter once the new node has caught up; the two need different addresses
         #[arg(long, value_name = "NODE", conflicts_with = "learner")]
-        replaces: Option<u64>,
+        replaces: Option<NodeId>,
     },
     /// Promote a learner to voter once it has caught up
     Promote {
         /// The node id
-        node: u64,
+        node: NodeId,
     },
     /// Remove a node permanently; its id is never reused
     Remove {
         /// The node id
-        node: u64,
+        node: NodeId,
     },
     /// Transfer leadership, e.g. before stopping the leader, to avoid an election
     Transfer {
         /// The new leader [default: the voter that is ready first]
-        node: Option<u64>,
+        node: Option<NodeId>,
     },
 }
 
@@ -84,7 +84,7 @@ async fn status(context: &mut Context) -> Result<Exit, CliError> {
         ));
     }
     let findings = findings(std::slice::from_ref(&status));
-    findings.iter().for_each(|finding| warn(&finding.what));
+    findings.iter().for_each(|finding| warn(&finding.detail));
     if !findings.is_empty() {
         note("run `quorate doctor` for advice");
     }
@@ -117,12 +117,12 @@ async fn add(context: &mut Context, add: &AddMember) -> Result<Exit, CliError> {
     Ok(Exit::Ok)
 }
 
-async fn promote(context: &mut Context, node: u64) -> Result<Exit, CliError> {
+async fn promote(context: &mut Context, node: NodeId) -> Result<Exit, CliError> {
     let changed = context.client.promote_member(node).await.map_err(CliError::from_write)?;
     print_change(context, &changed, "was promoted; it votes as soon as it has caught up")
 }
 
-async fn remove(context: &mut Context, node: u64) -> Result<Exit, CliError> {
+async fn remove(context: &mut Context, node: NodeId) -> Result<Exit, CliError> {
     let changed = context.client.remove_member(node).await.map_err(CliError::from_write)?;
     print_change(context, &changed, "was removed; stop it and delete its data")
 }
@@ -140,7 +140,7 @@ fn print_change(
 }
 
 /// Fails if a node other than the requested one became the leader.
-async fn transfer(context: &mut Context, node: Option<u64>) -> Result<Exit, CliError> {
+async fn transfer(context: &mut Context, node: Option<NodeId>) -> Result<Exit, CliError> {
     let now = match node {
         Some(node) => context.client.transfer_leadership_to(node).await,
         None => context.client.transfer_leadership().await,
@@ -199,13 +199,13 @@ pub(crate) fn role(member: &Member) -> String {
     if member.disk_full {
         role.push_str(" (disk full)");
     }
-    if member.behind {
+    if member.catching_up {
         role.push_str(" (catching up)");
     }
     if member.bootstrapping {
         role.push_str(" (bootstrapping)");
     }
-    match (member.damaged_entries, member.state_lost) {
+    match (member.damaged_entries, member.snapshot_lost) {
         (0, false) => {}
         (0, true) => role.push_str(" (state lost, repairing)"),
         (entries, _) => role.push_str(&format!(
@@ -222,8 +222,8 @@ fn row(member: &Member) -> Vec<String> {
         (Some(one), None) | (None, Some(one)) => format!("{} us", number(one)),
         (None, None) => String::new(),
     };
-    let rests = if member.rests { " (yielding)" } else { "" };
-    let priority = member.priority.map(|priority| format!("{priority}{rests}")).unwrap_or_default();
+    let note = if member.avoiding_leadership { " (yielding)" } else { "" };
+    let priority = member.priority.map(|priority| format!("{priority}{note}")).unwrap_or_default();
     vec![
         format!("n{}", member.id),
         role(member),

@@ -8,7 +8,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use quorate_api::cluster::MemberFailed;
+use quorate_api::cluster::{MemberFailure, NodeId};
 use quorate_api::status_codes::Exit;
 use quorate_client::{Client, ClientError, Endpoint};
 use serde::Serialize;
@@ -61,7 +61,7 @@ pub(crate) async fn run(
     let diagnosis = Diagnosis::new(&responses);
     if diagnosis.status.is_none() {
         let none = diagnosis.findings.into_iter().next().expect("no response is always a finding");
-        return Err(CliError::new(Exit::Unavailable, none.what).hint(none.action));
+        return Err(CliError::new(Exit::Unavailable, none.detail).hint(none.action));
     }
     let mut archive = Archive::default();
     archive.add("diagnosis.json", Ok(json(&diagnosis)));
@@ -91,7 +91,7 @@ pub(crate) async fn run(
         .map(|failed| (failed.id, failed))
         .collect();
     archive.missing.extend(silent.into_values().map(
-        |MemberFailed { id, peer, reason, .. }| {
+        |MemberFailure { id, peer, reason, .. }| {
             let place = peer.as_ref().map(|peer| format!(" at {peer}")).unwrap_or_default();
             format!("node {id}{place} did not respond: {reason}")
         },
@@ -118,7 +118,7 @@ pub(crate) async fn run(
 }
 
 /// Fetches the cluster status, the settings and the metrics from one node.
-async fn collect(id: u64, client: Client) -> Archive {
+async fn collect(id: NodeId, client: Client) -> Archive {
     let (status, config, metrics) =
         tokio::join!(client.cluster(), client.config(), client.metrics());
     let mut archive = Archive::default();

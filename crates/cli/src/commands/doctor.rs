@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_api::cluster::ClusterStatus;
+use quorate_api::cluster::{ClusterStatus, NodeId};
 use quorate_api::diagnosis;
 use quorate_api::diagnosis::{Finding, FindingCode};
 use quorate_api::status_codes::Exit;
@@ -83,15 +83,18 @@ impl Diagnosis {
         if statuses.is_empty() {
             let action = "start the nodes, or pass the right addresses with --endpoint".to_owned();
             findings.push(Finding {
-                code: FindingCode::NoAnswer,
+                code: FindingCode::NoResponse,
                 node: None,
-                what: no_response(responses),
+                detail: no_response(responses),
                 action,
             });
         }
         // An endpoint that fails is usually explained by a missing member.
         let is_missing = |code| {
-            matches!(code, FindingCode::NoAnswer | FindingCode::NotReached | FindingCode::Rejected)
+            matches!(
+                code,
+                FindingCode::NoResponse | FindingCode::Unreachable | FindingCode::Rejected
+            )
         };
         if !findings.iter().any(|finding| is_missing(finding.code)) {
             findings.extend(responses.iter().filter_map(|response| response.as_ref().err()).map(
@@ -99,7 +102,7 @@ impl Diagnosis {
                     Finding {
                         code: FindingCode::EndpointFailed,
                         node: None,
-                        what: format!("an endpoint returned no status: {error}"),
+                        detail: format!("an endpoint returned no status: {error}"),
                         action:
                             "restore client access to this node, or remove it from your endpoints"
                                 .to_owned(),
@@ -131,7 +134,7 @@ pub(crate) async fn run(output: &mut Output, global: &GlobalArgs) -> Result<Exit
                 // output line.
                 output.line(&format!(
                     "{number}. {}\n   {}",
-                    escape(&finding.what),
+                    escape(&finding.detail),
                     finding.action
                 ))?;
             }
@@ -161,7 +164,7 @@ fn healthy_summary(status: &ClusterStatus) -> String {
         leader.map_or((0, 0), |leader| (leader.commit, leader.fsync_p99_us.unwrap_or(0)));
     format!(
         "no problems found: node {} is the leader, {} nodes are reachable, the commit index is {}, and the leader's p99 fsync latency is {} us",
-        status.leader.unwrap_or(0),
+        status.leader.map_or(0, NodeId::get),
         status.members.len(),
         number(commit),
         number(p99)

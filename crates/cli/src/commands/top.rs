@@ -74,7 +74,7 @@ pub(crate) async fn run(
                 }
                 let problems = findings(&statuses)
                     .into_iter()
-                    .map(|finding| escape(&finding.what).into_owned())
+                    .map(|finding| escape(&finding.detail).into_owned())
                     .collect::<Vec<_>>();
                 if !problems.is_empty() {
                     lines.push(String::new());

@@ -73,7 +73,7 @@ fn line(event: &Event) -> String {
         None => event.machine.clone(),
     };
     let record = &event.record;
-    let [outcome, name, from, to] = change(&record.what);
+    let [outcome, name, from, to] = change(&record.kind);
     let way = match (from.is_empty(), to.is_empty()) {
         (true, true) => outcome,
         (true, false) => format!("{outcome} {to}"),

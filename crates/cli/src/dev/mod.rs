@@ -370,7 +370,7 @@ async fn first_leader(cluster: &Cluster) -> Result<u64, CliError> {
                     format!("node {} failed to start", node.id),
                 ));
             }
-            leader = client.cluster().await.ok().and_then(|status| status.leader);
+            leader = client.cluster().await.ok().and_then(|status| Some(status.leader?.get()));
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }

@@ -182,8 +182,8 @@ fn the_lost_quorum_guide_works() {
     let mut examples = examples("lost-quorum.md", dir.path());
     assert_eq!(examples.len(), 4, "the page lost its examples");
     for example in &mut examples {
-        if let Some((before, _)) = example.command.split_once("--give-up ") {
-            example.command = format!("{before}--give-up {old}");
+        if let Some((before, _)) = example.command.split_once("--abandon ") {
+            example.command = format!("{before}--abandon {old}");
         }
     }
     run(examples, dir.path(), "");

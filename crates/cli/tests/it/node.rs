@@ -147,7 +147,7 @@ fn the_log_level_changes_at_runtime_and_logs_carry_trace_ids() {
         response
     };
     assert!(set_level("loud").contains("invalid level `loud`"));
-    assert!(set_level("debug").contains(r#"{"level":"debug","before":"error"}"#));
+    assert!(set_level("debug").contains(r#"{"level":"debug","previous":"error"}"#));
     server.run(&["create", "lifecycle/a"]).check(0, &[]);
     let run = server.run(&["propose", "lifecycle/a", "start", "--trace"]);
     let trace = run

@@ -50,7 +50,7 @@ fn diagnosed(doctor: impl Fn(&[&str]) -> Run, codes: &[&str]) -> String {
     let has_codes = |run: &Run| findings(run).iter().map(|finding| &finding["code"]).eq(codes);
     let run = eventually(|| doctor(&["doctor", "-o", "json"]), has_codes);
     assert!(codes.is_empty() || run.code != 0, "{run:#?}");
-    findings(&run).iter().map(|finding| finding["what"].to_string()).collect()
+    findings(&run).iter().map(|finding| finding["detail"].to_string()).collect()
 }
 
 /// A free address on a loopback host of its own, so that no other test takes the port while its

@@ -40,18 +40,18 @@ fn a_survivor_becomes_a_new_cluster_that_refuses_old_nodes() {
             "out:best",
             "err:only n2 and n3 acknowledged",
             "err:Nothing was changed",
-            "err:--give-up",
+            "err:--abandon",
         ],
     );
     let old = cluster_of(&quorate(&["recover", &n1, "-o", "json"]));
     assert!(survey.stderr.contains(&old), "{survey:#?}");
     refused(&n1, &new, &old);
 
-    let made = quorate(&["recover", &n1, "--into", &new, "--give-up", &old]);
+    let made = quorate(&["recover", &n1, "--into", &new, "--abandon", &old]);
     made.check(0, &["out:n1 as its only member", "err:recovered.toml"]);
-    let again = quorate(&["recover", &n1, "--into", &new, "--give-up", &old]);
+    let again = quorate(&["recover", &n1, "--into", &new, "--abandon", &old]);
     assert_eq!(again.check(0, &[]).stdout, made.stdout, "the same call again changes nothing");
-    quorate(&["recover", &n1, "--into", &at("other"), "--give-up", &old])
+    quorate(&["recover", &n1, "--into", &at("other"), "--abandon", &old])
         .check(1, &["err:TOMBSTONE"]);
     quorate(&["recover", &n1]).check(0, &["out:given up", "err:already recovered"]);
     // After the recovery, a node refuses to start with the old data directory.
@@ -87,13 +87,13 @@ fn a_survivor_becomes_a_new_cluster_that_refuses_old_nodes() {
 /// directory or damaged data.
 fn refused(survivor: &str, new: &str, old: &str) {
     let other = "00000000000000000000000000000000";
-    quorate(&["recover", survivor, "--into", new]).check(2, &["err:--give-up"]);
-    quorate(&["recover", survivor, "--give-up", old]).check(2, &["err:--into"]);
-    quorate(&["recover", survivor, "--into", new, "--give-up", "yes"])
+    quorate(&["recover", survivor, "--into", new]).check(2, &["err:--abandon"]);
+    quorate(&["recover", survivor, "--abandon", old]).check(2, &["err:--into"]);
+    quorate(&["recover", survivor, "--into", new, "--abandon", "yes"])
         .check(2, &["err:32 hex digits"]);
-    quorate(&["recover", survivor, "--into", new, "--give-up", other])
-        .check(1, &["err:not the cluster to give up"]);
-    quorate(&["recover", survivor, "--into", survivor, "--give-up", old])
+    quorate(&["recover", survivor, "--into", new, "--abandon", other])
+        .check(1, &["err:not the cluster to abandon"]);
+    quorate(&["recover", survivor, "--into", survivor, "--abandon", old])
         .check(1, &["err:already exists"]);
     quorate(&["recover", survivor, survivor]).check(1, &["err:in use"]);
     quorate(&["recover", survivor, "/does/not/exist"]).check(1, &["err:no such directory"]);

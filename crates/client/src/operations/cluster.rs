@@ -1,7 +1,8 @@
 //! Cluster status, membership changes, and the health of single nodes.
 
 use quorate_api::cluster::{
-    AddMember, ClusterStatus, Health, LeaderIs, MemberAdded, MemberChanged, NodeConfig, Transfer,
+    AddMember, ClusterStatus, Health, LeadershipTransferred, MemberAdded, MemberChanged,
+    NodeConfig, NodeId, Transfer,
 };
 
 use crate::client::Client;
@@ -18,12 +19,15 @@ impl Client {
 
     /// Transfers leadership to the voter that can take over soonest. Not retried after an unknown
     /// outcome.
-    pub async fn transfer_leadership(&self) -> Result<LeaderIs, ClientError> {
+    pub async fn transfer_leadership(&self) -> Result<LeadershipTransferred, ClientError> {
         self.call_admin(&transfer(None)?).await
     }
 
     /// Transfers leadership to `node`. Check the response: another node may win the election.
-    pub async fn transfer_leadership_to(&self, node: u64) -> Result<LeaderIs, ClientError> {
+    pub async fn transfer_leadership_to(
+        &self,
+        node: NodeId,
+    ) -> Result<LeadershipTransferred, ClientError> {
         self.call_admin(&transfer(Some(node))?.idempotent()).await
     }
 
@@ -35,7 +39,7 @@ impl Client {
     }
 
     /// Makes a learner a voter as soon as it has caught up.
-    pub async fn promote_member(&self, node: u64) -> Result<MemberChanged, ClientError> {
+    pub async fn promote_member(&self, node: NodeId) -> Result<MemberChanged, ClientError> {
         self.call_admin(
             &Operation::post(&["v1", "cluster", "members", &node.to_string(), "promote"])
                 .idempotent(),
@@ -44,7 +48,7 @@ impl Client {
     }
 
     /// Removes a node permanently. Not retried after an unknown outcome.
-    pub async fn remove_member(&self, node: u64) -> Result<MemberChanged, ClientError> {
+    pub async fn remove_member(&self, node: NodeId) -> Result<MemberChanged, ClientError> {
         self.call_admin(&Operation::delete(&["v1", "cluster", "members", &node.to_string()])).await
     }
 
@@ -77,6 +81,6 @@ impl Client {
     }
 }
 
-fn transfer(to: Option<u64>) -> Result<Operation, ClientError> {
+fn transfer(to: Option<NodeId>) -> Result<Operation, ClientError> {
     Operation::post(&["v1", "cluster", "transfer"]).json(&Transfer { to })
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_api::cluster::NodeId;
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use quorate_api::proposal::Propose;
@@ -364,8 +365,14 @@ async fn admin_calls_go_to_a_node_that_reaches_the_leader() {
         let mut config = config_of(&[cut_off.address, works.address]);
         config.hedge_after = Duration::from_millis(20);
         let client = Client::new(config).expect("endpoints are given");
-        assert_eq!(client.cluster().await.expect("one of two responds").leader, Some(2));
-        assert_eq!(client.remove_member(3).await.expect("one of two responds").id, 3);
+        assert_eq!(
+            client.cluster().await.expect("one of two responds").leader,
+            Some(NodeId::new(2))
+        );
+        assert_eq!(
+            client.remove_member(NodeId::new(3)).await.expect("one of two responds").id.get(),
+            3
+        );
         let changes = |fake: &FakeServer| {
             fake.seen().iter().filter(|seen| seen.starts_with("DELETE ")).count()
         };

@@ -156,7 +156,7 @@ impl StateReader<'_, '_> {
                     "a role cannot have a machine prefix here",
                     None,
                 ),
-                Err(why) => self.report.error(item.span, &path, why, None),
+                Err(error) => self.report.error(item.span, &path, error.to_string(), None),
             }
         }
         roles

@@ -162,7 +162,7 @@ impl RecordMeta {
 }
 
 pub(crate) fn history_record(
-    what: HistoryKind,
+    kind: HistoryKind,
     revision: u64,
     version: u64,
     meta: &RecordMeta,
@@ -171,7 +171,7 @@ pub(crate) fn history_record(
     let RequestDetails { actor, request_id, data, signed } =
         details.as_deref().cloned().unwrap_or_default();
     let signed = signed.map(|signed| SignedRecord::into_proof(*signed));
-    HistoryRecord { what, revision, version, index, term, time_ms, actor, request_id, data, signed }
+    HistoryRecord { kind, revision, version, index, term, time_ms, actor, request_id, data, signed }
 }
 
 impl RejectionRecord {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_api::access::{Grant, Role, check_principal, roles_for};
+use quorate_api::access::{Grant, NameError, Role, check_principal, roles_for};
 use quorate_definition::Hash;
 
 use crate::command::error::CheckError;
@@ -214,12 +214,13 @@ impl AccessChange {
     /// Validates the name and the roles of the principal.
     pub(crate) fn check(&self) -> Result<(), CheckError> {
         let invalid = |detail| CheckError::Malformed { detail };
+        let invalid_name = |error: NameError| invalid(error.to_string());
         match self {
             AccessChange::Revoke { name } | AccessChange::Key { name, .. } => {
-                check_principal(name).map_err(invalid)
+                check_principal(name).map_err(invalid_name)
             }
             AccessChange::Add { name, principal } => {
-                check_principal(name).map_err(invalid)?;
+                check_principal(name).map_err(invalid_name)?;
                 let grants = &principal.grants;
                 if grants.is_empty() || grants.len() > MAX_GRANTS {
                     let detail = format!(
@@ -231,7 +232,7 @@ impl AccessChange {
                 grants.iter().try_for_each(|grant| match grant.to_string().parse::<Grant>() {
                     Ok(read) if read == *grant => Ok(()),
                     Ok(_) => Err(invalid(format!("ambiguous role {grant}"))),
-                    Err(detail) => Err(invalid(detail)),
+                    Err(error) => Err(invalid_name(error)),
                 })
             }
         }

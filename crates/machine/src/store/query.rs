@@ -333,7 +333,7 @@ impl Registry {
             id: id.to_owned(),
             records: Vec::new(),
             oldest_revision,
-            rejections_forgotten: instance.evicted_rejections,
+            rejections_dropped: instance.evicted_rejections,
             next: None,
         };
         let transitions = (oldest_revision..)

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_replica::effect::ProposalResponse;
-use quorate_replica::error::ProposeError;
+use quorate_replica::error::{CommandError, ProposeError, ReplyError};
 use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use quorate_replica::state_machine::{Codec, StateMachine};
 use quorate_replica::trace::Step;
@@ -169,9 +169,8 @@ impl<R: Codec> Future for Pending<R> {
         Pin::new(&mut self.response).poll(context).map(|response| {
             // The sender is only dropped when the node stops.
             let response = response.map_err(|_| ProposeError::Stopped { sent: true })?;
-            let reply = R::decode(&response.outcome?).map_err(|error| {
-                ProposeError::ReplyMalformed(format!("cannot decode it: {error}"))
-            })?;
+            let reply = R::decode(&response.outcome?)
+                .map_err(|error| ProposeError::InvalidReply(ReplyError::Decode(error)))?;
             Ok(Proposed { reply, steps: response.trace })
         })
     }
@@ -286,7 +285,7 @@ impl<S: StateMachine> Node<S> {
             baggage,
             explain,
         } = proposal;
-        S::check(&command).map_err(|error| ProposeError::Malformed(error.to_string()))?;
+        S::check(&command).map_err(|error| CommandError::Check { message: error.to_string() })?;
         let mut body = Vec::with_capacity(INITIAL_COMMAND_CAPACITY);
         command.encode(&mut body);
         let (bytes, max_bytes) = (body.len(), self.inner.config.max_command_bytes);

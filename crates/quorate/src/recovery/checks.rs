@@ -71,7 +71,7 @@ pub enum RecoveryRefusal {
         voters: BTreeSet<NodeId>,
     },
     /// The cluster id passed to [`Survey::recover`] is not that of the directories.
-    #[error("these directories belong to cluster {actual}, which is not the cluster to give up")]
+    #[error("these directories belong to cluster {actual}, which is not the cluster to abandon")]
     WrongClusterId {
         /// The cluster that the directories belong to.
         actual: ClusterId,

@@ -37,7 +37,7 @@ use super::workers::applier::ApplierJob;
 use super::workers::log::LogJob;
 use super::workers::snapshot::ChunkJob;
 use crate::config::Config;
-use crate::error::{NodeError, StatusError};
+use crate::error::{ConnectionError, NodeError, StatusError};
 use crate::net::address_book::AddressBook;
 use crate::net::identity::IdentityStore;
 use crate::net::peers::{Peers, SendFailure};
@@ -228,7 +228,7 @@ impl EventLoop {
             if let Some(link) = self.peers.status(peer).filter(|link| !link.connected) {
                 let _ = responses.try_send((
                     peer,
-                    Err(StatusError::NotConnected { last_error: link.last_error }),
+                    Err(StatusError::NotConnected { last_error: ConnectionError::of(&link) }),
                 ));
                 continue;
             }
@@ -473,10 +473,9 @@ impl EventLoop {
         let matched_index = progress.map(|progress| progress.matched.0);
         Some(PeerStatus {
             node: peer,
-            address: link.address,
+            address: link.address.clone(),
             connected: link.connected,
-            last_error: link.last_error,
-            rejected: link.rejected,
+            last_error: ConnectionError::of(&link),
             matched_index,
             lag_entries: matched_index.map(|matched| raft.last.index.0.saturating_sub(matched)),
             send_failures: link.frames_dropped,

@@ -112,10 +112,7 @@ pub struct PeerStatus {
     /// Whether the connection is up.
     pub connected: bool,
     /// Why the connection is down, once an attempt has failed.
-    pub last_error: Option<String>,
-    /// Whether the last attempt reached the peer, but one side rejected the other's identity or
-    /// certificate.
-    pub rejected: bool,
+    pub last_error: Option<crate::ConnectionError>,
     /// On the leader, the index of the last entry that the peer is known to have.
     pub matched_index: Option<u64>,
     /// On the leader, the number of entries that the peer is missing.

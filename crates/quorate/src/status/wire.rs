@@ -11,6 +11,7 @@ use quorate_raft::types::NodeId;
 use quorate_replica::state_machine::DecodeError;
 
 use super::{Latency, NodeStatus, PeerStatus, StateChecksum};
+use crate::error::ConnectionError;
 
 /// Longer strings are truncated when encoding, and rejected when decoding.
 const MAX_STRING_BYTES: usize = 1024;
@@ -254,9 +255,9 @@ fn encode_peer(peer: &PeerStatus) -> PeerStatusMessage {
     PeerStatusMessage {
         node: peer.node.get(),
         address: truncated(&peer.address),
-        last_error: peer.last_error.as_deref().map(truncated),
+        last_error: peer.last_error.as_ref().map(|error| truncated(&error.message)),
         connected: peer.connected,
-        rejected: peer.rejected,
+        rejected: peer.last_error.as_ref().is_some_and(ConnectionError::is_rejection),
         send_failures: peer.send_failures,
         sent_bytes: peer.sent_bytes,
         matched_index: peer.matched_index,
@@ -266,12 +267,12 @@ fn encode_peer(peer: &PeerStatus) -> PeerStatusMessage {
 }
 
 fn decode_peer(peer: PeerStatusMessage) -> Result<PeerStatus, DecodeError> {
+    let last_error = peer.last_error.map(bounded).transpose()?;
     Ok(PeerStatus {
         node: node_id(peer.node)?,
         address: bounded(peer.address)?,
-        last_error: peer.last_error.map(bounded).transpose()?,
+        last_error: last_error.map(|message| ConnectionError { message, rejected: peer.rejected }),
         connected: peer.connected,
-        rejected: peer.rejected,
         send_failures: peer.send_failures,
         sent_bytes: peer.sent_bytes,
         matched_index: peer.matched_index,
@@ -349,8 +350,7 @@ mod tests {
                 node: NodeId::new(1),
                 address: "a:1".into(),
                 connected: true,
-                last_error: Some("refused".into()),
-                rejected: true,
+                last_error: Some(ConnectionError { message: "refused".into(), rejected: true }),
                 matched_index: Some(90),
                 lag_entries: Some(10),
                 send_failures: 8,
@@ -424,8 +424,11 @@ mod tests {
     #[test]
     fn long_strings_are_truncated_so_that_the_largest_status_decodes() {
         let (mut status, long) = (sample(), "€".repeat(MAX_STRING_BYTES));
-        let peer =
-            PeerStatus { address: long.clone(), last_error: Some(long), ..status.peers[0].clone() };
+        let peer = PeerStatus {
+            address: long.clone(),
+            last_error: Some(ConnectionError { message: long, rejected: false }),
+            ..status.peers[0].clone()
+        };
         status.peers = vec![peer; MAX_PEERS];
         let decoded = NodeStatus::decode(status.encode()).unwrap();
         assert_eq!(decoded.peers[0].address, "€".repeat(MAX_STRING_BYTES / 3));

@@ -14,13 +14,13 @@ use quorate_raft::types::{EntryId, Index, Term};
 use crate::apply::divergence::{CHECKSUM_INTERVAL, StateChecksum};
 use crate::apply::skip::SkippedEntry;
 use crate::effect::{ApplyBatch, ProposalResponse, ProposeResult};
-use crate::error::ProposeError;
+use crate::error::{CommandError, ProposeError};
 use crate::hash::{mix, mix_bytes};
 use crate::input::{Input, Ticket};
 use crate::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use crate::session::codec as session_codec;
 use crate::session::table::{CachedReply, SessionLimits, Sessions};
-use crate::state_machine::{Codec, Context, Snapshot, StateMachine};
+use crate::state_machine::{Codec, Context, DecodeError, Snapshot, StateMachine};
 use crate::trace::Trace;
 
 /// The state machine and its session table. The runtime runs it on a thread of its own.
@@ -232,8 +232,7 @@ impl<S: StateMachine> Applier<S> {
     /// Applies a command and leaves its reply in `self.reply`. A retry gets the cached reply, even
     /// if the state has changed since.
     fn apply_command(&mut self, bytes: &Bytes) -> Result<(), ProposeError> {
-        let envelope = CommandEnvelope::decode(bytes)
-            .map_err(|error| ProposeError::Malformed(error.message))?;
+        let envelope = CommandEnvelope::decode(bytes).map_err(CommandError::Decode)?;
         let CommandEnvelope {
             kind, request_id, principal, actor, node_session, age_ms, body, ..
         } = envelope;
@@ -251,7 +250,7 @@ impl<S: StateMachine> Applier<S> {
             return result::<S>(&cached, &body);
         };
         if matches!(request, RequestId::Session { sequence: 0, .. }) {
-            return Err(ProposeError::Malformed("session sequence numbers start at 1".into()));
+            return Err(invalid_entry("session sequence numbers start at 1"));
         }
         // The hash detects a request id that is reused for a different command. A node never reuses
         // the ids it generates, so those need no hash.
@@ -297,16 +296,14 @@ impl<S: StateMachine> Applier<S> {
                 Ok(())
             }
             Some(RequestId::Session { sequence: 0, .. }) => Err(ProposeError::RequestIdExpired),
-            Some(_) | None => Err(ProposeError::Malformed(
-                "a session is opened with its id and sequence 0".into(),
-            )),
+            Some(_) | None => Err(invalid_entry("a session is opened with its id and sequence 0")),
         }
     }
 
     /// Raises the feature level to the one in `body`, if that is higher.
     fn raise_level(&mut self, body: &Bytes) -> Result<(), ProposeError> {
         let Ok(level) = body[..].try_into() else {
-            return Err(ProposeError::Malformed("a feature level must be four bytes".into()));
+            return Err(invalid_entry("a feature level must be four bytes"));
         };
         self.level = self.level.pointwise_max(Level::from_bytes(level));
         Ok(())
@@ -471,11 +468,16 @@ fn session_of(entry: &Entry) -> Option<u128> {
 fn result<S: StateMachine>(cached: &CachedReply, body: &Bytes) -> Result<(), ProposeError> {
     match cached {
         CachedReply::Reply(_) => Ok(()),
-        CachedReply::Malformed => Err(ProposeError::Malformed(match S::Command::decode(body) {
-            Err(error) => error.message,
-            Ok(_) => "it was skipped or rejected when it was first applied".into(),
-        })),
+        CachedReply::Malformed => Err(match S::Command::decode(body) {
+            Err(error) => CommandError::Decode(error).into(),
+            Ok(_) => CommandError::Skipped.into(),
+        }),
     }
+}
+
+/// The error for an entry whose request id or level is invalid.
+fn invalid_entry(message: &str) -> ProposeError {
+    CommandError::Decode(DecodeError::new(message)).into()
 }
 
 /// Mixes a reply, or an error's number, into the state hash. Error messages are left out, or

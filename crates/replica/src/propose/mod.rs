@@ -12,7 +12,7 @@ use quorate_raft::ready::{self, Refusal};
 use quorate_raft::types::{EntryId, Index, NodeId};
 
 use crate::effect::{Effect, ProposalResponse, ProposeResult, Waiter};
-use crate::error::ProposeError;
+use crate::error::{CommandError, ProposeError, ReplyError};
 use crate::input::Ticket;
 use crate::pending::{Origin, PendingRequest};
 use crate::propose::pending::{PendingProposal, ProposalCommand, Stage};
@@ -54,7 +54,7 @@ impl Replica {
         if bytes > max_bytes {
             return Err(ProposeError::TooLarge { bytes, max_bytes });
         }
-        command.check_caller().map_err(|error| ProposeError::Malformed(error.message))?;
+        command.check_caller().map_err(CommandError::Decode)?;
         if self.raft.is_paused() {
             // With a full disk the node can neither lead nor store the leader's entries.
             return Err(ProposeError::DiskFull);
@@ -447,9 +447,8 @@ impl Replica {
                     (outcome.as_ref().map_or(0, Bytes::len), self.config.max_reply_bytes);
                 if bytes > max_bytes {
                     // The transport would drop it, and the peer would retry until it timed out.
-                    let why =
-                        format!("it is {bytes} bytes, and the leader can send at most {max_bytes}");
-                    outcome = Err(ProposeError::ReplyMalformed(why));
+                    outcome =
+                        Err(ProposeError::InvalidReply(ReplyError::TooLarge { bytes, max_bytes }));
                 }
                 return self.respond(
                     peer,
@@ -489,8 +488,8 @@ impl Replica {
             | ProposeError::RequestIdExpired
             | ProposeError::SessionUnknown
             | ProposeError::IdempotencyConflict
-            | ProposeError::Malformed(_)
-            | ProposeError::ReplyMalformed(_)
+            | ProposeError::InvalidCommand(_)
+            | ProposeError::InvalidReply(_)
             | ProposeError::Stopped { .. } => &mut self.metrics.rejected_other,
         };
         *counter += 1;

@@ -6,7 +6,7 @@ use quorate_raft::snapshot::SnapshotId;
 
 use crate::apply::divergence::StateChecksum;
 use crate::effect::ProposalResponse;
-use crate::error::ProposeError;
+use crate::error::{CommandError, ProposeError, ReplyError};
 use crate::state_machine::DecodeError;
 use crate::trace::{Step, StepKind};
 use crate::wire::fixed::{Reader, Wire, Writer, wire};
@@ -131,12 +131,25 @@ wire! { enum ProposeError {
     4 => RequestIdExpired,
     5 => SessionUnknown,
     6 => IdempotencyConflict,
-    7 => Malformed(why),
+    7 => InvalidCommand(error),
     8 => Stopped { sent },
-    9 => ReplyMalformed(why),
+    9 => InvalidReply(error),
     10 => DiskFull,
     11 => Removed,
 } }
+
+wire! { enum CommandError {
+    0 => Decode(error),
+    1 => Check { message },
+    2 => Skipped,
+} }
+
+wire! { enum ReplyError {
+    0 => Decode(error),
+    1 => TooLarge { bytes, max_bytes },
+} }
+
+wire! { struct DecodeError { message } }
 
 /// The initial capacity of the encoding buffer, in bytes. It is enough for most messages.
 const TYPICAL_BODY_BYTES: usize = 192;

@@ -7,10 +7,11 @@ use quorate_raft::level::Level;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::apply::Applier;
 use quorate_replica::effect::{ApplyBatch, ProposeResult, Waiter};
-use quorate_replica::error::{ProposeError, WasApplied};
+use quorate_replica::error::{CommandError, ProposeError, WasApplied};
 use quorate_replica::input::Ticket;
 use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use quorate_replica::session::{KEY_DELAY_MS, SessionLimits};
+use quorate_replica::state_machine::DecodeError;
 
 use crate::apply::applier::{Tally, envelope};
 
@@ -249,7 +250,8 @@ fn a_session_that_is_not_open_is_refused() {
 
 #[test]
 fn an_undecodable_command_is_rejected_the_same_way_on_retry() {
-    let malformed = Err(ProposeError::Malformed("expected eight bytes, found 3 bytes".into()));
+    let malformed =
+        Err(CommandError::Decode(DecodeError::new("expected eight bytes, found 3 bytes")).into());
     Script::check(
         SessionLimits::default(),
         0,
@@ -261,7 +263,8 @@ fn an_undecodable_command_is_rejected_the_same_way_on_retry() {
             (
                 0,
                 Add(1, 0, 0, 5),
-                Err(ProposeError::Malformed("session sequence numbers start at 1".into())),
+                Err(CommandError::Decode(DecodeError::new("session sequence numbers start at 1"))
+                    .into()),
             ),
         ],
     );

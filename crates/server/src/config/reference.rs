@@ -63,7 +63,7 @@ impl ServerConfig {
 impl From<EffectiveSetting> for SettingValue {
     fn from(setting: EffectiveSetting) -> SettingValue {
         let EffectiveSetting { key, value, origin, description } = setting;
-        SettingValue { key: key.to_owned(), value, origin: origin.to_string(), about: description }
+        SettingValue { key: key.to_owned(), value, origin: origin.to_string(), description }
     }
 }
 

@@ -7,7 +7,7 @@ use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
 use prost::Message;
 use quorate_api::access::AddPrincipal;
-use quorate_api::cluster::{AddMember, OpenSession, Transfer};
+use quorate_api::cluster::{AddMember, NodeId, OpenSession, Transfer};
 use quorate_api::feed::EventFilter;
 use quorate_api::header::QUORATE_SIGNATURE;
 use quorate_api::instance::CreateInstance;
@@ -219,7 +219,7 @@ impl Quorate for GrpcApi {
         )
     }
 
-    type BackupStream = Stream<pb::Part>;
+    type BackupStream = Stream<pb::BackupChunk>;
 
     async fn backup(&self, request: Request<pb::Empty>) -> Reply<Self::BackupStream> {
         let (_size, chunks) = self.0.backup(&split(request)?.0).await?;
@@ -242,22 +242,25 @@ impl Quorate for GrpcApi {
             split(request)?;
         let voter = voter.unwrap_or(true);
         let request = AddMember {
-            id,
+            id: id.map(NodeId::new),
             peer,
             voter,
-            replaces,
+            replaces: replaces.map(NodeId::new),
             max_feature_level: None,
             max_engine_level: None,
         };
         let added = self.0.add_member(&context.with_options(timeout, None)?, request).await?;
-        reply(pb::Member { id: added.id, cluster: Some(added.cluster) })
+        reply(pb::Member { id: added.id.get(), cluster: Some(added.cluster) })
     }
 
     async fn promote_member(&self, request: Request<pb::MemberRequest>) -> Reply<pb::Member> {
         let (context, message) = split(request)?;
         reply(
             self.0
-                .promote_member(&context.with_options(message.timeout, None)?, message.node)
+                .promote_member(
+                    &context.with_options(message.timeout, None)?,
+                    NodeId::new(message.node),
+                )
                 .await?,
         )
     }
@@ -266,7 +269,10 @@ impl Quorate for GrpcApi {
         let (context, message) = split(request)?;
         reply(
             self.0
-                .remove_member(&context.with_options(message.timeout, None)?, message.node)
+                .remove_member(
+                    &context.with_options(message.timeout, None)?,
+                    NodeId::new(message.node),
+                )
                 .await?,
         )
     }
@@ -278,9 +284,12 @@ impl Quorate for GrpcApi {
         let (context, pb::TransferRequest { to, timeout }) = split(request)?;
         let transferred = self
             .0
-            .transfer_leadership(&context.with_options(timeout, None)?, Transfer { to })
+            .transfer_leadership(
+                &context.with_options(timeout, None)?,
+                Transfer { to: to.map(NodeId::new) },
+            )
             .await?;
-        reply(pb::Leader { leader: transferred.leader })
+        reply(pb::Leader { leader: transferred.leader.get() })
     }
 
     async fn get_config(&self, request: Request<pb::Empty>) -> Reply<pb::Config> {
@@ -290,7 +299,7 @@ impl Quorate for GrpcApi {
     async fn set_log_level(&self, request: Request<pb::LogLevel>) -> Reply<pb::LogLevel> {
         let (context, message) = split(request)?;
         let set = self.0.set_log_level(&context, &LogLevel { level: message.level })?;
-        reply(pb::LogLevel { level: set.level, before: Some(set.before) })
+        reply(pb::LogLevel { level: set.level, previous: Some(set.previous) })
     }
 
     async fn get_access(&self, request: Request<pb::Empty>) -> Reply<pb::Access> {

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use quorate_api::access::{PrincipalChanged, PrincipalList, PrincipalRow};
 use quorate_api::batch::{LineResponse, LineResult, Mutation};
 use quorate_api::cluster::{
-    ClusterStatus, FailingWebhook, Member, MemberChanged, MemberFailed, NodeConfig, SettingValue,
-    StateChecksum,
+    ClusterStatus, FailingWebhook, Member, MemberChanged, MemberFailure, NodeConfig, NodeId,
+    SettingValue, StateChecksum,
 };
 use quorate_api::definition::{
     DefinitionApplied, DefinitionError, MachineDefinition, MachineList, MachineSummary,
@@ -305,14 +305,14 @@ impl From<Count> for pb::Counts {
 
 impl From<HistoryPage> for pb::HistoryPage {
     fn from(
-        HistoryPage { machine, id, records, oldest_revision, rejections_forgotten, next }: HistoryPage,
+        HistoryPage { machine, id, records, oldest_revision, rejections_dropped, next }: HistoryPage,
     ) -> Self {
         pb::HistoryPage {
             machine,
             id,
             records: convert_all(records),
             oldest_revision,
-            rejections_forgotten,
+            rejections_dropped,
             next,
         }
     }
@@ -321,7 +321,7 @@ impl From<HistoryPage> for pb::HistoryPage {
 impl From<HistoryRecord> for pb::Record {
     fn from(record: HistoryRecord) -> Self {
         let HistoryRecord {
-            what,
+            kind,
             revision,
             version,
             index,
@@ -356,7 +356,7 @@ impl From<HistoryRecord> for pb::Record {
             to,
             ..common
         };
-        match what {
+        match kind {
             HistoryKind::Created { to } => record("created", None, Some(to)),
             HistoryKind::Committed { event, from, to } => {
                 pb::Record { event: Some(event), ..record("committed", Some(from), Some(to)) }
@@ -556,8 +556,8 @@ impl From<ClusterStatus> for pb::Cluster {
         };
         pb::Cluster {
             cluster,
-            node,
-            leader,
+            node: node.map(NodeId::get),
+            leader: leader.map(NodeId::get),
             voters: voters.unwrap_or_default(),
             members: convert_all(members),
             failed: convert_all(failed),
@@ -575,13 +575,13 @@ impl From<Member> for pb::cluster::Node {
             role,
             voter,
             priority,
-            rests,
+            avoiding_leadership,
             removed,
             disk_full,
-            behind,
+            catching_up,
             bootstrapping,
             damaged_entries,
-            state_lost,
+            snapshot_lost,
             term,
             last,
             commit,
@@ -603,19 +603,19 @@ impl From<Member> for pb::cluster::Node {
             feature_level,
         } = member;
         pb::cluster::Node {
-            id,
+            id: id.get(),
             peer,
             api,
             role,
             voter,
             priority,
-            rests,
+            avoiding_leadership,
             removed,
             disk_full,
-            behind,
+            catching_up,
             bootstrapping,
             damaged_entries,
-            state_lost,
+            snapshot_lost,
             term,
             last,
             commit,
@@ -640,41 +640,41 @@ impl From<Member> for pb::cluster::Node {
     }
 }
 
-impl From<MemberFailed> for pb::cluster::Failure {
-    fn from(MemberFailed { id, peer, reason, api, rejected }: MemberFailed) -> Self {
-        pb::cluster::Failure { id, peer, reason, api, rejected }
+impl From<MemberFailure> for pb::cluster::Failure {
+    fn from(MemberFailure { id, peer, reason, api, rejected }: MemberFailure) -> Self {
+        pb::cluster::Failure { id: id.get(), peer, reason, api, rejected }
     }
 }
 
 impl From<MemberChanged> for pb::Member {
     fn from(MemberChanged { id }: MemberChanged) -> Self {
-        pb::Member { id, cluster: None }
+        pb::Member { id: id.get(), cluster: None }
     }
 }
 
 impl From<NodeConfig> for pb::Config {
     fn from(NodeConfig { node, settings }: NodeConfig) -> Self {
-        let setting = |SettingValue { key, value, origin, about }| pb::config::Setting {
+        let setting = |SettingValue { key, value, origin, description }| pb::config::Setting {
             key,
             value,
             origin,
-            about,
+            description,
         };
-        pb::Config { node, settings: settings.into_iter().map(setting).collect() }
+        pb::Config { node: node.get(), settings: settings.into_iter().map(setting).collect() }
     }
 }
 
-impl From<Bytes> for pb::Part {
+impl From<Bytes> for pb::BackupChunk {
     fn from(data: Bytes) -> Self {
-        pb::Part { data }
+        pb::BackupChunk { data }
     }
 }
 
 impl From<PrincipalList> for pb::PrincipalList {
     fn from(PrincipalList { principals }: PrincipalList) -> Self {
-        let row = |PrincipalRow { name, by, roles, public_key }| pb::principal_list::Row {
+        let row = |PrincipalRow { name, auth_method, roles, public_key }| pb::principal_list::Row {
             name,
-            by,
+            auth_method,
             roles,
             public_key,
         };

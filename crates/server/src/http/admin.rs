@@ -5,7 +5,7 @@ use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use quorate_api::cluster::NodeConfig;
-use quorate_api::log::{LogLevel, LogLevelSet};
+use quorate_api::log::{LogLevel, LogLevelChanged};
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -64,13 +64,13 @@ async fn get_config(
 /// Set the log level of this node until it restarts
 #[utoipa::path(
     put, path = "/v1/log-level", tag = "node", request_body = LogLevel,
-    responses((status = 200, description = "The new and the previous level.", body = LogLevelSet)),
+    responses((status = 200, description = "The new and the previous level.", body = LogLevelChanged)),
 )]
 async fn set_log_level(
     State(service): State<Service>,
     context: RequestContext,
     Json(request): Json<LogLevel>,
-) -> Result<Json<LogLevelSet>> {
+) -> Result<Json<LogLevelChanged>> {
     service.set_log_level(&context, &request).map(Json)
 }
 

@@ -2,7 +2,7 @@
 
 use axum::extract::State;
 use quorate_api::cluster::{
-    AddMember, ClusterStatus, LeaderIs, MemberAdded, MemberChanged, Transfer,
+    AddMember, ClusterStatus, LeadershipTransferred, MemberAdded, MemberChanged, NodeId, Transfer,
 };
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -27,7 +27,7 @@ pub(super) fn routes() -> OpenApiRouter<Service> {
 #[into_params(parameter_in = Path)]
 struct NodePath {
     /// The id of the node.
-    node: u64,
+    node: NodeId,
 }
 
 /// Get the status of every node
@@ -45,13 +45,13 @@ async fn get_cluster(
 /// Transfer the leadership
 #[utoipa::path(
     post, path = "/v1/cluster/transfer", tag = "cluster", params(Timeout), request_body = Transfer,
-    responses((status = 200, description = "The new leader.", body = LeaderIs)),
+    responses((status = 200, description = "The new leader.", body = LeadershipTransferred)),
 )]
 async fn transfer_leadership(
     State(service): State<Service>,
     context: RequestContext,
     request: Option<Json<Transfer>>,
-) -> Result<Json<LeaderIs>> {
+) -> Result<Json<LeadershipTransferred>> {
     service
         .transfer_leadership(&context, request.map(|json| json.0).unwrap_or_default())
         .await

@@ -7,7 +7,7 @@ use futures_util::{StreamExt, stream};
 use quorate::Backup;
 use quorate_api::access::Role;
 use quorate_api::cluster::NodeConfig;
-use quorate_api::log::{LogLevel, LogLevelSet};
+use quorate_api::log::{LogLevel, LogLevelChanged};
 use quorate_api::problem::ProblemCode;
 use tokio::sync::mpsc;
 
@@ -59,7 +59,7 @@ impl Service {
     pub(crate) fn get_config(&self, context: &RequestContext) -> Result<NodeConfig> {
         self.authorize(context, Role::Operator)?;
         Ok(NodeConfig {
-            node: self.node.inspect(|status| status.node.get()),
+            node: self.node.inspect(|status| super::cluster::api_id(status.node)),
             settings: self.settings.clone(),
         })
     }
@@ -69,7 +69,7 @@ impl Service {
         &self,
         context: &RequestContext,
         request: &LogLevel,
-    ) -> Result<LogLevelSet> {
+    ) -> Result<LogLevelChanged> {
         self.authorize_operator(context, &request.level)?;
         telemetry::set_log_level(&request.level).map_err(|error| match error {
             SetLogLevelError::Invalid(_) => {

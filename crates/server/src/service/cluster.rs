@@ -7,8 +7,8 @@ use std::time::{Duration, Instant, SystemTime};
 use quorate::{ClusterError, Level, NewMember, NodeId, NodeStatus, PeerStatus, ProposeError};
 use quorate_api::access::Role;
 use quorate_api::cluster::{
-    AddMember, ClusterStatus, LeaderIs, Member, MemberAdded, MemberChanged, MemberFailed,
-    StateChecksum, Transfer,
+    self as api, AddMember, ClusterStatus, LeadershipTransferred, Member, MemberAdded,
+    MemberChanged, MemberFailure, StateChecksum, Transfer,
 };
 use quorate_api::problem::{HintCode, ProblemCode, WasApplied};
 
@@ -49,8 +49,8 @@ impl Service {
         let own = self.node.status();
         let mut cluster = ClusterStatus {
             cluster: self.cluster_id().ok(),
-            node: Some(own.node.get()),
-            leader: leader.map(NodeId::get),
+            node: Some(api_id(own.node)),
+            leader: leader.map(api_id),
             voters: newest.map(|status| status.voters).filter(|voters| *voters > 0),
             members: Vec::new(),
             failed: Vec::new(),
@@ -71,12 +71,17 @@ impl Service {
                         ..self.member(status, commit)
                     });
                 }
-                Err(error) => cluster.failed.push(MemberFailed {
-                    id: id.get(),
+                Err(error) => cluster.failed.push(MemberFailure {
+                    id: api_id(id),
                     peer,
                     reason: error.to_string(),
                     api: self.configured_api(id),
-                    rejected: own.peers.iter().any(|link| link.node == id && link.rejected),
+                    rejected: own
+                        .peers
+                        .iter()
+                        .filter(|link| link.node == id)
+                        .filter_map(|link| link.last_error.as_ref())
+                        .any(quorate::ConnectionError::is_rejection),
                 }),
             }
         }
@@ -90,13 +95,13 @@ impl Service {
         &self,
         context: &RequestContext,
         request: Transfer,
-    ) -> Result<LeaderIs> {
+    ) -> Result<LeadershipTransferred> {
         self.authorize(context, Role::Operator)?;
         let leader = match request.to.map(node_id).transpose()? {
             Some(to) => self.ask_leader(context, self.node.transfer_leadership_to(to)).await?,
             None => self.ask_leader(context, self.node.transfer_leadership()).await?,
         };
-        Ok(LeaderIs { leader: leader.get() })
+        Ok(LeadershipTransferred { leader: api_id(leader) })
     }
 
     pub(crate) async fn add_member(
@@ -124,14 +129,14 @@ impl Service {
             machine: level(machine),
         });
         let id = self.ask_leader(context, self.node.add_member(member)).await?;
-        Ok(MemberAdded { id: id.get(), cluster: self.cluster_id()? })
+        Ok(MemberAdded { id: api_id(id), cluster: self.cluster_id()? })
     }
 
     /// Makes a learner a voter once it has caught up.
     pub(crate) async fn promote_member(
         &self,
         context: &RequestContext,
-        id: u64,
+        id: api::NodeId,
     ) -> Result<MemberChanged> {
         self.authorize_operator(context, &id.to_string())?;
         self.ask_leader(context, self.node.promote_member(node_id(id)?)).await?;
@@ -141,7 +146,7 @@ impl Service {
     pub(crate) async fn remove_member(
         &self,
         context: &RequestContext,
-        id: u64,
+        id: api::NodeId,
     ) -> Result<MemberChanged> {
         self.authorize_operator(context, &id.to_string())?;
         self.ask_leader(context, self.node.remove_member(node_id(id)?)).await?;
@@ -189,19 +194,19 @@ impl Service {
     pub(super) fn member(&self, status: &NodeStatus, commit: u64) -> Member {
         let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         Member {
-            id: status.node.get(),
+            id: api_id(status.node),
             peer: None,
             api: status.api_address.clone().or_else(|| self.configured_api(status.node)),
             role: status.role.to_string(),
             voter: status.voter,
             priority: Some(status.priority.into()),
-            rests: status.avoids_leadership,
+            avoiding_leadership: status.avoids_leadership,
             removed: status.removed,
             disk_full: status.disk_full,
-            behind: status.catching_up,
+            catching_up: status.catching_up,
             bootstrapping: status.bootstrapping,
             damaged_entries: status.damaged_entries,
-            state_lost: status.snapshot_lost,
+            snapshot_lost: status.snapshot_lost,
             term: status.term,
             last: status.last_index,
             commit: status.commit_index,
@@ -236,14 +241,14 @@ impl Service {
 }
 
 /// `None` if the link is up or still on its first attempt.
-fn failed_link(link: &PeerStatus) -> Option<MemberFailed> {
-    let reason = link.last_error.clone().filter(|_| !link.connected)?;
-    Some(MemberFailed {
-        id: link.node.get(),
+fn failed_link(link: &PeerStatus) -> Option<MemberFailure> {
+    let error = link.last_error.as_ref().filter(|_| !link.connected)?;
+    Some(MemberFailure {
+        id: api_id(link.node),
         peer: Some(link.address.clone()),
-        reason,
+        reason: error.to_string(),
         api: None,
-        rejected: link.rejected,
+        rejected: error.is_rejection(),
     })
 }
 
@@ -255,8 +260,12 @@ fn seconds_until(time: SystemTime) -> i64 {
     seconds(time).wrapping_sub(seconds(SystemTime::now())).cast_signed()
 }
 
-fn node_id(id: u64) -> Result<NodeId> {
-    NodeId::checked(id).ok_or_else(|| {
+pub(super) fn api_id(id: NodeId) -> api::NodeId {
+    api::NodeId::new(id.get())
+}
+
+fn node_id(id: api::NodeId) -> Result<NodeId> {
+    NodeId::checked(id.get()).ok_or_else(|| {
         ApiError::invalid_argument(
             format!("invalid node id {id}"),
             "node ids start at 1; `GET /v1/cluster` lists them",

@@ -29,7 +29,7 @@ impl Service {
             .iter()
             .find(|finding| codes.contains(&finding.code))
         {
-            Some(finding) => fail(&passed.name, finding.what.clone()),
+            Some(finding) => fail(&passed.name, finding.detail.clone()),
             None => passed,
         };
         let leader = match status.leader {

@@ -104,7 +104,7 @@ impl Service {
                     id,
                     records,
                     oldest_revision,
-                    rejections_forgotten,
+                    rejections_dropped,
                     next,
                 } = page;
                 let records = records.into_iter().map(decode_record).collect::<Result<_>>()?;
@@ -113,7 +113,7 @@ impl Service {
                     id,
                     records,
                     oldest_revision,
-                    rejections_forgotten,
+                    rejections_dropped,
                     next,
                 })
             })

@@ -33,7 +33,8 @@ impl Service {
         Ok(self.read(context, |registry, _| Ok(registry.principals())).await?.map(|table| {
             let rows = table.iter().map(|(name, principal)| PrincipalRow {
                 name: name.to_owned(),
-                by: if principal.token.is_some() { "token" } else { "certificate" }.to_owned(),
+                auth_method: if principal.token.is_some() { "token" } else { "certificate" }
+                    .to_owned(),
                 roles: role_names(&principal.grants),
                 public_key: principal.key.as_ref().map(|key| hex::encode(key.bytes)),
             });

@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal};
 use std::sync::OnceLock;
 
-use quorate_api::log::LogLevelSet;
+use quorate_api::log::LogLevelChanged;
 use quorate_api::text::{escape, escape_json};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
@@ -41,15 +41,15 @@ pub(crate) enum SetLogLevelError {
 }
 
 /// Replaces the log filter until the process exits. Returns the new and the previous filter.
-pub(crate) fn set_log_level(level: &str) -> Result<LogLevelSet, SetLogLevelError> {
+pub(crate) fn set_log_level(level: &str) -> Result<LogLevelChanged, SetLogLevelError> {
     let filter = parse_log_filter(level).map_err(SetLogLevelError::Invalid)?;
     let handle = FILTER.get().ok_or(SetLogLevelError::NotInstalled)?;
-    let before =
+    let previous =
         handle.with_current(Targets::to_string).map_err(|_| SetLogLevelError::NotInstalled)?;
     // Log first: the new filter may suppress this line.
-    tracing::error!(target: "audit", level, before, "log level changed");
+    tracing::error!(target: "audit", level, previous, "log level changed");
     handle.reload(filter).map_err(|_| SetLogLevelError::NotInstalled)?;
-    Ok(LogLevelSet { level: level.to_owned(), before })
+    Ok(LogLevelChanged { level: level.to_owned(), previous })
 }
 
 /// Escapes control characters, so that user input cannot forge log lines or drive the terminal.

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_replica::state_machine::{Codec, Context, MIN_FEATURE_LEVEL, StateMachine};
+use quorate_replica::state_machine::{BoxError, Codec, Context, MIN_FEATURE_LEVEL, StateMachine};
 
 use crate::rng::Rng;
 use crate::runner::outcome::{RunOutcome, run_to_end};
@@ -57,7 +57,7 @@ pub struct Simulation<S: StateMachine> {
     machine: Arc<dyn Fn() -> S + Send + Sync>,
     command: Arc<Generate<S::Command>>,
     state: Option<Arc<Inspect<S, String>>>,
-    invariant: Option<Arc<Inspect<S, Result<(), String>>>>,
+    invariant: Option<Arc<Inspect<S, Result<(), BoxError>>>>,
     seeds: RangeInclusive<u64>,
     seconds: u64,
 }
@@ -145,7 +145,7 @@ where
     #[must_use]
     pub fn invariant(
         mut self,
-        invariant: impl Fn(&S) -> Result<(), String> + Send + Sync + 'static,
+        invariant: impl Fn(&S) -> Result<(), BoxError> + Send + Sync + 'static,
     ) -> Simulation<S> {
         self.invariant = Some(Arc::new(invariant));
         self
@@ -301,7 +301,7 @@ fn apply<S: StateMachine>(
     context: &Context,
     command: Option<&Bytes>,
     state: Option<&Inspect<S, String>>,
-    invariant: Option<&Inspect<S, Result<(), String>>>,
+    invariant: Option<&Inspect<S, Result<(), BoxError>>>,
 ) -> ApplyResult {
     let reply = match command.map(|bytes| decoded(COMMAND_RULE, bytes)) {
         Some(Ok(command)) => Some(encoded(&machine.apply(context, command))),
@@ -317,8 +317,8 @@ fn apply<S: StateMachine>(
     if let Err(error) = machine.snapshot(MIN_FEATURE_LEVEL)(&mut snapshot) {
         breaks("a snapshot can be written", error.to_string());
     }
-    if let Some(Err(what)) = invariant.map(|invariant| invariant(machine)) {
-        breaks("the invariant holds", what);
+    if let Some(Err(error)) = invariant.map(|invariant| invariant(machine)) {
+        breaks("the invariant holds", error.to_string());
     }
     let snapshot = Bytes::from(snapshot);
     let state = state.map_or_else(|| snapshot.clone(), |state| state(machine).into());

@@ -250,7 +250,7 @@ fn a_panic_names_the_node_and_the_command() {
 #[test]
 fn the_invariant_is_checked_after_each_command() {
     let few = |jar: &Jar| {
-        if jar.commands < 4 { Ok(()) } else { Err(format!("{} commands", jar.commands)) }
+        if jar.commands < 4 { Ok(()) } else { Err(format!("{} commands", jar.commands).into()) }
     };
     let failure = jars(Bug::None).invariant(few).run().expect_err("more commands come");
     assert_eq!(failure.exit_code, 11);

@@ -4,11 +4,11 @@ use std::process::ExitCode;
 
 use clap::builder::RangedI64ValueParser;
 use clap::value_parser;
-use quorate_verify::explore::search::counterexample;
-use quorate_verify::explore::model::{Bounds, Start};
-use quorate_verify::explore::search::{Limits, Search, SearchOutcome, SearchResult};
 use quorate_verify::explore::model::state::{Budgets, MAX_BUDGET};
 use quorate_verify::explore::model::topology::{Changes, Topology};
+use quorate_verify::explore::model::{Bounds, Start};
+use quorate_verify::explore::search::counterexample;
+use quorate_verify::explore::search::{Limits, Search, SearchOutcome, SearchResult};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {

@@ -407,7 +407,7 @@ impl Job {
 
 fn event_text(event: &FeedEvent) -> FeedLine {
     let record = event.record();
-    let state = match record.what {
+    let state = match record.kind {
         HistoryKind::Created { to }
         | HistoryKind::Committed { to, .. }
         | HistoryKind::TimedOut { to, .. }

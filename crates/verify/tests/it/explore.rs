@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 
 use quorate_verify::explore::model::action::Action;
-use quorate_verify::explore::search::fingerprint::{Fingerprints, Insert, fingerprint};
-use quorate_verify::explore::model::{Bounds, Start};
-use quorate_verify::explore::search::{Limits, Search, SearchOutcome, SearchResult};
 use quorate_verify::explore::model::state::{Budgets, State};
 use quorate_verify::explore::model::topology::{Changes, Topology};
+use quorate_verify::explore::model::{Bounds, Start};
+use quorate_verify::explore::search::fingerprint::{Fingerprints, Insert, fingerprint};
+use quorate_verify::explore::search::{Limits, Search, SearchOutcome, SearchResult};
 
 const LIMITS: Limits = Limits { max_states: 1_000_000, max_bytes: 1 << 28 };
 

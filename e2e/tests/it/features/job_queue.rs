@@ -84,7 +84,7 @@ async fn every_job_finishes_once_despite_worker_and_leader_crashes() {
         let page =
             client.history("job", &format!("{number:03}"), &Default::default()).await.unwrap();
         let count = |wanted: fn(&HistoryKind) -> bool| {
-            page.records.iter().filter(|record| wanted(&record.what)).count()
+            page.records.iter().filter(|record| wanted(&record.kind)).count()
         };
         let ends = count(|what| matches!(what, HistoryKind::Committed { to, .. } if to == "Done"));
         assert_eq!(ends, 1, "job {number}");

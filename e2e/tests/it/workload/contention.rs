@@ -218,7 +218,7 @@ impl Worker {
             .history("lifecycle", id, &quorate_client::HistoryQuery::default().with_limit(1_000))
             .await;
         let last = page.ok().filter(|page| page.next.is_none()).and_then(|page| {
-            page.records.iter().rev().find_map(|record| match &record.what {
+            page.records.iter().rev().find_map(|record| match &record.kind {
                 HistoryKind::Created { to }
                 | HistoryKind::Committed { to, .. }
                 | HistoryKind::TimedOut { to, .. }

@@ -277,7 +277,7 @@ pub(crate) async fn changes_so_far(client: &Client, id: &str) -> Option<(Vec<Cha
             page => page.unwrap(),
         };
         for record in page.records {
-            match record.what {
+            match record.kind {
                 HistoryKind::Created { to }
                 | HistoryKind::Committed { to, .. }
                 | HistoryKind::TimedOut { to, .. }

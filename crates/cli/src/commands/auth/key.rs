@@ -150,7 +150,7 @@ fn signer(
     let text: SignedText =
         serde_json::from_str(&proof.text).map_err(|_| "the signed text is not a proposal")?;
     let proposal = &text.proposal;
-    let same_trigger = match &record.what {
+    let same_trigger = match &record.kind {
         HistoryKind::Created { .. }
         | HistoryKind::TimedOut { .. }
         | HistoryKind::Forced { .. }
@@ -203,7 +203,7 @@ mod tests {
             to: "Running".to_owned(),
         };
         let good = HistoryRecord {
-            what: committed("start"),
+            kind: committed("start"),
             revision: 2,
             version: 1,
             index: 4,
@@ -228,7 +228,7 @@ mod tests {
         let other = SigningKey::generate("ann").expect("there are random bytes").public_key();
         for (record, id) in [
             (good.clone(), "8"),
-            (HistoryRecord { what: committed("stop"), ..good.clone() }, "7"),
+            (HistoryRecord { kind: committed("stop"), ..good.clone() }, "7"),
             (HistoryRecord { data: Some(serde_json::Map::new()), ..good.clone() }, "7"),
             (HistoryRecord { actor: Some("bob".to_owned()), ..good.clone() }, "7"),
             (HistoryRecord { time_ms: 101, ..good.clone() }, "7"),

@@ -69,7 +69,7 @@ async fn create(
 ) -> Result<(), CliError> {
     for role in &roles {
         let grant = role.parse::<Grant>().map_err(|reason| {
-            CliError::usage(reason)
+            CliError::usage(reason.to_string())
                 .hint("use --role ROLE or --role ROLE:PREFIX, e.g. --role proposer:order")
         })?;
         let is_known = |role: &String| {
@@ -125,7 +125,8 @@ async fn list(context: &mut Context) -> Result<(), CliError> {
     }
     let key = |key: Option<String>| key.unwrap_or_default();
     let rows = list.principals.into_iter();
-    let rows = rows.map(|row| vec![row.name, row.by, row.roles.join(", "), key(row.public_key)]);
+    let rows =
+        rows.map(|row| vec![row.name, row.auth_method, row.roles.join(", "), key(row.public_key)]);
     context.output.table(&["NAME", "BY", "ROLES", "KEY"], rows.collect())
 }
 

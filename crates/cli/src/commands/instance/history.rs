@@ -70,7 +70,7 @@ pub(crate) async fn run(context: &mut Context, args: HistoryArgs) -> Result<Exit
 
 /// The table row of a history record. The caller adds the last column (data or signature).
 fn history_row(record: &HistoryRecord) -> Vec<String> {
-    let [outcome, event, from, to] = change(&record.what);
+    let [outcome, event, from, to] = change(&record.kind);
     vec![
         record.revision.to_string(),
         outcome,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_api::header::check_key;
+use quorate_api::header::{IdempotencyKeyError, check_key};
 use quorate_api::outcome::Rejection;
 use quorate_api::status_codes::Exit;
 use quorate_client::{RequestId, WriteOptions, random_id};
@@ -26,7 +26,7 @@ pub(crate) struct WriteArgs {
     actor: Option<String>,
 }
 
-fn key(text: &str) -> Result<String, String> {
+fn key(text: &str) -> Result<String, IdempotencyKeyError> {
     check_key(text).map(|()| text.to_owned())
 }
 

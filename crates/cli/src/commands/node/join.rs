@@ -13,7 +13,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use quorate::{Level, bind_listener};
-use quorate_api::cluster::{AddMember, ClusterStatus, MemberAdded};
+use quorate_api::cluster::{AddMember, ClusterStatus, MemberAdded, NodeId};
 use quorate_api::problem::WasApplied;
 use quorate_api::status_codes::Exit;
 use quorate_client::{AttemptErrorKind, Client, ClientConfig, ClientError, Endpoint};
@@ -57,12 +57,12 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, CliErro
         .dump()
         .into_iter()
         .any(|setting| setting.key == "node.id" && setting.origin != Origin::Default);
-    let id = named.then_some(config.node.id);
+    let id = named.then_some(NodeId::new(config.node.id));
     if let Some(MemberAdded { id, cluster }) = existing_member(&client, &advertised, id).await? {
         note(&format!("rejoining as node {id} of cluster {cluster}, peer address {advertised}"));
         write_marker(&marker, &advertised).map_err(|error| unwritable(config, &error))?;
         config
-            .join_as(id, &cluster)
+            .join_as(id.get(), &cluster)
             .map_err(|error| CliError::new(Exit::Error, error.to_string()))?;
         return Ok(Listeners { peer: Some(listener), api: None });
     }
@@ -95,7 +95,7 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, CliErro
         added.id, added.cluster
     ));
     config
-        .join_as(added.id, &added.cluster)
+        .join_as(added.id.get(), &added.cluster)
         .map_err(|error| CliError::new(Exit::Error, error.to_string()))?;
     Ok(Listeners { peer: Some(listener), api: None })
 }
@@ -155,7 +155,7 @@ fn write_marker(note: &Path, address: &str) -> std::io::Result<()> {
 }
 
 /// The id of the member with this address, if there is one.
-async fn member_at(client: &Client, peer: &str) -> Result<Option<u64>, ClientError> {
+async fn member_at(client: &Client, peer: &str) -> Result<Option<NodeId>, ClientError> {
     let status = client.cluster().await?;
     let members = status.members.into_iter().map(|member| (member.id, member.peer));
     let mut all = members.chain(status.failed.into_iter().map(|member| (member.id, member.peer)));
@@ -168,7 +168,7 @@ async fn member_at(client: &Client, peer: &str) -> Result<Option<u64>, ClientErr
 async fn existing_member(
     client: &Client,
     peer: &str,
-    id: Option<u64>,
+    id: Option<NodeId>,
 ) -> Result<Option<MemberAdded>, CliError> {
     let status = status_when_up(client).await?;
     if let Some(running) = status.members.iter().find(|member| member.peer.as_deref() == Some(peer))

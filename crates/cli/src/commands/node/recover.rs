@@ -21,11 +21,11 @@ pub(crate) struct RecoverArgs {
     #[arg(required = true, value_name = "DIR")]
     dirs: Vec<PathBuf>,
     /// Create the new cluster in this directory; without this flag, nothing is modified
-    #[arg(long, value_name = "NEW-DIR", requires = "give_up")]
+    #[arg(long, value_name = "NEW-DIR", requires = "abandon")]
     into: Option<PathBuf>,
     /// The id of the lost cluster, to confirm that writes stored only on the missing nodes are lost
     #[arg(long, value_name = "CLUSTER", requires = "into")]
-    give_up: Option<String>,
+    abandon: Option<String>,
 }
 
 /// The JSON report that `quorate recover` prints if `--into` is not given. It describes the data
@@ -77,12 +77,12 @@ struct RecoveredJson {
 pub(crate) fn run(output: &mut Output, args: &RecoverArgs) -> Result<Exit, CliError> {
     let survey = Survey::open(&args.dirs, quorate_machine::MAX_FEATURE_LEVEL);
     let Some(into) = &args.into else { return print_survey(output, &survey, &args.dirs) };
-    let named = args.give_up.as_deref().unwrap_or_default();
-    let give_up = named.parse::<ClusterId>().map_err(|_| {
-        CliError::usage(format!("--give-up {named}: a cluster id has 32 hex digits"))
+    let named = args.abandon.as_deref().unwrap_or_default();
+    let abandon = named.parse::<ClusterId>().map_err(|_| {
+        CliError::usage(format!("--abandon {named}: a cluster id has 32 hex digits"))
             .hint("run `quorate recover DIR...` to see the id and which writes may be lost")
     })?;
-    let recovered = survey.recover(into, give_up);
+    let recovered = survey.recover(into, abandon);
     let recovered = recovered.map_err(|error| {
         CliError::new(Exit::Error, error.to_string())
             .hint("run `quorate recover DIR...` to see the state of each directory")
@@ -160,7 +160,7 @@ fn print_survey(output: &mut Output, survey: &Survey, dirs: &[PathBuf]) -> Resul
     note(&format!(
         "A cluster recovered from {} would lack {loss}.\nIt may also apply writes that were never acknowledged.\n\
          Nothing was changed. If no other node can ever come back, run:\n  \
-         quorate recover {} --into NEW-DIR --give-up {}",
+         quorate recover {} --into NEW-DIR --abandon {}",
         best.node,
         dirs.join(" "),
         best.cluster

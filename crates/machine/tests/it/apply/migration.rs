@@ -82,7 +82,7 @@ fn instances_of_older_versions_move_to_the_newest_one() {
     );
     assert_eq!(moved.deadline_ms, Some(since_ms + 60 * MINUTE_MS), "its timer is not restarted");
     let history = driver.registry.history("order", "1", None, 10).unwrap();
-    assert_eq!(history.records.last().unwrap().what, HistoryKind::Migrated { to: "Open".into() });
+    assert_eq!(history.records.last().unwrap().kind, HistoryKind::Migrated { to: "Open".into() });
     assert_eq!(
         (migrate(&mut driver), driver.registry.migration("order", 0, None).unwrap().rows.len()),
         ("0 in version 3, 0 not".to_owned(), 0)
@@ -102,7 +102,7 @@ fn an_operator_sets_a_state_by_force() {
     assert!(driver.line("propose order/1 !Pakcing").contains("did you mean \"Packing\"?"));
     let history = driver.registry.history("order", "1", None, 10).unwrap();
     assert_eq!(
-        history.records[2].what,
+        history.records[2].kind,
         HistoryKind::Forced { from: "Cancelled".into(), to: "Packing".into() }
     );
 }

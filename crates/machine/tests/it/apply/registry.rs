@@ -214,7 +214,7 @@ fn history(registry: &Registry, from: Option<u64>, limit: usize) -> String {
         Ok(page) => page,
         Err(error) => return error.to_string(),
     };
-    let short = |HistoryRecord { what, revision, .. }: &HistoryRecord<String>| match what {
+    let short = |HistoryRecord { kind: what, revision, .. }: &HistoryRecord<String>| match what {
         HistoryKind::Created { .. } => format!("created {revision}"),
         HistoryKind::Committed { event, .. } => format!("{event} {revision}"),
         HistoryKind::TimedOut { .. }
@@ -227,7 +227,7 @@ fn history(registry: &Registry, from: Option<u64>, limit: usize) -> String {
         HistoryKind::Rejected { code, .. } => format!("({} {revision})", code.as_str()),
     };
     let records: Vec<String> = page.records.iter().map(short).collect();
-    format!("{} > {:?}, {} forgotten", records.join(" "), page.next, page.rejections_forgotten)
+    format!("{} > {:?}, {} forgotten", records.join(" "), page.next, page.rejections_dropped)
 }
 
 #[test]

@@ -66,7 +66,7 @@ fn check(registry: &Registry) {
             let mut revision = page.oldest_revision - 1;
             for record in page.records {
                 let next = record.revision;
-                match record.what {
+                match record.kind {
                     HistoryKind::Created { to } => {
                         assert_eq!(next, 1, "only the first revision is a creation");
                         (at, revision) = (Some(to), 1);

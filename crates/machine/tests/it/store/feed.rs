@@ -28,7 +28,7 @@ fn text(event: &FeedEvent) -> String {
         "{index}.{sub} {}/{} {} r{}",
         event.machine,
         event.id,
-        name(record.what),
+        name(record.kind),
         record.revision
     )
 }

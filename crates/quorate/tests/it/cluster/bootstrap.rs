@@ -17,7 +17,7 @@ async fn until_peer_error(node: &Node<Words>, peer: u64, words: &str) {
     until(node, |status| {
         status.peers.iter().any(|known| {
             known.node == n(peer)
-                && known.last_error.as_ref().is_some_and(|error| error.contains(words))
+                && known.last_error.as_ref().is_some_and(|error| error.to_string().contains(words))
         })
     })
     .await;

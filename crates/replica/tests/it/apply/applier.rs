@@ -8,7 +8,7 @@ use quorate_raft::level::Level;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::apply::Applier;
 use quorate_replica::effect::{ApplyBatch, ProposeResult, Waiter};
-use quorate_replica::error::ProposeError;
+use quorate_replica::error::{CommandError, ProposeError};
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 use quorate_replica::session::SessionLimits;
@@ -310,8 +310,13 @@ fn error_messages_do_not_affect_the_state() {
     let (other_hash, other_bytes, other_answers) = refusals_of::<2>();
     assert_eq!(hash, other_hash, "the running hash mixes the kind of a refusal, not its words");
     assert_eq!(bytes, other_bytes, "a snapshot holds no words of a binary");
-    let highest_seen =
-        |binary| vec![Err(ProposeError::Malformed(format!("the words of binary {binary}"))); 4];
+    let highest_seen = |binary| {
+        vec![
+            Err(CommandError::Decode(DecodeError::new(format!("the words of binary {binary}")))
+                .into());
+            4
+        ]
+    };
     assert_eq!(
         (responses, other_answers),
         (highest_seen(1), highest_seen(2)),

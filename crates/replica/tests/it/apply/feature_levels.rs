@@ -115,7 +115,8 @@ fn an_invalid_feature_level_is_rejected() {
     let (applier, applied) =
         after(level(9, 9), &[raise_to(&[]), raise_to(&[2, 0]), raise_to(&[2, 0, 0, 0, 0])]);
     assert_eq!(applier.level(), Level::FIRST);
-    let malformed = |outcome: &Result<Bytes, _>| matches!(outcome, Err(ProposeError::Malformed(_)));
+    let malformed =
+        |outcome: &Result<Bytes, _>| matches!(outcome, Err(ProposeError::InvalidCommand(_)));
     assert!(applied.responses.iter().all(|respond| malformed(&respond.outcome)));
 }
 

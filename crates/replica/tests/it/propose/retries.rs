@@ -41,8 +41,12 @@ fn invalid_proposals_are_rejected_immediately() {
     let errors: Vec<_> =
         driver.outcomes().into_iter().map(|(_, outcome)| outcome.unwrap_err()).collect();
     assert_eq!(errors[0], ProposeError::TooLarge { bytes: 9, max_bytes: 8 });
-    assert!(matches!(&errors[1], ProposeError::Malformed(why) if why.contains("actor")));
-    assert!(matches!(&errors[2], ProposeError::Malformed(why) if why.contains("sequence 0")));
+    assert!(
+        matches!(&errors[1], ProposeError::InvalidCommand(why) if why.to_string().contains("actor"))
+    );
+    assert!(
+        matches!(&errors[2], ProposeError::InvalidCommand(why) if why.to_string().contains("sequence 0"))
+    );
     assert_eq!(driver.forwarded(), []);
     assert_eq!(driver.replica.status().pending_len, 0);
 }

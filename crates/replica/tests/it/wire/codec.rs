@@ -11,7 +11,7 @@ use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::admin::{AdminRequest, ClusterError};
 use quorate_replica::apply::StateChecksum;
 use quorate_replica::effect::ProposalResponse;
-use quorate_replica::error::ProposeError;
+use quorate_replica::error::{CommandError, ProposeError, ReplyError};
 use quorate_replica::input::Ticket;
 use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use quorate_replica::state_machine::{Codec, DecodeError};
@@ -79,8 +79,11 @@ fn responses() -> Vec<ForwardResponse> {
         ProposeError::RequestIdExpired,
         ProposeError::SessionUnknown,
         ProposeError::IdempotencyConflict,
-        ProposeError::Malformed("why".into()),
-        ProposeError::ReplyMalformed("why".into()),
+        CommandError::Decode(DecodeError::new("why")).into(),
+        CommandError::Check { message: "why".into() }.into(),
+        CommandError::Skipped.into(),
+        ProposeError::InvalidReply(ReplyError::Decode(DecodeError::new("why"))),
+        ProposeError::InvalidReply(ReplyError::TooLarge { bytes: 9, max_bytes: 8 }),
         ProposeError::Stopped { sent: true },
         ProposeError::Stopped { sent: false },
         ProposeError::DiskFull,

@@ -25,8 +25,8 @@ async fn malformed_json_is_told_with_line_and_column() {
     let cluster = Cluster::one().await;
     let (status, problem) = cluster.post(INSTANCES, "{\n  \"id\": \"a\",\n  \"id: 1}").await;
     assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")), "{problem}");
-    assert_eq!(problem["place"]["line"], 3, "{problem}");
-    assert!(problem["place"]["column"].as_u64().unwrap() > 0);
+    assert_eq!(problem["location"]["line"], 3, "{problem}");
+    assert!(problem["location"]["column"].as_u64().unwrap() > 0);
     for bad in ["", "null", "[]", "{\"id\":\"a\"}x", "{\"id\":\"a\",\"id\":\"b\"}", "\u{feff}{}"] {
         let (status, problem) = cluster.post(INSTANCES, bad).await;
         assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")), "{bad:?}");

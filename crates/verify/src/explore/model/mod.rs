@@ -2,7 +2,7 @@
 //! ids in a state, and `outcomes.rs` computes the effect of an event on a node.
 
 pub mod action;
-pub(super) mod dead;
+mod dead;
 pub mod interner;
 mod outcomes;
 mod rules;
@@ -14,12 +14,12 @@ pub mod topology;
 use quorate_raft::status::Role;
 
 use crate::explore::model::action::{Action, spend};
-use crate::explore::search::fingerprint::scramble;
 use crate::explore::model::outcomes::{Outcome, Outcomes};
-use crate::explore::model::rules::{self, NodeStep};
+use crate::explore::model::rules::NodeStep;
 use crate::explore::model::state::{Budgets, State};
 use crate::explore::model::tables::Tables;
 use crate::explore::model::topology::Topology;
+use crate::explore::search::fingerprint::scramble;
 use quorate_sim::check::Violation;
 
 /// The bounds of a search: the size of the cluster, and how often each action may happen.
@@ -58,8 +58,8 @@ pub enum Start {
 /// The model of a cluster: the bounds of the search, the interned parts of states, and the cached
 /// results of events.
 pub struct Model {
-    pub(super) bounds: Bounds,
-    pub(super) tables: Tables,
+    pub(crate) bounds: Bounds,
+    pub(crate) tables: Tables,
     outcomes: Outcomes,
 }
 

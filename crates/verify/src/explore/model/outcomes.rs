@@ -4,10 +4,10 @@
 use quorate_raft::types::NodeId;
 
 use crate::explore::model::action::Action;
-use crate::explore::node::event::Event;
 use crate::explore::model::state::State;
 use crate::explore::model::tables::Tables;
 use crate::explore::model::topology::ChangeRequest;
+use crate::explore::node::event::Event;
 use quorate_sim::check::Violation;
 
 /// The cached results of all pairs of node state and event that were tried so far.

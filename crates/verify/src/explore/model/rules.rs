@@ -1,4 +1,4 @@
-//! The safety rules for the whole cluster, checked in every state (thesis figure 3.2). `node.rs`
+//! The safety rules for the whole cluster, checked in every state (thesis figure 3.2). `ModelNode`
 //! checks the invariants of a single node.
 
 use quorate_raft::types::NodeId;

@@ -5,9 +5,9 @@
 use quorate_raft::status::Role;
 
 use crate::explore::model::action::Action;
+use crate::explore::model::state::{Budgets, State};
 use crate::explore::model::{Bounds, Model, Start};
 use crate::explore::node::ModelNode;
-use crate::explore::model::state::{Budgets, State};
 
 /// One step of the scripted scenario that leads to the initial state. Nodes are given by their ids.
 #[derive(Copy, Clone)]

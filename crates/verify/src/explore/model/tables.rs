@@ -8,13 +8,13 @@ use quorate_raft::message::Envelope;
 use quorate_raft::types::NodeId;
 
 use crate::explore::model::dead::Address;
-use crate::explore::search::fingerprint::key;
 use crate::explore::model::interner::Interner;
-use crate::explore::node::members;
-use crate::explore::node::ModelNode;
-use crate::explore::node::snapshot::Snapshot;
 use crate::explore::model::state::State;
+use crate::explore::node::ModelNode;
+use crate::explore::node::members;
+use crate::explore::node::snapshot::Snapshot;
 use crate::explore::node::summary::{Enabled, NodeSummary};
+use crate::explore::search::fingerprint::key;
 
 /// The interned components of all cluster states that the model checker has seen: node states,
 /// messages, entries, logs, memberships and snapshots.

@@ -3,8 +3,8 @@
 use quorate_raft::message::Envelope;
 use quorate_raft::types::NodeId;
 
-use crate::explore::node::snapshot::Snapshot;
 use crate::explore::model::topology::ChangeRequest;
+use crate::explore::node::snapshot::Snapshot;
 
 /// An event that the explorer applies to one node.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -7,7 +7,7 @@ use quorate_raft::entry::{Entry, Membership, Payload};
 use quorate_raft::types::{Index, Term};
 
 /// The newest membership of a log with its index: it is in effect, committed or not.
-pub(super) fn newest(log: &[Entry]) -> Option<(Index, &Arc<Membership>)> {
+pub(crate) fn newest(log: &[Entry]) -> Option<(Index, &Arc<Membership>)> {
     log.iter().rev().find_map(|entry| match &entry.payload {
         Payload::Membership(membership) => Some((entry.id.index, membership)),
         Payload::Noop | Payload::Command(_) => None,
@@ -19,7 +19,7 @@ pub(super) fn newest(log: &[Entry]) -> Option<(Index, &Arc<Membership>)> {
 ///
 /// # Panics
 /// If the leader changed the membership too early, or reused a node id.
-pub(super) fn check_made(log: &[Entry], len: usize, commit: Index, term: Term) {
+pub(crate) fn check_made(log: &[Entry], len: usize, commit: Index, term: Term) {
     for (place, entry) in log.iter().enumerate().skip(len) {
         let Payload::Membership(membership) = &entry.payload else { continue };
         let (known, before) = newest(&log[..place]).expect("a leader is a member");

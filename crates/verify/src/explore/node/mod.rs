@@ -24,10 +24,10 @@ use quorate_raft::ready::{Durable, Input, RaftEvent, Write};
 use quorate_raft::status::Role;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 
+use crate::explore::model::topology::Topology;
 use crate::explore::node::disk::{Disk, Pending, sort};
 use crate::explore::node::event::Event;
 use crate::explore::node::snapshot::Snapshot;
-use crate::explore::model::topology::Topology;
 
 /// The state of one node in the explorer. Its hash covers only data that can affect the node's
 /// behaviour.

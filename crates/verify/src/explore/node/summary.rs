@@ -17,31 +17,31 @@ pub struct NodeSummary {
     /// The node's current term.
     pub term: u8,
     /// The node's vote in its current term.
-    pub(super) vote: Option<u8>,
+    pub(crate) vote: Option<u8>,
     /// The term and the vote that the node would have after a crash.
-    pub(super) disk_vote: (u8, Option<u8>),
+    pub(crate) disk_vote: (u8, Option<u8>),
     /// The node's Raft role.
     pub role: Role,
     /// The newest membership in the node's log, stored as an interned id. `Tables::members` maps
     /// the id to the membership.
     pub members: u16,
     /// The steps that the node may take next.
-    pub(super) enabled: Enabled,
+    pub(crate) enabled: Enabled,
 }
 
 /// The steps that a node may take next by itself.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(super) struct Enabled {
+pub(crate) struct Enabled {
     /// Whether the node has a pending disk write that can become durable in the next step.
-    pub(super) persist: bool,
+    pub(crate) persist: bool,
     /// One of the writes in progress installs a snapshot, so a crash may happen in the middle of
     /// the install.
-    pub(super) name_install: bool,
+    pub(crate) name_install: bool,
     /// Whether the node may take a snapshot: it has committed, persisted entries that its newest
     /// snapshot does not cover.
-    pub(super) snapshot: bool,
+    pub(crate) snapshot: bool,
     /// The node may compact its log: its snapshot covers entries of the log.
-    pub(super) compact: bool,
+    pub(crate) compact: bool,
 }
 
 impl NodeSummary {

@@ -3,8 +3,8 @@
 use quorate_raft::message::Envelope;
 use quorate_sim::world::message_format;
 
-use crate::explore::model::action::Action;
 use crate::explore::model::Model;
+use crate::explore::model::action::Action;
 use crate::explore::model::state::State;
 use quorate_sim::check::Violation;
 

@@ -9,10 +9,10 @@ pub mod fingerprint;
 mod frontier;
 
 use crate::explore::model::action::Action;
+use crate::explore::model::state::{MAX_MESSAGES, State};
+use crate::explore::model::{Bounds, Model};
 use crate::explore::search::fingerprint::{Fingerprints, Insert};
 use crate::explore::search::frontier::Frontier;
-use crate::explore::model::{Bounds, Model};
-use crate::explore::model::state::{MAX_MESSAGES, State};
 use quorate_sim::check::Violation;
 
 /// The resource limits of a search.

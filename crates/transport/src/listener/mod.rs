@@ -644,7 +644,11 @@ impl ListenerState {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         // Expected when initial members learn their cluster id a moment before this node.
         let is_early = matches!(error, LinkError::RejectedLocally { rejection, .. } if rejection.code == RejectionCode::NoCluster);
-        if !is_early && state.should_warn(&reason, Instant::now()) {
+        // Expected from a peer that is still storing its cluster id, and from TCP health checks.
+        // TLS reports a close without an alert as `UnexpectedEof`.
+        let hung_up = matches!(error, LinkError::Closed { .. })
+            || matches!(error, LinkError::Io { source, .. } if source.kind() == ErrorKind::UnexpectedEof);
+        if !is_early && !hung_up && state.should_warn(&reason, Instant::now()) {
             tracing::warn!(%reason, "inbound peer handshake failed");
         } else {
             tracing::debug!(%reason, "inbound peer handshake failed");

@@ -96,6 +96,19 @@ async fn a_peer_that_closes_each_connection_at_once_does_not_fill_the_log() {
     assert_eq!(lines.load(Ordering::Relaxed), 0);
 }
 
+/// Bootstrapping peers and TCP health checks close their connections without sending a hello.
+#[tokio::test]
+async fn a_connection_that_closes_before_its_hello_logs_no_warning() {
+    let lines = Arc::new(AtomicUsize::new(0));
+    let _log = tracing::subscriber::set_default(Lines(Arc::clone(&lines)));
+    let two = Node::new(identity(2), config());
+    let listener = two.listen().await;
+    drop(TcpStream::connect(listener.local_addr()).await.expect("the listener is up"));
+    until(|| (listener.status().handshakes_failed == 1).then_some(())).await;
+    two.stopped().await;
+    assert_eq!(lines.load(Ordering::Relaxed), 0);
+}
+
 /// The listener closes a connection that sends garbage, and still accepts a real peer afterwards.
 #[tokio::test]
 async fn garbage_on_the_peer_port_is_closed() {

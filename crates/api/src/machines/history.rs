@@ -134,17 +134,16 @@ pub enum HistoryKind {
 }
 
 impl<D> HistoryPage<D> {
-    /// Converts the data of each record of the page with `convert`.
+    /// Converts each record of the page with `convert`.
     ///
     /// # Errors
     /// The first error of a conversion.
-    pub fn try_map_data<T, E>(
+    pub fn try_map_records<T, E>(
         self,
-        convert: impl Fn(D) -> Result<T, E>,
+        convert: impl Fn(HistoryRecord<D>) -> Result<HistoryRecord<T>, E>,
     ) -> Result<HistoryPage<T>, E> {
         let HistoryPage { machine, id, records, oldest_revision, rejections_dropped, next } = self;
-        let records = records.into_iter().map(|record| record.try_map_data(&convert));
-        let records = records.collect::<Result<_, _>>()?;
+        let records = records.into_iter().map(convert).collect::<Result<_, _>>()?;
         Ok(HistoryPage { machine, id, records, oldest_revision, rejections_dropped, next })
     }
 }

@@ -49,6 +49,7 @@ pub(crate) use self::validate::parse_log_filter;
 /// Serializing a `ServerConfig` masks its secrets.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct ServerConfig {
     /// This node's id and data directory.
     pub node: NodeSettings,

@@ -98,25 +98,7 @@ impl Service {
         // Decode the records here, so that the thread that applies commands does not have to.
         self.scan(context, move |registry, _| registry.history(&machine, &id, from, limit))
             .await?
-            .try_map(|page| {
-                let HistoryPage {
-                    machine,
-                    id,
-                    records,
-                    oldest_revision,
-                    rejections_dropped,
-                    next,
-                } = page;
-                let records = records.into_iter().map(decode_record).collect::<Result<_>>()?;
-                Ok(HistoryPage {
-                    machine,
-                    id,
-                    records,
-                    oldest_revision,
-                    rejections_dropped,
-                    next,
-                })
-            })
+            .try_map(|page| page.try_map_records(decode_record))
     }
 
     /// Deletes an instance with its history. With a `force_reason`, an operator may delete an

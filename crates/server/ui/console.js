@@ -1,60 +1,60 @@
-// The console: what the cluster and its machines do. This file chooses the view. Reading order: api.js (the HTTP interface), parts.js (elements),
+// The entry point of the console: routing and sign-in. Reading order: api.js (the HTTP interface), parts.js (elements),
 // cluster.js, machines.js.
 
-import { Refused, ask, follow, isSignedIn, may, pause, signedIn } from "./api.js";
+import { Unauthenticated, hasRole, isSignedIn, loadAccess, request, sleep, watch } from "./api.js";
 import { cluster } from "./cluster.js";
-import { instance, machine, machines, way } from "./machines.js";
-import { instanceLink, machineLink, main, make, number, put, section, table, tell, time } from "./parts.js";
+import { describeChange, instance, machine, machines } from "./machines.js";
+import { el, instanceLink, machineLink, main, number, render, section, showError, table, time } from "./parts.js";
 
 async function feed(signal, repeat) {
-  const [list, events] = [make("div"), []];
-  const [name, state] = [make("input", { size: 16 }), make("input", { size: 16 })];
-  const row = (event) => [time(event.time_ms), event.id ? instanceLink(event.machine, event.id) : machineLink(event.machine), event.revision, way(event), event.actor];
+  const [list, events] = [el("div"), []];
+  const [name, state] = [el("input", { size: 16 }), el("input", { size: 16 })];
+  const row = (event) => [time(event.time_ms), event.id ? instanceLink(event.machine, event.id) : machineLink(event.machine), event.revision, describeChange(event), event.actor];
   const show = () => {
-    const fits = events.filter((event) => event.machine.startsWith(name.value) && (event.to ?? event.from ?? "").startsWith(state.value));
-    const hint = events.length ? "No change fits the filter." : "Changes appear here as they happen.";
-    put(list, table(["Time", "Instance", "#Revision", "Change", "By"], fits.slice(0, 100).map(row), hint));
+    const matching = events.filter((event) => event.machine.startsWith(name.value) && (event.to ?? event.from ?? "").startsWith(state.value));
+    const hint = events.length ? "No change matches the filter." : "Changes appear here as they happen.";
+    render(list, table(["Time", "Instance", "#Revision", "Change", "Actor"], matching.slice(0, 100).map(row), hint));
   };
-  main.replaceChildren(make("h1", {}, "Changes"), make("section", {}, make("div", { class: "row" }, make("label", {}, "Machine", name), make("label", {}, "State", state)), list));
+  main.replaceChildren(el("h1", {}, "Changes"), el("section", {}, el("div", { class: "row" }, el("label", {}, "Machine", name), el("label", {}, "State", state)), list));
   name.addEventListener("input", show);
   state.addEventListener("input", show);
   show();
-  let waits = false;
-  // Poll `/livez`, so that the page shows an error message when the node stops answering.
-  repeat(signal, 2000, () => ask("/livez"));
-  await follow({}, signal, (event) => {
+  let pending = false;
+  // Poll `/livez`, so that the page shows an error message when the node stops responding.
+  repeat(signal, 2000, () => request("/livez"));
+  await watch({}, signal, (event) => {
     events.unshift(event);
     events.splice(1000);
-    if (!waits) setTimeout(() => ((waits = false), show()), 200);
-    waits = true;
+    if (!pending) setTimeout(() => ((pending = false), show()), 200);
+    pending = true;
   });
 }
 
 async function webhooks(signal, repeat) {
-  const list = make("div");
-  main.replaceChildren(make("h1", {}, "Webhooks"), section("Addresses that get all changes", list));
+  const list = el("div");
+  main.replaceChildren(el("h1", {}, "Webhooks"), section("All webhooks", list));
   await repeat(signal, 2000, async () => {
-    const page = await ask("/v1/webhooks");
-    const rows = page.webhooks.map((webhook) => [webhook.name, webhook.state, number(webhook.lag), webhook.url, webhook.error && make("span", { class: "bad" }, webhook.error)]);
-    put(list, table(["Name", "State", "#Behind", "Address", "Last error"], rows, "There is no webhook."),
-      make("p", { class: "hint" }, "Add one with ", make("code", {}, "quorate webhook set NAME URL"), "."));
+    const page = await request("/v1/webhooks");
+    const rows = page.webhooks.map((webhook) => [webhook.name, webhook.state, number(webhook.lag), webhook.url, webhook.error && el("span", { class: "bad" }, webhook.error)]);
+    render(list, table(["Name", "State", "#Lag", "URL", "Last error"], rows, "No webhooks."),
+      el("p", { class: "hint" }, "Add one with ", el("code", {}, "quorate webhook set NAME URL"), "."));
   });
 }
 
-/** Calls `look` repeatedly, with a pause of `ms` milliseconds, until `signal` aborts. Skips the calls while the browser tab is hidden. */
-async function repeat(signal, ms, look) {
+/** Calls `refresh` repeatedly, with a pause of `ms` milliseconds, until `signal` aborts. Skips the calls while the browser tab is hidden. */
+async function repeat(signal, ms, refresh) {
   while (!signal.aborted) {
     if (!document.hidden) {
       try {
-        await look();
-        if (!signal.aborted) tell();
+        await refresh();
+        if (!signal.aborted) showError();
       } catch (error) {
         if (signal.aborted) return;
-        if (error instanceof Refused) return signIn(error.message);
-        tell(error.message);
+        if (error instanceof Unauthenticated) return signIn(error.message);
+        showError(error.message);
       }
     }
-    await pause(ms);
+    await sleep(ms);
   }
 }
 
@@ -73,7 +73,7 @@ let shown = new AbortController();
 function navigate() {
   shown.abort();
   shown = new AbortController();
-  tell();
+  showError();
   const [name = "", ...rest] = location.hash.replace(/^#\//, "").split("/").map(decoded);
   const current = { machine: "machines", instance: "machines" }[name] ?? name;
   for (const link of document.querySelectorAll("nav a")) {
@@ -84,35 +84,35 @@ function navigate() {
   // `view` draws the page. Its first two arguments come from this function, and the others come from the URL. Show an error if the page is unknown or
   // the URL lacks an argument.
   if (!view || rest.length < view.length - 2 || rest.includes("")) {
-    return main.replaceChildren(section("This page does not exist", make("p", {}, "The address has a mistake: ", make("a", { href: "#/" }, "to the cluster"), ".")));
+    return main.replaceChildren(section("Page not found", el("p", {}, "Check the URL, or go ", el("a", { href: "#/" }, "to the cluster"), ".")));
   }
   document.title = `${rest.join("/") || name || "cluster"} · Quorate`;
   view(shown.signal, repeat, ...rest);
 }
 
-function signIn(why) {
-  const input = make("input", { type: "password", autocomplete: "current-password", size: 44, required: true });
+function signIn(reason) {
+  const input = el("input", { type: "password", autocomplete: "current-password", size: 44, required: true });
   const send = (event) => {
     event.preventDefault();
     sessionStorage.setItem("quorate-token", input.value.trim());
     start();
   };
   main.replaceChildren(
-    section("Sign in", make("p", {}, `${why}.`), make("form", { onsubmit: send }, make("label", {}, "Token", input), make("button", {}, "Sign in")),
-      make("p", { class: "hint" }, "An operator makes one with ", make("code", {}, "quorate token create NAME --role reader"), ".")),
+    section("Sign in", el("p", {}, `${reason}.`), el("form", { onsubmit: send }, el("label", {}, "Token", input), el("button", {}, "Sign in")),
+      el("p", { class: "hint" }, "An operator can create one with ", el("code", {}, "quorate token create NAME --role reader"), ".")),
   );
   input.focus();
 }
 
 async function start() {
   try {
-    const name = await signedIn();
-    put(document.querySelector("#who"), name, isSignedIn() ? make("button", {}, "Sign out") : "");
-    for (const link of document.querySelectorAll("[data-role]")) link.hidden = !may(link.dataset.role);
+    const name = await loadAccess();
+    render(document.querySelector("#who"), name, isSignedIn() ? el("button", {}, "Sign out") : "");
+    for (const link of document.querySelectorAll("[data-role]")) link.hidden = !hasRole(link.dataset.role);
     navigate();
   } catch (error) {
-    if (error instanceof Refused) return signIn(error.message);
-    tell(error.message);
+    if (error instanceof Unauthenticated) return signIn(error.message);
+    showError(error.message);
     setTimeout(start, 1000);
   }
 }

@@ -1,60 +1,60 @@
 // The pages of the web console that show state machines and their instances.
 
-import { ask, follow, may } from "./api.js";
-import { breakable, facts, inputs, instanceLink, machineLink, main, make, milliseconds, moment, number, put, quoted, section, since, table, tell, values } from "./parts.js";
+import { hasRole, request, watch } from "./api.js";
+import { breakable, dateTime, el, encode, inputs, instanceLink, machineLink, main, milliseconds, number, propertyTable, render, section, showError, since, table, values } from "./parts.js";
 
 /** Formats a change of an instance or a machine as a short description for the user. */
-export function way({ outcome, event, from, to, code, state }) {
-  if (outcome === "rejected") return make("span", { class: "bad" }, `${event ?? to} rejected in ${state}: ${code}`);
+export function describeChange({ outcome, event, from, to, code, state }) {
+  if (outcome === "rejected") return el("span", { class: "bad" }, `${event ?? to} rejected in ${state}: ${code}`);
   if (outcome === "committed") return `${from} ─${event}→ ${to}`;
   const word = outcome.replace("_", " ");
   return from && to ? `${from} → ${to} (${word})` : `${word} ${to ?? from ?? ""}`;
 }
 
 export async function machines(signal, repeat) {
-  const list = make("div");
-  main.replaceChildren(make("h1", {}, "Machines"), section("All machines", list));
+  const list = el("div");
+  main.replaceChildren(el("h1", {}, "Machines"), section("All machines", list));
   await repeat(signal, 3000, async () => {
-    const page = await ask("/v1/machines?limit=1000");
+    const page = await request("/v1/machines?limit=1000");
     const rows = page.machines.map((one) => [machineLink(one.machine), number(one.instances), one.version, one.description]);
-    put(list, table(["Machine", "#Instances", "#Version", "Description"], rows, "There is no machine."),
-      may("definer") ? make("p", { class: "hint" }, "Add one with ", make("code", {}, "quorate apply FILE"), "; docs/machines.md explains the file.") : "");
+    render(list, table(["Machine", "#Instances", "#Version", "Description"], rows, "No machines."),
+      hasRole("definer") ? el("p", { class: "hint" }, "Add one with ", el("code", {}, "quorate apply FILE"), "; docs/machines.md explains the file.") : "");
   });
 }
 
 export async function machine(signal, repeat, name) {
-  const path = `/v1/machines/${quoted(name)}`;
-  const [states, list, fresh] = [make("div"), make("div"), make("form")];
-  const about = make("p", { class: "soft" });
-  const wanted = make("input", { size: 20, required: true });
-  const picture = make("img", { class: "diagram", alt: `The states of ${name} and the ways between them` });
-  const [shown, large] = [make("span"), make("a", { target: "_blank", title: "Show it alone, in its full size" }, picture)];
+  const path = `/v1/machines/${encode(name)}`;
+  const [states, list, fresh] = [el("div"), el("div"), el("form")];
+  const about = el("p", { class: "soft" });
+  const wanted = el("input", { size: 20, required: true });
+  const picture = el("img", { class: "diagram", alt: `The states of ${name} and their transitions` });
+  const [shown, large] = [el("span"), el("a", { target: "_blank", title: "Open at full size" }, picture)];
   let [state, drawn, definition, limit] = [undefined, undefined, undefined, 15];
   const open = (event) => {
     event.preventDefault();
-    location.hash = `#/instance/${quoted(name)}/${quoted(wanted.value)}`;
+    location.hash = `#/instance/${encode(name)}/${encode(wanted.value)}`;
   };
   main.replaceChildren(
-    make("h1", {}, name), about,
-    section("States", make("div", { class: "scroll" }, large)),
-    make("div", { class: "columns" },
-      make("div", {}, section("Instances by state", states), may("proposer", name) ? section("New instance", fresh) : ""),
-      make("section", {}, make("h2", {}, "Longest in their state ", shown), list, make("form", { onsubmit: open }, make("label", {}, "Id", wanted), make("button", {}, "Open")))),
+    el("h1", {}, name), about,
+    section("States", el("div", { class: "scroll" }, large)),
+    el("div", { class: "columns" },
+      el("div", {}, section("Instances by state", states), hasRole("proposer", name) ? section("New instance", fresh) : ""),
+      el("section", {}, el("h2", {}, "Oldest instances ", shown), list, el("form", { onsubmit: open }, el("label", {}, "Id", wanted), el("button", {}, "Open")))),
   );
-  const look = async () => {
-    ({ definition } = await ask(path));
+  const refresh = async () => {
+    ({ definition } = await request(path));
     about.textContent = definition.description ?? "";
-    put(fresh, make("label", {}, "Id", make("input", { placeholder: "chosen by the server", size: 20 })), inputs(definition.context), make("button", {}, "Create"));
-    const count = await ask(`${path}/count`);
-    const button = (one) => make("button", { "aria-pressed": String(one === state), "data-state": one }, one);
-    put(states, table(["State", "#Instances"], Object.entries(count.states).map(([one, instances]) => [button(one), number(instances)]), ""));
+    render(fresh, el("label", {}, "Id", el("input", { placeholder: "generated", size: 20 })), inputs(definition.context), el("button", {}, "Create"));
+    const count = await request(`${path}/count`);
+    const button = (one) => el("button", { "aria-pressed": String(one === state), "data-state": one }, one);
+    render(states, table(["State", "#Instances"], Object.entries(count.states).map(([one, instances]) => [button(one), number(instances)]), ""));
     shown.textContent = state ? `in ${state}` : "";
     const query = new URLSearchParams({ older_than: "1ms", limit, ...(state && { state }) });
-    const page = await ask(`${path}/instances?${query}`);
+    const page = await request(`${path}/instances?${query}`);
     const rows = page.instances.map((one) => [instanceLink(name, one.id), one.state, since(one.since_ms), one.revision]);
-    put(list, table(["Instance", "State", "In it for", "#Revision"], rows, state ? `No instance is in ${state}.` : "There is no instance yet."),
-      page.cursor && limit < 1000 ? make("button", { "data-more": "" }, "Show more") : "");
-    const svg = await ask(`${path}/diagram?format=svg`);
+    render(list, table(["Instance", "State", "Time in state", "#Revision"], rows, state ? `No instance is in ${state}.` : "No instances yet."),
+      page.cursor && limit < 1000 ? el("button", { "data-more": "" }, "Show more") : "");
+    const svg = await request(`${path}/diagram?format=svg`);
     if (svg !== drawn) {
       URL.revokeObjectURL(picture.src);
       large.href = picture.src = URL.createObjectURL(new Blob([(drawn = svg)], { type: "image/svg+xml" }));
@@ -63,94 +63,94 @@ export async function machine(signal, repeat, name) {
   states.addEventListener("click", ({ target }) => {
     if (!target.dataset.state) return;
     state = target.dataset.state === state ? undefined : target.dataset.state;
-    look().catch((error) => tell(error.message));
+    refresh().catch((error) => showError(error.message));
   });
   list.addEventListener("click", ({ target }) => {
     if (target.dataset.more === undefined) return;
     limit = Math.min(limit * 4, 1000);
-    look().catch((error) => tell(error.message));
+    refresh().catch((error) => showError(error.message));
   });
   fresh.addEventListener("submit", async (event) => {
     event.preventDefault();
     try {
-      const created = await ask(`${path}/instances`, { id: fresh.querySelector("input").value || undefined, context: values(fresh, definition.context) });
-      if (created.outcome === "created") location.hash = `#/instance/${quoted(name)}/${quoted(created.id)}`;
-      else tell(created.detail ?? `${name}/${created.id} exists already.`);
+      const created = await request(`${path}/instances`, { id: fresh.querySelector("input").value || undefined, context: values(fresh, definition.context) });
+      if (created.outcome === "created") location.hash = `#/instance/${encode(name)}/${encode(created.id)}`;
+      else showError(created.detail ?? `${name}/${created.id} already exists.`);
     } catch (error) {
-      tell(error.message);
+      showError(error.message);
     }
   });
-  await repeat(signal, 2000, look);
+  await repeat(signal, 2000, refresh);
 }
 
 export async function instance(signal, repeat, name, id) {
-  const path = `/v1/machines/${quoted(name)}/instances/${quoted(id)}`;
-  const [state, events, history] = [make("div"), make("div", { class: "events" }), make("div")];
-  const steps = make("div", { role: "status" });
+  const path = `/v1/machines/${encode(name)}/instances/${encode(id)}`;
+  const [state, events, history] = [el("div"), el("div", { class: "events" }), el("div")];
+  const steps = el("div", { role: "status" });
   main.replaceChildren(
-    make("h1", {}, machineLink(name), " / ", breakable(id)),
-    make("div", { class: "columns" }, section("Now", state), may("proposer", name) ? section("Propose an event", events, steps) : ""),
+    el("h1", {}, machineLink(name), " / ", breakable(id)),
+    el("div", { class: "columns" }, section("Current state", state), hasRole("proposer", name) ? section("Propose an event", events, steps) : ""),
     section("History", history),
   );
-  let [definition, waits] = [undefined, false];
+  let [definition, pending] = [undefined, false];
   const payload = (event) => definition.events?.[event]?.payload;
-  const ways = (event, from) => [definition.states[from].on?.[event] ?? definition.on?.[event]].flat();
-  const isOpen = (way) => !way.roles?.length || way.roles.some((role) => may(role, name));
-  const look = async () => {
-    const now = await ask(path);
-    if (definition?.version !== now.version) definition = (await ask(`/v1/machines/${quoted(name)}?version=${now.version}`)).definition;
-    put(state, facts([
-      ["State", make("span", { class: "state" }, now.state)], ["Revision", String(now.revision)], ["In this state", since(now.since_ms)],
-      ...(now.deadline_ms ? [[now.final ? "Kept until" : "Times out", moment(now.deadline_ms)]] : []),
-      ["Version", String(now.version)], ["Context", make("pre", {}, JSON.stringify(now.context, null, 1))],
+  const transitions = (event, from) => [definition.states[from].on?.[event] ?? definition.on?.[event]].flat();
+  const isOpen = (transition) => !transition.roles?.length || transition.roles.some((role) => hasRole(role, name));
+  const refresh = async () => {
+    const now = await request(path);
+    if (definition?.version !== now.version) definition = (await request(`/v1/machines/${encode(name)}?version=${now.version}`)).definition;
+    render(state, propertyTable([
+      ["State", el("span", { class: "state" }, now.state)], ["Revision", String(now.revision)], ["Time in state", since(now.since_ms)],
+      ...(now.deadline_ms ? [[now.final ? "Kept until" : "Times out", dateTime(now.deadline_ms)]] : []),
+      ["Version", String(now.version)], ["Context", el("pre", {}, JSON.stringify(now.context, null, 1))],
     ]));
     const form = (event) => {
-      const about = ways(event, now.state).map((way) => way.description).filter(Boolean).join(" ");
-      return make("form", { "data-event": event }, inputs(payload(event)), make("button", { disabled: waits }, event), about && make("span", { class: "hint" }, about));
+      const about = transitions(event, now.state).map((transition) => transition.description).filter(Boolean).join(" ");
+      return el("form", { "data-event": event }, inputs(payload(event)), el("button", { disabled: pending }, event), about && el("span", { class: "hint" }, about));
     };
-    const possible = now.allowed.filter((event) => ways(event, now.state).some(isOpen));
+    const possible = now.allowed.filter((event) => transitions(event, now.state).some(isOpen));
     const hint = now.final ? "This state is final." : "No event leads out of this state.";
-    put(events, possible.length ? possible.map(form) : make("span", { class: "hint" }, now.allowed.length ? "You have no role for the events of this state." : hint));
+    render(events, possible.length ? possible.map(form) : el("span", { class: "hint" }, now.allowed.length ? "You have no role for the events of this state." : hint));
     const from = Math.max(1, now.revision - 49);
-    // The oldest records may have been deleted to make room.
-    const page = await ask(`${path}/history?limit=200&from=${from}`).catch(() => ask(`${path}/history?limit=200`));
-    const rows = page.records.reverse().map((record) => [moment(record.time_ms), record.revision, way(record), record.actor, record.data && make("code", {}, breakable(JSON.stringify(record.data)))]);
-    put(history, table(["Time", "#Revision", "Change", "By", "Data"], rows, ""));
+    // The oldest records may have been deleted to free space.
+    const page = await request(`${path}/history?limit=200&from=${from}`).catch(() => request(`${path}/history?limit=200`));
+    const rows = page.records.reverse().map((record) => [dateTime(record.time_ms), record.revision, describeChange(record), record.actor, record.data && el("code", {}, breakable(JSON.stringify(record.data)))]);
+    render(history, table(["Time", "#Revision", "Change", "Actor", "Data"], rows, ""));
   };
   events.addEventListener("submit", async (submitted) => {
     submitted.preventDefault();
     const form = submitted.target;
     const { event } = form.dataset;
-    if (waits) return;
-    waits = true;
+    if (pending) return;
+    pending = true;
     form.querySelector("button").disabled = true;
     try {
       const data = payload(event) && values(form, payload(event));
-      put(steps, make("p", { class: "soft" }, "Waiting for a majority of the nodes …"));
-      put(steps, outcome(await ask(`${path}/proposals?explain=true`, { event, data })));
+      render(steps, el("p", { class: "soft" }, "Waiting for a quorum …"));
+      render(steps, outcome(await request(`${path}/proposals?explain=true`, { event, data })));
       form.reset();
     } catch (error) {
-      put(steps, make("p", { class: "bad" }, error.message));
+      render(steps, el("p", { class: "bad" }, error.message));
     }
-    waits = false;
-    await look().catch((error) => tell(error.message));
+    pending = false;
+    await refresh().catch((error) => showError(error.message));
   });
-  follow({ machine: name, id }, signal, () => look().catch(() => {}));
-  await repeat(signal, 5000, look);
+  watch({ machine: name, id }, signal, () => refresh().catch(() => {}));
+  await repeat(signal, 5000, refresh);
 }
 
-/** Renders the answer to a proposal, and a timeline of the steps that the proposal went through on the nodes. */
-function outcome(answer) {
-  const isRejected = answer.outcome === "rejected";
-  const said = isRejected ? `${answer.code}: ${answer.detail}` : `${answer.outcome}: ${answer.from ?? answer.state} → ${answer.to ?? answer.state}`;
-  const words = { accepted: "received the proposal", appended: "wrote it into its log", committed: "saw it on a majority of the disks", applied: "made the transition" };
+/** Renders the response to a proposal, and a timeline of the steps that the proposal went through on the nodes. */
+function outcome(response) {
+  const isRejected = response.outcome === "rejected";
+  const summary = isRejected ? `${response.code}: ${response.detail}` : `${response.outcome}: ${response.from ?? response.state} → ${response.to ?? response.state}`;
+  const words = { accepted: "received the proposal", appended: "appended it to its log", committed: "committed it", applied: "applied it" };
   const text = (step) => {
-    if (step.step === "forwarded") return `sent it to the leader, n${step.leader}`;
-    return step.step === "acknowledged" ? `knows that n${step.by} has it on disk` : words[step.step];
+    if (step.step === "forwarded") return `forwarded it to the leader, n${step.leader}`;
+    return step.step === "acknowledged" ? `received the acknowledgement of n${step.by}` : words[step.step];
   };
-  const line = (step) => make("li", {}, make("span", {}, milliseconds(step.at_us)), make("span", { class: "state" }, `n${step.node}`), make("span", {}, text(step)));
-  const steps = answer.explain ?? [];
+  const line = (step) => el("li", {}, el("span", {}, milliseconds(step.at_us)), el("span", { class: "state" }, `n${step.node}`), el("span", {}, text(step)));
+  const steps = response.explain ?? [];
   const isForwarded = steps.some((step) => step.step === "forwarded");
-  return [make("p", { class: isRejected ? "bad" : "good" }, said), make("ol", { class: "steps" }, steps.map(line)),
-    isForwarded ? make("p", { class: "hint" }, "Each node counts from the moment when it got the proposal.") : ""];
+  return [el("p", { class: isRejected ? "bad" : "good" }, summary), el("ol", { class: "steps" }, steps.map(line)),
+    isForwarded ? el("p", { class: "hint" }, "Times are relative to when each node received the proposal.") : ""];
 }

@@ -1,10 +1,10 @@
-// Parts of pages: elements, tables, charts, forms. Knows nothing of the cluster.
+// DOM helpers: elements, tables, charts and forms. Independent of the API.
 
 export const main = document.querySelector("#main");
 const notice = document.querySelector("#notice");
 
 /** Creates a DOM element. Strings in `children` are inserted as plain text, never as HTML. */
-export function make(name, attributes = {}, ...children) {
+export function el(name, attributes = {}, ...children) {
   const element = document.createElement(name);
   for (const [key, value] of Object.entries(attributes)) {
     if (key.startsWith("on")) element.addEventListener(key.slice(2), value);
@@ -15,11 +15,11 @@ export function make(name, attributes = {}, ...children) {
 }
 
 /**
- * Sets the content of the element `place` to `children`. Existing elements are reused where possible, so the page does not jump, and keyboard focus
+ * Sets the content of the element `target` to `children`. Existing elements are reused where possible, so the page does not jump, and keyboard focus
  * and typed text are kept.
  */
-export function put(place, ...children) {
-  patch(place, make(place.nodeName, {}, children), true);
+export function render(target, ...children) {
+  patch(target, el(target.nodeName, {}, children), true);
 }
 
 function patch(now, next, keepsAttributes) {
@@ -36,21 +36,21 @@ function patch(now, next, keepsAttributes) {
     }
   }
   const [old, fresh] = [[...now.childNodes], [...next.childNodes]];
-  fresh.forEach((child, place) => (old[place] ? patch(old[place], child) : now.append(child)));
+  fresh.forEach((child, index) => (old[index] ? patch(old[index], child) : now.append(child)));
   old.slice(fresh.length).forEach((child) => child.remove());
 }
 
 /** Shows a message above the view, or removes it. */
-export function tell(text = "") {
+export function showError(text = "") {
   notice.hidden = !text;
   if (notice.textContent !== text) notice.textContent = text;
 }
 
-export const quoted = encodeURIComponent;
+export const encode = encodeURIComponent;
 export const number = (value) => Number(value).toLocaleString("en");
 export const milliseconds = (us) => (us === undefined ? "" : `${(us / 1000).toFixed(us < 10_000 ? 1 : 0)} ms`);
 export const time = (ms) => new Date(ms).toLocaleTimeString([], { hour12: false });
-export const moment = (ms) => `${new Date(ms).toLocaleDateString("sv")} ${time(ms)}`;
+export const dateTime = (ms) => `${new Date(ms).toLocaleDateString("sv")} ${time(ms)}`;
 export function since(ms) {
   const s = Math.max(0, Math.round((Date.now() - ms) / 1000));
   if (s < 90) return `${s} s`;
@@ -58,38 +58,38 @@ export function since(ms) {
   return s < 129600 ? `${Math.round(s / 3600)} h` : `${Math.round(s / 86400)} days`;
 }
 
-export const machineLink = (name) => make("a", { href: `#/machine/${quoted(name)}` }, name);
-export const instanceLink = (machine, id) => make("a", { href: `#/instance/${quoted(machine)}/${quoted(id)}` }, breakable(`${machine}/${id}`));
+export const machineLink = (name) => el("a", { href: `#/machine/${encode(name)}` }, name);
+export const instanceLink = (machine, id) => el("a", { href: `#/instance/${encode(machine)}/${encode(id)}` }, breakable(`${machine}/${id}`));
 /** Lets the browser wrap a long text without spaces: a line break is allowed after every 16 characters. */
-export const breakable = (text) => text.match(/.{1,16}/gsu).flatMap((part) => [make("wbr"), part]).slice(1);
-export const section = (title, ...children) => make("section", {}, make("h2", {}, title), children);
+export const breakable = (text) => text.match(/.{1,16}/gsu).flatMap((part) => [el("wbr"), part]).slice(1);
+export const section = (title, ...children) => el("section", {}, el("h2", {}, title), children);
 
 /**
  * Builds an HTML table. A `#` at the start of a column name marks the column as numeric. If there are no rows, the function returns a paragraph with
  * the text `empty` instead.
  */
 export function table(columns, rows, empty) {
-  if (!rows.length) return make("p", { class: "hint" }, empty);
-  const kind = (place) => (columns[place].startsWith("#") ? "number" : undefined);
-  const head = columns.map((name, place) => make("th", { scope: "col", class: kind(place) }, name.replace("#", "")));
-  const cells = (row) => row.map((cell, place) => make("td", { class: kind(place) }, cell ?? ""));
-  const body = rows.map((row) => make("tr", {}, cells(row)));
-  return make("div", { class: "scroll", tabindex: 0 }, make("table", {}, make("thead", {}, make("tr", {}, head)), make("tbody", {}, body)));
+  if (!rows.length) return el("p", { class: "hint" }, empty);
+  const kind = (index) => (columns[index].startsWith("#") ? "number" : undefined);
+  const head = columns.map((name, index) => el("th", { scope: "col", class: kind(index) }, name.replace("#", "")));
+  const cells = (row) => row.map((cell, index) => el("td", { class: kind(index) }, cell ?? ""));
+  const body = rows.map((row) => el("tr", {}, cells(row)));
+  return el("div", { class: "scroll", tabindex: 0 }, el("table", {}, el("thead", {}, el("tr", {}, head)), el("tbody", {}, body)));
 }
 
 /** Builds a two-column HTML table from `[name, value]` pairs. */
-export function facts(rows) {
-  const row = ([name, value]) => make("tr", {}, make("th", { scope: "row" }, name), make("td", {}, value));
-  return make("table", {}, make("tbody", {}, rows.map(row)));
+export function propertyTable(rows) {
+  const row = ([name, value]) => el("tr", {}, el("th", { scope: "row" }, name), el("td", {}, value));
+  return el("table", {}, el("tbody", {}, rows.map(row)));
 }
 
 /** Draws a line chart of `values` (up to 60 samples, about one per second), with `label` as its caption. Screen readers read only the caption. */
 export function chart(values, label) {
-  const picture = make("div", { class: "chart" });
+  const picture = el("div", { class: "chart" });
   const top = Math.max(...values, 0) || 1;
-  const points = values.map((value, place) => `${((60 - values.length + place) * 100) / 59},${30 - (value * 28) / top}`);
+  const points = values.map((value, index) => `${((60 - values.length + index) * 100) / 59},${30 - (value * 28) / top}`);
   picture.innerHTML = `<svg viewBox="0 0 100 32" preserveAspectRatio="none" aria-hidden="true"><polyline points="${points.join(" ")}"/></svg>`;
-  return [make("p", { class: "soft" }, label), picture];
+  return [el("p", { class: "soft" }, label), picture];
 }
 
 /** Builds an HTML form control for each declared field of an instance's context or an event's payload. */
@@ -98,17 +98,17 @@ export function inputs(fields) {
     const required = !field.optional && field.default === undefined;
     const placeholder = field.default !== undefined ? String(field.default) : field.optional ? "optional" : undefined;
     if (field.type === "bool") {
-      const choices = [...(required ? [] : [""]), "true", "false"].map((value) => make("option", { value }, value || placeholder));
-      return make("label", {}, name, make("select", { name }, choices));
+      const choices = [...(required ? [] : [""]), "true", "false"].map((value) => el("option", { value }, value || placeholder));
+      return el("label", {}, name, el("select", { name }, choices));
     }
-    if (field.type === "list") return make("label", {}, `${name} (one on each line)`, make("textarea", { name, placeholder, rows: 2 }));
-    return make("label", {}, name, make("input", { name, required, placeholder, size: 18, inputmode: field.type === "int" ? "numeric" : undefined }));
+    if (field.type === "list") return el("label", {}, `${name} (one per line)`, el("textarea", { name, placeholder, rows: 2 }));
+    return el("label", {}, name, el("input", { name, required, placeholder, size: 18, inputmode: field.type === "int" ? "numeric" : undefined }));
   });
 }
 
-/** A whole number of 64 bits as JSON. */
-function whole(text) {
-  if (!/^-?\d+$/.test(text)) throw new Error(`"${text}" is not a whole number.`);
+/** Parses a 64-bit integer without rounding. */
+function parseInteger(text) {
+  if (!/^-?\d+$/.test(text)) throw new Error(`"${text}" is not an integer.`);
   if (Number.isSafeInteger(Number(text))) return Number(text);
   if (!JSON.rawJSON) throw new Error(`This browser cannot send ${text}: it has too many digits.`);
   return JSON.rawJSON(text);
@@ -116,7 +116,7 @@ function whole(text) {
 
 /** Reads the input elements of `form` that are named in `fields`, and returns their values as an object. Empty inputs are left out. */
 export function values(form, fields) {
-  const read = { int: whole, bool: (text) => text === "true", string: String };
+  const read = { int: parseInteger, bool: (text) => text === "true", string: String };
   const entries = Object.entries(fields ?? {}).map(([name, field]) => {
     const { value } = form.querySelector(`[name="${CSS.escape(name)}"]`);
     if (value === "") return [name, undefined];

@@ -117,10 +117,10 @@ fn each_view_shows_the_cluster() {
         ("cluster", "", "leader"),
         ("machines", "machines", "lifecycle"),
         ("machine", "machine/order", "Paid"),
-        ("machine-with-many-ways", "machine/incident", "Accepted_Wait"),
+        ("machine-with-many-transitions", "machine/incident", "Accepted_Wait"),
         ("instance", "instance/order/1090", "pay"),
         ("feed", "feed", "Changes appear here as they happen."),
-        ("webhooks", "webhooks", "There is no webhook."),
+        ("webhooks", "webhooks", "No webhooks."),
     ] {
         browser.value(&format!("location.hash = '#/{view}'")).unwrap();
         browser
@@ -146,7 +146,7 @@ fn each_view_shows_the_cluster() {
 /// retried proposal is applied only once.
 #[test]
 #[ignore = "needs chromium"]
-fn a_proposal_from_the_page_shows_its_way_and_others_are_followed_live() {
+fn a_proposal_shows_its_steps_and_other_changes_appear_live() {
     let mut browser = Browser::start().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let dev = Dev::start(&dir.path().join("data"), &[]).unwrap();
@@ -162,11 +162,11 @@ fn a_proposal_from_the_page_shows_its_way_and_others_are_followed_live() {
     browser.wait("document.querySelector('[data-event=pay] input')").unwrap();
     browser.value("document.querySelector('[data-event=pay] input').focus()").unwrap();
     browser.type_text("30").unwrap();
-    // The first answer to the proposal is lost, and the second answer breaks off after its headers.
-    // The page must retry both times.
-    let lose = "{ const real = fetch; let posts = 0; window.fetch = async (path, options) => { const answer = await real(path, options);\
-                if (options?.method !== 'POST' || ++posts > 2) return answer; if (posts === 1) throw new TypeError('lost');\
-                return new Response(new ReadableStream({ start: (body) => body.error(new TypeError('cut')) }), answer); }; }";
+    // The first response to the proposal is lost, and the second response breaks off after its
+    // headers. The page must retry both times.
+    let lose = "{ const real = fetch; let posts = 0; window.fetch = async (path, options) => { const response = await real(path, options);\
+                if (options?.method !== 'POST' || ++posts > 2) return response; if (posts === 1) throw new TypeError('lost');\
+                return new Response(new ReadableStream({ start: (body) => body.error(new TypeError('cut')) }), response); }; }";
     browser.value(lose).unwrap();
     browser.press_enter().unwrap();
     let outcome = "document.querySelector('[role=status] p.good, [role=status] p.bad')?.innerText";
@@ -175,9 +175,9 @@ fn a_proposal_from_the_page_shows_its_way_and_others_are_followed_live() {
     let steps = browser.value("document.querySelector('.steps').innerText").unwrap().to_string();
     for step in [
         "received the proposal",
-        "wrote it into its log",
-        "has it on disk",
-        "on a majority of the disks",
+        "appended it to its log",
+        "received the acknowledgement of",
+        "committed it",
     ] {
         assert!(steps.contains(step), "{step}: {steps}");
     }
@@ -216,29 +216,29 @@ fn the_leader_is_killed_from_the_page_and_no_acknowledged_change_is_lost() {
     browser.wait(&format!("{acknowledged} > 0")).unwrap();
     let leader = "[...document.querySelectorAll('tr')].find((row) => row.querySelector('.good.state'))?.cells[0].innerText";
     let mut before = browser.wait(leader).unwrap().as_str().unwrap().to_owned();
-    // First kill the leader, then pause the next leader. A paused node answers nothing, but its
+    // First kill the leader, then pause the next leader. A paused node never responds, but its
     // connections stay open.
     take(&mut browser, TOUR, "tour-3");
-    for (order, repair) in [("kill", "start"), ("pause", "resume")] {
+    for (action, repair) in [("kill", "start"), ("pause", "resume")] {
         let node = before.trim_start_matches('n').to_owned();
-        browser.click(&format!("[data-order={order}][data-node='{node}']")).unwrap();
+        browser.click(&format!("[data-action={action}][data-node='{node}']")).unwrap();
         browser.wait("document.querySelector('.bad.state')").unwrap();
-        take(&mut browser, TOUR, &format!("tour-4-{order}-1"));
+        take(&mut browser, TOUR, &format!("tour-4-{action}-1"));
         let other = format!("({leader} ?? '{before}') !== '{before}' && {leader}");
         let next = browser.wait(&other).unwrap().as_str().unwrap().to_owned();
         let count = browser.value(acknowledged).unwrap().as_u64().unwrap();
         browser.wait(&format!("{acknowledged} > {count}")).unwrap();
-        take(&mut browser, TOUR, &format!("tour-4-{order}-2"));
-        browser.click(&format!("[data-order={repair}][data-node='{node}']")).unwrap();
+        take(&mut browser, TOUR, &format!("tour-4-{action}-2"));
+        browser.click(&format!("[data-action={repair}][data-node='{node}']")).unwrap();
         browser
-            .wait(&format!("document.querySelector('[data-order=kill][data-node=\"{node}\"]')"))
+            .wait(&format!("document.querySelector('[data-action=kill][data-node=\"{node}\"]')"))
             .unwrap();
         before = next;
     }
     browser.click("[data-writes]").unwrap();
     browser.wait("document.querySelector('[data-writes]').innerText.startsWith('Start')").unwrap();
     let text = browser.value("document.querySelector('main').innerText").unwrap().to_string();
-    assert!(text.contains("None is lost, none was applied twice."), "{text}");
+    assert!(text.contains("None lost, none applied twice."), "{text}");
     // The page lists the periods without a leader, newest first. The newest is that of the paused
     // leader.
     let before = text.split(" s without a leader").next().unwrap();
@@ -321,16 +321,16 @@ fn the_page_says_when_live_updates_stop() {
     browser.open(&dev.console).unwrap();
     browser.wait("document.querySelector('nav')").unwrap();
     browser.value("location.hash = '#/feed'").unwrap();
-    let order = |action: &str| {
+    let control = |action: &str| {
         format!(
             "Promise.all([2, 3].map((node) => fetch(`/dev/nodes/${{node}}/{action}`, \
              {{ method: 'POST', headers: {{ 'Content-Type': 'application/json' }} }}))).then(() => true)"
         )
     };
     // The page talks to node 1, which keeps running without a quorum.
-    browser.value(&order("kill")).unwrap();
+    browser.value(&control("kill")).unwrap();
     browser.wait("document.body.innerText.includes('Live updates have stopped')").unwrap();
-    browser.value(&order("start")).unwrap();
+    browser.value(&control("start")).unwrap();
     browser.wait("!document.body.innerText.includes('Live updates have stopped')").unwrap();
     run(&dev, &["create", "lifecycle/later"]);
     browser.wait("document.querySelector('main').innerText.includes('later')").unwrap();

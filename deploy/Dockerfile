@@ -1,5 +1,5 @@
 # syntax=docker/dockerfile:1
-# In the root of the repository: docker build -f deploy/Dockerfile -t quorate .
+# Build from the repository root: docker build -f deploy/Dockerfile -t quorate .
 FROM rust:1-slim-bookworm AS build
 WORKDIR /src
 COPY . .
@@ -11,12 +11,12 @@ FROM debian:bookworm-slim
 COPY --from=build /quorate /usr/bin/quorate
 RUN install -d -m 700 -o 7480 -g 7480 /var/lib/quorate
 USER 7480:7480
-# The binary finds `quorate.toml` here, and writes its data below.
+# The binary finds `quorate.toml` here, and creates its data directory here.
 WORKDIR /var/lib/quorate
 VOLUME /var/lib/quorate
-# Clients, other nodes.
+# The API port and the peer port.
 EXPOSE 7480 7481
-# This succeeds if the node responds, with or without a leader. A node with certificates needs the variable QUORATE_CERTS for it.
+# Succeeds if the node responds, with or without a leader. With TLS, set QUORATE_CERTS.
 HEALTHCHECK --interval=30s --timeout=10s --start-period=60s CMD ["quorate", "cluster", "status", "--timeout", "5s"]
 ENTRYPOINT ["quorate"]
 CMD ["server"]

@@ -1,6 +1,6 @@
-# Three nodes. First make the image and the secrets: docs/operations.md has the commands.
+# Three nodes. Build the image and create the secrets first; see docs/operations.md.
 
-# The names of the pods. They must exist before the pods are ready, because a node is ready only after it has found the others.
+# DNS names for the pods. They are published early, because a node becomes ready only after it has found its peers.
 apiVersion: v1
 kind: Service
 metadata:
@@ -41,7 +41,7 @@ metadata:
 spec:
   serviceName: quorate-peers
   replicas: 3
-  # A node alone never becomes ready, so all pods start together. Updates still go from pod to pod.
+  # A node alone never becomes ready, so all pods start together. Updates still roll one pod at a time.
   podManagementPolicy: Parallel
   selector:
     matchLabels: { app: quorate }
@@ -68,7 +68,7 @@ spec:
       containers:
         - name: quorate
           image: quorate:latest
-          # The certificate names the id of the node.
+          # The node reads its id from its certificate.
           args: [server, --config, /etc/quorate/$(POD_NAME)/quorate.toml]
           env:
             - name: POD_NAME

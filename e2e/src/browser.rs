@@ -18,7 +18,7 @@ use crate::fault::process::signal;
 pub struct Browser {
     process: Child,
     commands: ChildStdin,
-    answers: BufReader<ChildStdout>,
+    responses: BufReader<ChildStdout>,
     sent: u64,
     page: String,
     _profile: tempfile::TempDir,
@@ -31,7 +31,7 @@ impl Browser {
     /// If this machine has no `chromium`.
     pub fn start() -> Result<Browser> {
         let profile = tempfile::tempdir()?;
-        // Chromium reads commands from file descriptor 3 and writes answers to descriptor 4; the
+        // Chromium reads commands from file descriptor 3 and writes responses to descriptor 4; the
         // shell connects both to pipes of this process. `timeout` ends Chromium after five minutes,
         // so that a hanging page cannot block the test for ever.
         let mut command = Command::new("sh");
@@ -56,11 +56,17 @@ impl Browser {
         }
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut process = command.spawn()?;
-        let (commands, answers) = (process.stdin.take(), process.stdout.take());
-        let (commands, answers) = commands.zip(answers).context("the pipes")?;
-        let answers = BufReader::new(answers);
-        let mut browser =
-            Browser { process, commands, answers, sent: 0, page: String::new(), _profile: profile };
+        let (commands, responses) = (process.stdin.take(), process.stdout.take());
+        let (commands, responses) = commands.zip(responses).context("the pipes")?;
+        let responses = BufReader::new(responses);
+        let mut browser = Browser {
+            process,
+            commands,
+            responses,
+            sent: 0,
+            page: String::new(),
+            _profile: profile,
+        };
         let target = browser.call("Target.createTarget", &json!({"url": "about:blank"}))?;
         let attach = json!({"targetId": target["targetId"], "flatten": true});
         let session = browser.call("Target.attachToTarget", &attach)?;
@@ -78,13 +84,13 @@ impl Browser {
         }
         self.commands.write_all(format!("{command}\0").as_bytes())?;
         loop {
-            let mut answer = Vec::new();
-            self.answers.read_until(0, &mut answer)?;
-            ensure!(answer.pop() == Some(0), "the browser has ended");
-            let answer: Value = serde_json::from_slice(&answer)?;
-            if answer["id"] == self.sent {
-                ensure!(answer["error"].is_null(), "{method}: {}", answer["error"]);
-                return Ok(answer["result"].clone());
+            let mut response = Vec::new();
+            self.responses.read_until(0, &mut response)?;
+            ensure!(response.pop() == Some(0), "the browser has ended");
+            let response: Value = serde_json::from_slice(&response)?;
+            if response["id"] == self.sent {
+                ensure!(response["error"].is_null(), "{method}: {}", response["error"]);
+                return Ok(response["result"].clone());
             }
         }
     }
@@ -106,9 +112,13 @@ impl Browser {
     pub fn value(&mut self, expression: &str) -> Result<Value> {
         let parameters =
             json!({"expression": expression, "returnByValue": true, "awaitPromise": true});
-        let told = self.call("Runtime.evaluate", &parameters)?;
-        ensure!(told["exceptionDetails"].is_null(), "{expression}: {}", told["exceptionDetails"]);
-        Ok(told["result"]["value"].clone())
+        let result = self.call("Runtime.evaluate", &parameters)?;
+        ensure!(
+            result["exceptionDetails"].is_null(),
+            "{expression}: {}",
+            result["exceptionDetails"]
+        );
+        Ok(result["result"]["value"].clone())
     }
 
     /// Waits until an expression in the page is true, and returns its value.
@@ -192,8 +202,8 @@ impl Browser {
     /// # Errors
     /// If the file cannot be written.
     pub fn picture(&mut self, file: &Path) -> Result<()> {
-        let told = self.call("Page.captureScreenshot", &json!({"format": "png"}))?;
-        let text = told["data"].as_str().context("a picture")?;
+        let result = self.call("Page.captureScreenshot", &json!({"format": "png"}))?;
+        let text = result["data"].as_str().context("a picture")?;
         Ok(std::fs::write(file, BASE64_STANDARD.decode(text)?)?)
     }
 }

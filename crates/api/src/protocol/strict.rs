@@ -157,18 +157,21 @@ mod tests {
 
     /// Regression test: a user saw "expected struct Propose", the name of a Rust type (Q21).
     #[test]
-    fn a_parser_s_message_names_no_rust_type() {
+    fn parser_messages_name_no_rust_type() {
         #[derive(Debug, serde::Deserialize)]
         struct Propose {}
-        let told = |text: &str| {
+        let message_of = |text: &str| {
             json_error_message(&serde_json::from_str::<Propose>(text).expect_err("it is no object"))
         };
-        assert_eq!(told("7"), "invalid type: integer `7`, expected an object at line 1 column 1");
-        assert_eq!(told("null"), "invalid type: null, expected an object at line 1 column 4");
+        assert_eq!(
+            message_of("7"),
+            "invalid type: integer `7`, expected an object at line 1 column 1"
+        );
+        assert_eq!(message_of("null"), "invalid type: null, expected an object at line 1 column 4");
     }
 
     #[test]
-    fn a_key_that_is_there_twice_and_a_number_that_would_be_rounded_are_named_with_their_place() {
+    fn duplicate_keys_and_inexact_numbers_are_reported_with_their_path() {
         let table = [
             (r#"{"a":1,"b":{"a":2},"c":[{"a":3},{"a":4}]}"#, ""),
             (r#"{"data":{"by":"ann","by":"bob"}}"#, "data.by: duplicate key"),
@@ -192,9 +195,9 @@ mod tests {
             ("no JSON {\"", ""),
         ];
         for (text, words) in table {
-            let told = check_json(text).err().map(|error| error.to_string()).unwrap_or_default();
-            assert!(told.starts_with(words), "{text}: {told}");
-            assert_eq!(told.is_empty(), words.is_empty(), "{text}: {told}");
+            let message = check_json(text).err().map(|error| error.to_string()).unwrap_or_default();
+            assert!(message.starts_with(words), "{text}: {message}");
+            assert_eq!(message.is_empty(), words.is_empty(), "{text}: {message}");
         }
     }
 }

@@ -93,10 +93,10 @@ mod tests {
         let value =
             serde_json::json!({"a\u{202e}": ["\u{1b}[2J\n", "\u{9b}\u{e0041}", "日本"], "b": 1});
         for text in [value.to_string(), serde_json::to_string_pretty(&value).expect("it is JSON")] {
-            let told = escape_json(text);
-            assert!(!told.chars().any(|c| c != '\n' && is_hidden(c)), "{told}");
+            let escaped = escape_json(text);
+            assert!(!escaped.chars().any(|c| c != '\n' && is_hidden(c)), "{escaped}");
             assert_eq!(
-                serde_json::from_str::<serde_json::Value>(&told).expect("it is JSON"),
+                serde_json::from_str::<serde_json::Value>(&escaped).expect("it is JSON"),
                 value
             );
         }

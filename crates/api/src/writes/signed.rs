@@ -76,7 +76,7 @@ mod tests {
     use super::{from_hex, to_hex};
 
     #[test]
-    fn only_the_right_number_of_lower_case_digits_is_read() {
+    fn hex_must_be_lower_case_and_of_the_exact_length() {
         assert_eq!(from_hex(&to_hex(&[0, 0x9a, 0xff])), Some([0, 0x9a, 0xff]));
         for wrong in ["", "009af", "009aff0", "009aff00", "009AFF", "009ag0", "+09aff", "é9af"] {
             assert_eq!(from_hex::<3>(wrong), None, "{wrong}");

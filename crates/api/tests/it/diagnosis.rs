@@ -38,7 +38,7 @@ fn check(statuses: &[ClusterStatus], expected: &[&str], words: &str) {
 }
 
 #[test]
-fn each_problem_of_a_status_is_named_and_the_heaviest_comes_first() {
+fn each_problem_is_reported_most_severe_first() {
     let well = || json!({});
     let down = || json!("connection refused");
     let one = |change: Value| [status(Some(1), [well(), change, well()])];
@@ -100,10 +100,10 @@ fn each_problem_of_a_status_is_named_and_the_heaviest_comes_first() {
     );
 }
 
-/// Node 3 is partitioned from the other nodes, but answers the client. The diagnosis must report
-/// the partition. It must not report a missing leader just because node 3 knows none.
+/// Node 3 is partitioned from the other nodes, but responds to the client. The diagnosis must
+/// report the partition. It must not report a missing leader just because node 3 knows none.
 #[test]
-fn a_node_that_answers_only_the_caller_is_named_as_cut_off() {
+fn a_node_that_only_the_client_reaches_is_reported_as_partitioned() {
     let silent = || json!("timed out");
     let cut_off = status(None, [silent(), silent(), json!({})]);
     let others = status(Some(1), [json!({}), json!({}), silent()]);
@@ -125,7 +125,7 @@ fn view(node: u64, nodes: [Value; 3]) -> ClusterStatus {
 
 /// Regression test: only the most complete status was examined, and node 2 reaches everybody.
 #[test]
-fn a_cut_between_two_nodes_is_found_although_a_third_reaches_both() {
+fn a_partial_partition_is_detected() {
     let (well, silent) = (|| json!({}), || json!("timed out"));
     let views = [
         view(1, [well(), well(), silent()]),
@@ -165,7 +165,7 @@ fn the_problems_of_a_node_that_is_cut_off_are_found_too() {
 }
 
 #[test]
-fn nodes_that_contradict_each_other_are_named() {
+fn diverged_nodes_are_reported() {
     let at = |index, value| json!({"checksum": {"index": index, "value": value}});
     check(&[view(1, [at(9, "aa"), at(9, "aa"), at(8, "bb")])], &[], "");
     let differ = view(1, [at(9, "aa"), at(9, "bb"), at(9, "bb")]);

@@ -1,4 +1,4 @@
-//! The documented JSON of each answer.
+//! The documented JSON of each response.
 
 use quorate_api::cluster::{ClusterStatus, Health, SessionOpened};
 use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList};
@@ -113,7 +113,7 @@ fn cluster_with_one_node_missing() {
             {"id":1,"peer":"127.0.0.1:7481","api":"127.0.0.1:7480","role":"leader","voter":true,"term":4,
              "last":10,"commit":10,"applied":10,"lag":0,"fsync_p50_us":180,"fsync_p99_us":900,
              "version":"0.1.0"}],
-           "failed":[{"id":3,"peer":"127.0.0.1:7501","reason":"no answer in 1 s"}]}"#,
+           "failed":[{"id":3,"peer":"127.0.0.1:7501","reason":"no response in 1 s"}]}"#,
     );
     check::<SessionOpened>(r#"{"id":"00112233445566778899aabbccddeeff"}"#);
     check::<Health>(

@@ -46,7 +46,7 @@ fn unknown_request_fields_are_errors() {
 }
 
 #[test]
-fn the_session_header_reads_and_writes_one_form() {
+fn the_session_header_round_trips() {
     for text in ["000102030405060708090a0b0c0d0e0f:7", "000102030405060708090a0b0c0d0e0f:7:6"] {
         assert_eq!(text.parse::<SessionRequest>().unwrap().to_string(), text);
     }

@@ -1,5 +1,5 @@
-//! Tests the HTTP status and the exit code of each answer, and compares them with the tables in the
-//! documentation.
+//! Tests the HTTP status and the exit code of each response, and compares them with the tables in
+//! the documentation.
 
 use quorate_api::outcome::RejectionCode;
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
@@ -65,7 +65,7 @@ fn problems_have_their_documented_status_and_exit_code() {
 /// If a failed command was applied or may have been, the exit code must say so. Otherwise a script
 /// could retry and apply the command twice.
 #[test]
-fn the_exit_code_tells_the_commit_status_before_the_kind_of_the_problem() {
+fn the_commit_status_takes_precedence_in_the_exit_code() {
     for code in
         [ProblemCode::Internal, ProblemCode::NoLeader, ProblemCode::TimedOut, ProblemCode::Other]
     {

@@ -71,7 +71,7 @@ impl StateMachine for CommandCounter {
     }
 }
 
-/// Serves requests from stdin until it is told to stop.
+/// Serves requests from stdin until it is asked to stop.
 pub(crate) fn run(args: NodeArgs) -> Result<()> {
     let runtime = runtime()?;
     runtime.block_on(async {

@@ -207,7 +207,7 @@ pub(crate) fn role(member: &Member) -> String {
     }
     match (member.damaged_entries, member.snapshot_lost) {
         (0, false) => {}
-        (0, true) => role.push_str(" (state lost, repairing)"),
+        (0, true) => role.push_str(" (snapshot lost, repairing)"),
         (entries, _) => role.push_str(&format!(
             " (damaged: {}, repairing)",
             pluralize(entries, "entry", "entries")

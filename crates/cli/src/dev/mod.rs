@@ -312,15 +312,15 @@ const SETTINGS_HEADER: &str = "# `quorate dev` writes this file at each start.";
 /// directory that contains them.
 fn certificates(args: &DevArgs) -> Result<PathBuf, CliError> {
     let dir = args.data_dir.join("certs");
-    let authority = if dir.exists() {
+    let ca = if dir.exists() {
         CertificateAuthority::open(&dir)?
     } else {
         CertificateAuthority::create(&dir, "dev")?
     };
     for id in 1..=args.nodes {
-        issue(&authority, &Holder::Node(id), &[], CERTIFICATE_DAYS, &dir)?;
+        issue(&ca, &Holder::Node(id), &[], CERTIFICATE_DAYS, &dir)?;
     }
-    issue(&authority, &Holder::Client("dev".to_owned()), &[], CERTIFICATE_DAYS, &dir)?;
+    issue(&ca, &Holder::Client("dev".to_owned()), &[], CERTIFICATE_DAYS, &dir)?;
     Ok(dir)
 }
 

@@ -209,7 +209,7 @@ fn a_history_proves_who_signed_a_transition() {
     ];
     let first = run(&start);
     first.check(0, &["out:Running"]);
-    assert_eq!(run(&start).stdout, first.stdout, "a repeated proposal gets its first answer");
+    assert_eq!(run(&start).stdout, first.stdout, "a repeated proposal gets its first response");
     run(&start[..7]).check(4, &["err:idempotency_conflict", "err:the same --until"]);
     run(&["propose", "lifecycle/a", "stop"]).check(0, &["out:Stopped"]);
     run(&["key", "revoke", "dev"]).check(0, &["out:on all nodes"]);

@@ -134,12 +134,12 @@ fn each_pod_starts_the_node_that_its_secret_names() {
 
 /// Kubernetes probes present no client certificate, and use the IP address of the pod as the host.
 #[test]
-fn a_node_with_certificates_answers_the_probes_and_the_health_check_of_the_image() {
+fn a_node_with_tls_passes_the_probes_and_the_image_health_check() {
     let dir = tempfile::tempdir().expect("a directory");
     let own = format!("{}/node-1", certificates(dir.path()));
     let server =
         Server::start(&["--data-dir", &dir.path().join("data").to_string_lossy(), "--certs", &own]);
-    let outsider = dir.path().join("stranger");
+    let outsider = dir.path().join("outsider");
     std::fs::create_dir(&outsider).expect("a directory");
     std::fs::copy(format!("{own}/ca.crt"), outsider.join("ca.crt")).expect("it can be copied");
     let status = |path: &str| status(server.address(), &outsider, path);

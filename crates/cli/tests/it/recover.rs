@@ -134,5 +134,5 @@ fn returns_and_is_refused(dir: &Path, data: &str, first: &Server) {
     let output = first.until(|line| line.contains("wrong cluster"));
     assert!(output.contains("a different cluster than n3"), "{output}");
     assert_eq!(output.matches(" node=").count(), 1, "each line names its node once: {output}");
-    assert_eq!(output.matches(" address=").count(), 1, "and whoever called: {output}");
+    assert_eq!(output.matches(" address=").count(), 1, "and the peer address: {output}");
 }

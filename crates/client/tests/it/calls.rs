@@ -68,8 +68,8 @@ async fn a_rejection_is_an_outcome_not_an_error() {
 async fn unaccepted_writes_are_retried_without_a_request_id() {
     let busy = reply(503, &problem("no_leader", "no"));
     check(vec![busy.clone(), busy, reply(200, COMMITTED)], false, "committed", 3).await;
-    let no_room = reply(503, &problem("disk_full", "no"));
-    check(vec![no_room, reply(200, COMMITTED)], false, "committed", 2).await;
+    let disk_full = reply(503, &problem("disk_full", "no"));
+    check(vec![disk_full, reply(200, COMMITTED)], false, "committed", 2).await;
     let full = reply(429, &problem("overloaded", "no"));
     check(vec![full, reply(200, COMMITTED)], false, "committed", 2).await;
 }
@@ -113,8 +113,10 @@ async fn applied_errors_are_reported_and_not_retried() {
     let fake = FakeServer::start(vec![Step::HangUp, applied]).await;
     let options = WriteOptions::default().with_request_id(RequestId::Key("k1".to_owned()));
     let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
-    let error =
-        client(&[&fake]).propose("m", "a", &start, &options).await.expect_err("no answer comes");
+    let error = client(&[&fake])
+        .propose("m", "a", &start, &options)
+        .await
+        .expect_err("no response arrives");
     assert_eq!(
         error.applied(),
         WasApplied::Yes,
@@ -165,12 +167,12 @@ fn every_error_has_a_commit_status() {
 
 #[tokio::test]
 async fn an_invalid_response_makes_only_writes_unknown() {
-    let stranger = || vec![reply(200, "<html>hello</html>")];
+    let html_page = || vec![reply(200, "<html>hello</html>")];
     let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
-    let fake = FakeServer::start(stranger()).await;
+    let fake = FakeServer::start(html_page()).await;
     let written = client(&[&fake]).propose("m", "a", &start, &WriteOptions::default()).await;
     assert_eq!(written.expect_err("it is none").applied(), WasApplied::Unknown);
-    let fake = FakeServer::start(stranger()).await;
+    let fake = FakeServer::start(html_page()).await;
     assert_eq!(
         client(&[&fake]).machines(&PageQuery::default()).await.expect_err("it is none").applied(),
         WasApplied::No
@@ -300,11 +302,9 @@ async fn a_silent_endpoint_is_hedged() {
         client.propose("m", "a", &start, &options).await.expect("one of two responds");
     }
     assert_eq!(lives.seen().len(), 6);
-    let (asked, answered) = (hung.seen(), lives.seen());
+    let (asked, served) = (hung.seen(), lives.seen());
     assert!((1..=3).contains(&asked.len()), "three silences in a row open its breaker: {asked:?}");
-    assert!(
-        asked[0].contains("idempotency-key: k0") && answered[0].contains("idempotency-key: k0")
-    );
+    assert!(asked[0].contains("idempotency-key: k0") && served[0].contains("idempotency-key: k0"));
 }
 
 /// The first endpoint may still apply the write, so the second one's refusal does not mean "not
@@ -383,7 +383,7 @@ async fn admin_calls_go_to_a_node_that_reaches_the_leader() {
 #[tokio::test]
 async fn reads_are_retried_and_never_unknown() {
     let fake = FakeServer::start(vec![Step::HangUp, reply(200, r#"{"machines":[]}"#)]).await;
-    client(&[&fake]).machines(&PageQuery::default()).await.expect("the second attempt is answered");
+    client(&[&fake]).machines(&PageQuery::default()).await.expect("the second attempt succeeds");
     let fake = FakeServer::start(vec![Step::HangUp; 3]).await;
     let error =
         client(&[&fake]).machines(&PageQuery::default()).await.expect_err("every attempt fails");

@@ -59,7 +59,7 @@ fn documented_rejections_are_accurate() {
         let summary = driver.line(&command.replace(" --expect-revision ", " rev="));
         let expected =
             format!("{}: {}", code.trim_matches(['|', ' ', '`']), message.trim_end_matches(" |"));
-        assert!(summary.starts_with(&expected), "{example} is answered\n{summary}\n{expected}");
+        assert!(summary.starts_with(&expected), "{example} returns\n{summary}\n{expected}");
         tried += 1;
     }
     assert_eq!(tried, 9, "the page lost its examples");

@@ -165,7 +165,7 @@ impl Survey {
 }
 
 /// Checks that the survivors are distinct members, and that none of them could win an election.
-/// Each is judged by its own latest membership, because those can differ during a membership
+/// Each is evaluated by its own latest membership, because those can differ during a membership
 /// change.
 fn check_quorum_is_lost(survivors: &[SurvivorSummary]) -> Result<(), RecoveryRefusal> {
     let mut seen = BTreeSet::new();

@@ -3,7 +3,7 @@
 //!
 //! - [`restore`] creates a cluster from a file written by [`Node::backup`](crate::Node::backup).
 //! - [`Survey`] inspects the data directories of the surviving nodes, and [`Survey::recover`]
-//!   creates a cluster from the best one. Raft has no safe answer to a lost quorum (thesis, section
+//!   creates a cluster from the best one. Raft cannot safely repair a lost quorum (thesis, section
 //!   4.3), so acknowledged writes may be lost and an operator has to decide. See
 //!   `docs/lost-quorum.md`.
 //!

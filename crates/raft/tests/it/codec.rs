@@ -191,16 +191,16 @@ fn invalid_fields_are_named() {
         Membership::decode(&mut learner_votes.freeze()),
         Err(DecodeError::Invalid("learner set"))
     );
-    let strangers = [
+    let invalid = [
         Membership { promotions: [(id(3), None)].into(), ..membership() },
         Membership { promotions: [(id(4), Some(id(7)))].into(), ..membership() },
         Membership { addresses: [(id(8), "x:1".to_owned())].into(), ..membership() },
     ];
-    for said_of_strangers in strangers {
+    for with_non_members in invalid {
         let mut bytes = BytesMut::new();
-        said_of_strangers.encode(&mut bytes);
+        with_non_members.encode(&mut bytes);
         let decoded = Membership::decode(&mut bytes.freeze());
-        assert_eq!(decoded, Err(DecodeError::Invalid("membership")), "{said_of_strangers:?}");
+        assert_eq!(decoded, Err(DecodeError::Invalid("membership")), "{with_non_members:?}");
     }
 }
 

@@ -1,5 +1,5 @@
-//! Leases for reads (thesis 6.4.1): when a leader may answer without a round, and the promises of
-//! the voters. The tests set the clock of each node, in milliseconds.
+//! Leases for reads (thesis 6.4.1): when a leader may serve a read without a round, and the
+//! promises of the voters. The tests set the clock of each node, in milliseconds.
 
 use quorate_raft::config::{Config, LeaseConfig};
 use quorate_raft::entry::{Entry, HardState, Membership};
@@ -44,7 +44,7 @@ fn clocks(cluster: &mut Cluster, ms: u64) {
 }
 
 /// Three nodes at time 1,000 ms. Node 1 leads, its no-op is committed everywhere, and its last
-/// round was sent and answered at that time.
+/// round was sent and acknowledged at that time.
 fn led_by_one() -> Cluster {
     let mut cluster = cluster_of(3, &[1, 2, 3]);
     clocks(&mut cluster, 1_000);
@@ -53,7 +53,7 @@ fn led_by_one() -> Cluster {
     cluster
 }
 
-/// Whether a read at node 1 is answered in the turn in which it arrives.
+/// Whether a read at node 1 is served in the turn in which it arrives.
 fn is_leased(cluster: &mut Cluster, ms: u64) -> bool {
     clock(cluster, 1, ms);
     let before = cluster.node(1).leased.len();
@@ -115,7 +115,7 @@ fn s6_4_1_lease_allows_for_clock_drift() {
 }
 
 /// A leader does not know the newest commit index until it has committed an entry of its own term,
-/// so until then it answers no read, even with a valid lease. Known bug T54.
+/// so until then it serves no read, even with a valid lease. Known bug T54.
 #[test]
 fn s6_4_1_a_new_leader_reads_nothing_before_its_no_op_is_committed() {
     let mut cluster = led_by_one();
@@ -129,7 +129,7 @@ fn s6_4_1_a_new_leader_reads_nothing_before_its_no_op_is_committed() {
     cluster.settle();
     assert_eq!(cluster.raft(2).role(), Role::Leader);
     cluster.tick(4);
-    assert!(cluster.raft(2).lease_left_us().is_some(), "its rounds are answered");
+    assert!(cluster.raft(2).lease_left_us().is_some(), "its rounds are acknowledged");
     cluster.step(2, Input::ReadIndex { ticket: 1 });
     cluster.settle();
     assert_eq!((cluster.node(2).leased.len(), cluster.node(2).reads.len()), (0, 0));
@@ -245,8 +245,8 @@ fn s6_4_1_transfer_revokes_the_lease_until_a_later_round() {
 }
 
 /// The TimeoutNow of a failed leadership transfer arrives late and starts an election. Meanwhile, a
-/// voter has answered newer heartbeats, and so has promised again not to vote for another node. The
-/// voter keeps this promise.
+/// voter has acknowledged newer heartbeats, and so has promised again not to vote for another node.
+/// The voter keeps this promise.
 #[test]
 fn s6_4_1_stale_timeout_now_does_not_release_later_promises() {
     let mut cluster = led_by_one();
@@ -257,7 +257,7 @@ fn s6_4_1_stale_timeout_now_does_not_release_later_promises() {
     let Message::TimeoutNow { round } = word.message else { panic!("it is the word") };
     cluster.cuts.insert((id(1), id(2)));
     cluster.tick(12);
-    assert!(is_leased(&mut cluster, 1_010), "node 3 has answered newer rounds");
+    assert!(is_leased(&mut cluster, 1_010), "node 3 has acknowledged newer rounds");
     // Deliver the delayed `TimeoutNow`. Node 2 has missed all heartbeats sent after that message,
     // so it starts an election. Node 3 has received those heartbeats.
     cluster.network.clear();
@@ -317,7 +317,7 @@ fn s6_4_1_in_a_joint_membership_both_sets_must_have_promised() {
 }
 
 #[test]
-fn s6_4_1_a_single_voter_needs_nobodys_promise() {
+fn s6_4_1_a_single_voter_needs_no_promise() {
     let mut cluster = cluster_of(1, &[1]);
     clocks(&mut cluster, 1_000);
     cluster.elect(1);

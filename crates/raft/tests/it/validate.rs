@@ -23,11 +23,14 @@ fn refused(term: u64, message: &Message) {
         let disk = cluster.node(to).disk.entries.clone();
         let events = cluster.node(to).events.len();
         let responses = cluster.ask(2, to, term, message.clone());
-        assert!(responses.is_empty(), "n{to} answers {responses:?} to {message:?}");
+        assert!(responses.is_empty(), "n{to} responds with {responses:?} to {message:?}");
         assert_eq!(cluster.raft(to).status().to_string(), before, "{message:?}");
         assert_eq!(cluster.node(to).disk.entries, disk, "{message:?}");
-        let told = &cluster.node(to).events[events..];
-        assert!(matches!(told, [RaftEvent::InvalidMessage { .. }]), "n{to}, {message:?}: {told:?}");
+        let emitted = &cluster.node(to).events[events..];
+        assert!(
+            matches!(emitted, [RaftEvent::InvalidMessage { .. }]),
+            "n{to}, {message:?}: {emitted:?}"
+        );
     }
 }
 

@@ -209,18 +209,14 @@ fn a_membership_change_completes_when_it_commits() {
 /// timeout, it is refused.
 #[test]
 fn a_membership_change_waits_for_the_previous_one() {
+    let add_learner = |ticket| {
+        let address = format!("n{ticket}:1");
+        let change = Change::Add { node: None, address, voter: false, replaces: None };
+        Input::Admin { ticket: Ticket(ticket), request: AdminRequest::Change(change) }
+    };
     let mut driver = leader_of_three();
     for ticket in 1..=2 {
-        let change = Change::Add {
-            node: None,
-            address: format!("n{ticket}:1"),
-            voter: false,
-            replaces: None,
-        };
-        driver.turn(vec![Input::Admin {
-            ticket: Ticket(ticket),
-            request: AdminRequest::Change(change),
-        }]);
+        driver.turn(vec![add_learner(ticket)]);
     }
     driver.turn(vec![raft(PEER, 1, Message::AppendResponse { matched: Index(3) })]);
     assert_eq!(driver.admin_responses, [(Ticket(1), Ok(Some(NodeId::new(4))))]);
@@ -229,16 +225,7 @@ fn a_membership_change_waits_for_the_previous_one() {
     let second = (Ticket(2), Ok(Some(NodeId::new(5))));
     assert_eq!(driver.admin_responses.last(), Some(&second));
     for ticket in 3..=4 {
-        let change = Change::Add {
-            node: None,
-            address: format!("n{ticket}:1"),
-            voter: false,
-            replaces: None,
-        };
-        driver.turn(vec![Input::Admin {
-            ticket: Ticket(ticket),
-            request: AdminRequest::Change(change),
-        }]);
+        driver.turn(vec![add_learner(ticket)]);
     }
     for _ in 0..20 {
         driver.turn(vec![raft(PEER, 1, heartbeat_response(1, 0))]);

@@ -35,8 +35,8 @@ async fn metrics() -> BTreeMap<String, (String, String)> {
     let cluster = Cluster::one().await;
     // A metric with labels appears only after its first sample, so send one request.
     cluster.post("/v1/machines/lifecycle/instances", "{}").await;
-    let told = send(cluster.address(), get("/metrics")).await;
-    let page = String::from_utf8(told.body.to_vec()).unwrap();
+    let response = send(cluster.address(), get("/metrics")).await;
+    let page = String::from_utf8(response.body.to_vec()).unwrap();
     let describes = |word: &str| {
         let lines = page.lines().filter_map(move |line| line.strip_prefix(word)?.split_once(' '));
         lines

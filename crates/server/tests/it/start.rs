@@ -50,7 +50,7 @@ async fn a_data_directory_in_use_is_refused() {
 }
 
 #[tokio::test]
-async fn a_data_directory_that_cannot_be_made_is_refused() {
+async fn a_data_directory_that_cannot_be_created_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("file");
     std::fs::write(&file, "x").unwrap();
@@ -60,7 +60,7 @@ async fn a_data_directory_that_cannot_be_made_is_refused() {
 }
 
 #[tokio::test]
-async fn settings_that_do_not_fit_are_refused_before_anything_is_bound() {
+async fn invalid_settings_are_refused_before_anything_is_bound() {
     let own = |change: fn(&mut ServerConfig)| {
         let mut config = settings(Path::new("/nonexistent"));
         change(&mut config);
@@ -81,20 +81,20 @@ async fn settings_that_do_not_fit_are_refused_before_anything_is_bound() {
 /// In a container, or if a node listens on all addresses, its advertised address differs from the
 /// listen address.
 #[tokio::test]
-async fn where_others_reach_a_node_may_be_said_apart_from_where_it_listens() {
+async fn advertised_addresses_may_differ_from_listen_addresses() {
     let cluster = Cluster::one_with(|config| {
         config.advertise.api = Some("node.example:80".to_owned());
         config.advertise.peer = Some("node.example:0".to_owned());
     })
     .await;
     let port = cluster.servers[0].peer_address().port();
-    let told = cluster.get_until("/v1/cluster", |status, _| status == 200).await;
-    let member = &told["members"][0];
+    let response = cluster.get_until("/v1/cluster", |status, _| status == 200).await;
+    let member = &response["members"][0];
     assert_eq!(
         (&member["api"], &member["peer"]),
         (&json!("node.example:80"), &json!(format!("node.example:{port}")))
     );
-    for (told, words) in [
+    for (response, words) in [
         ("0.0.0.0:7481", "other hosts cannot connect to"),
         ("[::]:7481", "other hosts cannot connect to"),
         ("node.example", "host:port"),
@@ -102,9 +102,9 @@ async fn where_others_reach_a_node_may_be_said_apart_from_where_it_listens() {
         ("node.example:high", "host:port"),
     ] {
         let mut config = settings(Path::new("/nonexistent"));
-        config.advertise.peer = Some(told.to_owned());
+        config.advertise.peer = Some(response.to_owned());
         let (_, text) = check(config).await;
-        assert!(text.contains("advertise.peer") && text.contains(words), "{told}: {text}");
+        assert!(text.contains("advertise.peer") && text.contains(words), "{response}: {text}");
     }
     let mut listed = settings(Path::new("/nonexistent"));
     listed.cluster.members = vec![MemberSettings {
@@ -123,7 +123,7 @@ async fn where_others_reach_a_node_may_be_said_apart_from_where_it_listens() {
 }
 
 #[tokio::test]
-async fn what_was_answered_is_there_after_a_restart() {
+async fn acknowledged_writes_survive_a_restart() {
     let cluster = Cluster::one().await;
     let instances = "/v1/machines/lifecycle/instances";
     cluster.post(instances, r#"{"id":"a"}"#).await;
@@ -141,7 +141,7 @@ async fn what_was_answered_is_there_after_a_restart() {
 }
 
 #[tokio::test]
-async fn a_node_that_ends_takes_its_server_along() {
+async fn the_server_stops_when_its_node_stops() {
     let cluster = Cluster::one().await;
     let server = &cluster.servers[0];
     server.node().stop().await.unwrap();

@@ -16,24 +16,21 @@ use tokio::net::{TcpListener, TcpStream};
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
-/// A certificate authority for tests, with a temporary directory for its certificates.
+/// A CA for tests, with a temporary directory for its certificates.
 struct Issuer {
-    authority: CertificateAuthority,
+    ca: CertificateAuthority,
     dir: TempDir,
 }
 
 impl Issuer {
     fn new(domain: &str) -> Issuer {
         let dir = tempfile::tempdir().expect("a directory");
-        Issuer {
-            authority: CertificateAuthority::create(dir.path(), domain).expect("an authority"),
-            dir,
-        }
+        Issuer { ca: CertificateAuthority::create(dir.path(), domain).expect("a CA"), dir }
     }
 
     fn directory(&self, holder: &Holder, valid: RangeInclusive<SystemTime>) -> PathBuf {
         let directory = self.dir.path().join(holder.to_string());
-        self.authority.issue(holder, &[], valid, &directory).expect("a certificate");
+        self.ca.issue(holder, &[], valid, &directory).expect("a certificate");
         directory
     }
 
@@ -66,7 +63,7 @@ async fn refusal(node: &Tls, caller: &ClientTls) -> String {
     let accepting =
         async { node.accept_node(far).await.map(|(_, certificate)| certificate.holder) };
     let (accepted, ()) = tokio::join!(accepting, async {
-        tokio::time::timeout(Duration::from_secs(60), call).await.expect("the node answers");
+        tokio::time::timeout(Duration::from_secs(60), call).await.expect("the node responds");
     });
     match accepted {
         Ok(holder) => format!("accepted {holder}"),
@@ -81,7 +78,7 @@ async fn a_node_refuses_wrong_certificates() {
     let now = SystemTime::now();
     let caller = |issuer: &Issuer, holder: Holder, valid| {
         let directory = issuer.directory(&holder, valid);
-        // Make the TLS client trust the node's certificate authority, so that only the node can
+        // Make the TLS client trust the node's CA, so that only the node can
         // refuse the handshake.
         std::fs::copy(ours.dir.path().join("ca.crt"), directory.join("ca.crt"))
             .expect("it is copied");
@@ -96,7 +93,7 @@ async fn a_node_refuses_wrong_certificates() {
         (caller(&ours, two.clone(), now - 2 * DAY..=now - DAY), "has expired"),
         (caller(&ours, two.clone(), now + DAY..=now + 2 * DAY), "not valid yet"),
         (caller(&other, two.clone(), valid_for(DAY)), "is not signed by the CA"),
-        (ClientTls::open(&without).expect("only the authority"), "presented no certificate"),
+        (ClientTls::open(&without).expect("only the CA"), "presented no certificate"),
         // On the peer port, the TLS layer also accepts a certificate that was issued to an API
         // client and not to a node. The transport refuses that certificate later, because it has no
         // node id.
@@ -108,7 +105,7 @@ async fn a_node_refuses_wrong_certificates() {
     }
 }
 
-/// A trusted signature is not enough, because one authority may serve several clusters: the domain
+/// A trusted signature is not enough, because one CA may serve several clusters: the domain
 /// in the certificate must match too.
 #[tokio::test]
 async fn nodes_of_another_domain_are_refused() {
@@ -174,14 +171,14 @@ async fn certificates_are_replaced_while_connections_are_open() {
     let refused = nodes[0].until_invalid(&certificate);
     tokio::pin!(refused);
     let still_valid = tokio::time::timeout(Duration::from_millis(1), &mut refused).await;
-    still_valid.expect_err("the authority is the same");
+    still_valid.expect_err("the CA is the same");
 
-    new.authority.issue(&Holder::Node(1), &[], valid_for(DAY), &directory).expect("a certificate");
-    assert_eq!(nodes[0].reload(), Ok(true), "a new authority");
+    new.ca.issue(&Holder::Node(1), &[], valid_for(DAY), &directory).expect("a certificate");
+    assert_eq!(nodes[0].reload(), Ok(true), "a new CA");
     let reason = tokio::time::timeout(Duration::from_secs(60), refused).await;
     assert!(
         reason.expect("the connection is closed").to_string().contains("is not signed by the CA")
     );
-    new.authority.issue(&Holder::Node(3), &[], valid_for(DAY), &directory).expect("a certificate");
+    new.ca.issue(&Holder::Node(3), &[], valid_for(DAY), &directory).expect("a certificate");
     assert!(nodes[0].reload().expect_err("another node").to_string().contains("node/3"));
 }

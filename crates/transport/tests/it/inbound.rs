@@ -48,8 +48,8 @@ async fn each_wrong_caller_is_refused() {
         RejectionCode::NoCommonVersion,
     )
     .await;
-    let stranger = Identity { cluster: ClusterId([8; 16]), ..identity(1) };
-    check_refused(hello(stranger, 2), RejectionCode::WrongCluster).await;
+    let foreign = Identity { cluster: ClusterId([8; 16]), ..identity(1) };
+    check_refused(hello(foreign, 2), RejectionCode::WrongCluster).await;
     check_refused(hello(identity(1), 3), RejectionCode::WrongNode).await;
     check_refused(hello(identity(44), 2), RejectionCode::UnknownNode).await;
     let lost_disk = Identity { incarnation: 1, ..identity(1) };

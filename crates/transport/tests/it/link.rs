@@ -105,8 +105,8 @@ async fn check_refused(caller: Identity, called: Identity, words: &str) {
 
 #[tokio::test]
 async fn a_rejection_names_the_cause_and_the_fix() {
-    let stranger = Identity { cluster: ClusterId([8; 16]), ..identity(1) };
-    check_refused(stranger, identity(2), "rejected (wrong cluster)").await;
+    let foreign = Identity { cluster: ClusterId([8; 16]), ..identity(1) };
+    check_refused(foreign, identity(2), "rejected (wrong cluster)").await;
     check_refused(identity(1), identity(3), "rejected (wrong node)").await;
     check_refused(identity(12), identity(2), "n2 does not know n12 as a member").await;
     let lost_disk = Identity { incarnation: 5, ..identity(1) };
@@ -252,12 +252,12 @@ async fn a_link_ends_with_its_handle_and_with_its_node() {
 #[tokio::test]
 async fn a_peer_that_hangs_holds_up_no_other() {
     // The hanging connection must outlast the test, even on a slow host.
-    let patient = TransportConfig {
+    let long_timeouts = TransportConfig {
         write_timeout_ms: 600_000,
         unacknowledged_timeout_ms: 600_000,
         ..config()
     };
-    let mut one = Node::new(identity(1), patient);
+    let mut one = Node::new(identity(1), long_timeouts);
     let deaf = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let to_deaf = one.link(2, deaf.local_addr().expect("bound").to_string());
     let _stream = response(&deaf, identity(2)).await;

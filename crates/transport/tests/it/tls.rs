@@ -13,11 +13,11 @@ use crate::support::{Node, config, failed_with, frame, identity};
 /// node 2.
 fn nodes() -> [Node; 3] {
     let dir = tempfile::tempdir().expect("a directory");
-    let authority = CertificateAuthority::create(dir.path(), "orders").expect("an authority");
+    let ca = CertificateAuthority::create(dir.path(), "orders").expect("a CA");
     [(1, 1), (2, 2), (3, 2)].map(|(id, certified)| {
         let directory = dir.path().join(id.to_string());
         let valid = valid_for(Duration::from_secs(3_600));
-        authority.issue(&Holder::Node(certified), &[], valid, &directory).expect("a certificate");
+        ca.issue(&Holder::Node(certified), &[], valid, &directory).expect("a certificate");
         let mut node = Node::new(identity(id), config());
         let tls = Some(Tls::open(&directory).expect("a valid directory"));
         node.endpoint = Arc::new(Endpoint { tls, ..(*node.endpoint).clone() });

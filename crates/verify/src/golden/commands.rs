@@ -35,7 +35,7 @@ pub(super) fn execute(cluster: &mut Cluster, line: &str) -> Result<(), String> {
             cluster.turn(node(name)?, vec![Input::ReadIndex { ticket }])
         }
         ("join" | "add" | "learner" | "promote" | "remove" | "replace" | "transfer", words) => {
-            steer(cluster, command, words)
+            admin(cluster, command, words)
         }
         ("tick", [who]) => tick(cluster, who, 1),
         ("tick", [who, count]) => tick(cluster, who, number(count)?),
@@ -72,7 +72,7 @@ pub(super) fn execute(cluster: &mut Cluster, line: &str) -> Result<(), String> {
         ("fetch", [name, from]) => cluster.fetch_snapshot(node(name)?, node(from)?),
         ("damage", [name, "snapshot"]) => cluster.damage_snapshot(node(name)?),
         ("damage", [name, id]) => cluster.damage_entry(node(name)?, entry_id(id)?),
-        ("undamage", [name]) => cluster.mend(node(name)?),
+        ("undamage", [name]) => cluster.undamage(node(name)?),
         ("save-disk", [name]) => cluster.copy_disk(node(name)?),
         ("rollback", [name]) => cluster.roll_back_disk(node(name)?),
         ("refused" | "connected", [name, peer]) => {
@@ -99,7 +99,7 @@ fn connect(cluster: &mut Cluster, command: &str, node: NodeId, peer: NodeId) -> 
 }
 
 /// Executes the script commands for membership changes and leadership transfers.
-fn steer(cluster: &mut Cluster, command: &str, words: &[&str]) -> Result<(), String> {
+fn admin(cluster: &mut Cluster, command: &str, words: &[&str]) -> Result<(), String> {
     match (command, words) {
         ("join", [name]) => cluster.join(node(name)?),
         ("add" | "learner" | "promote" | "remove", [name, which]) => {
@@ -141,8 +141,8 @@ fn ask(cluster: &mut Cluster, at: NodeId, change: Change) -> Result<(), String> 
 }
 
 fn start(cluster: &mut Cluster, count: &str, options: &[&str]) -> Result<(), String> {
-    // By default, voters do not send missing entries to a candidate (donation). Most scripts are
-    // clearer if the voter simply refuses.
+    // By default, voters do not send missing entries to a candidate (vote catch-up). Most scripts
+    // are clearer if the voter simply refuses.
     let plain = Config { vote_catch_up: false, ..Config::new(NodeId::new(1)) };
     let mut config = Config { election_timeout_ticks: 10, heartbeat_ticks: 2, ..plain };
     let (mut leader, mut drift, mut greeting) = (None, None, 0);

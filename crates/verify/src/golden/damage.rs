@@ -38,7 +38,7 @@ impl Cluster {
 
     /// Finds the most recently damaged file on a node's disk, and restores the content that it had
     /// before that damage.
-    pub(super) fn mend(&mut self, id: NodeId) -> Result<(), String> {
+    pub(super) fn undamage(&mut self, id: NodeId) -> Result<(), String> {
         let node = self.node_that_is_down(id)?;
         let (file, bytes) = node.intact.take().ok_or("nothing was damaged")?;
         node.disk.overwrite(&file, &bytes);

@@ -215,7 +215,7 @@ mod tests {
     use super::names_to_sync;
 
     #[test]
-    fn each_directory_that_is_made_has_its_name_made_durable() {
+    fn each_created_directory_is_synced_into_its_parent() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let at = |name: &str| dir.path().join(name);
         assert_eq!(names_to_sync(&at("a/b/c")), [at("a/b/c"), at("a/b"), at("a")]);

@@ -59,9 +59,9 @@ pub(crate) fn run(output: &mut Output, command: CertCommand) -> Result<Exit, Cli
         }
         CertCommand::Node { nodes, dir, days } => {
             let nodes = nodes.iter().map(|text| node(text)).collect::<Result<Vec<_>, _>>()?;
-            let authority = CertificateAuthority::open(&dir)?;
+            let ca = CertificateAuthority::open(&dir)?;
             for (id, hosts) in nodes {
-                let directory = issue(&authority, &Holder::Node(id), &hosts, days, &dir)?;
+                let directory = issue(&ca, &Holder::Node(id), &hosts, days, &dir)?;
                 output.line(&directory.display().to_string())?;
             }
             note(
@@ -80,7 +80,7 @@ pub(crate) fn run(output: &mut Output, command: CertCommand) -> Result<Exit, Cli
 
 /// Issues a certificate into its own directory, e.g. `node-1` or `client-alice`.
 pub(crate) fn issue(
-    authority: &CertificateAuthority,
+    ca: &CertificateAuthority,
     holder: &Holder,
     hosts: &[String],
     days: u32,
@@ -88,7 +88,7 @@ pub(crate) fn issue(
 ) -> Result<PathBuf, CliError> {
     let directory = dir.join(holder.to_string().replace(' ', "-"));
     check_renewal(dir, &directory)?;
-    authority.issue(
+    ca.issue(
         holder,
         hosts,
         valid_for(Duration::from_secs(u64::from(days) * 24 * 3_600)),

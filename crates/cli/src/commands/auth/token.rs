@@ -127,7 +127,7 @@ async fn list(context: &mut Context) -> Result<(), CliError> {
     let rows = list.principals.into_iter();
     let rows =
         rows.map(|row| vec![row.name, row.auth_method, row.roles.join(", "), key(row.public_key)]);
-    context.output.table(&["NAME", "BY", "ROLES", "KEY"], rows.collect())
+    context.output.table(&["NAME", "AUTH", "ROLES", "KEY"], rows.collect())
 }
 
 /// A new token of 256 random bits. Its prefix `quorate_` lets secret scanners recognise a leaked

@@ -78,7 +78,7 @@ fn a_command_stops_before_its_expressions_cost_too_much() {
 }
 
 /// The size of a context is limited. Otherwise a list field that grows with each event would make
-/// snapshots and answers too large.
+/// snapshots and responses too large.
 #[test]
 fn a_context_has_a_limited_size() {
     let mut driver = Driver::new(Limits::default());

@@ -312,7 +312,7 @@ fn enter(driver: &mut Driver, id: &str, customer: &str) -> String {
 }
 
 #[test]
-fn a_state_takes_no_more_instances_than_its_limit() {
+fn a_state_holds_no_more_instances_than_its_limit() {
     let mut driver = shop();
     let full = "limit_reached: state \"Packing\" has reached its limit of 1 instance for \"c1\" [Waiting r1]";
     enter(&mut driver, "1", "c1");
@@ -339,7 +339,11 @@ fn a_state_takes_no_more_instances_than_its_limit() {
     driver.clock_offset_ms += 10 * MINUTE_MS;
     driver.fire_timeouts();
     let states = driver.registry.count("shop").unwrap().states;
-    assert_eq!((states["Waiting"], states["Lost"]), (2, 1), "a timeout goes where there is room");
+    assert_eq!(
+        (states["Waiting"], states["Lost"]),
+        (2, 1),
+        "a timeout goes where there is capacity"
+    );
 }
 
 #[test]

@@ -7,7 +7,7 @@ use quorate_replica::state_machine::Codec;
 
 use crate::support::{Driver, definition, summary};
 
-/// Runs a script. Each line has a command and, after the arrow, the expected answer.
+/// Runs a script. Each line has a command and, after the arrow, the expected response.
 fn check(driver: &mut Driver, script: &str) {
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let (command, expected) = line.split_once(" => ").unwrap();

@@ -160,8 +160,8 @@ fn a_report_counts_only_until_an_operator_changes_the_webhook() {
         }
     };
     driver.line("create lifecycle/d");
-    assert_eq!(summary(&driver.apply(&report(4, 5, Some("no answer")))), "Done");
-    assert_eq!(at(&driver), (LogPosition { index: 5, sub: 0 }, 4, Some("no answer".into())));
+    assert_eq!(summary(&driver.apply(&report(4, 5, Some("no response")))), "Done");
+    assert_eq!(at(&driver), (LogPosition { index: 5, sub: 0 }, 4, Some("no response".into())));
     assert_eq!(
         summary(&driver.apply(&webhook("http://one", Some(LogPosition { index: 2, sub: 0 })))),
         "Done"

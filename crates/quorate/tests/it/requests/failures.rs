@@ -31,7 +31,7 @@ async fn panic_in_apply_stops_the_node_and_fails_all_callers() {
     }
     let cause = failure(&node).await;
     assert!(
-        matches!(&cause, NodeError::Panicked { component: "applier", message } if message.contains("told to panic")),
+        matches!(&cause, NodeError::Panicked { component: "applier", message } if message.contains("asked to panic")),
         "{cause}"
     );
     assert!(bounded(node.read(|words| words.0.len())).await.is_err());

@@ -83,20 +83,20 @@ fn message(entropy: &mut Entropy, target: Target) -> PeerMessage {
     match entropy.below(13) {
         0 | 1 => PeerMessage::Forward { proposals: vec![(ticket, command(entropy, number), yes)] },
         2 => {
-            let answered =
+            let forged =
                 ProposalResponse { outcome: Ok(Bytes::from_static(b"made up")), trace: None };
             PeerMessage::ForwardResponses {
-                responses: vec![(ticket, ForwardResponse::Proposal(answered))],
+                responses: vec![(ticket, ForwardResponse::Proposal(forged))],
             }
         }
         3 => PeerMessage::ForwardRead { ticket },
         4 => {
-            let answer = if yes {
+            let response = if yes {
                 ForwardResponse::ReadIndex { index: Index(number), time_ms: number }
             } else {
                 ForwardResponse::NotLeader
             };
-            PeerMessage::ForwardResponses { responses: vec![(ticket, answer)] }
+            PeerMessage::ForwardResponses { responses: vec![(ticket, response)] }
         }
         5 if yes => PeerMessage::StatusRequest { ticket },
         5 => PeerMessage::StatusResponse {
@@ -135,8 +135,8 @@ fn message(entropy: &mut Entropy, target: Target) -> PeerMessage {
             }
         }
         _ => {
-            let answers = vec![(ticket, ForwardResponse::Admin(Ok(Some(NodeId::new(2)))))];
-            PeerMessage::ForwardResponses { responses: answers }
+            let responses = vec![(ticket, ForwardResponse::Admin(Ok(Some(NodeId::new(2)))))];
+            PeerMessage::ForwardResponses { responses }
         }
     }
 }

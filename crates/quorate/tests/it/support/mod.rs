@@ -32,7 +32,7 @@ impl StateMachine for Words {
     }
 
     fn apply(&mut self, _: &Context, word: String) -> u64 {
-        assert!(!word.starts_with("panic"), "told to panic");
+        assert!(!word.starts_with("panic"), "asked to panic");
         self.0.push(word);
         self.0.len() as u64
     }

@@ -74,7 +74,7 @@ fn s6_2_leader_with_slow_disk_yields() {
     assert_eq!(
         stepped_down(&cluster, 1),
         yield_reasons(&cluster, 1),
-        "the reason is told once more at the end"
+        "the reason is reported once more at the end"
     );
     let term = cluster.raft(1).term();
     load(&mut cluster, 300, &[1], 5);

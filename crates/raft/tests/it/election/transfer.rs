@@ -51,14 +51,14 @@ fn s3_10_successor_catches_up_before_timeout_now() {
     cluster.propose(1, b"a");
     cluster.settle();
     transfer(&mut cluster, 1, Some(3));
-    let told = |cluster: &mut Cluster| {
+    let timeouts_sent = |cluster: &mut Cluster| {
         let sent = cluster.sent();
         let count =
             sent.iter().filter(|sent| matches!(sent.message, Message::TimeoutNow { .. })).count();
         cluster.network.extend(sent);
         count
     };
-    assert_eq!(told(&mut cluster), 0);
+    assert_eq!(timeouts_sent(&mut cluster), 0);
     cluster.propose(1, b"not now");
     assert_eq!(cluster.node(1).refused, [(7, Refusal::TransferInProgress)]);
     cluster.heal();
@@ -155,7 +155,7 @@ fn s3_10_timeout_now_is_accepted_only_from_the_leader() {
     // A repeated `TimeoutNow` has no effect, because the first one has moved the node to another
     // term.
     cluster.step(1, Input::Transfer { ticket: 7, to: Some(id(2)) });
-    let word = cluster.sent().pop().expect("the successor is told");
+    let word = cluster.sent().pop().expect("the successor is notified");
     cluster.deliver(word.clone());
     cluster.settle();
     assert_eq!(cluster.leaders(), [2]);
@@ -174,7 +174,7 @@ fn s3_10_lost_timeout_now_is_resent() {
     assert_eq!(cluster.leaders(), [2]);
 }
 
-/// The leader still answers reads during a transfer. This is safe: once the successor is elected,
+/// The leader still serves reads during a transfer. This is safe: once the successor is elected,
 /// no quorum confirms a new read of the old leader.
 #[test]
 fn s3_10_reads_are_served_during_a_transfer() {
@@ -186,7 +186,8 @@ fn s3_10_reads_are_served_during_a_transfer() {
     assert_eq!(cluster.node(1).reads, [(9, cluster.raft(1).commit_index())]);
 }
 
-/// A leader that loses its quorum during a transfer ends the transfer and answers the request once.
+/// A leader that loses its quorum during a transfer ends the transfer and responds to the request
+/// once.
 #[test]
 fn s3_10_stepping_down_ends_a_transfer() {
     let mut cluster = led_by_one();

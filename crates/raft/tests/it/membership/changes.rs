@@ -28,13 +28,13 @@ fn remove(node: u64) -> Change {
 }
 
 /// Requests a membership change at node `at`, and runs the cluster for a few ticks. Returns the
-/// node's answer, if there is one.
+/// node's response, if there is one.
 fn change(cluster: &mut Cluster, at: u64, change: Change) -> Option<AdminOutcome> {
     cluster.step(at, Input::Change { ticket: 5, change });
     cluster.settle();
     cluster.tick(6);
     let node = cluster.nodes.get_mut(&id(at)).expect("it is there");
-    assert!(node.ended.len() <= 1, "each is answered once");
+    assert!(node.ended.len() <= 1, "each gets one response");
     node.ended.pop().map(|(ticket, end)| {
         assert_eq!(ticket, 5);
         end
@@ -194,7 +194,7 @@ fn s4_1_removed_node_does_not_campaign() {
 }
 
 /// Regression test: a joining node received old memberships that did not include it, and concluded
-/// that it was removed. It closed its connections and never answered again, although it had become
+/// that it was removed. It closed its connections and never responded again, although it had become
 /// a voter.
 #[test]
 fn s4_1_joining_node_is_not_removed_by_older_memberships() {
@@ -395,8 +395,8 @@ fn s4_1_one_change_at_a_time() {
     assert_eq!(cluster.node(1).ended.last(), Some(&(1, AdminOutcome::Done { node: Some(id(4)) })));
 }
 
-/// The leader answers a change at the end of the turn that commits it. A second change in that turn
-/// must be refused too.
+/// The leader responds to a change at the end of the turn that commits it. A second change in that
+/// turn must be refused too.
 #[test]
 fn s4_1_a_change_is_refused_in_the_turn_that_commits_the_previous_change() {
     let mut cluster = led_by_one(3);

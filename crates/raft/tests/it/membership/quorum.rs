@@ -1,5 +1,5 @@
 //! Compares the quorum functions with independent definitions. The tests cover all memberships with
-//! up to five voters and up to five outgoing voters, and all combinations of the voters' answers.
+//! up to five voters and up to five outgoing voters, and all combinations of the voters' responses.
 //! Each membership also has a learner that always agrees and must not count.
 
 use quorate_raft::entry::Membership;

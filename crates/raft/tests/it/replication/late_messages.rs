@@ -364,7 +364,7 @@ fn leader_steps_down_if_a_fetch_hangs() {
     let mut cluster = leader_with_a_tiny_window();
     cluster.tick(cluster.node(1).config.election_timeout_ticks * 4);
     assert_ne!(cluster.raft(1).role(), Role::Leader);
-    assert_eq!(cluster.node(1).fetches.len(), 1, "it was asked for once and never answered");
+    assert_eq!(cluster.node(1).fetches.len(), 1, "it was asked for once and never completed");
 }
 
 /// Entries read from disk are sent only if the peer still needs them next. Known bugs R17

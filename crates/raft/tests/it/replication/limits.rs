@@ -188,14 +188,14 @@ fn the_next_deadline_is_the_earliest_moment_at_which_a_timer_fires() {
 /// leader that cannot load entries to apply refuses proposals, and so writes nothing.
 #[test]
 fn leader_steps_down_if_a_read_hangs_for_four_timeouts() {
-    let gives_way = |answers_every: Option<u64>| {
+    let gives_way = |responds_every: Option<u64>| {
         let mut cluster = cluster_with(|_| {});
         cluster.settle();
         let timeout = cluster.node(1).config.election_timeout_ticks;
         cluster.step(1, Input::ReadingBack(true));
         for tick in 1..timeout * 4 {
             cluster.tick(1);
-            if answers_every.is_some_and(|every| tick % every == 0) {
+            if responds_every.is_some_and(|every| tick % every == 0) {
                 cluster.step(1, Input::ReadingBack(false));
                 cluster.step(1, Input::ReadingBack(true));
             }
@@ -205,7 +205,7 @@ fn leader_steps_down_if_a_read_hangs_for_four_timeouts() {
         cluster.raft(1).role() != Role::Leader
     };
     assert!(gives_way(None));
-    assert!(!gives_way(Some(7)), "a disk that answers now and then is slow, not silent");
+    assert!(!gives_way(Some(7)), "a disk that responds now and then is slow, not silent");
 }
 
 #[test]

@@ -22,7 +22,7 @@ fn led(count: u64) -> Cluster {
     cluster
 }
 
-/// A peer answers `round` while its clock shows `wall_ms`.
+/// A peer acknowledges `round` while its clock shows `wall_ms`.
 fn show(cluster: &mut Cluster, peer: u64, round: u64, wall_ms: u64) {
     cluster.ask(peer, 1, 1, heartbeat_response(round, wall_ms));
 }
@@ -137,7 +137,7 @@ fn clock_skew_is_reported_once() {
     for (late_ms, third) in [(0, 0), (5_000, 0), (0, third), (0, third), (0, 900), (0, 0), (0, 0)] {
         beat(&mut cluster, late_ms, third);
     }
-    let told: Vec<(u64, i64, bool)> = cluster.node(1).events[before..]
+    let reported: Vec<(u64, i64, bool)> = cluster.node(1).events[before..]
         .iter()
         .filter_map(|event| {
             if let RaftEvent::ClockSkew { node, skew_ms, exceeds_limit } = event {
@@ -147,7 +147,7 @@ fn clock_skew_is_reported_once() {
             }
         })
         .collect();
-    assert_eq!(told, [(3, third, true), (3, 0, false)]);
+    assert_eq!(reported, [(3, third, true), (3, 0, false)]);
     let status = cluster.raft(1).status();
     let skews: Vec<_> = status.peers.iter().map(|peer| (peer.node, peer.clock_skew_ms)).collect();
     assert_eq!(skews, [(id(2), Some(0)), (id(3), Some(0))]);
@@ -210,7 +210,7 @@ fn a_log_that_is_ahead_runs_at_half_speed_even_with_an_entry_in_each_millisecond
 }
 
 /// A slow network must not increase the clock skew that the leader allows. In this test, each
-/// heartbeat is answered only after the next one was sent.
+/// heartbeat is acknowledged only after the next one was sent.
 #[test]
 fn a_slow_network_does_not_widen_the_allowed_skew() {
     let mut cluster = led_with_clocks();

@@ -204,7 +204,7 @@ fn a_late_acknowledgement_does_not_keep_a_restored_voter_from_catching_up() {
     let mut cluster = restored();
     let matched = cluster.raft(1).last().index;
     cluster.step(1, Input::Tick { elapsed: 2, wall_ms: 0 });
-    for _ in ["the heartbeat", "its answer"] {
+    for _ in ["the heartbeat", "its response"] {
         for envelope in cluster.sent() {
             cluster.deliver(envelope);
         }
@@ -226,7 +226,7 @@ fn a_late_acknowledgement_does_not_keep_a_restored_voter_from_catching_up() {
 fn response_from_before_the_rollback_does_not_end_it() {
     let mut cluster = restored();
     cluster.step(1, Input::Tick { elapsed: 2, wall_ms: 0 });
-    for _ in ["the heartbeat", "its answer"] {
+    for _ in ["the heartbeat", "its response"] {
         for envelope in cluster.sent() {
             cluster.deliver(envelope);
         }
@@ -256,9 +256,9 @@ fn a_new_leader_gives_a_restored_voter_all_entries_before_it_counts() {
     let Message::HeartbeatResponse { round, health, wall_ms, features, promise_us, mac, .. } =
         heartbeat_response(0, 0)
     else {
-        unreachable!("it is the answer to a heartbeat")
+        unreachable!("it is the response to a heartbeat")
     };
-    let told = Message::HeartbeatResponse {
+    let report = Message::HeartbeatResponse {
         round,
         health,
         wall_ms,
@@ -267,12 +267,12 @@ fn a_new_leader_gives_a_restored_voter_all_entries_before_it_counts() {
         rollback_id: 9,
         mac,
     };
-    cluster.ask(2, 1, 2, told);
+    cluster.ask(2, 1, 2, report);
     cluster.step(1, Input::Tick { elapsed: 2, wall_ms: 0 });
     let through = cluster.raft(1).last();
-    let told = Some(Rollback { id: 9, rejoin_at: through });
-    let tells = |sent: Envelope| matches!(sent.message, Message::Heartbeat { rollback: rollback_id, .. } if rollback_id == told);
-    assert!(cluster.sent().into_iter().any(tells));
+    let announced = Some(Rollback { id: 9, rejoin_at: through });
+    let announces = |sent: Envelope| matches!(sent.message, Message::Heartbeat { rollback: rollback_id, .. } if rollback_id == announced);
+    assert!(cluster.sent().into_iter().any(announces));
 }
 
 /// Node 1 leads term 1. The disk of node 2 was copied before that term, so the copy also lacks the
@@ -288,7 +288,7 @@ fn restored_to_the_term_before() -> Cluster {
 }
 
 #[test]
-fn a_restored_voter_believes_the_leader_of_a_term_that_it_has_forgotten() {
+fn a_restored_voter_follows_the_leader_of_a_term_that_it_has_lost() {
     let cluster = restored_to_the_term_before();
     assert!(cluster.raft(2).is_rolled_back());
 }
@@ -357,7 +357,7 @@ fn rollback_evidence_needs_this_nodes_mac() {
     assert!(cluster.raft(2).is_rolled_back());
 }
 
-/// A node reports a data loss, and the leader answers with the entry up to which the node must
+/// A node reports a data loss, and the leader responds with the entry up to which the node must
 /// catch up. The node clears its `rolled_back` flag only if all of these are true:
 /// - The response belongs to the node's latest report.
 /// - The node holds that entry, and knows that it is committed.
@@ -376,14 +376,14 @@ fn rejoin_needs_the_matching_rollback_id() {
         mac: 0,
         rollback: rollback_id,
     };
-    let told = |cluster: &mut Cluster| {
+    let reported = |cluster: &mut Cluster| {
         let responses = cluster.ask(1, 2, 1, heartbeat(None));
         let Message::HeartbeatResponse { rollback_id, .. } = responses[0].message else {
-            panic!("a heartbeat is answered")
+            panic!("a heartbeat is acknowledged")
         };
         rollback_id
     };
-    let number = told(&mut cluster);
+    let number = reported(&mut cluster);
     cluster.ask(1, 2, 1, heartbeat(Some(Rollback { id: number + 1, rejoin_at: last })));
     assert!(cluster.raft(2).is_rolled_back(), "another loss");
     let later = EntryId { term: last.term, index: last.index.next() };

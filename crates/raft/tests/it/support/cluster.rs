@@ -131,7 +131,7 @@ pub(crate) struct Cluster {
     /// Nodes that do not apply entries or read entries from disk automatically. The test must call
     /// `Cluster::apply` and `Cluster::serve_fetches` for them.
     pub(crate) slow_appliers: BTreeSet<NodeId>,
-    /// How many requests to read entries from disk were answered.
+    /// How many requests to read entries from disk were served.
     pub(crate) fetches_served: usize,
     /// Directed links that lose all messages.
     pub(crate) cuts: BTreeSet<(NodeId, NodeId)>,
@@ -393,7 +393,7 @@ impl Cluster {
         }
     }
 
-    /// Answers a node's requests to read entries back from its disk. The byte limit decides how
+    /// Serves a node's requests to read entries back from its disk. The byte limit decides how
     /// many entries are returned.
     pub(crate) fn serve_fetches(&mut self, number: u64) {
         while let Some(fetch) =

@@ -159,7 +159,7 @@ fn s3_4_one_vote_per_term_even_across_a_restart() {
     };
     assert!(granted(&mut cluster, 1, 1));
     assert!(!granted(&mut cluster, 2, 1), "the vote of term 1 is gone");
-    assert!(granted(&mut cluster, 1, 1), "a repeated request gets the same answer");
+    assert!(granted(&mut cluster, 1, 1), "a repeated request gets the same response");
     cluster.crash(3);
     cluster.restart(3);
     assert!(!granted(&mut cluster, 2, 1), "the vote of term 1 is gone for ever");
@@ -306,7 +306,7 @@ fn s3_5_append_needs_a_matching_previous_entry() {
         } else if let Message::AppendResponse { matched } = responses[0].message {
             Ok(matched.0)
         } else {
-            panic!("no answer to an append request: {responses:?}")
+            panic!("no reply to an append request: {responses:?}")
         };
         assert_eq!(response, expected, "{prev}");
     }

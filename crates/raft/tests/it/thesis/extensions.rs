@@ -28,7 +28,7 @@ fn s6_2_leader_without_a_quorum_steps_down() {
     assert!(leaders == [2] || leaders == [3], "those who hear each other go on: {leaders:?}");
 }
 
-/// A leader whose disk hangs gives up leadership, because it can answer no client. In a cluster of
+/// A leader whose disk hangs gives up leadership, because it can serve no client. In a cluster of
 /// two voters the leader stays, because the other voter is no quorum alone.
 #[test]
 fn s6_2_leader_with_a_hanging_disk_steps_down_if_the_others_are_a_quorum() {
@@ -42,7 +42,7 @@ fn s6_2_leader_with_a_hanging_disk_steps_down_if_the_others_are_a_quorum() {
     cluster.settle();
     let committed = cluster.raft(1).commit_index();
     assert_eq!(committed, cluster.raft(1).last().index, "the others are a quorum");
-    assert!(cluster.node(1).apply_through < committed, "and nobody at node 1 is answered");
+    assert!(cluster.node(1).apply_through < committed, "and no caller at node 1 gets a response");
     cluster.tick(18);
     assert_eq!(cluster.raft(1).role(), Role::Leader);
     cluster.tick(4);
@@ -154,7 +154,7 @@ fn s6_4_a_read_waits_for_the_no_op_of_the_term() {
     cluster.tick(2);
     assert!(
         cluster.node(1).reads.is_empty(),
-        "a round was answered, but the no-op is not committed"
+        "a round was acknowledged, but the no-op is not committed"
     );
     cluster.slow_disks.clear();
     cluster.persist(2, 9);
@@ -162,7 +162,7 @@ fn s6_4_a_read_waits_for_the_no_op_of_the_term() {
     assert_eq!(cluster.node(1).reads, [(7, Index(2))]);
 }
 
-/// An isolated leader cannot confirm a read with a quorum, so it must not answer the read. Known
+/// An isolated leader cannot confirm a read with a quorum, so it must not serve the read. Known
 /// bug R35.
 #[test]
 fn s6_4_a_leader_that_is_cut_off_serves_no_read_and_refuses_it_when_it_steps_down() {
@@ -343,7 +343,7 @@ fn s10_2_1_a_leader_sends_before_its_own_disk_is_done_and_followers_alone_can_co
     cluster.elect(1);
     cluster.slow_disks = [id(1)].into();
     cluster.propose(1, b"a");
-    assert_eq!(cluster.network.len(), 2, "both followers are told at once");
+    assert_eq!(cluster.network.len(), 2, "both followers are notified at once");
     cluster.settle();
     let status = cluster.raft(1).status();
     assert_eq!((status.commit, status.persisted), (Index(3), Index(2)));

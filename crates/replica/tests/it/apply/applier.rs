@@ -33,7 +33,7 @@ impl StateMachine for Tally {
     type Reply = u64;
 
     fn apply(&mut self, context: &Context, amount: u64) -> u64 {
-        assert_ne!(amount, PANIC, "the state machine was told to panic");
+        assert_ne!(amount, PANIC, "the state machine was asked to panic");
         if let Some(at_ms) = amount.checked_sub(TIMER) {
             self.timer_ms = Some(at_ms);
             return 0;
@@ -48,7 +48,7 @@ impl StateMachine for Tally {
     }
 
     fn wake(&mut self, context: &Context) {
-        assert_ne!(self.timer_ms.take(), Some(PANIC), "the timer was told to panic");
+        assert_ne!(self.timer_ms.take(), Some(PANIC), "the timer was asked to panic");
         self.woken.push(context.clone());
     }
 
@@ -307,7 +307,7 @@ fn refusals_of<const BINARY: usize>() -> (u64, Vec<u8>, Vec<ProposeResult>) {
 #[test]
 fn error_messages_do_not_affect_the_state() {
     let (hash, bytes, responses) = refusals_of::<1>();
-    let (other_hash, other_bytes, other_answers) = refusals_of::<2>();
+    let (other_hash, other_bytes, other_responses) = refusals_of::<2>();
     assert_eq!(hash, other_hash, "the running hash mixes the kind of a refusal, not its words");
     assert_eq!(bytes, other_bytes, "a snapshot holds no words of a binary");
     let highest_seen = |binary| {
@@ -318,7 +318,7 @@ fn error_messages_do_not_affect_the_state() {
         ]
     };
     assert_eq!(
-        (responses, other_answers),
+        (responses, other_responses),
         (highest_seen(1), highest_seen(2)),
         "each binary uses its own error message, also on a retry"
     );

@@ -179,7 +179,7 @@ fn a_caller_can_set_a_shorter_timeout() {
     let nobody = |n| (n, Err(ProposeError::NoLeader { leader: None }));
     assert_eq!(driver.outcomes(), [nobody(2), nobody(3)]);
     driver.tick(700);
-    assert_eq!(driver.outcomes(), [nobody(1)], "the others are as patient as before");
+    assert_eq!(driver.outcomes(), [nobody(1)], "the others are still waiting");
 
     let mut driver = SingleNode::follower(|config| config.forward_retry_ticks = 10_000);
     driver.turn(vec![impatient(1, 5), impatient(2, 6)]);

@@ -437,7 +437,7 @@ impl Cluster {
                     let applied = node.applier.apply(batch);
                     for respond in applied.responses {
                         let ticket = respond.ticket;
-                        self.clients.on_answer(ticket, respond.finish(now_ms * 1_000).outcome);
+                        self.clients.on_response(ticket, respond.finish(now_ms * 1_000).outcome);
                     }
                     node.inputs.push(applied.report);
                 }
@@ -480,7 +480,7 @@ impl Cluster {
                 node.inputs.push(Input::Fetched { purpose, entries });
             }
             Effect::Respond { ticket, response } => {
-                self.clients.on_answer(ticket, response.outcome)
+                self.clients.on_response(ticket, response.outcome)
             }
             Effect::RejectRead { ticket, .. } => self.clients.on_read_refused(ticket),
             Effect::Diverged(Divergence { index, from, outvoted }) => {
@@ -572,7 +572,7 @@ impl Clients {
     /// - A retry gets the same position again.
     /// - For a command without a request key, the position is higher than any position returned
     ///   before the call began.
-    fn on_answer(&mut self, ticket: Ticket, outcome: ProposeResult) {
+    fn on_response(&mut self, ticket: Ticket, outcome: ProposeResult) {
         let asked = self.open.remove(&ticket).expect("each call completes once");
         let CallKind::Add { command, keyed } = asked.what else {
             panic!("a read does not get a proposal's response")

@@ -106,12 +106,12 @@ fn only_the_node_a_proposal_was_sent_to_can_respond() {
 /// yet.
 #[test]
 fn unknown_nodes_are_heard_only_while_there_is_no_leader() {
-    let stranger = NodeId::new(9);
+    let non_member = NodeId::new(9);
     let heartbeat = heartbeat(0, 1);
     let mut driver = SingleNode::follower(|_| {});
-    driver.turn(vec![raft(stranger, 5, heartbeat.clone())]);
+    driver.turn(vec![raft(non_member, 5, heartbeat.clone())]);
     assert_eq!(driver.replica.raft().term(), Term(1));
     let mut driver = SingleNode::new(3, |_| {});
-    driver.turn(vec![raft(stranger, 5, heartbeat)]);
-    assert_eq!(driver.replica.raft().leader(), Some(stranger));
+    driver.turn(vec![raft(non_member, 5, heartbeat)]);
+    assert_eq!(driver.replica.raft().leader(), Some(non_member));
 }

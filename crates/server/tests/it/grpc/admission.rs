@@ -17,7 +17,7 @@ const METHODS: [&str; 5] = [
 ];
 
 #[tokio::test]
-async fn no_method_answers_for_an_unknown_host() {
+async fn every_method_rejects_an_unknown_host() {
     let cluster = Cluster::one().await;
     let mut client = H2::plain(&cluster.servers[0]).await;
     client.host = "evil.example";
@@ -65,16 +65,16 @@ async fn probes_need_no_credentials_and_accept_only_small_requests() {
 /// Regression test: 2,500 connections with 250 streams each made a node hold gigabytes, without any
 /// credentials.
 #[tokio::test]
-async fn strangers_that_open_too_many_streams_lose_their_connections() {
+async fn anonymous_clients_with_too_many_streams_are_disconnected() {
     let secure = Secure::start(|config| config.timeouts.body = Duration::from_secs(3_600)).await;
-    let (mut strangers, mut calls) = (Vec::new(), JoinSet::new());
+    let (mut anonymous_clients, mut calls) = (Vec::new(), JoinSet::new());
     for _ in 0..8 {
-        let stranger = secure.connect(None).await;
+        let anonymous = secure.connect(None).await;
         for _ in 0..200 {
-            let mut call = stranger.open("POST", HEALTH, GRPC, prefix(100));
+            let mut call = anonymous.open("POST", HEALTH, GRPC, prefix(100));
             calls.spawn(async move { call.status().await });
         }
-        strangers.push(stranger);
+        anonymous_clients.push(anonymous);
     }
     // `status` panics if the connection is closed before the response.
     assert!(bounded(calls.join_next()).await.unwrap().is_err());
@@ -98,7 +98,7 @@ async fn incomplete_messages_count_against_the_memory_budget() {
                 client.open("POST", path, GRPC, [prefix(200 << 10), vec![0; 199 << 10]].concat());
             calls.spawn(async move { call.ends_with("overloaded", path).await });
         }
-        // The budget has room for five of these messages at most.
+        // The budget fits five of these messages at most.
         for _ in 0..11 {
             bounded(calls.join_next()).await.unwrap().unwrap();
         }

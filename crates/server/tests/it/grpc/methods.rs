@@ -61,7 +61,7 @@ fn code_of(status: &Status) -> (Code, &str) {
 }
 
 #[tokio::test]
-async fn the_life_of_an_instance() {
+async fn instance_lifecycle() {
     let (_cluster, mut stub) = start().await;
     let defined = stub.define(define("bill", BILL)).await.unwrap().into_inner();
     assert_eq!((defined.version, defined.created), (1, true));

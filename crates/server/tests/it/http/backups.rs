@@ -13,13 +13,13 @@ const INSTANCES: &str = "/v1/machines/lifecycle/instances";
 async fn a_node_sends_one_backup_at_a_time() {
     let cluster = Cluster::one().await;
     let other = cluster.servers[0].node().backup().await.unwrap();
-    let told = send(cluster.address(), get("/v1/backup")).await;
-    assert_eq!((told.status, &told.headers["retry-after"]), (429, &"1".parse().unwrap()));
-    assert!(String::from_utf8_lossy(&told.body).contains("another backup is in progress"));
+    let response = send(cluster.address(), get("/v1/backup")).await;
+    assert_eq!((response.status, &response.headers["retry-after"]), (429, &"1".parse().unwrap()));
+    assert!(String::from_utf8_lossy(&response.body).contains("another backup is in progress"));
     drop(other);
-    let told = send(cluster.address(), get("/v1/backup")).await;
-    assert_eq!((told.status, &told.body[..8]), (200, &b"QRTESNP\n"[..]));
-    assert_eq!(told.headers["content-length"], told.body.len().to_string());
+    let response = send(cluster.address(), get("/v1/backup")).await;
+    assert_eq!((response.status, &response.body[..8]), (200, &b"QRTESNP\n"[..]));
+    assert_eq!(response.headers["content-length"], response.body.len().to_string());
 }
 
 /// A client that stops reading would keep the backup file on the node's disk, and would block the

@@ -1,4 +1,4 @@
-//! Invalid, large and slow bodies. Each gets an error answer with a hint, and the server keeps
+//! Invalid, large and slow bodies. Each gets an error response with a hint, and the server keeps
 //! running.
 
 use std::time::Duration;
@@ -14,14 +14,14 @@ const INSTANCES: &str = "/v1/machines/lifecycle/instances";
 async fn raw(cluster: &Cluster, request: &str) -> String {
     let mut stream = TcpStream::connect(cluster.address()).await.unwrap();
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
-    // A connection reset after the answer does no harm.
-    let _ = stream.read_to_end(&mut answer).await;
-    String::from_utf8_lossy(&answer).into_owned()
+    let mut response = Vec::new();
+    // A connection reset after the response does no harm.
+    let _ = stream.read_to_end(&mut response).await;
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 #[tokio::test]
-async fn malformed_json_is_told_with_line_and_column() {
+async fn malformed_json_is_reported_with_line_and_column() {
     let cluster = Cluster::one().await;
     let (status, problem) = cluster.post(INSTANCES, "{\n  \"id\": \"a\",\n  \"id: 1}").await;
     assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")), "{problem}");
@@ -89,8 +89,8 @@ async fn a_huge_body_is_refused_before_it_is_read() {
     .await;
     assert!(unannounced.starts_with("HTTP/1.1 413"), "{unannounced}");
     let ask = put_toml("/v1/machines/m", &"x".repeat(5000)).h2c();
-    let told = send(cluster.address(), ask.clone()).await;
-    assert_eq!(json_of(&ask, &told).1["code"], "too_large");
+    let response = send(cluster.address(), ask.clone()).await;
+    assert_eq!(json_of(&ask, &response).1["code"], "too_large");
     assert_eq!(cluster.post(INSTANCES, "{}").await.0, 201, "the server goes on");
 }
 
@@ -124,33 +124,33 @@ async fn announced_bodies_take_no_memory_and_block_no_write() {
 /// Partly received request bodies share one memory budget. Even if many connections fill it, a
 /// small write on another connection must succeed.
 #[tokio::test]
-async fn bodies_share_a_budget_and_each_connection_leaves_as_much_as_it_takes() {
+async fn a_connection_gets_at_most_half_of_the_body_budget() {
     let cluster = Cluster::one_with(|config| {
         config.limits.max_body_bytes = 256 << 10;
         config.limits.max_http_bytes = 1 << 20;
     })
     .await;
-    let mut answers = tokio::task::JoinSet::new();
+    let mut responses = tokio::task::JoinSet::new();
     for _ in 0..16 {
         let mut holder = begin_body(&cluster, 256 << 10).await;
         holder.write_all(&[b' '; 200 << 10]).await.unwrap();
-        answers.spawn(async move {
-            let mut answer = [0; 12];
+        responses.spawn(async move {
+            let mut response = [0; 12];
             // The server may reset the connection, because it does not read the rest of a refused
             // body.
-            (holder.read_exact(&mut answer).await.is_ok(), answer)
+            (holder.read_exact(&mut response).await.is_ok(), response)
         });
     }
     // Only a few bodies of 200 KiB fit into the budget of 1 MiB, so the server must refuse at least
     // 8 of the 16 requests.
     for _ in 0..8 {
-        let refused = tokio::time::timeout(DEADLINE, answers.join_next())
+        let refused = tokio::time::timeout(DEADLINE, responses.join_next())
             .await
             .expect("many bodies are refused");
-        let (answered, answer) = refused.unwrap().unwrap();
-        assert!(!answered || answer.starts_with(b"HTTP/1.1 429"), "{answer:?}");
+        let (responded, response) = refused.unwrap().unwrap();
+        assert!(!responded || response.starts_with(b"HTTP/1.1 429"), "{response:?}");
     }
-    assert!(!answers.is_empty(), "the server keeps some bodies");
+    assert!(!responses.is_empty(), "the server keeps some bodies");
     assert_eq!(cluster.post(INSTANCES, "{}").await.0, 201, "a small write still finds room");
     assert_eq!(cluster.get("/v1/machines").await.0, 200);
 }
@@ -159,14 +159,14 @@ async fn bodies_share_a_budget_and_each_connection_leaves_as_much_as_it_takes() 
 async fn a_body_that_does_not_arrive_ends_the_request() {
     let cluster =
         Cluster::one_with(|config| config.timeouts.body = Duration::from_millis(50)).await;
-    let answer = raw(
+    let response = raw(
         &cluster,
         "POST /v1/machines/m/instances HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n\
          content-length: 100\r\nconnection: close\r\n\r\n{\"id\"",
     )
     .await;
-    assert!(answer.starts_with("HTTP/1.1 408"), "{answer}");
-    assert!(answer.contains("\"code\":\"request_timeout\""), "{answer}");
+    assert!(response.starts_with("HTTP/1.1 408"), "{response}");
+    assert!(response.contains("\"code\":\"request_timeout\""), "{response}");
 }
 
 #[tokio::test]
@@ -178,8 +178,8 @@ async fn invalid_http_ends_only_its_connection() {
         raw(&cluster, garbage).await;
     }
     let long = format!("GET / HTTP/1.1\r\nhost: localhost\r\nx: {}\r\n\r\n", "y".repeat(100 << 10));
-    let answer = raw(&cluster, &long).await;
-    assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 431"), "{answer}");
+    let response = raw(&cluster, &long).await;
+    assert!(response.is_empty() || response.starts_with("HTTP/1.1 431"), "{response}");
     assert_eq!(cluster.get("/").await.0, 200);
 }
 

@@ -16,7 +16,7 @@ async fn leader(cluster: &Cluster) -> usize {
 }
 
 #[tokio::test]
-async fn any_node_takes_proposals_and_any_node_reads_what_was_answered() {
+async fn any_node_accepts_proposals_and_reads_acknowledged_writes() {
     let cluster = Cluster::three().await;
     assert_eq!(cluster.post(INSTANCES, r#"{"id":"a"}"#).await.0, 201);
     let steps = ["start", "stop", "reset", "start", "stop", "reset"];
@@ -30,7 +30,7 @@ async fn any_node_takes_proposals_and_any_node_reads_what_was_answered() {
             assert_eq!(
                 (status, &shown["state"]),
                 (200, &outcome["to"]),
-                "a read sees what was answered before it"
+                "a read sees what was acknowledged before it"
             );
             assert_eq!(shown["revision"], outcome["revision"]);
         }
@@ -85,25 +85,25 @@ async fn a_follower_explains_that_it_asked_the_leader() {
 async fn the_status_names_every_node_and_each_that_is_down() {
     let mut cluster = Cluster::three().await;
     cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
-    let leads = |told: &Value| {
-        let members = told["members"].as_array().unwrap().iter();
+    let leads = |response: &Value| {
+        let members = response["members"].as_array().unwrap().iter();
         members
             .filter(|member| member["role"] == "leader")
             .map(|member| member["id"].clone())
             .collect::<Vec<_>>()
     };
-    let measured = |told: &Value| {
-        told["members"].as_array().unwrap().iter().all(|member| member["fsync_p99_us"].is_u64())
+    let measured = |response: &Value| {
+        response["members"].as_array().unwrap().iter().all(|member| member["fsync_p99_us"].is_u64())
     };
-    let all = |status, told: &Value| {
+    let all = |status, response: &Value| {
         status == 200
-            && told["failed"] == json!([])
-            && leads(told) == [told["leader"].clone()]
-            && measured(told)
+            && response["failed"] == json!([])
+            && leads(response) == [response["leader"].clone()]
+            && measured(response)
     };
-    let told = cluster.get_until("/v1/cluster", all).await;
-    let members = told["members"].as_array().unwrap();
-    assert_eq!(members.len(), 3, "{told}");
+    let response = cluster.get_until("/v1/cluster", all).await;
+    let members = response["members"].as_array().unwrap();
+    assert_eq!(members.len(), 3, "{response}");
     for (member, server) in members.iter().zip(&cluster.servers) {
         assert_eq!(member["api"], server.api_address().to_string());
         assert_eq!(member["peer"], server.peer_address().to_string());
@@ -115,17 +115,17 @@ async fn the_status_names_every_node_and_each_that_is_down() {
     }
 
     cluster.servers.remove(2).shutdown().await;
-    let reached = |status, told: &Value| {
-        status == 200 && told["members"].as_array().is_some_and(|all| all.len() == 2)
+    let reached = |status, response: &Value| {
+        status == 200 && response["members"].as_array().is_some_and(|all| all.len() == 2)
     };
-    let told = cluster.get_until("/v1/cluster?timeout=500ms", reached).await;
-    assert_eq!(told["failed"].as_array().unwrap().len(), 1, "{told}");
-    assert_eq!(told["failed"][0]["id"], 3, "{told}");
-    assert!(!told["failed"][0]["reason"].as_str().unwrap().is_empty());
+    let response = cluster.get_until("/v1/cluster?timeout=500ms", reached).await;
+    assert_eq!(response["failed"].as_array().unwrap().len(), 1, "{response}");
+    assert_eq!(response["failed"][0]["id"], 3, "{response}");
+    assert!(!response["failed"][0]["reason"].as_str().unwrap().is_empty());
 }
 
 #[tokio::test]
-async fn without_a_quorum_nothing_is_promised() {
+async fn without_a_quorum_nothing_is_acknowledged() {
     let mut cluster = Cluster::three().await;
     cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
     for server in cluster.servers.drain(1..) {
@@ -167,10 +167,10 @@ async fn without_a_quorum_nothing_is_promised() {
     }
 }
 
-/// The leader answers a request and then shuts down. A retry on another node must get the same
-/// answer and must not apply the command again. Known bugs R67 and R69.
+/// The leader responds to a request and then shuts down. A retry on another node must get the same
+/// response and must not apply the command again. Known bugs R67 and R69.
 #[tokio::test]
-async fn after_a_leader_is_gone_a_retry_gets_the_answer_that_it_gave() {
+async fn a_retry_after_failover_gets_the_original_response() {
     let mut cluster = Cluster::three().await;
     cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
     let leader = leader(&cluster).await;
@@ -197,29 +197,29 @@ async fn the_leadership_moves_to_the_chosen_node_and_a_stopping_leader_hands_it_
     }
     let begin = Instant::now();
     while leader(&cluster).await == 2 {
-        let (status, told) = cluster.post("/v1/cluster/transfer", "").await;
-        assert!(status != 400 && begin.elapsed() < DEADLINE, "nobody takes over: {told}");
+        let (status, response) = cluster.post("/v1/cluster/transfer", "").await;
+        assert!(status != 400 && begin.elapsed() < DEADLINE, "nobody takes over: {response}");
     }
     for (body, status, code) in [
         (r#"{"to":9}"#, 409, "refused"),
         (r#"{"to":0}"#, 400, "invalid_argument"),
         (r#"{"node":1}"#, 400, "invalid_argument"),
     ] {
-        let (told_status, problem) = cluster.post("/v1/cluster/transfer", body).await;
-        assert_eq!((told_status, problem["code"].as_str()), (status, Some(code)), "{problem}");
+        let (actual_status, problem) = cluster.post("/v1/cluster/transfer", body).await;
+        assert_eq!((actual_status, problem["code"].as_str()), (status, Some(code)), "{problem}");
         assert_eq!(problem["applied"], "no");
     }
     cluster.hand_over(3).await;
     cluster.servers.remove(2).shutdown().await;
     // After the leader's shutdown another node must lead. A test in the crate `quorate` checks that
     // this needs no election timeout.
-    let leads = |told: &Value| told["leader"] == 1 || told["leader"] == 2;
-    cluster.get_until("/v1/cluster", |status, told| status == 200 && leads(told)).await;
+    let leads = |response: &Value| response["leader"] == 1 || response["leader"] == 2;
+    cluster.get_until("/v1/cluster", |status, response| status == 200 && leads(response)).await;
 }
 
 /// A node is added as a learner, promoted and removed. Invalid requests are refused.
 #[tokio::test]
-async fn members_come_and_go() {
+async fn members_are_added_and_removed() {
     let mut cluster = Cluster::three().await;
     cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
     let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -240,9 +240,9 @@ async fn members_come_and_go() {
         "a learner serves reads"
     );
     for again in 0..2 {
-        let (status, told) =
+        let (status, response) =
             cluster.check_on(again, post("/v1/cluster/members/4/promote", "")).await;
-        assert_eq!((status, told), (200, json!({ "id": 4 })));
+        assert_eq!((status, response), (200, json!({ "id": 4 })));
     }
     node.wait(|status| status.voter).await.unwrap();
     for (ask, status, code) in [
@@ -255,16 +255,19 @@ async fn members_come_and_go() {
         (post("/v1/cluster/members/9", "").method("DELETE"), 409, "refused"),
         (post("/v1/cluster/members/x", "").method("DELETE"), 400, "invalid_argument"),
     ] {
-        let (told_status, problem) = cluster.check(ask).await;
-        assert_eq!((told_status, problem["code"].as_str()), (status, Some(code)), "{problem}");
+        let (actual_status, problem) = cluster.check(ask).await;
+        assert_eq!((actual_status, problem["code"].as_str()), (status, Some(code)), "{problem}");
         assert_eq!(problem["applied"], "no");
     }
-    let (status, told) = cluster.check(post("/v1/cluster/members/4", "").method("DELETE")).await;
-    assert_eq!((status, told), (200, json!({ "id": 4 })));
+    let (status, response) =
+        cluster.check(post("/v1/cluster/members/4", "").method("DELETE")).await;
+    assert_eq!((status, response), (200, json!({ "id": 4 })));
     cluster.servers.remove(3).shutdown().await;
-    let count = |told: &Value| told["members"].as_array().unwrap().len();
+    let count = |response: &Value| response["members"].as_array().unwrap().len();
     cluster
-        .get_until("/v1/cluster", |_, told| count(told) == 3 && told["failed"] == json!([]))
+        .get_until("/v1/cluster", |_, response| {
+            count(response) == 3 && response["failed"] == json!([])
+        })
         .await;
 }
 

@@ -21,7 +21,7 @@ type = "final"
 
 /// Regression test: the list of machines had no pages and could become very large (Q12).
 #[tokio::test]
-async fn machines_come_in_pages() {
+async fn machines_are_paginated() {
     let cluster = Cluster::one().await;
     for name in ["a", "b", "c"] {
         let text = JOB.replace("\"job\"", &format!("{name:?}"));
@@ -50,7 +50,7 @@ async fn machines_come_in_pages() {
 }
 
 #[tokio::test]
-async fn a_definition_is_applied_once_and_shown_as_it_stands() {
+async fn a_definition_is_applied_once_and_can_be_read_back() {
     let cluster = Cluster::one().await;
     let (status, applied) = cluster.check(put_toml("/v1/machines/job", JOB)).await;
     assert_eq!((status, applied["created"].as_bool()), (201, Some(true)), "{applied}");
@@ -82,7 +82,7 @@ async fn a_definition_is_applied_once_and_shown_as_it_stands() {
 }
 
 #[tokio::test]
-async fn a_version_stands_for_ever_and_versions_rise() {
+async fn versions_are_immutable_and_increasing() {
     let cluster = Cluster::one().await;
     let version_2 = JOB.replace("version = 1", "version = 2");
     assert_eq!(cluster.check(put_toml("/v1/machines/job", &version_2)).await.0, 201);
@@ -97,7 +97,7 @@ async fn a_version_stands_for_ever_and_versions_rise() {
 }
 
 #[tokio::test]
-async fn every_fault_of_a_definition_is_told_at_once_with_its_place() {
+async fn all_definition_errors_are_reported_with_their_location() {
     let cluster = Cluster::one().await;
     let broken = JOB
         .replace(r#"on.start = "Running""#, r#"on.start = "Runing""#)
@@ -114,7 +114,7 @@ async fn every_fault_of_a_definition_is_told_at_once_with_its_place() {
 }
 
 #[tokio::test]
-async fn what_is_suspicious_is_applied_and_told() {
+async fn a_definition_with_warnings_is_applied() {
     let cluster = Cluster::one().await;
     let lonely = format!("{JOB}\n[states.Lonely]\non.start = \"Init\"\n");
     let (status, applied) = cluster.check(put_toml("/v1/machines/job", &lonely)).await;
@@ -123,7 +123,7 @@ async fn what_is_suspicious_is_applied_and_told() {
 }
 
 #[tokio::test]
-async fn the_media_type_and_the_name_must_fit() {
+async fn the_media_type_and_the_name_are_validated() {
     let cluster = Cluster::one().await;
     let (status, problem) = cluster
         .check(get("/v1/machines/job").method("PUT").header("content-type", "text/plain").body(JOB))

@@ -117,7 +117,7 @@ fn mask(value: &mut Value) {
 }
 
 #[tokio::test]
-async fn the_page_shows_what_the_server_says() {
+async fn documented_responses_match_the_server() {
     let cluster = Cluster::three().await;
     let mut examples = 0;
     for console in block("console") {
@@ -126,17 +126,17 @@ async fn the_page_shows_what_the_server_says() {
             let mut shown: Value =
                 serde_json::from_str(shown).unwrap_or_else(|error| panic!("{command}: {error}"));
             mask(&mut shown);
-            // Reads are repeated until the answer is right, because the nodes need some time to
+            // Reads are repeated until the response is right, because the nodes need some time to
             // learn about each other.
             let (begin, asks) = (Instant::now(), !command.contains(" -"));
-            let told = loop {
-                let mut told = check(&cluster, command).await;
-                mask(&mut told);
-                if !asks || told == shown || begin.elapsed() > DEADLINE {
-                    break told;
+            let response = loop {
+                let mut response = check(&cluster, command).await;
+                mask(&mut response);
+                if !asks || response == shown || begin.elapsed() > DEADLINE {
+                    break response;
                 }
             };
-            assert_eq!(told, shown, "{command}");
+            assert_eq!(response, shown, "{command}");
             examples += 1;
         }
     }

@@ -26,10 +26,10 @@ fn batch_of(text: &str) -> TestRequest {
 }
 
 /// The responses to a complete batch, without the end line.
-async fn answers(address: SocketAddr, ask: TestRequest) -> Vec<Value> {
-    let told = send(address, ask).await;
-    assert_eq!(told.status, 200, "{told:?}");
-    let text = String::from_utf8(told.body.to_vec()).unwrap();
+async fn batch_responses(address: SocketAddr, ask: TestRequest) -> Vec<Value> {
+    let response = send(address, ask).await;
+    assert_eq!(response.status, 200, "{response:?}");
+    let text = String::from_utf8(response.body.to_vec()).unwrap();
     let mut lines: Vec<Value> =
         text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(lines.pop(), Some(json!({ "complete": true, "responses": lines.len() })));
@@ -41,7 +41,7 @@ fn line_numbers(responses: &[Value]) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn each_line_of_a_batch_has_its_own_answer_in_order() {
+async fn each_line_of_a_batch_gets_a_response_in_order() {
     let cluster = Cluster::three().await;
     let line =
         |id: &str, event: Option<&str>| json!({ "machine": "lifecycle", "id": id, "event": event });
@@ -51,35 +51,36 @@ async fn each_line_of_a_batch_has_its_own_answer_in_order() {
     lines.push(line("a", Some("stop")));
     for node in &cluster.servers {
         // Send the same batch of requests to each node in turn. Only the first batch creates the
-        // instances, but each node must answer every request.
-        let told = answers(node.api_address(), batch(&lines)).await;
-        assert_eq!(line_numbers(&told), (1..=lines.len() as u64).collect::<Vec<_>>());
-        let is_first = told[0]["outcome"] == "created";
+        // instances, but each node must respond to every request.
+        let response = batch_responses(node.api_address(), batch(&lines)).await;
+        assert_eq!(line_numbers(&response), (1..=lines.len() as u64).collect::<Vec<_>>());
+        let is_first = response[0]["outcome"] == "created";
         assert_eq!(is_first, node.api_address() == cluster.address());
         if is_first {
             let states: Vec<_> =
-                [1, 2, 503, 504].map(|place: usize| told[place]["to"].as_str()).into();
+                [1, 2, 503, 504].map(|place: usize| response[place]["to"].as_str()).into();
             assert_eq!(states, [Some("Running"), Some("Stopped"), Some("Init"), None]);
-            assert_eq!(told[504]["code"], "no_transition");
+            assert_eq!(response[504]["code"], "no_transition");
         }
     }
     let key =
         |event: &str| json!({ "machine": "lifecycle", "id": "a", "event": event, "key": "k" });
-    let first = answers(cluster.address(), batch(&[key("start"), key("start"), key("stop")])).await;
+    let first =
+        batch_responses(cluster.address(), batch(&[key("start"), key("start"), key("stop")])).await;
     assert_eq!(
         (&first[0]["outcome"], &first[0]["index"]),
         (&json!("committed"), &first[1]["index"])
     );
     assert_eq!(first[2]["code"], "idempotency_conflict", "{first:?}");
     let text = "{\"machine\":\"lifecycle\"\n\n{\"machine\":\"lifecycle\",\"id\":\"a\",\"evnt\":\"stop\"}\r\n[]\n{\"machine\":\"lifecycle\",\"id\":\"a\",\"event\":\"stop\"}";
-    let told = answers(cluster.address(), batch_of(text)).await;
-    let codes: Vec<_> = told.iter().map(|told| told["code"].as_str()).collect();
+    let response = batch_responses(cluster.address(), batch_of(text)).await;
+    let codes: Vec<_> = response.iter().map(|response| response["code"].as_str()).collect();
     assert_eq!(
         codes,
         [Some("invalid_argument"), Some("invalid_argument"), Some("invalid_argument"), None],
-        "{told:?}"
+        "{response:?}"
     );
-    assert_eq!(line_numbers(&told), [1, 3, 4, 5], "a blank line is counted");
+    assert_eq!(line_numbers(&response), [1, 3, 4, 5], "a blank line is counted");
     let (status, problem) = cluster.post("/v1/proposals", "{}").await;
     assert_eq!((status, &problem["code"]), (415, &json!("unsupported_media_type")));
     cluster.stop().await;
@@ -124,10 +125,11 @@ impl Watch {
             let frame =
                 tokio::time::timeout(DEADLINE, self.body.frame()).await.expect("a part in time");
             let Some(frame) = frame else {
-                eprintln!("the answer ended");
+                eprintln!("the response ended");
                 return None;
             };
-            let frame = frame.inspect_err(|error| eprintln!("the answer broke: {error:?}")).ok()?;
+            let frame =
+                frame.inspect_err(|error| eprintln!("the response broke: {error:?}")).ok()?;
             self.text.push_str(std::str::from_utf8(&frame.into_data().unwrap()).unwrap());
         }
     }
@@ -256,8 +258,8 @@ async fn receiver(refuse: usize) -> (String, mpsc::Receiver<(Option<String>, Val
                             .unwrap();
                     }
                     let status = if refuses { 503 } else { 204 };
-                    let answer = Response::builder().status(status).header("connection", "close");
-                    answer.body(Full::new(Bytes::new()))
+                    let response = Response::builder().status(status).header("connection", "close");
+                    response.body(Full::new(Bytes::new()))
                 }
             });
             tokio::spawn(
@@ -318,7 +320,7 @@ async fn a_webhook_gets_each_event_in_order_also_after_refusals_and_another_lead
         expect(id).await;
     }
     let webhooks =
-        cluster.get_until("/v1/webhooks", |_, told| told["webhooks"][0]["lag"] == 0).await;
+        cluster.get_until("/v1/webhooks", |_, response| response["webhooks"][0]["lag"] == 0).await;
     assert_eq!(
         (&webhooks["webhooks"][0]["state"], &webhooks["webhooks"][0]["error"]),
         (&json!("active"), &Value::Null),
@@ -352,10 +354,10 @@ async fn many_lines_of_one_instance_are_decided_in_their_order() {
     let events = ["start", "stop", "reset"].repeat(100);
     let lines = std::iter::once(None).chain(events.into_iter().map(Some));
     let lines = lines.map(|event| json!({ "machine": "lifecycle", "id": "a", "event": event }));
-    let told = answers(cluster.address(), batch(&lines.collect::<Vec<_>>())).await;
-    let revisions: Vec<_> = told.iter().map(|told| told["revision"].as_u64()).collect();
+    let response = batch_responses(cluster.address(), batch(&lines.collect::<Vec<_>>())).await;
+    let revisions: Vec<_> = response.iter().map(|response| response["revision"].as_u64()).collect();
     assert_eq!(revisions, (1..=301).map(Some).collect::<Vec<_>>());
-    assert!(told.iter().all(|told| told["outcome"] != "rejected"), "{told:?}");
+    assert!(response.iter().all(|response| response["outcome"] != "rejected"), "{response:?}");
     cluster.stop().await;
 }
 
@@ -367,7 +369,7 @@ async fn readers_that_begin_while_events_arrive_see_each_event_once() {
     let address = cluster.address();
     let create = async |ids: std::ops::Range<u32>| {
         let lines = ids.map(|id| json!({ "machine": "lifecycle", "id": id.to_string() }));
-        answers(address, batch(&lines.collect::<Vec<_>>())).await
+        batch_responses(address, batch(&lines.collect::<Vec<_>>())).await
     };
     let mut first = Watch::open(address, "").await;
     create(0..1).await;
@@ -391,7 +393,7 @@ async fn readers_that_begin_while_events_arrive_see_each_event_once() {
     cluster.stop().await;
 }
 
-/// An event that a webhook answers with an error must stay pending. Otherwise it would be skipped
+/// An event that a webhook rejects with an error must stay pending. Otherwise it would be skipped
 /// after a leader change.
 #[tokio::test]
 async fn an_event_that_a_webhook_refuses_does_not_count_as_delivered() {
@@ -400,8 +402,9 @@ async fn an_event_that_a_webhook_refuses_does_not_count_as_delivered() {
     let set = json!({ "url": url, "filter": { "machine": "lifecycle" } }).to_string();
     assert_eq!(cluster.check(post("/v1/webhooks/mail", &set).method("PUT")).await.0, 200);
     assert_eq!(cluster.post("/v1/machines/lifecycle/instances", r#"{"id":"a"}"#).await.0, 201);
-    let webhooks =
-        cluster.get_until("/v1/webhooks", |_, told| told["webhooks"][0]["error"].is_string()).await;
+    let webhooks = cluster
+        .get_until("/v1/webhooks", |_, response| response["webhooks"][0]["error"].is_string())
+        .await;
     assert_eq!(webhooks["webhooks"][0]["lag"], 1, "{webhooks}");
     cluster.stop().await;
 }
@@ -420,7 +423,9 @@ async fn a_failing_webhook_shows_in_the_status_and_the_metrics_until_it_recovers
         (receiver(usize::MAX).await, receiver(0).await);
     set(&broken).await;
     assert_eq!(cluster.post("/v1/machines/lifecycle/instances", r#"{"id":"a"}"#).await.0, 201);
-    cluster.get_until("/v1/webhooks", |_, told| told["webhooks"][0]["error"].is_string()).await;
+    cluster
+        .get_until("/v1/webhooks", |_, response| response["webhooks"][0]["error"].is_string())
+        .await;
     let status = cluster.get("/v1/cluster?timeout=30s").await.1;
     assert_eq!(
         status["failing_webhooks"],
@@ -432,7 +437,7 @@ async fn a_failing_webhook_shows_in_the_status_and_the_metrics_until_it_recovers
     assert!(!page.contains("quorate_webhook_attempts_total{outcome=\"failed\"} 0\n"), "{page}");
 
     set(&working).await;
-    cluster.get_until("/v1/webhooks", |_, told| told["webhooks"][0]["lag"] == 0).await;
+    cluster.get_until("/v1/webhooks", |_, response| response["webhooks"][0]["lag"] == 0).await;
     assert_eq!(cluster.get("/v1/cluster").await.1["failing_webhooks"], Value::Null);
     let page = metrics().await;
     assert!(page.contains("quorate_webhook_failing{webhook=\"mail\"} 0\n"), "{page}");
@@ -455,11 +460,13 @@ async fn a_long_line_is_refused_alone_and_the_last_line_needs_no_line_end() {
     let limit = quorate_server::ServerConfig::default().limits.max_body_bytes;
     let text =
         [line("a", limit), line("b", limit + 1), line("c", 2 * limit), line("d", 50)].join("\n");
-    let told = answers(cluster.address(), batch_of(&text)).await;
-    let words: Vec<&Value> =
-        told.iter().map(|told| told.get("code").unwrap_or(&told["outcome"])).collect();
+    let response = batch_responses(cluster.address(), batch_of(&text)).await;
+    let words: Vec<&Value> = response
+        .iter()
+        .map(|response| response.get("code").unwrap_or(&response["outcome"]))
+        .collect();
     assert_eq!(json!(words), json!(["created", "too_large", "too_large", "created"]));
-    assert_eq!(line_numbers(&told), [1, 2, 3, 4]);
+    assert_eq!(line_numbers(&response), [1, 2, 3, 4]);
     cluster.stop().await;
 }
 
@@ -477,12 +484,13 @@ async fn no_line_overtakes_an_undecided_line_of_its_instance() {
     let ask = get("/v1/proposals?timeout=2s")
         .method("POST")
         .header("content-type", "application/x-ndjson");
-    let told = answers(cluster.address(), ask.body(lines.join("\n"))).await;
-    let is_unsent = |told: &Value| told["code"] == "not_ready" && told["applied"] == "no";
+    let response = batch_responses(cluster.address(), ask.body(lines.join("\n"))).await;
+    let is_unsent =
+        |response: &Value| response["code"] == "not_ready" && response["applied"] == "no";
     assert_eq!(
-        told.iter().map(is_unsent).collect::<Vec<_>>(),
+        response.iter().map(is_unsent).collect::<Vec<_>>(),
         [false, true, false, true],
-        "{told:?}"
+        "{response:?}"
     );
     cluster.stop().await;
 }

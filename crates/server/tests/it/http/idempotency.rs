@@ -12,13 +12,13 @@ fn start(body: &str) -> TestRequest {
 }
 
 #[tokio::test]
-async fn the_same_key_gets_the_same_answer_and_is_applied_once() {
+async fn the_same_key_gets_the_same_response_and_is_applied_once() {
     let cluster = Cluster::one().await;
     cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
     let ask = start(r#"{"event":"start","data":{"b":1,"a":2}}"#).header("Idempotency-Key", "k");
     let first = cluster.check(ask.clone()).await;
     assert_eq!((first.0, first.1["to"].as_str()), (200, Some("Running")));
-    assert_eq!(cluster.check(ask).await, first, "a retry gets the first answer");
+    assert_eq!(cluster.check(ask).await, first, "a retry gets the first response");
     let respelt =
         start(r#"{ "data": {"a": 2, "b": 1}, "event": "start" }"#).header("Idempotency-Key", "k");
     assert_eq!(
@@ -91,7 +91,7 @@ async fn a_session_is_opened_once_and_its_requests_are_applied_once() {
 }
 
 #[tokio::test]
-async fn headers_that_make_no_sense_are_refused() {
+async fn invalid_headers_are_refused() {
     let cluster = Cluster::one().await;
     cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
     let session = |rest: &str| format!("{SESSION}{rest}");

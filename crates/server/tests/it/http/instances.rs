@@ -22,7 +22,7 @@ async fn an_instance_is_created_once_in_its_initial_state() {
 }
 
 #[tokio::test]
-async fn without_an_id_each_instance_gets_one_of_its_own() {
+async fn omitted_ids_are_generated_and_unique() {
     let cluster = Cluster::one().await;
     let (_, first) = cluster.post(INSTANCES, "{}").await;
     let (status, second) = cluster.post(INSTANCES, "{}").await;
@@ -33,7 +33,7 @@ async fn without_an_id_each_instance_gets_one_of_its_own() {
 
 /// An id may contain slashes and spaces. They are percent-encoded in the path.
 #[tokio::test]
-async fn an_id_survives_the_path() {
+async fn ids_round_trip_through_the_path() {
     let cluster = Cluster::one().await;
     for (id, path) in
         [("a/b", "a%2Fb"), ("ä ö?", "%C3%A4%20%C3%B6%3F"), ("100%", "100%25"), ("+", "+")]
@@ -55,7 +55,7 @@ async fn an_id_survives_the_path() {
 }
 
 #[tokio::test]
-async fn an_instance_shows_where_it_stands_and_what_it_takes() {
+async fn an_instance_shows_its_state_and_allowed_events() {
     let cluster = Cluster::one().await;
     cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
     let (status, shown) = cluster.get(&format!("{INSTANCES}/a")).await;
@@ -74,7 +74,7 @@ async fn an_instance_shows_where_it_stands_and_what_it_takes() {
 }
 
 #[tokio::test]
-async fn pages_of_a_list_meet_without_gap_or_overlap() {
+async fn list_pages_have_no_gaps_or_overlaps() {
     let cluster = Cluster::one().await;
     for id in ["c", "a", "e/1", "b", "d"] {
         cluster.post(INSTANCES, &json!({ "id": id }).to_string()).await;
@@ -127,7 +127,7 @@ async fn a_count_lists_every_state_zeros_included() {
 }
 
 #[tokio::test]
-async fn history_tells_transitions_and_rejections_with_their_askers() {
+async fn history_lists_transitions_and_rejections_with_their_actors() {
     let cluster = Cluster::one().await;
     cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
     let proposals = format!("{INSTANCES}/a/proposals");
@@ -161,7 +161,7 @@ async fn history_tells_transitions_and_rejections_with_their_askers() {
 }
 
 #[tokio::test]
-async fn history_that_is_no_longer_kept_is_answered_compacted() {
+async fn evicted_history_is_reported_as_compacted() {
     let cluster = Cluster::one().await;
     cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
     let proposals = format!("{INSTANCES}/a/proposals");
@@ -201,7 +201,7 @@ async fn unknown_parameters_are_errors() {
 }
 
 #[tokio::test]
-async fn a_stale_read_tells_how_old_it_may_be() {
+async fn a_stale_read_reports_its_age() {
     let cluster = Cluster::one().await;
     cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
     let reads = ["lifecycle", "lifecycle/count", "lifecycle/instances", "lifecycle/instances/a"];
@@ -209,11 +209,11 @@ async fn a_stale_read_tells_how_old_it_may_be() {
         let path = format!("/v1/machines/{path}").trim_end_matches('/').to_owned();
         let (status, fresh) = cluster.get(&path).await;
         assert_eq!(status, 200, "{path}");
-        let told = send(cluster.address(), get(&format!("{path}?consistency=stale"))).await;
-        assert_eq!(told.status, 200, "{path}");
-        assert_eq!(serde_json::from_slice::<Value>(&told.body).unwrap(), fresh, "{path}");
+        let response = send(cluster.address(), get(&format!("{path}?consistency=stale"))).await;
+        assert_eq!(response.status, 200, "{path}");
+        assert_eq!(serde_json::from_slice::<Value>(&response.body).unwrap(), fresh, "{path}");
         let header =
-            |name: &str| told.headers.get(name).map(|value| value.to_str().unwrap().to_owned());
+            |name: &str| response.headers.get(name).map(|value| value.to_str().unwrap().to_owned());
         let (term, index) = header("quorate-applied").unwrap().split_once(':').map(owned).unwrap();
         assert!(
             term.parse::<u64>().unwrap() >= 1 && index.parse::<u64>().unwrap() >= 2,
@@ -224,8 +224,11 @@ async fn a_stale_read_tells_how_old_it_may_be() {
             header("quorate-contact-ms").unwrap().parse::<u64>().is_ok(),
             "the only voter is a quorum"
         );
-        let told = send(cluster.address(), get(&path)).await;
-        assert!(told.headers.get("quorate-applied").is_none(), "a linearizable read has no age");
+        let response = send(cluster.address(), get(&path)).await;
+        assert!(
+            response.headers.get("quorate-applied").is_none(),
+            "a linearizable read has no age"
+        );
     }
 }
 

@@ -7,7 +7,7 @@ use crate::support::Cluster;
 #[tokio::test]
 async fn a_node_that_serves_is_live_and_ready() {
     let cluster = Cluster::one().await;
-    let well = |status, told: &Value| (status, told) == (200, &json!({ "ok": true }));
+    let well = |status, response: &Value| (status, response) == (200, &json!({ "ok": true }));
     cluster.get_until("/livez", well).await;
     cluster.get_until("/readyz", well).await;
     let health = cluster.get_until("/readyz?verbose", |status, _| status == 200).await;

@@ -1,4 +1,4 @@
-//! Tests the HTTP answers to proposals: outcomes, rejections, and the processing steps that the
+//! Tests the HTTP responses to proposals: outcomes, rejections, and the processing steps that the
 //! option `explain` reports.
 
 use serde_json::{Value, json};
@@ -37,7 +37,7 @@ fn short(outcome: &Value) -> Value {
 }
 
 #[tokio::test]
-async fn outcomes_are_those_of_the_format() {
+async fn outcomes_have_the_documented_format() {
     let cluster = cluster().await;
     let (status, outcome) = cluster.post(PROPOSALS, r#"{"event":"poke"}"#).await;
     assert_eq!(status, 200);
@@ -103,7 +103,7 @@ async fn every_rejection_has_its_status() {
 }
 
 #[tokio::test]
-async fn a_proposal_names_an_event_or_a_state_and_nothing_that_is_not_known() {
+async fn a_proposal_needs_an_event_or_a_state_and_no_unknown_fields() {
     let cluster = cluster().await;
     for bad in [
         "{}",
@@ -128,7 +128,7 @@ async fn a_proposal_names_an_event_or_a_state_and_nothing_that_is_not_known() {
 }
 
 #[tokio::test]
-async fn explain_tells_each_step_from_the_node_that_took_it_to_the_answer() {
+async fn explain_lists_each_step_of_a_proposal() {
     let cluster = cluster().await;
     let (status, outcome) =
         cluster.post(&format!("{PROPOSALS}?explain=true"), r#"{"event":"go"}"#).await;

@@ -1,9 +1,9 @@
-//! The table of routes, and the answers to unknown paths and methods.
+//! The table of routes, and the responses to unknown paths and methods.
 
 use crate::support::{Cluster, get, json_of, post, send};
 
 #[tokio::test]
-async fn the_first_page_names_every_route_and_each_of_them_exists() {
+async fn the_index_lists_exactly_the_existing_routes() {
     let cluster = Cluster::one().await;
     let (status, index) = cluster.get("/").await;
     assert_eq!((status, index["name"].as_str()), (200, Some("quorate")));
@@ -12,9 +12,9 @@ async fn the_first_page_names_every_route_and_each_of_them_exists() {
     for route in routes {
         let path = path_of(route);
         let method = route["method"].as_str().unwrap().to_owned().leak();
-        let told = send(cluster.address(), get(&path).method(method)).await;
-        assert!(![405, 501].contains(&told.status), "{route}");
-        let code = String::from_utf8_lossy(&told.body).contains(r#""code":"unknown_route""#);
+        let response = send(cluster.address(), get(&path).method(method)).await;
+        assert!(![405, 501].contains(&response.status), "{route}");
+        let code = String::from_utf8_lossy(&response.body).contains(r#""code":"unknown_route""#);
         assert!(!code, "{route}");
     }
 }
@@ -23,7 +23,7 @@ async fn the_first_page_names_every_route_and_each_of_them_exists() {
 /// must refuse each content type that a browser sends without a CORS preflight, and a missing
 /// content type.
 #[tokio::test]
-async fn no_route_that_changes_something_takes_what_a_web_page_can_send_unasked() {
+async fn write_routes_reject_cross_site_requests() {
     let cluster = Cluster::one().await;
     let before = cluster.get("/v1/machines").await;
     let mut changing = 0;
@@ -35,10 +35,10 @@ async fn no_route_that_changes_something_takes_what_a_web_page_can_send_unasked(
             let ask = media_type
                 .into_iter()
                 .fold(ask, |ask, media_type| ask.header("content-type", media_type));
-            let told = send(cluster.address(), ask).await;
+            let response = send(cluster.address(), ask).await;
             let refused = (
-                told.status,
-                String::from_utf8_lossy(&told.body).contains("Content-Type: application/json"),
+                response.status,
+                String::from_utf8_lossy(&response.body).contains("Content-Type: application/json"),
             );
             assert_eq!(
                 refused == (415, true),
@@ -52,10 +52,10 @@ async fn no_route_that_changes_something_takes_what_a_web_page_can_send_unasked(
     assert_eq!(cluster.get("/v1/machines").await, before);
 }
 
-/// Regression test: every `Host` was accepted, so a web page could read every answer with DNS
+/// Regression test: every `Host` was accepted, so a web page could read every response with DNS
 /// rebinding (Q16).
 #[tokio::test]
-async fn no_route_answers_for_a_host_that_is_none_of_the_servers() {
+async fn every_route_rejects_an_unknown_host() {
     let cluster =
         Cluster::one_with(|config| config.listen.hosts = vec!["api.example.com".to_owned()]).await;
     let routes = all_routes(&cluster).await.into_iter();
@@ -94,7 +94,7 @@ async fn all_routes(cluster: &Cluster) -> Vec<(&'static str, String)> {
 }
 
 #[tokio::test]
-async fn what_a_later_version_brings_is_named_and_never_answered_as_if_it_were() {
+async fn unsupported_features_are_reported_rather_than_ignored() {
     let cluster = Cluster::one().await;
     for (method, path, word) in [("GET", "/v1/machines/lifecycle/instances?label=x", "label")] {
         let (status, problem) = cluster.check(post(path, "").method(method)).await;
@@ -109,7 +109,7 @@ async fn what_a_later_version_brings_is_named_and_never_answered_as_if_it_were()
 }
 
 #[tokio::test]
-async fn an_unknown_route_is_told_the_nearest_one() {
+async fn an_unknown_route_suggests_the_nearest_one() {
     let cluster = Cluster::one().await;
     let (status, problem) = cluster.get("/v1/machine").await;
     assert_eq!((status, problem["code"].as_str()), (404, Some("unknown_route")));
@@ -119,15 +119,15 @@ async fn an_unknown_route_is_told_the_nearest_one() {
 }
 
 #[tokio::test]
-async fn a_wrong_method_is_told_the_right_ones() {
+async fn a_wrong_method_lists_the_allowed_ones() {
     let cluster = Cluster::one().await;
     let ask = get("/v1/machines/a/instances").method("DELETE");
-    let told = send(cluster.address(), ask.clone()).await;
-    let (status, problem) = json_of(&ask, &told);
+    let response = send(cluster.address(), ask.clone()).await;
+    let (status, problem) = json_of(&ask, &response);
     assert_eq!((status, problem["code"].as_str()), (405, Some("method_not_allowed")));
-    assert_eq!(told.headers["allow"], "POST,GET,HEAD");
-    let told = send(cluster.address(), get("/v1/cluster").method("HEAD")).await;
-    assert_eq!((told.status, told.body.len()), (200, 0));
+    assert_eq!(response.headers["allow"], "POST,GET,HEAD");
+    let response = send(cluster.address(), get("/v1/cluster").method("HEAD")).await;
+    assert_eq!((response.status, response.body.len()), (200, 0));
 }
 
 #[tokio::test]
@@ -135,10 +135,12 @@ async fn head_has_the_length_of_get_and_no_body_and_a_last_part_is_not_empty() {
     let cluster = Cluster::one().await;
     let bytes = send(cluster.address(), get("/")).await.body.len().to_string();
     for ask in [get("/"), get("/").h2c()] {
-        let told = send(cluster.address(), ask.method("HEAD")).await;
+        let response = send(cluster.address(), ask.method("HEAD")).await;
         assert!(
-            told.status == 200 && told.body.is_empty() && told.headers["content-length"] == bytes,
-            "{told:?}"
+            response.status == 200
+                && response.body.is_empty()
+                && response.headers["content-length"] == bytes,
+            "{response:?}"
         );
     }
     assert_eq!(cluster.get("/v1/machines/").await.1["code"], "unknown_route");

@@ -68,15 +68,15 @@ async fn workers_that_waited_find_their_jobs_again() {
     }
     let mut taken = Vec::new();
     for worker in waiting {
-        let answer: Value = serde_json::from_slice(&worker.await.unwrap().body).unwrap();
-        assert_eq!(answer["outcome"], "taken", "{answer}");
-        taken.push(answer);
+        let response: Value = serde_json::from_slice(&worker.await.unwrap().body).unwrap();
+        assert_eq!(response["outcome"], "taken", "{response}");
+        taken.push(response);
     }
-    let ids: BTreeSet<String> = taken.iter().map(|answer| answer["id"].to_string()).collect();
+    let ids: BTreeSet<String> = taken.iter().map(|response| response["id"].to_string()).collect();
     assert_eq!(ids.len(), keys.len(), "no job is given to two workers");
-    for (place, (key, answer)) in keys.iter().zip(&taken).enumerate() {
-        assert_eq!(cluster.check_on(place % 3, take(key, "")).await.1, *answer);
-        assert_eq!(cluster.check_on((place + 1) % 3, take(key, "?wait=1s")).await.1, *answer);
+    for (place, (key, response)) in keys.iter().zip(&taken).enumerate() {
+        assert_eq!(cluster.check_on(place % 3, take(key, "")).await.1, *response);
+        assert_eq!(cluster.check_on((place + 1) % 3, take(key, "?wait=1s")).await.1, *response);
     }
 }
 
@@ -91,8 +91,8 @@ async fn a_take_sees_the_jobs_that_exist_when_it_begins() {
         create(&cluster, &number.to_string()).await;
         let unnamed =
             post("/v1/machines/job/take?wait=10ms", r#"{"state":"Queued","event":"start"}"#);
-        let (_, answer) = cluster.check_on(follower, unnamed).await;
-        assert_eq!(answer["id"], number.to_string(), "{answer}");
+        let (_, response) = cluster.check_on(follower, unnamed).await;
+        assert_eq!(response["id"], number.to_string(), "{response}");
     }
     let (_, none) = cluster.check_on(follower, take("none", "?wait=10ms")).await;
     assert_eq!(none["outcome"], "none");
@@ -132,14 +132,14 @@ async fn instances_move_to_a_new_version_in_steps() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_can_be_set_right_and_deleted() {
+async fn instances_can_be_forced_and_deleted() {
     let cluster = Cluster::one().await;
     cluster.check(put_toml("/v1/machines/job", JOB)).await;
     create(&cluster, "1").await;
     let instance = "/v1/machines/job/instances/1";
-    let (status, answer) =
+    let (status, response) =
         cluster.post(&format!("{instance}/proposals"), r#"{"to":"Done","force":"by hand"}"#).await;
-    assert_eq!((status, &answer["to"]), (200, &json!("Done")), "{answer}");
+    assert_eq!((status, &response["to"]), (200, &json!("Done")), "{response}");
     let record = cluster.get(&format!("{instance}/history")).await.1["records"][1].clone();
     assert_eq!(
         (&record["outcome"], &record["data"]["reason"]),
@@ -149,18 +149,18 @@ async fn what_is_wrong_can_be_set_right_and_deleted() {
         assert_eq!(cluster.post(&format!("{instance}/proposals"), body).await.0, 400, "{body}");
     }
     let delete = |path: &str| post(path, "").method("DELETE");
-    let (status, answer) = cluster.check(delete("/v1/machines/job")).await;
-    assert_eq!((status, &answer["code"]), (409, &json!("conflict")), "{answer}");
+    let (status, response) = cluster.check(delete("/v1/machines/job")).await;
+    assert_eq!((status, &response["code"]), (409, &json!("conflict")), "{response}");
     for path in [instance, "/v1/machines/job"] {
-        let (status, answer) = cluster.check(delete(path)).await;
-        assert_eq!((status, &answer["outcome"]), (200, &json!("deleted")), "{answer}");
+        let (status, response) = cluster.check(delete(path)).await;
+        assert_eq!((status, &response["outcome"]), (200, &json!("deleted")), "{response}");
     }
     assert_eq!(cluster.get("/v1/machines/job").await.0, 404);
     assert_eq!(cluster.check(delete("/v1/machines/lifecycle")).await.0, 400);
 }
 
 #[tokio::test]
-async fn a_transaction_names_the_step_that_was_not_possible() {
+async fn a_transaction_names_the_rejected_step() {
     let cluster = Cluster::one().await;
     cluster.check(put_toml("/v1/machines/job", JOB)).await;
     let step = |id: &str, event: Option<&str>| {
@@ -170,14 +170,14 @@ async fn a_transaction_names_the_step_that_was_not_possible() {
     };
     let steps =
         json!({ "steps": [step("1", None), step("1", Some("start")), step("1", Some("start"))] });
-    let (status, answer) = cluster.post("/v1/transactions", &steps.to_string()).await;
+    let (status, response) = cluster.post("/v1/transactions", &steps.to_string()).await;
     assert_eq!(
-        (status, &answer["step"], &answer["code"]),
+        (status, &response["step"], &response["code"]),
         (409, &json!(2), &json!("no_transition")),
-        "{answer}"
+        "{response}"
     );
     assert_eq!(cluster.get("/v1/machines/job/count").await.1["total"], 0);
     let steps = json!({ "steps": [step("1", None), step("1", Some("start"))] });
-    let (status, answer) = cluster.post("/v1/transactions", &steps.to_string()).await;
-    assert_eq!((status, answer["steps"].as_array().map(Vec::len)), (200, Some(2)), "{answer}");
+    let (status, response) = cluster.post("/v1/transactions", &steps.to_string()).await;
+    assert_eq!((status, response["steps"].as_array().map(Vec::len)), (200, Some(2)), "{response}");
 }

@@ -30,7 +30,7 @@ async fn closed_after(cluster: &Cluster, bytes: &str) {
 }
 
 #[tokio::test]
-async fn a_connection_that_says_nothing_whole_is_closed() {
+async fn a_connection_without_a_complete_request_is_closed() {
     let cluster =
         Cluster::one_with(|config| config.timeouts.header = Duration::from_millis(50)).await;
     for bytes in
@@ -42,23 +42,23 @@ async fn a_connection_that_says_nothing_whole_is_closed() {
 
 /// The number of open connections, including the one of this request.
 async fn open_connections(cluster: &Cluster) -> u64 {
-    let told = send(cluster.address(), get("/metrics")).await;
-    let page = String::from_utf8(told.body.to_vec()).unwrap();
+    let response = send(cluster.address(), get("/metrics")).await;
+    let page = String::from_utf8(response.body.to_vec()).unwrap();
     let line = page.lines().find_map(|line| line.strip_prefix("quorate_http_connections "));
     line.unwrap().parse().unwrap()
 }
 
-/// Regression test: if a client did not read its answers, the server kept them in memory forever
+/// Regression test: if a client did not read its responses, the server kept them in memory forever
 /// (Q12).
 #[tokio::test]
-async fn a_client_that_does_not_read_its_answers_is_cut_off() {
+async fn a_client_that_does_not_read_its_responses_is_disconnected() {
     let cluster =
         Cluster::one_with(|config| config.timeouts.response = Duration::from_secs(3)).await;
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.set_recv_buffer_size(4_096).unwrap();
     let mut stream = socket.connect(cluster.address()).await.unwrap();
-    // Send so many requests that the unread answers overflow the socket buffers. The write may fail
-    // if the server closes the connection first.
+    // Send so many requests that the unread responses overflow the socket buffers. The write may
+    // fail if the server closes the connection first.
     let ask = "GET / HTTP/1.1\r\nhost: localhost\r\n\r\n".repeat(20_000);
     let sent = tokio::time::timeout(DEADLINE, stream.write_all(ask.as_bytes())).await;
     assert!(sent.is_ok(), "the server neither reads on nor closes");
@@ -68,10 +68,10 @@ async fn a_client_that_does_not_read_its_answers_is_cut_off() {
     }
 }
 
-/// Regression test: an HTTP/2 connection that answers pings but sends no requests stayed open
+/// Regression test: an HTTP/2 connection that responds to pings but sends no requests stayed open
 /// forever (Q12).
 #[tokio::test]
-async fn an_idle_connection_of_http2_ends() {
+async fn an_idle_http2_connection_is_closed() {
     let cluster = Cluster::one_with(|config| config.timeouts.header = Duration::from_secs(3)).await;
     let stream = TokioIo::new(TcpStream::connect(cluster.address()).await.unwrap());
     let (mut sender, connection) =
@@ -92,7 +92,7 @@ async fn an_idle_connection_of_http2_ends() {
 /// The server limits the number of concurrent requests on an HTTP/2 connection; further requests
 /// wait. The server also refuses a request whose headers are too large.
 #[tokio::test]
-async fn many_requests_and_huge_heads_on_one_connection_of_http2_are_bounded() {
+async fn http2_streams_and_headers_are_bounded() {
     let cluster = Cluster::one_with(|config| config.limits.max_streams = 4).await;
     let stream = TokioIo::new(TcpStream::connect(cluster.address()).await.unwrap());
     let (sender, connection) =
@@ -108,30 +108,30 @@ async fn many_requests_and_huge_heads_on_one_connection_of_http2_are_bounded() {
     // Complete one request first, so that the client has received the server's HTTP/2 limit for
     // concurrent streams.
     assert_eq!(sender.clone().send_request(request("first")).await.unwrap().status(), 200);
-    let mut answers = tokio::task::JoinSet::new();
+    let mut responses = tokio::task::JoinSet::new();
     for _ in 0..100 {
-        answers.spawn(sender.clone().send_request(request("small")));
+        responses.spawn(sender.clone().send_request(request("small")));
     }
-    for answer in answers.join_all().await {
-        assert_eq!(answer.unwrap().status(), 200);
+    for response in responses.join_all().await {
+        assert_eq!(response.unwrap().status(), 200);
     }
     let huge = sender.clone().send_request(request(&"y".repeat(100 << 10))).await;
-    assert!(huge.is_err() || huge.is_ok_and(|answer| answer.status() == 431));
+    assert!(huge.is_err() || huge.is_ok_and(|response| response.status() == 431));
     assert_eq!(cluster.get("/").await.0, 200);
 }
 
 #[tokio::test]
-async fn one_connection_too_many_is_told_so() {
+async fn an_excess_connection_gets_an_error_response() {
     let cluster = Cluster::one_with(|config| config.limits.max_connections = 1).await;
     let mut first = TcpStream::connect(cluster.address()).await.unwrap();
-    // An idle connection would make room, so keep this one busy.
+    // An idle connection would be evicted, so keep this one busy.
     first.write_all(b"GET /v1/watch HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
     let mut begin = [0; 15];
     first.read_exact(&mut begin).await.unwrap();
     assert_eq!(&begin, b"HTTP/1.1 200 OK");
-    let told = send(cluster.address(), get("/")).await;
-    let text = String::from_utf8_lossy(&told.body).into_owned();
-    assert_eq!(told.status, 503, "{text}");
+    let response = send(cluster.address(), get("/")).await;
+    let text = String::from_utf8_lossy(&response.body).into_owned();
+    assert_eq!(response.status, 503, "{text}");
     let problem: quorate_api::problem::Problem = serde_json::from_str(&text).unwrap();
     assert_eq!(problem.code, quorate_api::problem::ProblemCode::Overloaded);
     drop(first);
@@ -143,7 +143,7 @@ async fn one_connection_too_many_is_told_so() {
 }
 
 #[tokio::test]
-async fn a_stopping_server_answers_what_it_has_heard_and_takes_nothing_new() {
+async fn a_stopping_server_completes_accepted_requests_and_refuses_new_ones() {
     let cluster = Cluster::one().await;
     let address = cluster.address();
     cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
@@ -161,29 +161,29 @@ async fn a_stopping_server_answers_what_it_has_heard_and_takes_nothing_new() {
     let mut nothing = Vec::new();
     let _ = idle.read_to_end(&mut nothing).await;
     stream.write_all(br#"{"event":"start"}"#).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
-    assert!(answer.contains(r#""outcome":"committed""#), "{answer}");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    assert!(response.contains(r#""outcome":"committed""#), "{response}");
     stopping.await.unwrap();
     assert!(TcpStream::connect(address).await.is_err(), "nobody listens any more");
 }
 
 #[tokio::test]
-async fn metrics_are_in_the_text_form_of_openmetrics() {
+async fn metrics_use_the_openmetrics_text_format() {
     let cluster = Cluster::one().await;
     cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
     let proposals = format!("{INSTANCES}/a/proposals");
     cluster.post(&proposals, r#"{"event":"start"}"#).await;
     cluster.post(&proposals, r#"{"event":"start"}"#).await;
     cluster.get("/no/such/route").await;
-    let told = send(cluster.address(), get("/metrics")).await;
-    assert_eq!(told.status, 200);
+    let response = send(cluster.address(), get("/metrics")).await;
+    assert_eq!(response.status, 200);
     assert_eq!(
-        told.headers["content-type"],
+        response.headers["content-type"],
         "application/openmetrics-text; version=1.0.0; charset=utf-8"
     );
-    let page = String::from_utf8(told.body.to_vec()).unwrap();
+    let page = String::from_utf8(response.body.to_vec()).unwrap();
     assert!(page.ends_with("# EOF\n"));
     for line in [
         r#"quorate_outcomes_total{outcome="committed"} 1"#,
@@ -203,13 +203,13 @@ async fn metrics_are_in_the_text_form_of_openmetrics() {
     let count = families.len();
     families.sort_unstable();
     families.dedup();
-    assert_eq!(families.len(), count, "no family is told twice");
+    assert_eq!(families.len(), count, "no family is response twice");
     let histograms = families.iter().filter(|family| family.ends_with(" histogram"));
     for name in histograms.map(|family| family.split(' ').nth(2).unwrap()) {
         let ends = page.lines().any(|line| line.starts_with(name) && line.contains(r#"le="+Inf""#));
         assert!(ends, "every histogram ends in infinity: {name}");
     }
     let ask = get("/metrics?x=1");
-    let told = send(cluster.address(), ask.clone()).await;
-    assert_eq!(json_of(&ask, &told).0, 400);
+    let response = send(cluster.address(), ask.clone()).await;
+    assert_eq!(json_of(&ask, &response).0, 400);
 }

@@ -26,25 +26,25 @@ async fn silent_connections_lock_nobody_out() {
 }
 
 #[tokio::test]
-async fn busy_strangers_displace_only_each_other() {
+async fn busy_anonymous_clients_displace_only_each_other() {
     let secure = Secure::start(|config| {
         (config.limits.max_connections, config.timeouts.header) = (8, HOUR);
     })
     .await;
     let ann = secure.connect(Some("ann")).await;
     assert_eq!(ann.get("/v1/access").status().await, 200);
-    let mut strangers = Vec::new();
+    let mut anonymous_clients = Vec::new();
     for _ in 0..20 {
         let mut health = secure.connect(None).await.call("/grpc.health.v1.Health/Watch", &[]);
         assert_eq!(health.status().await, 200);
-        strangers.push(health);
+        anonymous_clients.push(health);
     }
     assert_eq!(secure.connect(Some("bob")).await.get("/v1/access").status().await, 200);
     assert_eq!(ann.get("/v1/access").status().await, 200, "her idle connection is still open");
 }
 
 #[tokio::test]
-async fn a_principal_with_all_connections_makes_room_for_another() {
+async fn a_principal_with_all_connections_yields_one_to_another() {
     let secure = Secure::start(|config| config.limits.max_connections = 8).await;
     let mut watches = Vec::new();
     for _ in 0..8 {
@@ -85,7 +85,7 @@ async fn a_principal_with_many_connections_leaves_memory_for_another() {
 }
 
 #[tokio::test]
-async fn watchers_and_waiters_of_one_principal_get_half_of_the_places() {
+async fn watchers_and_waiters_of_one_principal_get_half_of_the_slots() {
     let secure = Secure::start(|config| config.limits.max_waiting_requests = 8).await;
     let (ann, bob) = (secure.connect(Some("ann")).await, secure.connect(Some("bob")).await);
     let mut watches = Vec::new();
@@ -122,14 +122,14 @@ async fn one_principal_gets_half_of_the_requests_in_progress() {
 }
 
 #[tokio::test]
-async fn strangers_cannot_make_the_liveness_probe_fail() {
+async fn anonymous_clients_cannot_make_the_liveness_probe_fail() {
     let secure =
         Secure::start(|config| (config.limits.max_requests, config.timeouts.body) = (8, HOUR))
             .await;
-    let stranger = secure.connect(None).await;
+    let anonymous = secure.connect(None).await;
     let mut requests = JoinSet::new();
     for _ in 0..8 {
-        let mut request = stranger.open("GET", "/livez", JSON, "{");
+        let mut request = anonymous.open("GET", "/livez", JSON, "{");
         requests.spawn(async move { request.status().await });
     }
     for _ in 0..4 {

@@ -206,7 +206,7 @@ async fn a_stalled_batch_applies_no_queued_line_after_its_revocation() {
 
 /// Regression test: a node that stopped ended the response as if the batch were complete.
 #[tokio::test]
-async fn a_batch_that_a_shutdown_cuts_says_so() {
+async fn a_batch_interrupted_by_a_shutdown_reports_it() {
     let cluster = Cluster::one().await;
     let client = H2::plain(&cluster.servers[0]).await;
     // The server reads far fewer lines than this ahead of their responses.

@@ -1,5 +1,5 @@
-//! Starts servers and sends requests for the tests. [`Cluster::check`] also checks that each answer
-//! is well-formed.
+//! Starts servers and sends requests for the tests. [`Cluster::check`] also checks that each
+//! response is well-formed.
 
 pub(crate) mod h2;
 
@@ -118,10 +118,10 @@ impl Cluster {
         self.check_on(0, ask).await
     }
 
-    /// Sends a request to one server and checks that the answer is well-formed; see [`json_of`].
+    /// Sends a request to one server and checks that the response is well-formed; see [`json_of`].
     pub(crate) async fn check_on(&self, server: usize, ask: TestRequest) -> (u16, Value) {
-        let told = send(self.servers[server].api_address(), ask.clone()).await;
-        json_of(&ask, &told)
+        let response = send(self.servers[server].api_address(), ask.clone()).await;
+        json_of(&ask, &response)
     }
 
     /// Sends a GET request.
@@ -129,7 +129,7 @@ impl Cluster {
         self.check(get(path)).await
     }
 
-    /// Sends a GET request until the answer is the expected one, because the nodes need some time
+    /// Sends a GET request until the response is the expected one, because the nodes need some time
     /// to learn about each other.
     pub(crate) async fn get_until(
         &self,
@@ -138,11 +138,11 @@ impl Cluster {
     ) -> Value {
         let begin = Instant::now();
         loop {
-            let (status, told) = self.get(path).await;
-            if wanted(status, &told) {
-                return told;
+            let (status, response) = self.get(path).await;
+            if wanted(status, &response) {
+                return response;
             }
-            assert!(begin.elapsed() < DEADLINE, "{path} says {status} {told}");
+            assert!(begin.elapsed() < DEADLINE, "{path} says {status} {response}");
         }
     }
 
@@ -150,13 +150,13 @@ impl Cluster {
     pub(crate) async fn hand_over(&self, to: u64) {
         let (begin, body) = (Instant::now(), serde_json::json!({ "to": to }).to_string());
         loop {
-            let (status, told) = self.post("/v1/cluster/transfer", &body).await;
-            if (status, &told["leader"]) == (200, &Value::from(to)) {
+            let (status, response) = self.post("/v1/cluster/transfer", &body).await;
+            if (status, &response["leader"]) == (200, &Value::from(to)) {
                 return;
             }
             assert!(
                 status != 400 && begin.elapsed() < DEADLINE,
-                "node {to} does not lead: {status} {told}"
+                "node {to} does not lead: {status} {response}"
             );
         }
     }
@@ -177,23 +177,28 @@ impl Cluster {
 
 /// Parses the body as JSON. Also checks the media type and the status, and that an error has a hint
 /// and shows no server internals.
-pub(crate) fn json_of(ask: &TestRequest, told: &TestResponse) -> (u16, Value) {
-    let media_type =
-        told.headers.get(CONTENT_TYPE).unwrap_or_else(|| panic!("no media type: {ask:?} {told:?}"));
-    let value: Value = serde_json::from_slice(&told.body)
-        .unwrap_or_else(|error| panic!("{error}: {ask:?} {told:?}"));
+pub(crate) fn json_of(ask: &TestRequest, response: &TestResponse) -> (u16, Value) {
+    let media_type = response
+        .headers
+        .get(CONTENT_TYPE)
+        .unwrap_or_else(|| panic!("no media type: {ask:?} {response:?}"));
+    let value: Value = serde_json::from_slice(&response.body)
+        .unwrap_or_else(|error| panic!("{error}: {ask:?} {response:?}"));
     if media_type == MEDIA_TYPE {
         let problem: Problem = serde_json::from_value(value.clone()).unwrap();
-        assert_eq!(problem.status_codes().status, told.status, "the status of {value}");
+        assert_eq!(problem.status_codes().status, response.status, "the status of {value}");
         assert!(!problem.hint.is_empty(), "what to do next: {value}");
         let text = value.to_string();
         assert!(!text.contains("/tmp") && !text.contains(".rs:"), "nothing of the inside: {text}");
     } else {
         assert_eq!(media_type, "application/json", "{ask:?}");
         let rejected = value.get("outcome") == Some(&Value::from("rejected"));
-        assert!(told.status < 300 || rejected, "an error without a problem: {ask:?} {told:?}");
+        assert!(
+            response.status < 300 || rejected,
+            "an error without a problem: {ask:?} {response:?}"
+        );
     }
-    (told.status, value)
+    (response.status, value)
 }
 
 /// A request without a body.

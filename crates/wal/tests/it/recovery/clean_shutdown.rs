@@ -99,7 +99,7 @@ fn older_closed_file_is_refused() {
 }
 
 #[test]
-fn a_log_without_closed_or_with_one_of_the_two_is_opened() {
+fn a_log_opens_after_a_partly_recorded_shutdown() {
     let (_, disk) = stopped_twice();
     for gone in FILES {
         for damaged in [false, true] {

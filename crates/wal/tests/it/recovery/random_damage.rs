@@ -252,7 +252,7 @@ fn run(directories: &[Directory], runs: u64, damages: usize, seed: u64) -> Table
                 let may_lie = !directory.closed && lies.contains(&ways[0]);
                 let whole = |truth: &Truth| {
                     let outcome = truth.check(place.write(&files), SEGMENT_BYTES);
-                    matches!(outcome, Ok(Outcome::Whole | Outcome::Told))
+                    matches!(outcome, Ok(Outcome::Intact | Outcome::Warned))
                 };
                 let is_earlier = |earlier: &Truth| {
                     let peers = earlier.peers.clone();
@@ -304,7 +304,7 @@ fn random_damage_never_loses_data_silently() {
     assert!(compacted.count() > 2 && received.count() > 2, "the directories are too plain");
     let table = run(&directories, 1000, 1, 1);
     table.print("1,000 single damages to nodes that were stopped in order");
-    for outcome in ["Whole", "Told", "Listed", "Refused"] {
+    for outcome in ["Intact", "Warned", "NeedsRepair", "Refused"] {
         assert!(table.of(outcome) > 30, "{outcome}: {}", table.of(outcome));
     }
     assert_eq!(table.of("TakenBack"), 0);
@@ -343,7 +343,7 @@ fn oracle_detects_truncated_forgetful_and_rolled_back_logs() {
         std::iter::once(Entry::bootstrap(members())).chain(commands(1, 2..=9)).collect();
     let truth = Truth { hard_state: vote(3, 2), entries, peers: BTreeMap::new(), state_len };
     let check = |disk: &Unsynced, truth: &Truth| truth.check(disk, SEGMENT_BYTES).unwrap_err();
-    assert_eq!(truth.check(&made(true, &truth.entries[1..]), SEGMENT_BYTES), Ok(Outcome::Whole));
+    assert_eq!(truth.check(&made(true, &truth.entries[1..]), SEGMENT_BYTES), Ok(Outcome::Intact));
     assert!(
         check(&made(true, &truth.entries[1..5]), &truth).contains("entries are gone"),
         "cut at damage"

@@ -94,7 +94,7 @@ fn check(disk: &SimDisk, truth: &Truth, lost: &[(u64, u64)]) {
     let lost: Vec<EntryId> = lost.iter().map(|(term, index)| EntryId::new(*term, *index)).collect();
     assert_eq!(stored.damaged, lost);
     let outcome = truth.check(&disk.fork(Rng::new(1)), SEGMENT_BYTES).unwrap();
-    assert_eq!(outcome, if lost.is_empty() { Outcome::Told } else { Outcome::Listed });
+    assert_eq!(outcome, if lost.is_empty() { Outcome::Warned } else { Outcome::NeedsRepair });
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn sectors_of_a_durable_batch_that_were_zeroed_are_damage_and_no_torn_tail() {
         // Sectors 0 and 1 hold the entries of the damaged batch: zeroing either sector loses
         // entries. Sector 2 is the batch's footer: zeroing it loses no entries, but the log still
         // reports the damage.
-        let wanted = [Outcome::Listed, Outcome::Listed, Outcome::Told][sector];
+        let wanted = [Outcome::NeedsRepair, Outcome::NeedsRepair, Outcome::Warned][sector];
         assert_eq!(outcome, Ok(wanted), "sector {sector}");
     }
     let mut bytes = disk.contents(&file).unwrap();
@@ -183,10 +183,10 @@ fn data_after_a_cleanly_closed_log_is_ignored() {
     // damaged batch, so the log refuses to open. A stray byte further away is removed like a torn
     // tail.
     for (at, closed, wanted) in [
-        (end + 7, true, Outcome::Told),
+        (end + 7, true, Outcome::Warned),
         (end + 7, false, Outcome::Refused),
-        (bytes.len() - 7, true, Outcome::Whole),
-        (bytes.len() - 7, false, Outcome::Whole),
+        (bytes.len() - 7, true, Outcome::Intact),
+        (bytes.len() - 7, false, Outcome::Intact),
     ] {
         let (disk, truth) = sound(closed);
         let mut bytes = disk.contents(&segment(3)).unwrap();

@@ -29,11 +29,11 @@ pub(crate) struct Truth {
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Outcome {
     /// The log opens with all data and reports no damage.
-    Whole,
+    Intact,
     /// The log opens with all data and reports damage.
-    Told,
+    Warned,
     /// The log opens and reports damaged entries or a lost snapshot.
-    Listed,
+    NeedsRepair,
     /// The log refuses to open because of the damage.
     Refused,
 }
@@ -67,12 +67,12 @@ impl Truth {
         self.compare(disk, &log, &stored)?;
         let whole = stored.damaged.is_empty() && stored.snapshot_lost.is_none();
         let outcome = match (whole, log.warnings().is_empty()) {
-            (true, true) => Outcome::Whole,
-            (true, false) => Outcome::Told,
-            (false, false) => Outcome::Listed,
+            (true, true) => Outcome::Intact,
+            (true, false) => Outcome::Warned,
+            (false, false) => Outcome::NeedsRepair,
             (false, true) => return Err("something is lost, and nothing was said".to_owned()),
         };
-        if outcome == Outcome::Whole {
+        if outcome == Outcome::Intact {
             return Ok(outcome);
         }
         // Repair the damaged entries with their original content, and append one new entry. Then

@@ -645,9 +645,10 @@ impl ListenerState {
         // Expected when initial members learn their cluster id a moment before this node.
         let is_early = matches!(error, LinkError::RejectedLocally { rejection, .. } if rejection.code == RejectionCode::NoCluster);
         // Expected from a peer that is still storing its cluster id, and from TCP health checks.
-        // TLS reports a close without an alert as `UnexpectedEof`.
+        // With TLS, a close can also appear as an unexpected end of file or as a reset.
+        let closed = [ErrorKind::UnexpectedEof, ErrorKind::ConnectionReset, ErrorKind::BrokenPipe];
         let hung_up = matches!(error, LinkError::Closed { .. })
-            || matches!(error, LinkError::Io { source, .. } if source.kind() == ErrorKind::UnexpectedEof);
+            || matches!(error, LinkError::Io { source, .. } if closed.contains(&source.kind()));
         if !is_early && !hung_up && state.should_warn(&reason, Instant::now()) {
             tracing::warn!(%reason, "inbound peer handshake failed");
         } else {

@@ -104,7 +104,10 @@ async fn a_connection_that_closes_before_its_hello_logs_no_warning() {
     let two = Node::new(identity(2), config());
     let listener = two.listen().await;
     drop(TcpStream::connect(listener.local_addr()).await.expect("the listener is up"));
-    until(|| (listener.status().handshakes_failed == 1).then_some(())).await;
+    let reset = TcpStream::connect(listener.local_addr()).await.expect("the listener is up");
+    reset.set_zero_linger().expect("the socket is open");
+    drop(reset);
+    until(|| (listener.status().handshakes_failed == 2).then_some(())).await;
     two.stopped().await;
     assert_eq!(lines.load(Ordering::Relaxed), 0);
 }

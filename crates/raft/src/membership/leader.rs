@@ -194,9 +194,7 @@ impl Raft {
             let is_in_time =
                 |round: &CatchUpRound| round.elapsed_ticks.max(peer.silent_ticks) < timeout;
             let round = peer.catching_up.filter(is_in_time);
-            round.is_some_and(|round| {
-                peer.matched_for_quorum() >= round.goal && peer.matched_for_quorum() > Index(0)
-            })
+            round.is_some_and(|round| peer.matched_for_quorum() >= round.goal)
         };
         let fits = |learner: &NodeId| {
             self.check_live_quorum(leader, &membership.promoted(*learner)).is_ok()

@@ -300,7 +300,7 @@ impl fmt::Debug for WriteNumber {
 
 #[cfg(test)]
 mod tests {
-    use super::{ClusterId, MAX_NODE_ID, NodeId};
+    use super::{ClusterId, MAX_NODE_ID, NodeId, StartId};
 
     #[test]
     fn node_ids_parse_with_or_without_prefix() {
@@ -319,5 +319,14 @@ mod tests {
         for text in [&text[1..], &format!("+{}", &text[1..]), &format!("{text}0")] {
             assert!(text.parse::<ClusterId>().is_err(), "{text:?}");
         }
+    }
+
+    #[test]
+    fn a_start_follows_only_itself_and_earlier_starts() {
+        let start = |number, value| StartId { number, value };
+        let known = start(5, 1);
+        assert!(known.follows(known) && start(6, 0).follows(known));
+        assert!(!start(4, 1).follows(known), "an older copy of the data directory");
+        assert!(!start(5, 2).follows(known), "a second process on a copy");
     }
 }

@@ -89,3 +89,16 @@ impl LevelTooNew {
         if max_level.includes(level) { Ok(()) } else { Err(LevelTooNew { level, max_level }) }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::Level;
+
+    #[test]
+    fn a_level_includes_another_only_if_both_parts_do() {
+        let includes =
+            |engine, machine| Level { engine: 2, machine: 2 }.includes(Level { engine, machine });
+        assert!(includes(2, 2) && includes(1, 1));
+        assert!(!includes(3, 1) && !includes(1, 3));
+    }
+}

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use quorate_raft::codec::DecodeError;
+use quorate_raft::config::MAX_PRIORITY;
 use quorate_raft::entry::{Entry, HardState, Membership, Payload};
 use quorate_raft::level::Level;
 use quorate_raft::message::{CampaignReason, Envelope, Message, PeerHealth, Rollback};
@@ -202,6 +203,16 @@ fn invalid_fields_are_named() {
         let decoded = Membership::decode(&mut bytes.freeze());
         assert_eq!(decoded, Err(DecodeError::Invalid("membership")), "{with_non_members:?}");
     }
+}
+
+#[test]
+fn a_priority_above_the_maximum_is_rejected() {
+    let mut envelope = envelopes().swap_remove(9);
+    let Message::HeartbeatResponse { health, .. } = &mut envelope.message else {
+        panic!("it is a heartbeat response")
+    };
+    health.priority = MAX_PRIORITY + 1;
+    assert_eq!(Envelope::decode(&mut encoded(&envelope)), Err(DecodeError::Invalid("peer health")));
 }
 
 /// A length that exceeds the received bytes is refused before memory is allocated. Otherwise this

@@ -341,6 +341,21 @@ fn s6_4_1_recorded_rounds_are_bounded() {
     assert!(is_leased(&mut cluster, 3_100 + LEASE_MS / 2));
 }
 
+/// On a slow link, every response arrives after the next heartbeat was sent.
+#[test]
+fn s6_4_1_a_response_to_an_earlier_round_extends_the_lease() {
+    let mut cluster = led_by_one();
+    let [earlier, _lost] = [1_020, 1_040].map(|ms| {
+        clocks(&mut cluster, ms);
+        cluster.step(1, Input::Tick { elapsed: 2, wall_ms: 0 });
+        cluster.sent()
+    });
+    cluster.network.extend(earlier);
+    cluster.settle();
+    assert!(is_leased(&mut cluster, 1_020 + LEASE_MS - 1));
+    assert!(!is_leased(&mut cluster, 1_020 + LEASE_MS));
+}
+
 #[test]
 fn lease_read_gets_the_current_timestamp() {
     let mut cluster = led_by_one();

@@ -11,7 +11,7 @@ use quorate_raft::status::Role;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 
 use crate::replication::late_messages::settled_leader;
-use crate::support::cluster::{Cluster, heartbeat, heartbeat_response};
+use crate::support::cluster::{Cluster, heartbeat, heartbeat_response, snapshot_of_three};
 use crate::thesis::basics::entry;
 
 /// Sends `message` from the hostile node 2 to the leader (node 1) and to a follower (node 3), and
@@ -101,6 +101,15 @@ fn conflicting_committed_entries_are_refused() {
     refused(2, &Message::SnapshotOffer { last: EntryId::new(2, 5) });
 }
 
+/// A snapshot that conflicts with a committed entry must not even change the term.
+#[test]
+fn a_snapshot_that_conflicts_with_the_last_committed_entry_is_refused() {
+    let mut cluster = settled_leader();
+    let before = cluster.raft(3).status().to_string();
+    cluster.step(3, Input::SnapshotReceived(snapshot_of_three(EntryId::new(2, 10))));
+    assert_eq!(cluster.raft(3).status().to_string(), before);
+}
+
 /// Regression test: an entry with a lower timestamp than the previous entry stopped the state
 /// machine of every node.
 #[test]
@@ -128,6 +137,23 @@ fn a_membership_that_does_not_follow_from_the_one_before_is_refused() {
     };
     refused(2, &appends(EntryId::new(1, 10), vec![other(&[2])]));
     refused(2, &appends(EntryId::new(1, 10), vec![other(&[1, 2, 3, 4])]));
+}
+
+/// The damaged entry may be the joint membership that connects the other two.
+#[test]
+fn a_membership_after_a_damaged_entry_is_accepted() {
+    let old = Membership::from_voters([1, 2, 3].map(NodeId::new));
+    let new = Membership { voters: [2, 3].map(NodeId::new).into(), ..old.clone() };
+    let joint = Membership { voters_outgoing: old.voters, ..new.clone() };
+    let at = |index, members| Entry {
+        payload: Payload::Membership(Arc::new(members)),
+        ..entry(2, index)
+    };
+    let mut cluster = settled_leader();
+    cluster.ask(2, 3, 2, appends(EntryId::new(1, 10), vec![at(11, joint), entry(2, 12)]));
+    cluster.damage(3, [11]);
+    cluster.ask(2, 3, 2, appends(EntryId::new(2, 12), vec![at(13, new)]));
+    assert_eq!(cluster.raft(3).last(), EntryId::new(2, 13));
 }
 
 /// The leader ignores responses that name entries or heartbeat rounds that it never sent.

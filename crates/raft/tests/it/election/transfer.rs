@@ -142,6 +142,21 @@ fn successor_reports_that_it_may_not_vote() {
     assert!(responses.iter().any(|response| says_so(&response.message)), "{responses:?}");
 }
 
+#[test]
+fn a_successor_that_the_operator_named_is_never_replaced() {
+    let mut cluster = led_by_one();
+    cluster.step(2, Input::RollbackDetected);
+    for response in cluster.ask(1, 2, 1, Message::TimeoutNow { round: 1 }) {
+        cluster.deliver(response);
+    }
+    cluster.cut(2);
+    transfer(&mut cluster, 1, Some(2));
+    cluster.tick(30);
+    assert_eq!(cluster.leaders(), [1]);
+    let timed_out = AdminRefusal::TransferTimedOut { to: id(2) };
+    assert_eq!(cluster.node(1).ended, [(7, AdminOutcome::Refused(timed_out))]);
+}
+
 /// Only the leader of the term can ask a node to take over. Messages of other nodes and of older
 /// terms have no effect.
 #[test]

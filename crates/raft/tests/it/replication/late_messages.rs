@@ -49,6 +49,18 @@ fn late_response_never_lowers_progress() {
     }
 }
 
+/// Only the response to a heartbeat that was sent after a probe shows that the probe is lost.
+#[test]
+fn late_heartbeat_response_does_not_repeat_a_probe() {
+    let mut cluster = settled_leader();
+    cluster.step(1, Input::Dropped { peer: id(2) });
+    cluster.propose(1, b"a");
+    assert_eq!(cluster.ask(2, 1, 1, heartbeat_response(1, 0)).len(), 1, "the first probe");
+    assert_eq!(cluster.ask(2, 1, 1, heartbeat_response(1, 0)), []);
+    cluster.tick(4);
+    assert_eq!(cluster.raft(2).last(), cluster.raft(1).last());
+}
+
 /// A rejected append never lowers the next index to the match index or below. Known bug R24
 /// (raft-rs #557).
 #[test]

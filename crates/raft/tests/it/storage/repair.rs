@@ -14,7 +14,7 @@ use quorate_raft::status::Role;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, Index, Term};
 
-use crate::support::cluster::{Cluster, id, small_config};
+use crate::support::cluster::{Cluster, id, small_config, snapshot_of_three};
 
 /// Creates a cluster of three nodes with identical logs: the bootstrap entry, then one entry for
 /// each term number in `terms`.
@@ -384,4 +384,42 @@ fn repair_responses_and_disk_reads_are_bounded() {
     );
     raft.step(Input::FetchedForRepair { peer: id(2), entries: entries[4..7].to_vec() });
     assert_eq!(given(&raft.ready()), [5, 6, 7]);
+}
+
+#[test]
+fn only_a_damaged_node_fetches_the_snapshot_of_a_repair_response_and_only_if_it_helps() {
+    let mut cluster = three(&[1, 1, 1, 1]);
+    cluster.damage(1, [4]);
+    let offers = |to: u64, snapshot: EntryId| {
+        let mut raft = cluster.raft(to).clone();
+        let message = Message::RepairResponse { entries: Vec::new(), snapshot };
+        raft.step(Input::Received(Envelope { from: id(3), to: id(to), term: Term(1), message }));
+        raft.ready().snapshot_offers.len()
+    };
+    assert_eq!(offers(1, EntryId::new(1, 4)), 1);
+    assert_eq!(offers(1, EntryId::new(1, 3)), 0, "it does not cover the damaged entry");
+    assert_eq!(offers(2, EntryId::new(1, 9)), 0, "nothing is damaged");
+}
+
+#[test]
+fn a_read_for_a_peer_outlasts_the_repair_of_the_own_log() {
+    let mut cluster = three(&[1, 1, 1, 1]);
+    cluster.damage(1, [4]);
+    cluster.slow_appliers = [id(1)].into();
+    let request = Message::RepairRequest { wanted: vec![EntryId::new(1, 2)], lost_snapshot: None };
+    cluster.ask(2, 1, 1, request.clone());
+    let entries = vec![cluster.node(3).disk.entries[3].clone()];
+    cluster.ask(3, 1, 1, Message::RepairResponse { entries, snapshot: EntryId::ZERO });
+    assert!(is_intact(&cluster, 1));
+    cluster.ask(3, 1, 1, request);
+    assert_eq!(cluster.node(1).fetches.len(), 1, "one read at a time");
+}
+
+#[test]
+fn a_snapshot_repairs_the_entries_that_it_covers_and_keeps_the_later_ones() {
+    let mut cluster = three(&[1, 1, 1, 1]);
+    cluster.damage(1, [3, 5]);
+    let mut raft = cluster.raft(1).clone();
+    raft.step(Input::SnapshotReceived(snapshot_of_three(EntryId::new(1, 4))));
+    assert_eq!((raft.status().damaged_entries, raft.last()), (1, EntryId::new(1, 5)));
 }

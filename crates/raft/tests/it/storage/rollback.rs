@@ -311,6 +311,21 @@ fn a_restored_voter_that_has_caught_up_gives_no_second_vote_in_the_term() {
     assert!(matches!(responses[0].message, Message::VoteResponse { granted: false, .. }));
 }
 
+#[test]
+fn a_rollback_is_durable_only_once_its_own_write_is() {
+    let mut cluster = Cluster::new(3);
+    cluster.elect(1);
+    cluster.slow_disks = [id(2)].into();
+    cluster.propose(1, b"an earlier write");
+    cluster.settle();
+    cluster.step(2, Input::RollbackDetected);
+    for _ in 0..2 {
+        assert!(!cluster.raft(2).is_durably_rolled_back());
+        cluster.persist(2, 1);
+    }
+    assert!(cluster.raft(2).is_durably_rolled_back());
+}
+
 /// A peer reports that the node's data directory is an older copy. The node refuses to vote until
 /// it has caught up.
 #[test]

@@ -16,6 +16,7 @@ use quorate_raft::raft::Raft;
 use quorate_raft::ready::{
     AdminOutcome, Durable, Fetch, FetchKind, Input, RaftEvent, Ready, Refusal, Write,
 };
+use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::status::Role;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
@@ -44,6 +45,19 @@ pub(crate) fn heartbeat_response(round: u64, wall_ms: u64) -> Message {
 pub(crate) fn heartbeat(commit: u64, round: u64) -> Message {
     let (commit, last_acked) = (Index(commit), EntryId::ZERO);
     Message::Heartbeat { commit, round, requests_lease: false, last_acked, mac: 0, rollback: None }
+}
+
+/// A snapshot of a cluster of three voters that ends with `last`.
+pub(crate) fn snapshot_of_three(last: EntryId) -> SnapshotMeta {
+    SnapshotMeta {
+        last,
+        term: last.term,
+        timestamp_ms: 0,
+        uptime_ms: 0,
+        membership_index: Index(1),
+        membership: Membership::from_voters([1, 2, 3].map(id)).into(),
+        level: Level { engine: 1, machine: 1 },
+    }
 }
 
 /// The contents of a node's disk.

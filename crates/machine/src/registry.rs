@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use quorate_definition::Definition;
+use quorate_definition::meter::Meter;
 use quorate_replica::state_machine::{Context, Snapshot, StateMachine};
 
 use crate::command::Command;
@@ -169,7 +170,7 @@ impl StateMachine for Registry {
             observer.before();
         }
         self.feed.begin(context);
-        let reply = self.dispatch(context, command);
+        let reply = self.dispatch(context, command, &Meter::default());
         self.feed.evict_to_fit(self.limits.max_feed_bytes);
         if let Some(observer) = &mut self.observers.apply {
             observer.after(context);

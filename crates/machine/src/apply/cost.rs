@@ -12,3 +12,89 @@ pub(crate) const VERSION_COST: usize = 2;
 pub(crate) const WRITE_COST: usize = 40;
 /// The history records that one unit copies.
 pub(crate) const RECORDS_PER_UNIT: usize = 8;
+
+#[cfg(test)]
+mod tests {
+    use quorate_api::proposal::Expect;
+    use quorate_definition::meter::Meter;
+    use quorate_raft::types::EntryId;
+    use quorate_replica::state_machine::Context;
+
+    use crate::{Command, Format, ProposeCommand, Registry, Reply, TakeCommand, Trigger, parse};
+
+    /// Applies a command, and returns its reply and its cost.
+    fn apply(registry: &mut Registry, command: Command) -> (Reply, usize) {
+        let (context, meter) = (Context::new(EntryId::new(1, 1), 1_000), Meter::default());
+        registry.feed.begin(&context);
+        (registry.dispatch(&context, command, &meter), meter.spent())
+    }
+
+    fn define(version: u64, extra_field: &str) -> Command {
+        let text = format!(
+            r#"
+            format = 1
+            machine = "m"
+            version = {version}
+            initial = "A"
+            context.owner = {{ type = "string" }}
+            context.count = {{ type = "int", default = 0 }}
+            context.{extra_field} = {{ type = "bool", default = true }}
+            events.go.payload.by = {{ type = "int", default = 1 }}
+            [states.A]
+            limit = {{ max = 9, per = "ctx.owner" }}
+            on.go = {{ target = "A", guard = "ctx.count < 99", assign.count = "ctx.count + event.by" }}
+            "#
+        );
+        let definition = parse(&text, Format::Toml).definition.unwrap();
+        let canonical_json = definition.canonical_json().to_owned();
+        Command::Define { canonical_json, hash: definition.hash() }
+    }
+
+    fn propose(event: &str) -> Command {
+        Command::Propose(ProposeCommand {
+            machine: "m".into(),
+            id: "1".into(),
+            trigger: Trigger::Event(event.into()),
+            data: Some(r#"{"by":2}"#.into()),
+            expect: Expect::default(),
+            roles: None,
+        })
+    }
+
+    /// Nodes of different releases must stop a batch, or reject a command, at the same point.
+    #[test]
+    fn costs_are_stable() {
+        let registry = &mut Registry::new();
+        apply(registry, define(1, "old"));
+        let context = Some(format!(r#"{{"owner":"{}"}}"#, "x".repeat(200)));
+        let create = Command::Create { machine: "m".into(), id: "1".into(), context };
+        assert!(matches!(apply(registry, create), (Reply::Created(_), _)));
+        for _ in 0..20 {
+            assert!(matches!(apply(registry, propose("go")), (Reply::Committed(_), _)));
+            assert!(matches!(apply(registry, propose("stop")), (Reply::Rejected(_), _)));
+        }
+        apply(registry, define(2, "new"));
+        apply(registry, define(3, "new"));
+        let take = TakeCommand {
+            machine: "m".into(),
+            state: "A".into(),
+            event: "go".into(),
+            // Valid only for version 1.
+            condition: Some("ctx.old".into()),
+            data: None,
+            roles: None,
+        };
+        let context = Some(r#"{"owner":"ann"}"#.into());
+        let costs = [
+            Command::Create { machine: "m".into(), id: "2".into(), context },
+            propose("go"),
+            propose("stop"),
+            Command::Transact(vec![propose("go"); 2]),
+            Command::Take(take),
+            Command::Migrate { machine: "m".into(), after: None },
+            Command::Delete { machine: "m".into(), id: "1".into(), force: true },
+        ]
+        .map(|command| apply(registry, command).1);
+        assert_eq!(costs, [54, 100, 0, 210, 192, 103, 101]);
+    }
+}

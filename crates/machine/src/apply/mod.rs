@@ -40,7 +40,7 @@ const MAX_ALLOWED_BYTES: usize = 4 << 10;
 
 impl Registry {
     /// Validates and applies a command.
-    pub(crate) fn dispatch(&mut self, context: &Context, command: Command) -> Reply {
+    pub(crate) fn dispatch(&mut self, context: &Context, command: Command, meter: &Meter) -> Reply {
         // Callers validate commands before proposing them, but the log may contain anything. A
         // signed proposal is validated when it is parsed.
         if !matches!(command, Command::Signed(_))
@@ -48,7 +48,6 @@ impl Registry {
         {
             return reject_invalid(context, &command, &error);
         }
-        let meter = &Meter::default();
         match command {
             Command::Define { canonical_json, hash } => self.define(context, &canonical_json, hash),
             Command::Create { machine, id, context: given } => {

@@ -347,6 +347,14 @@ fn a_state_holds_no_more_instances_than_its_limit() {
 }
 
 #[test]
+fn an_instance_in_a_full_state_can_stay_there() {
+    let mut driver = shop();
+    enter(&mut driver, "1", "c2");
+    driver.line("propose shop/1 pack");
+    assert_eq!(driver.line("propose shop/1 move"), "Packing -move-> Packing r3");
+}
+
+#[test]
 fn transactions_are_atomic() {
     let mut driver = shop();
     let create = |id: &str| Command::Create {

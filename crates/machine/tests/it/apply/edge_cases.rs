@@ -1,7 +1,7 @@
 //! Edge cases of timeouts, takes, transactions and migrations, each of which the other tests once
 //! missed.
 
-use quorate_machine::{Command, Format, Limits, TakeCommand, parse};
+use quorate_machine::{Command, Format, Limits, ProposeCommand, TakeCommand, Trigger, parse};
 
 use crate::apply::contexts::{MINUTE_MS, create, driver};
 use crate::support::{Driver, propose, summary};
@@ -18,6 +18,7 @@ context.l = { type = "list", items = "int", default = [] }
 timeout = "ctx.wait * 60000"
 onTimeout = { target = "B", assign.wait = "ctx.wait * 2" }
 on.look = { target = "A", guard = "GUARD" }
+on.postpone = { target = "B", assign.wait = "45" }
 on.mine = { target = "C", guard = "actor == 'ann'" }
 [states.B]
 timeout = "ctx.wait * 60000"
@@ -49,6 +50,14 @@ fn a_timeout_after_a_timeout_reads_the_new_context() {
     driver.fire_timeouts();
     let now = driver.registry.instance("plan", "1").unwrap();
     assert_eq!((&*now.state, now.deadline_ms), ("B", Some(now.since_ms + 20 * MINUTE_MS)));
+}
+
+#[test]
+fn a_timeout_after_an_event_reads_the_new_context() {
+    let mut driver = plan("{}");
+    assert_eq!(driver.line("propose plan/1 postpone"), "A -postpone-> B r2");
+    let now = driver.registry.instance("plan", "1").unwrap();
+    assert_eq!(now.deadline_ms, Some(now.since_ms + 45 * MINUTE_MS));
 }
 
 #[test]
@@ -106,6 +115,7 @@ fn a_waiting_take_sees_what_its_actor_could_take() {
     let mut driver = plan("{}");
     driver.actor = Some("ann".to_owned());
     let wanted = take("plan", "A", "mine", None);
+    assert!(!driver.registry.would_take(&wanted, Some("bob"), driver.now_ms()));
     let seen = driver.registry.would_take(&wanted, Some("ann"), driver.now_ms());
     let took = summary(&driver.apply(&Command::Take(wanted)));
     assert!(seen && took.starts_with("took 1"), "would_take: {seen}, but: {took}");
@@ -226,4 +236,21 @@ fn optional_must_be_a_boolean() {
     let messages: Vec<_> =
         parse(&source, Format::Toml).errors.into_iter().map(|error| error.message).collect();
     assert_eq!(messages, ["expected true or false, found a string"]);
+}
+
+#[test]
+fn a_request_names_either_an_event_or_a_target_state() {
+    for (request, expected) in [
+        (r#"{"event":"go"}"#, Some(Trigger::Event("go".into()))),
+        (r#"{"to":"B"}"#, Some(Trigger::State("B".into()))),
+        (r#"{"to":"B","force":"stuck"}"#, Some(Trigger::Force("B".into()))),
+        (r#"{"to":"B","force":"stuck","data":{}}"#, None),
+        (r#"{"event":"go","force":"stuck"}"#, None),
+        (r#"{"event":"go","to":"B"}"#, None),
+        ("{}", None),
+    ] {
+        let parsed = serde_json::from_str(request).unwrap();
+        let command = ProposeCommand::from_request("plan".into(), "1".into(), parsed);
+        assert_eq!(command.map(|command| command.trigger), expected, "{request}");
+    }
 }

@@ -1,7 +1,7 @@
 //! Changes outside of normal transitions: migrations, forced states and the deletion of machines.
 
 use quorate_api::history::HistoryKind;
-use quorate_machine::{Command, Registry};
+use quorate_machine::{Command, Filter, MAX_ID_BYTES, QueryError, Registry, Reply};
 use quorate_replica::state_machine::StateMachine;
 
 use crate::apply::contexts::{MINUTE_MS, ORDER, create, delete, driver, inspect};
@@ -154,6 +154,7 @@ fn the_new_version_decides_how_long_a_running_timer_lasts() {
         (vec![timeout("1h"), timeout("15m")], Some(15)),
         (vec![timeout("1h"), timeout("ctx.minutes * 60000")], Some(30)),
         (vec![timeout("15m"), no_timeout()], None),
+        (vec![no_timeout(), timeout("ctx.minutes * 60000")], Some(40)),
         // A timer that a migration has started keeps counting from that migration.
         (vec![no_timeout(), timeout("15m"), timeout("1h")], Some(70)),
         (vec![timeout("15m"), retain("15m"), retain("1h")], Some(70)),
@@ -190,4 +191,52 @@ fn a_definition_that_renames_an_unknown_state_is_refused_in_apply() {
     let wrong = NEXT.replace("states.New = ", "states.Nwe = ");
     assert_eq!(driver.define(&wrong), "order 3: version 1 has no state Nwe");
     assert_eq!(driver.define(NEXT), "order 3: new");
+}
+
+/// As after a forced transition, the instance must not stay in the state forever.
+#[test]
+fn a_timer_that_a_migration_starts_expires_at_once_if_it_fails_to_evaluate() {
+    let mut driver = driver();
+    timed(&mut driver, 1, "on.back = \"N\"");
+    driver.line("create t/1");
+    driver.line("propose t/1 go");
+    timed(&mut driver, 2, "timeout = \"1 / (ctx.minutes - 30)\"\nonTimeout = \"N\"");
+    driver.apply(&Command::Migrate { machine: "t".to_owned(), after: None });
+    assert_eq!(driver.registry.instance("t", "1").unwrap().deadline_ms, Some(driver.now_ms() + 1));
+}
+
+/// Instances that cannot migrate stay in their version, so only the cursor gets a migration past
+/// them.
+#[test]
+fn the_next_batch_continues_after_the_instances_that_failed() {
+    let mut driver = driver();
+    timed(&mut driver, 1, "on.back = \"N\"");
+    // The cursor contains an id, so use the longest ones.
+    let id = |number: u32| format!("{number:0>MAX_ID_BYTES$}");
+    for number in 0..1_001 {
+        assert!(driver.line(&format!("create t/{}", id(number))).starts_with("created"));
+    }
+    driver.line(&format!("propose t/{} go", id(1_000)));
+    let without_n = "format = 1\nmachine = \"t\"\nversion = 2\ninitial = \"A\"\n[states.A]";
+    assert_eq!(driver.define(without_n), "t 2: new");
+    let mut migrate = |after| match driver.apply(&Command::Migrate { machine: "t".into(), after }) {
+        Reply::Migrated(migrated) => migrated,
+        other => panic!("{other:?}"),
+    };
+    let first = migrate(None);
+    assert_eq!((first.moved, first.failed), (0, 1_000));
+    let second = migrate(first.next);
+    assert_eq!((second.moved, second.failed, second.next), (1, 0, None));
+}
+
+#[test]
+fn a_state_of_an_old_version_can_be_listed_while_that_version_has_instances() {
+    let mut driver = driver();
+    create(&mut driver, "1", r#"{"customer":"c1"}"#);
+    driver.define(NEXT);
+    let filter = Filter { state: Some("New".to_owned()), ..Filter::default() };
+    assert_eq!(driver.registry.list("order", &filter, 10, None).unwrap().0.len(), 1);
+    migrate(&mut driver);
+    let error = driver.registry.list("order", &filter, 10, None).unwrap_err();
+    assert!(matches!(error, QueryError::UnknownState { .. }), "{error}");
 }

@@ -285,6 +285,17 @@ fn history_keeps_metadata_within_its_byte_limit() {
 }
 
 #[test]
+fn the_byte_limit_of_a_history_evicts_the_oldest_record_of_either_kind() {
+    let mut driver = Driver::new(small());
+    driver.line("create lifecycle/7");
+    // A rejection takes the bytes of its event's name, and a transition those of its data.
+    driver.line("propose lifecycle/7 stop");
+    driver.line(r#"propose lifecycle/7 start data={"a":1}"#);
+    driver.line(r#"propose lifecycle/7 stop data={"a":1234567}"#);
+    assert_eq!(history(&driver.registry, None, 10), "start 2 stop 3 > None, 1 forgotten");
+}
+
+#[test]
 fn instances_are_shown_with_the_events_that_they_handle() {
     let mut driver = Driver::new(small());
     driver.define(&job(1, V2));

@@ -11,6 +11,7 @@ use quorate_replica::request::RequestId;
 use quorate_replica::state_machine::StateMachine;
 use ring::signature::{Ed25519KeyPair, KeyPair};
 
+use crate::apply::contexts::ORDER;
 use crate::store::snapshot::snapshot_bytes;
 use crate::support::{Driver, summary};
 
@@ -194,4 +195,42 @@ fn the_history_proves_a_transition_after_a_restart_and_without_the_key() {
         verify_signature(&public(1), &proof.text, &signed.signature)
             && proof.signature == to_hex(&signed.signature)
     );
+}
+
+#[test]
+fn a_signed_proposal_has_the_roles_of_its_signer() {
+    let mut driver = cluster();
+    let grants = ["proposer", "support:order"].map(|grant| grant.parse().unwrap()).to_vec();
+    let principal = Principal { token: None, grants, key: None };
+    driver.apply(&Command::Access(AccessChange::Add { name: "cat".to_owned(), principal }));
+    change_key(&mut driver, "cat", Some(3));
+    let cancel = |driver: &mut Driver, machine: &str| {
+        driver.define(&ORDER.replace("machine = \"order\"", &format!("machine = {machine:?}")));
+        let (machine, id) = (machine.to_owned(), "7".to_owned());
+        let context = Some(r#"{"customer":"c1"}"#.to_owned());
+        driver.apply(&Command::Create { machine: machine.clone(), id, context });
+        let mut text = SignedText { by: "cat".to_owned(), machine, ..start() };
+        (text.proposal.event, text.proposal.data) = (Some("cancel".to_owned()), None);
+        apply(driver, &sign(&text, 3))
+    };
+    assert_eq!(cancel(&mut driver, "order"), "New -cancel-> Cancelled r2");
+    let refused = cancel(&mut driver, "refund");
+    assert!(refused.starts_with("forbidden: event \"cancel\" requires the role"), "{refused}");
+}
+
+#[test]
+fn a_signed_proposal_may_name_the_target_state() {
+    let mut text = start();
+    (text.proposal.event, text.proposal.to) = (None, Some("Running".to_owned()));
+    assert_eq!(apply(&mut cluster(), &sign(&text, 1)), "Init -start-> Running r2");
+}
+
+#[test]
+fn the_signed_text_counts_towards_the_memory_limit() {
+    let bytes_with = |key: &str| {
+        let mut driver = cluster();
+        apply(&mut driver, &sign(&SignedText { key: key.to_owned(), ..start() }, 1));
+        driver.registry.bytes()
+    };
+    assert_eq!(bytes_with("k1234567890") - bytes_with("k"), 10);
 }

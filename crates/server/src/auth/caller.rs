@@ -133,6 +133,7 @@ mod tests {
         assert_eq!(ann.actor(None).unwrap(), "ann");
         assert_eq!(ann.actor(Some("bob")).unwrap(), "ann for bob");
         assert_eq!(ann.actor(Some(&"b".repeat(248))).unwrap().len(), 256);
-        assert!(ann.actor(Some(&"b".repeat(249))).is_err());
+        let error = ann.actor(Some(&"b".repeat(249))).unwrap_err();
+        assert_eq!(error.0.detail, "Quorate-Actor is 249 bytes long; the limit for ann is 248");
     }
 }

@@ -161,3 +161,29 @@ async fn run(hub: Arc<Hub>, node: Node<Registry>) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::{Arc, BATCH_DELAY, CLEANUP_INTERVAL, Duration, EventFilter, Hub, Instant};
+    use crate::tests::TestServer;
+
+    /// No event arrives, so no failed send tells the hub that the reader is gone.
+    #[tokio::test]
+    async fn the_hub_stops_after_its_last_idle_reader_is_dropped() {
+        let server = TestServer::start(&[]).await;
+        server.service.feed.resolve(None).await.unwrap();
+        let hub = Arc::new(Hub::default());
+        let mut reader = hub.subscribe(&server.service.node, &EventFilter::default());
+        assert!(reader.recv().await.is_some());
+        sleep(2 * CLEANUP_INTERVAL).await;
+        assert!(hub.subscribers().is_running);
+        drop(reader);
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while hub.subscribers().is_running {
+            assert!(Instant::now() < deadline, "the subscription was never removed");
+            sleep(BATCH_DELAY).await;
+        }
+    }
+}

@@ -170,4 +170,22 @@ mod tests {
         assert_eq!(&*first.unwrap().id, "old");
         assert_eq!(&*reader.next().await.unwrap().id, "new");
     }
+
+    /// An event that arrives while the reader catches up is both in a page and in the hub's queue.
+    #[tokio::test]
+    async fn a_reader_that_has_caught_up_does_not_repeat_its_last_event() {
+        let server = TestServer::start(&[]).await;
+        let (node, feed) = (&server.service.node, &server.service.feed);
+        let start = feed.resolve(None).await.unwrap();
+        for id in ["old", "new"] {
+            let (machine, id) = ("lifecycle".into(), id.into());
+            node.propose(Command::Create { machine, id, context: None }).await.unwrap();
+        }
+        let events = read_page(feed, start, &EventFilter::default()).await.unwrap().events;
+        let mut reader = feed.reader(EventFilter::default(), events[0].place());
+        let (hub, live) = mpsc::channel(2);
+        events.into_iter().for_each(|event| hub.try_send(Notification::Event(event)).unwrap());
+        reader.state = State::Live(live);
+        assert_eq!(&*reader.next().await.unwrap().id, "new");
+    }
 }

@@ -74,3 +74,16 @@ pub fn console_file(name: &str) -> Response {
     ];
     (headers.map(|(name, value)| (name, HeaderValue::from_static(value))), text).into_response()
 }
+
+#[cfg(test)]
+mod tests {
+    #[tokio::test]
+    async fn every_file_of_the_console_is_served() {
+        for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/ui")).unwrap() {
+            let entry = entry.unwrap();
+            let response = super::console_file(entry.file_name().to_str().unwrap());
+            let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
+            assert!(body == std::fs::read(entry.path()).unwrap(), "{entry:?}");
+        }
+    }
+}

@@ -371,4 +371,15 @@ mod tests {
         drop(unread);
         assert_eq!(connection.activity(Duration::ZERO), Activity::Idle);
     }
+
+    #[test]
+    fn only_the_first_concurrent_request_without_credentials_is_free() {
+        let connection = Arc::new(Connection::new(Quota::new(1 << 20), Access::Open));
+        let quota = Quota::new(1_000);
+        let arrive = || connection.on_arrival(&quota, || 2_000);
+        let first = arrive().unwrap();
+        assert!(arrive().is_err());
+        drop(first);
+        assert!(arrive().is_ok());
+    }
 }

@@ -210,4 +210,12 @@ mod tests {
         tokio::join!(work("ann"), work("ann"), work("ann"), work("bob"));
         assert_eq!(*order.lock().unwrap(), ["ann", "bob", "ann", "ann"]);
     }
+
+    #[tokio::test]
+    async fn a_client_without_permits_takes_no_memory() {
+        let semaphore = FairSemaphore::new(2);
+        drop(semaphore.acquire(client("ann")).await);
+        let _permit = semaphore.acquire(client("bob")).await;
+        assert_eq!(Vec::from_iter(semaphore.by_client.lock().unwrap().keys()), [&client("bob")]);
+    }
 }

@@ -230,6 +230,21 @@ mod tests {
     use crate::tests::TestServer;
 
     #[tokio::test]
+    async fn failed_proposals_are_counted_by_outcome() {
+        let server = TestServer::start(&[]).await;
+        for (error, outcome) in [
+            (ProposeError::Overloaded, "overloaded"),
+            (ProposeError::NoLeader { leader: None }, "unavailable"),
+            (ProposeError::TimedOut, "unknown"),
+        ] {
+            assert!(server.service.interpret(Err(error)).await.is_err());
+            let page = server.service.telemetry.page().unwrap();
+            let line = format!("quorate_outcomes_total{{outcome=\"{outcome}\"}} 1\n");
+            assert!(page.contains(&line), "{page}");
+        }
+    }
+
+    #[tokio::test]
     async fn one_principal_gets_half_of_the_pending_proposals() {
         let server = TestServer::start(&[]).await;
         let submit = |name: &str| {

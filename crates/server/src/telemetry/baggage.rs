@@ -45,7 +45,7 @@ mod tests {
     use opentelemetry_http::HeaderExtractor;
     use opentelemetry_sdk::propagation::BaggagePropagator;
 
-    use super::{Baggage, HeaderMap, KeyValue};
+    use super::{Baggage, HeaderMap, KeyValue, MAX_BAGGAGE_BYTES};
 
     fn headers(values: &[&str]) -> HeaderMap {
         values.iter().map(|value| ("baggage".parse().unwrap(), value.parse().unwrap())).collect()
@@ -62,6 +62,13 @@ mod tests {
             attributes(&["tenant=7;ttl=1, junk", &large, "user=ann%20b"]),
             [KeyValue::new("baggage.tenant", "7"), KeyValue::new("baggage.user", "ann b")]
         );
+    }
+
+    #[test]
+    fn the_separator_counts_towards_the_limit() {
+        let kept = |len| Baggage::from_headers(&headers(&["a=1", &format!("{:x<len$}", "b=")]));
+        assert_eq!(kept(MAX_BAGGAGE_BYTES - 4).unwrap().0.len(), MAX_BAGGAGE_BYTES);
+        assert_eq!(kept(MAX_BAGGAGE_BYTES - 3).unwrap().0, "a=1");
     }
 
     /// Source: `extract_with_context` in opentelemetry_sdk 0.33.1, `src/propagation/baggage.rs`.

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use axum::body::Body;
 use axum::extract::Request;
 use quorate_api::access::{Grant, Role};
-use quorate_machine::Registry;
+use quorate_machine::{AccessChange, Hash, Principal, Registry};
 
 use super::TestServer;
 use crate::net::quota::ClientId;
@@ -320,4 +320,25 @@ async fn only_scans_wait_for_scans_and_only_when_all_permits_are_taken() {
         scan("/v1/machines/lifecycle/instances/a/history"),
         others
     );
+}
+
+#[tokio::test]
+async fn a_transition_with_a_role_admits_only_callers_that_have_it_for_the_machine() {
+    let server = TestServer::start(&["operator"]).await;
+    let send = async |token: &str, method, path: &str, body: &str| {
+        let token = format!("Bearer {token}");
+        server.send(method, path, &[("authorization", &token)], body).await
+    };
+    let door = r#"{"format":1,"machine":"door","version":1,"initial":"Shut","states":{
+        "Shut":{"on":{"open":{"target":"Open","roles":["porter"]}}},"Open":{"type":"final"}}}"#;
+    send("p0", "PUT", "/v1/machines/door", door).await;
+    send("p0", "POST", "/v1/machines/door/instances", r#"{"id":"a"}"#).await;
+    for (name, grant, expected) in [("ann", "porter:gate", 403), ("bob", "porter:door", 200)] {
+        let grants = ["proposer", grant].map(|grant| grant.parse().unwrap()).to_vec();
+        let principal = Principal { token: Some(Hash::of(&[name.as_bytes()])), grants, key: None };
+        server.change_access(AccessChange::Add { name: name.to_owned(), principal }).await;
+        let path = "/v1/machines/door/instances/a/proposals";
+        let (status, body) = send(name, "POST", path, r#"{"event":"open"}"#).await;
+        assert_eq!(status, expected, "{grant}: {body}");
+    }
 }

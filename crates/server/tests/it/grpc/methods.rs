@@ -1,16 +1,22 @@
 //! The gRPC methods, called through the generated client.
 
+use std::time::Duration;
+
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use quorate_server::proto::quorate_client::QuorateClient;
 use quorate_server::proto::{self as pb, Empty};
 use serde_json::json;
+use tokio::time::timeout;
 use tonic::{Code, Status};
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
 use tonic_types::StatusExt;
 
-use crate::support::Cluster;
 use crate::support::h2::{H2, REFLECTION, bounded};
+use crate::support::{Cluster, DEADLINE};
 
 type Stub = QuorateClient<Client<HttpConnector, tonic::body::Body>>;
 
@@ -99,7 +105,8 @@ async fn instance_lifecycle() {
         (paid[0].outcome(), paid[0].from(), paid[0].to(), paid[0].revision()),
         ("committed", "New", "Paid", 2)
     );
-    assert_eq!((paid[0].explain[0].step.as_str(), paid[1].index), ("accepted", paid[0].index));
+    assert_eq!((paid[0].version, paid[1].index), (Some(1), paid[0].index));
+    assert_eq!((paid[0].explain[0].step.as_str(), paid[0].explain[0].node), ("accepted", 1));
 
     let get = pb::InstanceRequest {
         machine: "bill".into(),
@@ -123,11 +130,11 @@ async fn instance_lifecycle() {
     let records = stub.history(history).await.unwrap().into_inner().records;
     let records: Vec<_> = records
         .iter()
-        .map(|record| (record.outcome.as_str(), record.event(), record.to()))
+        .map(|record| (record.outcome.as_str(), record.revision, record.event(), record.to()))
         .collect();
     assert_eq!(
         records,
-        [("created", "", "New"), ("rejected", "payy", ""), ("committed", "pay", "Paid")]
+        [("created", 1, "", "New"), ("rejected", 1, "payy", ""), ("committed", 2, "pay", "Paid")]
     );
 
     let delete =
@@ -433,4 +440,23 @@ async fn reflection_describes_the_health_service() {
     assert!(health.starts_with("200") && !health.contains("grpc-message"), "{health}");
     let unknown = client.call("/quorate.v1.Quorate/Nothing", &[]).read().await;
     assert!(unknown.contains(r#""grpc-status": "12""#), "{unknown}");
+}
+
+#[tokio::test]
+async fn a_node_without_a_leader_is_not_serving() {
+    let mut cluster = Cluster::three().await;
+    let client = Client::builder(TokioExecutor::new()).http2_only(true).build_http();
+    let origin = format!("http://{}", cluster.address()).parse().unwrap();
+    let mut health = HealthClient::with_origin(client, origin);
+    let mut wait_for = async |wanted| {
+        let request = HealthCheckRequest::default;
+        while health.check(request()).await.unwrap().get_ref().status() != wanted {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(DEADLINE, wait_for(ServingStatus::Serving)).await.unwrap();
+    for server in cluster.servers.drain(1..) {
+        server.shutdown().await;
+    }
+    timeout(DEADLINE, wait_for(ServingStatus::NotServing)).await.unwrap();
 }

@@ -285,4 +285,20 @@ async fn a_node_of_an_older_feature_level_is_refused_before_it_is_added() {
     let (status, problem) = cluster.check_on(0, ask).await;
     assert_eq!((status, &problem["code"]), (409, &json!("refused")), "{problem}");
     assert!(problem["detail"].as_str().unwrap().contains("feature level 1"), "{problem}");
+    assert!(problem["hint"].as_str().unwrap().contains("version"), "{problem}");
+}
+
+#[tokio::test]
+async fn the_status_tells_a_node_of_another_cluster_from_one_that_is_down() {
+    let (cluster, other) = (Cluster::one().await, Cluster::one().await);
+    for peer in [other.servers[0].peer_address().to_string(), "127.0.0.1:9".to_owned()] {
+        let (status, added) = cluster
+            .post("/v1/cluster/members", &json!({ "peer": peer, "voter": false }).to_string())
+            .await;
+        assert!(status < 300, "{added}");
+    }
+    let is_told = |_, told: &Value| told["failed"][0]["rejected"] == true;
+    let told = cluster.get_until("/v1/cluster?timeout=1s", is_told).await;
+    let down = &told["failed"][1];
+    assert_eq!((&down["id"], &down["rejected"]), (&json!(3), &Value::Null), "{told}");
 }

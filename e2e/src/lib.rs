@@ -3,6 +3,8 @@
 //! [`Cluster`] runs `quorate server`, [`dev`] runs `quorate dev`, and [`fault`] breaks them.
 //! [`process`] runs third-party tools. Errors describe what failed, so tests can unwrap them.
 
+#![allow(missing_debug_implementations, reason = "this crate is not published")]
+
 mod binary;
 pub mod browser;
 mod cluster;

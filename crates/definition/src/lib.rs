@@ -25,8 +25,6 @@
 //! draft), which compiles guards and assignments with [`expr`]. At run time, [`object`] reads the
 //! JSON of a proposal, [`field`] validates its values, and [`meter`] bounds the work.
 
-#![forbid(unsafe_code)]
-
 mod check;
 mod definition;
 mod diagnostic;

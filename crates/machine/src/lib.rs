@@ -14,8 +14,6 @@
 //!
 //! The definition language is in [`quorate_definition`]. Its main items are re-exported here.
 
-#![forbid(unsafe_code)]
-
 mod apply;
 mod command;
 mod limits;

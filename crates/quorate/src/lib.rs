@@ -58,8 +58,6 @@
 //! - `json` (default): `Json`, a [`Codec`] for any type that implements serde's traits.
 //! - `test-util`: the `testing` module.
 
-#![warn(missing_debug_implementations)]
-
 mod builder;
 mod config;
 mod error;

@@ -12,8 +12,6 @@
 //! Start with [`input`] and [`effect`], then read [`replica`] for the shape of a turn.
 //! `docs/life-of-a-proposal.md` follows one proposal through the code.
 
-#![warn(missing_debug_implementations)]
-
 // The interface to the application.
 pub mod error;
 pub mod request;

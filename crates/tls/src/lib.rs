@@ -14,8 +14,6 @@
 //! [`Tls`] is a node's side and [`ClientTls`] a client's. With the `issue` feature, the crate can
 //! also create certificates.
 
-#![warn(missing_debug_implementations)]
-
 mod directory;
 mod expiry;
 #[cfg(feature = "issue")]

@@ -12,8 +12,6 @@
 //!
 //! Start with `frame`, then `handshake`, `link` (outbound) and `listener` (inbound).
 
-#![warn(missing_debug_implementations)]
-
 mod config;
 mod error;
 mod frame;

@@ -10,6 +10,8 @@
 //!
 //! The `quorate-verify` binary is their command line; see `docs/testing.md`.
 
+#![allow(missing_debug_implementations, reason = "this crate is not published")]
+
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;

@@ -121,6 +121,16 @@ struct DiskCopy {
     start_seen_by_peers: u64,
 }
 
+impl std::fmt::Debug for SimNode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SimNode")
+            .field("node", &self.node)
+            .field("starts", &self.starts)
+            .field("is_running", &self.running.is_some())
+            .finish_non_exhaustive()
+    }
+}
+
 impl SimNode {
     /// A node that has never been started.
     pub fn new(node: NodeId, disk: SimDisk, clock_per_mille: u64) -> SimNode {

@@ -117,6 +117,15 @@ impl SelfTest {
     }
 }
 
+impl std::fmt::Debug for World {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("World")
+            .field("members", &self.members)
+            .field("events", &self.events)
+            .finish_non_exhaustive()
+    }
+}
+
 impl World {
     /// Builds the simulation for `seed`, ready to run.
     pub fn new(seed: u64, trace: TraceMode) -> World {

@@ -111,7 +111,11 @@ impl From<ProposeError> for ApiError {
     fn from(error: ProposeError) -> Self {
         let mapping = match &error {
             ProposeError::NoLeader { .. } => NO_LEADER,
-            ProposeError::Overloaded => OVERLOADED,
+            ProposeError::Overloaded => (
+                ProblemCode::Overloaded,
+                "retry later with fewer or cheaper writes: each client gets a share of the pending \
+                 proposals and of the time spent applying them",
+            ),
             ProposeError::DiskFull => DISK_FULL,
             ProposeError::Removed => REMOVED,
             ProposeError::Stopped { sent: false } => STOPPING,

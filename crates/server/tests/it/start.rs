@@ -94,7 +94,7 @@ async fn advertised_addresses_may_differ_from_listen_addresses() {
         (&member["api"], &member["peer"]),
         (&json!("node.example:80"), &json!(format!("node.example:{port}")))
     );
-    for (response, words) in [
+    for (address, words) in [
         ("0.0.0.0:7481", "other hosts cannot connect to"),
         ("[::]:7481", "other hosts cannot connect to"),
         ("node.example", "host:port"),
@@ -102,9 +102,9 @@ async fn advertised_addresses_may_differ_from_listen_addresses() {
         ("node.example:high", "host:port"),
     ] {
         let mut config = settings(Path::new("/nonexistent"));
-        config.advertise.peer = Some(response.to_owned());
+        config.advertise.peer = Some(address.to_owned());
         let (_, text) = check(config).await;
-        assert!(text.contains("advertise.peer") && text.contains(words), "{response}: {text}");
+        assert!(text.contains("advertise.peer") && text.contains(words), "{address}: {text}");
     }
     let mut listed = settings(Path::new("/nonexistent"));
     listed.cluster.members = vec![MemberSettings {

@@ -297,8 +297,8 @@ async fn the_status_tells_a_node_of_another_cluster_from_one_that_is_down() {
             .await;
         assert!(status < 300, "{added}");
     }
-    let is_told = |_, told: &Value| told["failed"][0]["rejected"] == true;
-    let told = cluster.get_until("/v1/cluster?timeout=1s", is_told).await;
-    let down = &told["failed"][1];
-    assert_eq!((&down["id"], &down["rejected"]), (&json!(3), &Value::Null), "{told}");
+    let is_reported = |_, status: &Value| status["failed"][0]["rejected"] == true;
+    let status = cluster.get_until("/v1/cluster?timeout=1s", is_reported).await;
+    let down = &status["failed"][1];
+    assert_eq!((&down["id"], &down["rejected"]), (&json!(3), &Value::Null), "{status}");
 }

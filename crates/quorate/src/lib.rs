@@ -86,7 +86,8 @@ pub use quorate_replica::admin::ClusterError;
 pub use quorate_replica::error::{CommandError, ProposeError, ReadError, ReplyError, WasApplied};
 pub use quorate_replica::request::{PrincipalId, RequestId};
 pub use quorate_replica::state_machine::{
-    BoxError, Codec, Context, DecodeError, Snapshot, StateMachine,
+    BoxError, Checkpoint, Codec, Context, DecodeError, OnDisk, Snapshot, StateMachine,
+    storage_failed,
 };
 pub use quorate_replica::status::Histogram;
 pub use quorate_replica::trace::{Step, StepKind};

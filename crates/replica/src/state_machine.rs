@@ -1,6 +1,7 @@
 //! The traits an application implements: [`StateMachine`] and [`Codec`].
 
 use std::io;
+use std::path::Path;
 
 use bytes::Bytes;
 use quorate_raft::types::EntryId;
@@ -132,7 +133,68 @@ pub trait StateMachine: Send + 'static {
     /// Fails if `source` cannot be read or is invalid. Return [`io::ErrorKind::Unsupported`] if a
     /// newer binary wrote it.
     fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()>;
+
+    /// Returns the machine's storage if it keeps its state on disk. It must always give the same
+    /// answer.
+    fn on_disk(&mut self) -> Option<&mut dyn OnDisk> {
+        None
+    }
 }
+
+/// The storage of a [`StateMachine`] whose state does not have to fit in memory.
+///
+/// The Raft log is its write-ahead log: `apply` collects changes in memory, and the node calls
+/// [`checkpoint`](Self::checkpoint) from time to time to save them. After a restart, the node
+/// applies the entries that follow the last checkpoint again. It calls [`StateMachine::snapshot`]
+/// only when a peer or a backup needs the whole state.
+///
+/// [`StateMachine::restore`] must first discard the last checkpoint, so that a crash during it
+/// leaves storage that opens as empty. The node takes a checkpoint afterwards.
+///
+/// Errors are told apart by their kind. `StorageFull` pauses the node, which tries again later.
+/// `InvalidData` means that the storage is damaged, and the node replaces it from a peer. Any other
+/// error stops the node. In `apply` and `wake`, pass errors to [`storage_failed`].
+pub trait OnDisk {
+    /// Opens or creates the storage in `directory`, and returns the `last` of its newest
+    /// checkpoint, or [`EntryId::ZERO`] if it is empty. The node has locked the directory, and
+    /// calls this before any other method.
+    ///
+    /// # Errors
+    ///
+    /// After `InvalidData`, the node moves the directory aside and calls this again.
+    fn open(&mut self, directory: &Path) -> io::Result<EntryId>;
+
+    /// Discards all state, in memory and on disk.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the storage cannot be written.
+    fn clear(&mut self) -> io::Result<()>;
+
+    /// Captures the changes that are not saved yet, including those of failed checkpoints. Another
+    /// thread calls the result while `apply` continues. `last` is the last applied entry.
+    ///
+    /// One checkpoint runs at a time, and never during `restore` or `clear`.
+    fn checkpoint(&mut self, last: EntryId) -> Checkpoint;
+
+    /// Returns the memory that changes take until a checkpoint has saved them, in bytes. The node
+    /// uses it to schedule checkpoints, and stops applying entries while it is too large.
+    fn unsaved_bytes(&self) -> u64;
+}
+
+/// Saves the changes that [`OnDisk::checkpoint`] captured, together with its `last`. After a crash,
+/// the storage must hold either all of them or none.
+pub type Checkpoint = Box<dyn FnOnce() -> io::Result<()> + Send>;
+
+/// Stops this node because the state machine cannot read its storage. The command that is being
+/// applied gets no result here; the other nodes apply it as usual.
+pub fn storage_failed(error: io::Error) -> ! {
+    std::panic::resume_unwind(Box::new(StorageFailure(error)))
+}
+
+/// The panic payload of [`storage_failed`].
+#[derive(Debug)]
+pub struct StorageFailure(pub io::Error);
 
 /// Any error. Strings convert to it with `.into()`.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -155,13 +217,18 @@ pub struct Context {
     /// The cluster's feature level. It rises once all members support a higher one, and never
     /// decreases.
     pub level: u16,
+    /// A random number that the leader of the entry's term drew when it was elected. Terms and
+    /// indexes repeat after all nodes are restored from old copies of their disks, but epochs do
+    /// not. A token that contains the epoch and the index therefore names one entry for ever.
+    pub epoch: u64,
 }
 
 impl Context {
     /// Creates a context at feature level 1, without actor or request id, for calling
     /// [`StateMachine::apply`] directly, such as in tests.
     pub fn new(entry: EntryId, timestamp_ms: u64) -> Context {
-        Context { entry, timestamp_ms, actor: None, request_id: None, level: MIN_FEATURE_LEVEL }
+        let level = MIN_FEATURE_LEVEL;
+        Context { entry, timestamp_ms, actor: None, request_id: None, level, epoch: 0 }
     }
 
     /// Sets the actor.
@@ -180,6 +247,12 @@ impl Context {
     #[must_use]
     pub fn with_level(self, level: u16) -> Context {
         Context { level, ..self }
+    }
+
+    /// Sets the epoch.
+    #[must_use]
+    pub fn with_epoch(self, epoch: u64) -> Context {
+        Context { epoch, ..self }
     }
 }
 

@@ -357,7 +357,7 @@ impl<S: StateMachine> Applier<S> {
 
     fn context(&self, actor: Option<String>, request_id: Option<RequestId>) -> Context {
         let level = self.level.machine;
-        Context { entry: self.applied, timestamp_ms: self.timestamp_ms, actor, request_id, level }
+        Context { actor, request_id, level, ..Context::new(self.applied, self.timestamp_ms) }
     }
 
     /// Captures the state machine and the session table, for another thread to write while applying

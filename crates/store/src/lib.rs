@@ -1,0 +1,1 @@
+//! An embedded key-value store for state machines that keep their state on disk.

@@ -24,7 +24,7 @@ mod machines;
 mod protocol;
 mod writes;
 
-pub use admin::{access, cluster, diagnosis, log, webhooks};
+pub use admin::{access, cluster, diagnosis, log, storage, webhooks};
 pub use machines::{definition, feed, history, instance, migration};
 pub use protocol::{header, problem, status_codes, strict, text};
 pub use writes::{batch, outcome, proposal, signed, take, transaction};

@@ -92,6 +92,7 @@ pub struct Definition {
     hash: Hash,
     canonical_json: Arc<str>,
     description: Option<String>,
+    history_limit: Option<u64>,
     initial: StateId,
     /// The states in byte order of their names.
     states: Vec<State>,
@@ -160,6 +161,7 @@ impl Definition {
             ),
             tags: Vec::new(),
             meta: None,
+            history: None,
             context: Vec::new(),
             payloads: BTreeMap::new(),
             on: Vec::new(),
@@ -229,6 +231,7 @@ impl Definition {
             hash: Hash::of(&[canonical_json.as_bytes()]),
             canonical_json: canonical_json.into(),
             description: draft.description.clone(),
+            history_limit: draft.history,
             initial: state_index(&draft.initial),
             states,
             context: draft.context.clone(),
@@ -295,6 +298,12 @@ impl Definition {
     /// The description of the machine, if there is one.
     pub fn description(&self) -> Option<&str> {
         self.description.as_deref()
+    }
+
+    /// Returns how many of its latest transitions an instance keeps in its history (at least 1), or
+    /// `None` if it keeps all.
+    pub fn history_limit(&self) -> Option<u64> {
+        self.history_limit
     }
 
     /// The state of new instances.

@@ -167,3 +167,66 @@ pub fn to_json(fields: &[Field], values: &[Data]) -> Map<String, serde_json::Val
     let set = fields.iter().zip(values).filter(|(_, value)| **value != Data::Null);
     set.map(|(field, value)| (field.name.clone(), value.to_json())).collect()
 }
+
+/// Appends the JSON text of [`to_json`] to `out`, without whitespace and without building a map.
+///
+/// The text is stored, so it is written here and not by a library whose escaping could change.
+pub fn write_json(fields: &[Field], values: &[Data], out: &mut Vec<u8>) {
+    out.push(b'{');
+    let set = fields.iter().zip(values).filter(|(_, value)| **value != Data::Null);
+    for (number, (field, value)) in set.enumerate() {
+        if number > 0 {
+            out.push(b',');
+        }
+        write_string(&field.name, out);
+        out.push(b':');
+        write_value(value, out);
+    }
+    out.push(b'}');
+}
+
+fn write_value(value: &Data, out: &mut Vec<u8>) {
+    match value {
+        Data::Null => out.extend_from_slice(b"null"),
+        Data::Bool(true) => out.extend_from_slice(b"true"),
+        Data::Bool(false) => out.extend_from_slice(b"false"),
+        Data::Int(number) => out.extend_from_slice(itoa::Buffer::new().format(*number).as_bytes()),
+        Data::String(text) => write_string(text, out),
+        Data::List(items) => {
+            out.push(b'[');
+            for (number, item) in items.iter().enumerate() {
+                if number > 0 {
+                    out.push(b',');
+                }
+                write_value(item, out);
+            }
+            out.push(b']');
+        }
+    }
+}
+
+/// Writes a JSON string with the escapes of RFC 8785, section 3.2.2.2.
+fn write_string(text: &str, out: &mut Vec<u8>) {
+    const HEX: &[u8; 16] = b"0123456789abcdef";
+    out.push(b'"');
+    let mut rest = text.as_bytes();
+    while let Some(at) = rest.iter().position(|byte| matches!(byte, 0..0x20 | b'"' | b'\\')) {
+        out.extend_from_slice(&rest[..at]);
+        out.push(b'\\');
+        match rest[at] {
+            byte @ (b'"' | b'\\') => out.push(byte),
+            0x08 => out.push(b'b'),
+            b'\t' => out.push(b't'),
+            b'\n' => out.push(b'n'),
+            0x0c => out.push(b'f'),
+            b'\r' => out.push(b'r'),
+            byte => {
+                let (high, low) = (HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 0xf)]);
+                out.extend_from_slice(&[b'u', b'0', b'0', high, low]);
+            }
+        }
+        rest = &rest[at + 1..];
+    }
+    out.extend_from_slice(rest);
+    out.push(b'"');
+}

@@ -4,4 +4,5 @@ pub mod access;
 pub mod cluster;
 pub mod diagnosis;
 pub mod log;
+pub mod storage;
 pub mod webhooks;

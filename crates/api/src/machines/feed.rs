@@ -46,18 +46,28 @@ pub struct EventFilter {
     pub state: Option<String>,
 }
 
-/// A position in the feed of a cluster, written `CLUSTER-INDEX.SUB`. `CLUSTER` is eight hex digits
-/// that identify the cluster. They change when a backup is restored, so positions from before the
-/// restore are detected.
-#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+/// A position in the feed of a cluster. Clients should treat its text, `EPOCH-INDEX.SUB`, as opaque.
+///
+/// Positions have no order of their own: within one history, compare [`Position::log`].
+///
+/// ```
+/// use quorate_api::feed::{LogPosition, Position};
+///
+/// let position: Position = "5be0cd19137e2179-815.0".parse()?;
+/// assert_eq!(position.log, LogPosition { index: 815, sub: 0 });
+/// assert_eq!(position.to_string(), "5be0cd19137e2179-815.0");
+/// # Ok::<(), quorate_api::feed::PositionError>(())
+/// ```
+#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Position {
-    /// A number that identifies the cluster. It changes when the cluster is restored from a backup.
-    pub cluster: u32,
+    /// The random number that the leader who appended the entry drew for its term. After a restore,
+    /// indexes and terms repeat but epochs do not, so positions that the restore undid are detected.
+    pub epoch: u64,
     /// The log index of the event, and its number within that log entry.
-    pub place: LogPosition,
+    pub log: LogPosition,
 }
 
-/// The position of an event within one cluster: a log index, and a number within that log entry.
+/// The position of an event within one history: a log index, and a number within that log entry.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct LogPosition {
     /// The index of the log entry that caused the event.
@@ -72,7 +82,7 @@ pub struct PositionError;
 
 impl fmt::Display for PositionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a position has the form CLUSTER-INDEX.SUB, as in 1f0c22ab-815.0")
+        f.write_str("a position has the form EPOCH-INDEX.SUB, as in 5be0cd19137e2179-815.0")
     }
 }
 
@@ -80,8 +90,8 @@ impl std::error::Error for PositionError {}
 
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Position { cluster, place: LogPosition { index, sub } } = self;
-        write!(f, "{cluster:08x}-{index}.{sub}")
+        let Position { epoch, log: LogPosition { index, sub } } = self;
+        write!(f, "{epoch:016x}-{index}.{sub}")
     }
 }
 
@@ -90,13 +100,13 @@ impl FromStr for Position {
 
     fn from_str(text: &str) -> Result<Position, PositionError> {
         let read = || {
-            let (cluster, place) = text.split_once('-')?;
-            let (index, sub) = place.split_once('.')?;
+            let (epoch, log) = text.split_once('-')?;
+            let (index, sub) = log.split_once('.')?;
             let digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
-            let is_hex = cluster.len() == 8 && cluster.bytes().all(|byte| byte.is_ascii_hexdigit());
+            let is_hex = epoch.len() == 16 && epoch.bytes().all(|byte| byte.is_ascii_hexdigit());
             (is_hex && digits(index) && digits(sub)).then_some(())?;
-            let place = LogPosition { index: index.parse().ok()?, sub: sub.parse().ok()? };
-            Some(Position { cluster: u32::from_str_radix(cluster, 16).ok()?, place })
+            let log = LogPosition { index: index.parse().ok()?, sub: sub.parse().ok()? };
+            Some(Position { epoch: u64::from_str_radix(epoch, 16).ok()?, log })
         };
         read().ok_or(PositionError)
     }

@@ -64,6 +64,10 @@ pub struct HistoryRecord<D = Map<String, Value>> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Map<String, Value>>))]
     pub data: Option<D>,
+    /// The instance's context after the change. Absent for rejections and deletions, and if the
+    /// machine declares no context.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub context: Option<Map<String, Value>>,
     /// The proof, if the proposal was signed. In that case, the actor, request id and data of this
     /// record come from the signed text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -167,6 +171,7 @@ impl<D> HistoryRecord<D> {
             actor,
             request_id,
             data,
+            context,
             signed,
         } = self;
         let data = data.map(convert).transpose()?;
@@ -180,6 +185,7 @@ impl<D> HistoryRecord<D> {
             actor,
             request_id,
             data,
+            context,
             signed,
         })
     }

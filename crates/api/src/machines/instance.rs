@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use crate::feed::Position;
+
 /// The body of `POST /v1/machines/{machine}/instances`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -90,6 +92,11 @@ pub struct ListPage {
     /// The value of `?cursor=` for the next page; absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
+    /// The position in the feed at which this page was read: the page reflects exactly the events
+    /// up to it. Each page has its own position; to miss no change, watch from that of the first
+    /// page. Absent if the cluster has applied no command yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub position: Option<Position>,
 }
 
 /// The response to `GET /v1/machines/{machine}/count`.
@@ -105,4 +112,8 @@ pub struct Count {
     /// The number of instances in each state: every state of the newest version, and the states of
     /// older versions that have instances.
     pub states: BTreeMap<String, u64>,
+    /// The position in the feed at which the instances were counted. Absent if the cluster has
+    /// applied no command yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub position: Option<Position>,
 }

@@ -87,6 +87,8 @@ pub enum ProblemCode {
     IdempotencyConflict,
     /// The cluster has reached a limit.
     LimitReached,
+    /// The cluster stores as much data as its quota allows.
+    QuotaExceeded,
     /// The cluster refuses the request; the detail gives the reason.
     Refused,
     /// The requested part of a history or of the feed is no longer kept.
@@ -170,7 +172,9 @@ impl ProblemCode {
             ProblemCode::VersionConflict | ProblemCode::IdempotencyConflict => {
                 of(409, Exit::Conflict)
             }
-            ProblemCode::LimitReached | ProblemCode::Refused => of(409, Exit::Rejected),
+            ProblemCode::LimitReached | ProblemCode::QuotaExceeded | ProblemCode::Refused => {
+                of(409, Exit::Rejected)
+            }
             ProblemCode::RequestTimeout => of(408, Exit::Unavailable),
             ProblemCode::Compacted => of(410, Exit::Error),
             ProblemCode::TooLarge => of(413, Exit::Usage),

@@ -236,7 +236,7 @@ pub enum RejectionCode {
     GuardFailed,
     /// The data of the proposal is not valid.
     PayloadInvalid,
-    /// A limit was reached: the number of instances in the cluster or in a state, or their memory.
+    /// A limit was reached, such as the number of instances in a state.
     LimitReached,
     /// The transition would break an invariant.
     InvariantViolated,
@@ -252,6 +252,8 @@ pub enum RejectionCode {
     TooLarge,
     /// The request id was used before for another command.
     IdempotencyConflict,
+    /// The cluster stores as much data as its quota allows.
+    QuotaExceeded,
     /// A code that this client does not know. No server sends it.
     #[serde(other)]
     Other = 255,
@@ -260,7 +262,7 @@ pub enum RejectionCode {
 impl RejectionCode {
     /// Every code with its name in JSON, its HTTP status and its exit code, in the order of the
     /// variants.
-    pub const TABLE: [(RejectionCode, &'static str, StatusCodes); 15] = [
+    pub const TABLE: [(RejectionCode, &'static str, StatusCodes); 16] = [
         (RejectionCode::MachineNotFound, "machine_not_found", of(404, Exit::NotFound)),
         (RejectionCode::InstanceNotFound, "instance_not_found", of(404, Exit::NotFound)),
         (RejectionCode::AlreadyExists, "already_exists", of(409, Exit::Conflict)),
@@ -276,6 +278,7 @@ impl RejectionCode {
         (RejectionCode::CostExceeded, "cost_exceeded", of(409, Exit::Rejected)),
         (RejectionCode::TooLarge, "too_large", of(413, Exit::Usage)),
         (RejectionCode::IdempotencyConflict, "idempotency_conflict", of(409, Exit::Conflict)),
+        (RejectionCode::QuotaExceeded, "quota_exceeded", of(409, Exit::Rejected)),
     ];
 
     /// Returns the name of this rejection code, as it appears in JSON.

@@ -85,7 +85,7 @@ fn instances() {
     );
     check::<ListPage>(
         r#"{"machine":"job","instances":[{"id":"a","version":1,"state":"Init","revision":1,"since_ms":3,"changed_ms":3}],
-            "cursor":"YQ"}"#,
+            "cursor":"YQ","position":"00e0cd19137e2179-815.2"}"#,
     );
     check::<ListPage>(r#"{"machine":"job","instances":[]}"#);
     check::<Count>(
@@ -99,7 +99,7 @@ fn history() {
         r#"{"machine":"job","id":"42","records":[
             {"outcome":"created","to":"Init","revision":1,"version":3,"index":5,"term":1,"time_ms":1},
             {"outcome":"committed","event":"start","from":"Init","to":"Running","revision":2,"version":3,
-             "index":6,"term":1,"time_ms":2,"actor":"ann","request_id":"b1f0c2","data":{"owner":"ann"}},
+             "index":6,"term":1,"time_ms":2,"actor":"ann","request_id":"b1f0c2","data":{"owner":"ann"},"context":{"tries":1}},
             {"outcome":"rejected","event":"start","state":"Running","code":"no_transition",
              "revision":2,"version":3,"index":7,"term":1,"time_ms":3}],
            "oldest_revision":1,"rejections_dropped":0,"next":3}"#,

@@ -32,6 +32,7 @@ fn problems_have_their_documented_status_and_exit_code() {
         (ProblemCode::RequestTimeout, 408, Exit::Unavailable),
         (ProblemCode::IdempotencyConflict, 409, Exit::Conflict),
         (ProblemCode::LimitReached, 409, Exit::Rejected),
+        (ProblemCode::QuotaExceeded, 409, Exit::Rejected),
         (ProblemCode::Refused, 409, Exit::Rejected),
         (ProblemCode::Compacted, 410, Exit::Error),
         (ProblemCode::UnsupportedMediaType, 415, Exit::Usage),

@@ -38,6 +38,7 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
     let description = description(members, "", report);
     let tags = tags(members, "", report);
     let meta = meta(members, "", report);
+    let history = history(members, report);
     let context = find(members, "context")
         .map_or_else(Vec::new, |found| fields::read(found, "context", report));
     let payloads = payloads(members, report);
@@ -60,6 +61,7 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
         description,
         tags,
         meta,
+        history,
         context,
         payloads,
         on,
@@ -137,6 +139,21 @@ fn version(root: &Item, members: &[Member], report: &mut Report) -> Option<u64> 
             None
         }
     }
+}
+
+fn history(members: &[Member], report: &mut Report) -> Option<u64> {
+    let found = find(members, "history")?;
+    let Value::Int(number) = found.item.value else {
+        type_mismatch(&found.item, "history", "a positive integer", report);
+        return None;
+    };
+    let limit = u64::try_from(number).ok().filter(|limit| *limit >= 1);
+    if limit.is_none() {
+        let message = format!("`history` must be at least 1, found {number}");
+        let hint = Some("omit `history` to keep all transitions".to_owned());
+        report.error(found.item.span, "history", message, hint);
+    }
+    limit
 }
 
 fn initial(

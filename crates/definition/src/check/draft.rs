@@ -22,6 +22,8 @@ pub(crate) struct Draft {
     pub(crate) description: Option<String>,
     pub(crate) tags: Vec<String>,
     pub(crate) meta: Option<Value>,
+    /// How many transitions the history of an instance keeps; `None` keeps all.
+    pub(crate) history: Option<u64>,
     /// The declared context fields, which hold the data of each instance.
     pub(crate) context: Vec<Field>,
     /// The declared payload fields of each event, by event name.
@@ -159,6 +161,10 @@ impl Draft {
             }),
         ];
         members.extend(annotations(self.description.as_ref(), &self.tags, self.meta.as_ref()));
+        if let Some(limit) = self.history {
+            let limit = i64::try_from(limit).expect("the limit comes from a 64-bit signed integer");
+            members.push(member("history", Value::Int(limit)));
+        }
         if !self.context.is_empty() {
             members.push(member("context", fields::to_value(&self.context)));
         }

@@ -1,9 +1,12 @@
 //! The JSON reader that `apply` uses, compared with serde_json.
 
+use std::sync::{Arc, LazyLock};
+
 use proptest::prelude::*;
 use quorate_definition::expr::Data;
 use quorate_definition::meter::Meter;
 use quorate_definition::object::{check_object, parse_object};
+use quorate_definition::{Definition, Format, field, parse};
 use serde_json::{Map, Value};
 
 const SAMPLE: &str = r#" {"a": [1, -20, 3], "b": "x\u0041\ud83e\udd80\n", "c": {"d": [true, null, 2.5e-3]}, "e": false, "a\"": ["é", ""]} "#;
@@ -43,8 +46,36 @@ fn reads_only_values_that_a_field_can_hold() {
     }
 }
 
+static CONTEXT: LazyLock<Arc<Definition>> = LazyLock::new(|| {
+    let source = r#"{"format": 1, "machine": "m", "version": 1, "initial": "A", "states": {"A": {}},
+        "context": {"a": {"type": "int"}, "b": {"type": "int"}, "c": {"type": "int"}}}"#;
+    parse(source, Format::Json).definition.unwrap()
+});
+
+fn data() -> impl Strategy<Value = Data> {
+    let text =
+        prop::collection::vec(prop_oneof![(0..0x80u8).prop_map(char::from), any::<char>()], 0..6)
+            .prop_map(|letters| Data::String(String::from_iter(letters).into()));
+    prop_oneof![
+        Just(Data::Null),
+        any::<bool>().prop_map(Data::Bool),
+        any::<i64>().prop_map(Data::Int),
+        text.clone(),
+        prop::collection::vec(text, 0..3).prop_map(|items| Data::List(items.into())),
+    ]
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(5_000))]
+
+    #[test]
+    fn a_context_is_written_as_serde_json_writes_it(values in prop::collection::vec(data(), 3)) {
+        let fields = CONTEXT.context();
+        let mut text = b"kept".to_vec();
+        field::write_json(fields, &values, &mut text);
+        let expected = serde_json::to_string(&field::to_json(fields, &values)).unwrap();
+        prop_assert_eq!(String::from_utf8(text).unwrap(), format!("kept{expected}"));
+    }
 
     #[test]
     fn agrees_with_serde_json(edits in prop::collection::vec(any::<(prop::sample::Index, prop::sample::Index, bool)>(), 0..3)) {

@@ -1,7 +1,7 @@
 //! The errors and warnings of definitions in TOML and in JSON, with their positions.
 
 use proptest::prelude::*;
-use quorate_definition::{Format, parse, parse_bytes};
+use quorate_definition::{Definition, Format, parse, parse_bytes};
 
 /// Parses a definition, and renders its errors and warnings.
 pub(crate) fn render(format: Format, source: &str) -> String {
@@ -120,6 +120,22 @@ fn unsupported_keys_are_named() {
                 checked.errors.iter().map(|error| error.message.as_str()).collect();
             assert_eq!(messages, [format!("unsupported key `{key}`")], "{source}");
         }
+    }
+}
+
+#[test]
+fn history_is_a_positive_integer_and_part_of_the_canonical_form() {
+    let with = |line: &str| parse(&format!("{line}\n{TOML}"), Format::Toml);
+    assert_eq!(with("").definition.unwrap().history_limit(), None);
+    let limited = with("history = 1").definition.unwrap();
+    let stored = Definition::from_canonical_json(limited.canonical_json()).unwrap();
+    assert_eq!((limited.history_limit(), stored.history_limit()), (Some(1), Some(1)));
+    for (line, message) in [
+        ("history = 0", "`history` must be at least 1, found 0"),
+        ("history = -1", "`history` must be at least 1, found -1"),
+        ("history = \"deep\"", "expected a positive integer, found a string"),
+    ] {
+        assert_eq!(with(line).errors[0].message, message);
     }
 }
 

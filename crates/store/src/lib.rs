@@ -1,1 +1,16 @@
 //! An embedded key-value store for state machines that keep their state on disk.
+//!
+//! A state machine keeps its state in a [`Table`], an ordered map of byte strings. The table
+//! collects changes in memory, and saves them to a [`Store`] when the node takes a checkpoint.
+//! [`MemoryStore`] is a model of a store for tests and the simulator.
+
+mod memory;
+mod store;
+mod table;
+
+pub use memory::MemoryStore;
+pub use store::{Changes, Entries, Reader, Store};
+pub use table::Table;
+
+/// An immutable byte string that is cheap to clone. Up to 20 bytes are stored inline.
+pub type Slice = byteview::ByteView;

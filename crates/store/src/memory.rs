@@ -1,0 +1,137 @@
+//! A model of a store.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Bound;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::{Changes, Entries, Reader, Slice, Store};
+
+/// A deterministic [`Store`] in memory that can be made to fail, for tests and the simulator.
+///
+/// Clones share their contents. To model a restart, give a clone to a new [`Table`](crate::Table).
+#[derive(Clone, Debug, Default)]
+pub struct MemoryStore(Arc<Mutex<State>>);
+
+#[derive(Clone, Debug, Default)]
+struct State {
+    entries: Arc<BTreeMap<Slice, Slice>>,
+    read_error: Option<io::ErrorKind>,
+    commit_error: Option<io::ErrorKind>,
+}
+
+impl MemoryStore {
+    /// Creates an empty store.
+    pub fn new() -> MemoryStore {
+        MemoryStore::default()
+    }
+
+    /// Returns an independent store with the same contents and failures, like a copy of a disk.
+    #[must_use]
+    pub fn deep_copy(&self) -> MemoryStore {
+        MemoryStore(Arc::new(Mutex::new(self.state().clone())))
+    }
+
+    /// Removes the contents and all failures, like a new disk.
+    pub fn wipe(&self) {
+        *self.state() = State::default();
+    }
+
+    /// Makes `open` and all reads, including those of views, fail with `error`. `None` ends this.
+    pub fn fail_reads(&self, error: Option<io::ErrorKind>) {
+        self.state().read_error = error;
+    }
+
+    /// Makes commits fail with `error` and change nothing. `None` ends this.
+    pub fn fail_commits(&self, error: Option<io::ErrorKind>) {
+        self.state().commit_error = error;
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn pin(&self) -> View {
+        View { entries: Arc::clone(&self.state().entries), store: self.clone() }
+    }
+
+    fn check_read(&self) -> io::Result<()> {
+        self.state().read_error.map_or(Ok(()), |kind| Err(kind.into()))
+    }
+}
+
+impl Reader for MemoryStore {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Slice>> {
+        self.pin().get(key)
+    }
+
+    fn range(&self, from: &[u8], to: &[u8]) -> Entries<'_> {
+        self.pin().into_range(from, to)
+    }
+}
+
+impl Store for MemoryStore {
+    fn open(&self, _directory: &Path) -> io::Result<()> {
+        self.check_read()
+    }
+
+    fn view(&self) -> Arc<dyn Reader> {
+        Arc::new(self.pin())
+    }
+
+    fn commit(&self, changes: &mut Changes<'_>) -> io::Result<()> {
+        let changes: Vec<_> = changes.collect();
+        assert!(changes.is_sorted_by(|a, b| a.0 < b.0), "the keys of a commit ascend");
+        let mut state = self.state();
+        if let Some(kind) = state.commit_error {
+            return Err(kind.into());
+        }
+        let entries = Arc::make_mut(&mut state.entries);
+        for (key, value) in changes {
+            match value {
+                Some(value) => entries.insert(key, value),
+                None => entries.remove(&key),
+            };
+        }
+        Ok(())
+    }
+
+    fn clear(&self) -> io::Result<()> {
+        self.state().entries = Arc::default();
+        Ok(())
+    }
+}
+
+#[derive(Clone)]
+struct View {
+    entries: Arc<BTreeMap<Slice, Slice>>,
+    store: MemoryStore,
+}
+
+impl View {
+    fn into_range(self, from: &[u8], to: &[u8]) -> Entries<'static> {
+        let (mut next, to) = (Some(Bound::Included(Slice::new(from))), Slice::new(to));
+        Box::new(std::iter::from_fn(move || {
+            let from = next.take()?;
+            if let Err(error) = self.store.check_read() {
+                return Some(Err(error));
+            }
+            let first = self.entries.range((from, Bound::Unbounded)).next();
+            let (key, value) = first.filter(|(key, _)| **key < to)?;
+            next = Some(Bound::Excluded(key.clone()));
+            Some(Ok((key.clone(), value.clone())))
+        }))
+    }
+}
+
+impl Reader for View {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Slice>> {
+        self.store.check_read()?;
+        Ok(self.entries.get(key).cloned())
+    }
+
+    fn range(&self, from: &[u8], to: &[u8]) -> Entries<'_> {
+        self.clone().into_range(from, to)
+    }
+}

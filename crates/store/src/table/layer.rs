@@ -1,0 +1,312 @@
+//! A set of changes in memory.
+//!
+//! Both of its maps are copy-on-write: a clone copies one pointer per shard or chunk, and a write
+//! copies the shard or chunk that it changes only if a clone still exists.
+
+use std::cmp::{Ordering, Reverse};
+use std::collections::{BinaryHeap, VecDeque};
+use std::sync::Arc;
+
+use hashbrown::{HashTable, hash_table};
+
+use crate::Slice;
+
+/// A change to one key.
+#[derive(Clone)]
+pub(super) struct Entry {
+    pub(super) key: Slice,
+    /// Empty in a tombstone. An `Option` would make entries eight bytes larger.
+    value: Slice,
+    is_tombstone: bool,
+    /// Whether the key is absent below this layer, so that deleting it needs no tombstone.
+    pub(super) is_new: bool,
+    /// Saves reading the keys when a hash table grows.
+    hash: u32,
+}
+
+impl Entry {
+    pub(super) fn new(key: Slice, value: Option<Slice>, is_new: bool) -> Entry {
+        let is_tombstone = value.is_none();
+        Entry { key, value: value.unwrap_or_default(), is_tombstone, is_new, hash: 0 }
+    }
+
+    pub(super) fn value(&self) -> Option<Slice> {
+        (!self.is_tombstone).then(|| self.value.clone())
+    }
+
+    pub(super) fn into_change(self) -> (Slice, Option<Slice>) {
+        (self.key, (!self.is_tombstone).then_some(self.value))
+    }
+
+    /// Returns what the layer holds after this change replaces `old`.
+    fn replacing(mut self, old: Option<&Entry>) -> Option<Entry> {
+        self.is_new = old.map_or(self.is_new, |old| old.is_new);
+        (!(self.is_tombstone && self.is_new)).then_some(self)
+    }
+
+    /// Estimates the memory of the entry, including its share of the spare capacity of its map.
+    fn bytes(&self) -> u64 {
+        const SLOT_BYTES: usize = 96;
+        const MAX_INLINE_BYTES: usize = 20;
+        let heap = |slice: &Slice| match slice.len() {
+            0..=MAX_INLINE_BYTES => 0,
+            len => (len + size_of::<u64>()).next_multiple_of(16),
+        };
+        (SLOT_BYTES + heap(&self.key) + heap(&self.value)) as u64
+    }
+}
+
+/// What a write does to the entry of a key.
+pub(super) enum Write {
+    /// Applies a change on top of it.
+    Change(Entry),
+    /// Puts back the entry that a change replaced, or removes the one that it added.
+    Undo(Slice, Option<Entry>),
+}
+
+impl Write {
+    pub(super) fn key(&self) -> &Slice {
+        match self {
+            Write::Change(entry) => &entry.key,
+            Write::Undo(key, _) => key,
+        }
+    }
+
+    fn resolve(self, old: Option<&Entry>, bytes: &mut u64) -> Option<Entry> {
+        let new = match self {
+            Write::Change(entry) => entry.replacing(old),
+            Write::Undo(_, entry) => entry,
+        };
+        *bytes = *bytes + new.as_ref().map_or(0, Entry::bytes) - old.map_or(0, Entry::bytes);
+        new
+    }
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Layer {
+    pub(super) hashed: Hashed,
+    pub(super) ordered: Ordered,
+}
+
+impl Layer {
+    pub(super) fn bytes(&self) -> u64 {
+        self.hashed.bytes + self.ordered.bytes
+    }
+}
+
+/// The entries under the hashed prefix.
+#[derive(Clone, Default)]
+pub(super) struct Hashed {
+    /// Empty until the first write.
+    shards: Vec<Option<Arc<HashTable<Entry>>>>,
+    pub(super) bytes: u64,
+}
+
+const SHARDS: usize = 512;
+
+/// Splits a hash into the index of a shard and the hash within it.
+#[expect(clippy::cast_possible_truncation, reason = "takes the two halves")]
+fn split(hash: u64) -> (usize, u32) {
+    ((hash >> 32) as usize % SHARDS, hash as u32)
+}
+
+/// `HashTable` uses both the highest and the lowest bits.
+fn widen(hash: u32) -> u64 {
+    (u64::from(hash) << 32) | u64::from(hash)
+}
+
+impl Hashed {
+    pub(super) fn get(&self, hash: u64, key: &[u8]) -> Option<&Entry> {
+        let (shard, hash) = split(hash);
+        let shard = self.shards.get(shard)?.as_ref()?;
+        shard.find(widen(hash), |entry| entry.hash == hash && *entry.key == *key)
+    }
+
+    /// Returns the entry that it replaces.
+    pub(super) fn write(&mut self, hash: u64, write: Write) -> Option<Entry> {
+        let (shard, hash) = split(hash);
+        self.shards.resize(SHARDS, None);
+        let shard = Arc::make_mut(self.shards[shard].get_or_insert_default());
+        let is_match = |entry: &Entry| entry.hash == hash && entry.key == *write.key();
+        match shard.entry(widen(hash), is_match, |entry| widen(entry.hash)) {
+            hash_table::Entry::Occupied(mut slot) => {
+                Some(match write.resolve(Some(slot.get()), &mut self.bytes) {
+                    Some(new) => std::mem::replace(slot.get_mut(), Entry { hash, ..new }),
+                    None => slot.remove().0,
+                })
+            }
+            hash_table::Entry::Vacant(slot) => {
+                slot.insert(Entry { hash, ..write.resolve(None, &mut self.bytes)? });
+                None
+            }
+        }
+    }
+
+    /// Iterates in key order over the entries that `filter` accepts.
+    pub(super) fn sorted<F: Fn(&[u8]) -> bool>(
+        &self,
+        filter: F,
+    ) -> impl Iterator<Item = Entry> + use<F> {
+        // Most readers want one page, for which a heap is cheaper than sorting everything.
+        const MAX_POPS: usize = 2048;
+        let entries = self.shards.iter().flatten().flat_map(|shard| shard.iter());
+        let entries = entries.filter(|entry| filter(&entry.key));
+        let mut heap: BinaryHeap<_> =
+            entries.map(|entry| Reverse(Sorted::new(entry.clone()))).collect();
+        let (mut pops, mut rest) = (0, Vec::new());
+        std::iter::from_fn(move || {
+            pops += 1;
+            if pops == MAX_POPS {
+                rest = std::mem::take(&mut heap).into_vec();
+                rest.sort_unstable();
+            }
+            heap.pop().or_else(|| rest.pop()).map(|sorted| sorted.0.entry)
+        })
+    }
+}
+
+/// The first 16 bytes of a key as numbers, which decide most comparisons.
+type Head = (u64, u64);
+
+#[expect(clippy::cast_possible_truncation, reason = "takes the two halves")]
+fn head(key: &[u8]) -> Head {
+    let mut bytes = [0; 16];
+    let len = key.len().min(bytes.len());
+    bytes[..len].copy_from_slice(&key[..len]);
+    let number = u128::from_be_bytes(bytes);
+    ((number >> 64) as u64, number as u64)
+}
+
+/// An entry that is ordered by its key.
+#[derive(Clone)]
+struct Sorted {
+    head: Head,
+    entry: Entry,
+}
+
+impl Sorted {
+    fn new(entry: Entry) -> Sorted {
+        Sorted { head: head(&entry.key), entry }
+    }
+
+    fn compare(&self, head: Head, key: &[u8]) -> Ordering {
+        self.head.cmp(&head).then_with(|| (*self.entry.key).cmp(key))
+    }
+}
+
+impl Ord for Sorted {
+    fn cmp(&self, other: &Sorted) -> Ordering {
+        self.head.cmp(&other.head).then_with(|| self.entry.key.cmp(&other.entry.key))
+    }
+}
+
+impl PartialOrd for Sorted {
+    fn partial_cmp(&self, other: &Sorted) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Sorted {
+    fn eq(&self, other: &Sorted) -> bool {
+        self.entry.key == other.entry.key
+    }
+}
+
+impl Eq for Sorted {}
+
+/// The other entries, in sorted chunks.
+#[derive(Clone, Default)]
+pub(super) struct Ordered {
+    chunks: Vec<Chunk>,
+    bytes: u64,
+}
+
+const MAX_CHUNK_LEN: usize = 128;
+
+#[derive(Clone, Default)]
+struct Chunk {
+    /// Above all keys of earlier chunks, and not above any of this one. Unused in the first chunk.
+    bound: (Head, Slice),
+    /// Never empty. A deque, because queues delete at the front.
+    entries: Arc<VecDeque<Sorted>>,
+}
+
+impl Ordered {
+    /// Returns the chunk for `key`, and where in it the key is or belongs.
+    fn find(&self, key: &[u8]) -> (usize, Result<usize, usize>) {
+        let Some(later) = self.chunks.get(1..) else { return (0, Err(0)) };
+        let head = head(key);
+        let chunk = later.partition_point(|Chunk { bound, .. }| {
+            bound.0.cmp(&head).then_with(|| (*bound.1).cmp(key)).is_le()
+        });
+        let entries = &self.chunks[chunk].entries;
+        let at = match (entries.front(), entries.back()) {
+            (_, Some(last)) if last.compare(head, key).is_lt() => Err(entries.len()),
+            (Some(first), _) if first.compare(head, key).is_eq() => Ok(0),
+            _ => entries.binary_search_by(|sorted| sorted.compare(head, key)),
+        };
+        (chunk, at)
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Option<&Entry> {
+        let (chunk, at) = self.find(key);
+        at.ok().map(|at| &self.chunks[chunk].entries[at].entry)
+    }
+
+    /// Returns the entry that it replaces.
+    pub(super) fn write(&mut self, write: Write) -> Option<Entry> {
+        let (chunk, at) = self.find(write.key());
+        let at = match at {
+            Ok(at) => at,
+            Err(at) => {
+                let new = write.resolve(None, &mut self.bytes)?;
+                self.insert(chunk, at, Sorted::new(new));
+                return None;
+            }
+        };
+        let entries = Arc::make_mut(&mut self.chunks[chunk].entries);
+        if let Some(new) = write.resolve(Some(&entries[at].entry), &mut self.bytes) {
+            return Some(std::mem::replace(&mut entries[at].entry, new));
+        }
+        let old = entries.remove(at);
+        if entries.is_empty() {
+            self.chunks.remove(chunk);
+        } else if entries.len() < entries.capacity() / 4 {
+            entries.shrink_to(entries.capacity() / 2);
+        }
+        old.map(|old| old.entry)
+    }
+
+    fn insert(&mut self, chunk: usize, at: usize, new: Sorted) {
+        if self.chunks.is_empty() {
+            self.chunks.push(Chunk::default());
+        }
+        let entries = Arc::make_mut(&mut self.chunks[chunk].entries);
+        if entries.len() < MAX_CHUNK_LEN {
+            return entries.insert(at, new);
+        }
+        // Splitting at the new key leaves full chunks behind when keys ascend.
+        let mut upper = entries.split_off(at.max(MAX_CHUNK_LEN / 2));
+        if upper.is_empty() {
+            upper.push_back(new);
+        } else {
+            entries.insert(at, new);
+        }
+        let bound = (upper[0].head, upper[0].entry.key.clone());
+        self.chunks.insert(chunk + 1, Chunk { bound, entries: Arc::new(upper) });
+    }
+}
+
+/// Iterates over the ordered entries of `layer`, starting at `from`.
+pub(super) fn ordered_from(layer: Arc<Layer>, from: &[u8]) -> impl Iterator<Item = Entry> + use<> {
+    let (mut chunk, Ok(mut at) | Err(mut at)) = layer.ordered.find(from);
+    std::iter::from_fn(move || {
+        loop {
+            if let Some(sorted) = layer.ordered.chunks.get(chunk)?.entries.get(at) {
+                at += 1;
+                return Some(sorted.entry.clone());
+            }
+            (chunk, at) = (chunk + 1, 0);
+        }
+    })
+}

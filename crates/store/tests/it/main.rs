@@ -1,0 +1,6 @@
+//! Tests of the table and the stores.
+
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+mod model;
+mod table;

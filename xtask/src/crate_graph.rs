@@ -24,7 +24,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("cli", &["api", "client", "machine", "quorate", "server", "tls", "wal"]),
     ("sim", &["raft", "wal", "replica", "store"]),
     ("verify", &["machine", "raft", "replica", "sim", "store", "wal"]),
-    ("bench", &["api", "client", "machine", "quorate", "store", "tls"]),
+    ("bench", &["api", "client", "quorate", "tls"]),
     ("e2e", &["api", "client"]),
     ("examples", &["quorate", "sim", "store"]),
     ("xtask", &[]),

@@ -15,10 +15,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
 
-use crate::capacity::{machine, replies, soak};
+use crate::capacity::{orders, replies, soak, timers};
 use crate::faults::{failover, overload, paused_leader, resets, slow_clients, slow_follower};
 use crate::harness::{embedded, node, server};
-use crate::throughput::{compare, floor, reads};
+use crate::throughput::{compare, floor, live, reads};
 
 /// Faster than the system allocator here, because most allocations are freed by another thread.
 #[global_allocator]
@@ -49,7 +49,9 @@ const EXAMPLES: &str = "Examples:
   quorate-bench reads --seconds 3
   quorate-bench failover --rounds 10
   quorate-bench resets --window 64 --seconds 300
-  quorate-bench machine --instances 1000000
+  quorate-bench orders --orders 2000000 --join --backup
+  quorate-bench timers --nodes 1 --instances 20000000
+  quorate-bench live --quorate path/to/older/quorate
   quorate-bench day --window 1000 --bytes 100 --seconds 60
   quorate-bench overload --window 1000 --bytes 1000000 --seconds 10";
 
@@ -59,8 +61,7 @@ enum Benchmark {
     Embedded(Load),
     /// Throughput and latency of three servers over HTTP
     ///
-    /// CPU time includes the load generator. The `quorate` binary must be in the same directory as
-    /// `quorate-bench`.
+    /// CPU time includes the load generator.
     Server(Load),
     /// Throughput with one follower at half speed, stopped, or behind a slow link
     SlowFollower(Load),
@@ -80,9 +81,13 @@ enum Benchmark {
     Reads(Load),
     /// The snapshot pause of a node that caches a million replies
     Replies(Load),
-    /// Memory per instance, and the cost of transitions, restarts and mass timeouts
-    Machine(machine::MachineArgs),
-    /// Throughput, latency and CPU time compared with etcd (needs `etcd`)
+    /// Throughput, memory, disk usage, restart time and cold reads with millions of finished orders
+    Orders(orders::OrdersArgs),
+    /// Memory and restart time with millions of pending timeouts, and latency while many expire
+    Timers(timers::TimersArgs),
+    /// Throughput of transitions in batches on many live instances
+    Live(live::LiveArgs),
+    /// Throughput, latency and CPU time compared with etcd and PostgreSQL (needs both)
     Compare(compare::CompareArgs),
     /// The write gap after the leader gets SIGKILL, compared with etcd (needs `etcd`)
     Failover(failover::FailoverArgs),
@@ -124,6 +129,13 @@ struct Load {
     /// Number of proposals per request (`server` only)
     #[arg(long, value_name = "N")]
     batch: Option<usize>,
+    /// Send single requests on bare HTTP/1.1 connections instead of using the Rust client
+    /// (`server` only)
+    #[arg(long, conflicts_with_all = ["batch", "production"])]
+    bare: bool,
+    /// The `quorate` binary to measure [default: the one next to `quorate-bench`]
+    #[arg(long, value_name = "FILE")]
+    quorate: Option<PathBuf>,
     /// Skip the comparison with the `floor` baseline
     #[arg(long)]
     no_floor: bool,
@@ -158,7 +170,13 @@ fn main() -> Result<()> {
         Benchmark::Day(load) => in_temp_dir(&load.dir, |dir| soak::measure(&load, dir)),
         Benchmark::Reads(load) => in_temp_dir(&load.dir, |dir| reads::measure(&load, dir)),
         Benchmark::Replies(load) => in_temp_dir(&load.dir, |dir| replies::measure(&load, dir)),
-        Benchmark::Machine(args) => in_temp_dir(&args.dir, |dir| machine::measure(&args, dir)),
+        Benchmark::Orders(args) => {
+            in_temp_dir(&args.cluster.dir, |dir| orders::measure(&args, dir))
+        }
+        Benchmark::Timers(args) => {
+            in_temp_dir(&args.cluster.dir, |dir| timers::measure(&args, dir))
+        }
+        Benchmark::Live(args) => in_temp_dir(&args.cluster.dir, |dir| live::measure(&args, dir)),
         Benchmark::Compare(args) => in_temp_dir(&args.dir, |dir| compare::measure(&args, dir)),
         Benchmark::Failover(args) => in_temp_dir(&args.dir, |dir| failover::measure(&args, dir)),
         Benchmark::Resets(args) => in_temp_dir(&args.load.dir, |dir| resets::measure(&args, dir)),

@@ -7,6 +7,7 @@ use std::time::Instant;
 use anyhow::{Result, ensure};
 
 use crate::Load;
+use crate::harness::cluster::disk_bytes;
 use crate::harness::embedded::EmbeddedCluster;
 use crate::report::Measurement;
 
@@ -88,18 +89,6 @@ fn take_sample(cluster: &EmbeddedCluster, dir: &Path) -> Result<Sample> {
         .iter()
         .map(crate::harness::process::Process::resident_kib)
         .collect::<Result<_>>()?;
-    let disk_kib = (1..=3).map(|id| disk_kib(&dir.join(format!("n{id}")))).collect();
+    let disk_kib = (1..=3).map(|id| disk_bytes(&dir.join(format!("n{id}"))) >> 10).collect();
     Ok(Sample { resident_kib, disk_kib })
-}
-
-/// Returns the disk usage of a directory. The node is running, so files may disappear meanwhile.
-fn disk_kib(dir: &Path) -> u64 {
-    use std::os::unix::fs::MetadataExt;
-    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let of = |entry: std::fs::DirEntry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => disk_kib(&entry.path()),
-        Ok(metadata) => metadata.blocks() / 2,
-        Err(_) => 0,
-    };
-    entries.map(of).sum()
 }

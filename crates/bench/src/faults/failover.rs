@@ -60,7 +60,9 @@ pub(crate) fn measure(args: &FailoverArgs, dir: &Path) -> Result<()> {
 
 async fn write_gap(system: System, after_restart: bool, dir: &Path) -> Result<Duration> {
     let commands = match system {
-        System::Quorate => server::commands(dir, None, &|peer| Ok(peer.to_owned()))?,
+        System::Quorate => {
+            server::commands(&server::binary(None)?, 3, dir, None, &|peer| Ok(peer.to_owned()))?
+        }
         System::Etcd => etcd::commands(dir)?,
     };
     let (commands, addresses): (Vec<_>, Vec<_>) = commands.into_iter().unzip();

@@ -1,8 +1,12 @@
 //! Starts the clusters under test and generates load on them.
 
+pub(crate) mod batches;
+pub(crate) mod cluster;
 pub(crate) mod embedded;
 pub(crate) mod etcd;
+pub(crate) mod http;
 pub(crate) mod node;
+pub(crate) mod postgres;
 pub(crate) mod process;
 pub(crate) mod production;
 pub(crate) mod server;

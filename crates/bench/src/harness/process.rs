@@ -50,19 +50,12 @@ impl Process {
 
     /// Returns the peak resident memory so far, in KiB.
     pub(crate) fn max_resident_kib(&self) -> Result<u64> {
-        self.status_kib("VmHWM:")
+        status_kib(self.pid(), "VmHWM:")
     }
 
     /// Returns the current resident memory, in KiB.
     pub(crate) fn resident_kib(&self) -> Result<u64> {
-        self.status_kib("VmRSS:")
-    }
-
-    fn status_kib(&self, name: &str) -> Result<u64> {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid()))?;
-        let line = status.lines().find_map(|line| line.strip_prefix(name));
-        let line = line.with_context(|| format!("{name} in a process's status"))?;
-        line.trim().trim_end_matches("kB").trim().parse().context("a number of KiB")
+        status_kib(self.pid(), "VmRSS:")
     }
 }
 
@@ -74,13 +67,53 @@ impl Drop for Process {
     }
 }
 
-/// Returns the CPU time of a process in microseconds, from fields 14 and 15 of `stat` in proc(5).
+/// Returns a memory figure of a process in KiB, from `status` in proc(5).
+pub(crate) fn status_kib(pid: u32, name: &str) -> Result<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix(name));
+    let line = line.with_context(|| format!("{name} in a process's status"))?;
+    line.trim().trim_end_matches("kB").trim().parse().context("a number of KiB")
+}
+
+/// Returns the user and system CPU time of a process in microseconds.
 pub(crate) fn cpu_us(pid: u32) -> Result<u64> {
+    Ok(stat(pid)?.own_us)
+}
+
+/// Returns the CPU time of a process and all its descendants, running or ended, in microseconds.
+pub(crate) fn tree_cpu_us(root: u32) -> Result<u64> {
+    let pids =
+        std::fs::read_dir("/proc")?.filter_map(|e| e.ok()?.file_name().to_str()?.parse().ok());
+    let processes: Vec<(u32, Stat)> = pids.filter_map(|pid| Some((pid, stat(pid).ok()?))).collect();
+    let (mut total_us, mut open) = (0, vec![root]);
+    while let Some(next) = open.pop() {
+        for (pid, stat) in &processes {
+            if *pid == next {
+                total_us += stat.own_us + stat.ended_children_us;
+            } else if stat.parent == next {
+                open.push(*pid);
+            }
+        }
+    }
+    Ok(total_us)
+}
+
+/// Fields 4 and 14 to 17 of `stat` in proc(5).
+struct Stat {
+    parent: u32,
+    own_us: u64,
+    ended_children_us: u64,
+}
+
+fn stat(pid: u32) -> Result<Stat> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let fields: Vec<&str> =
         stat.rsplit_once(')').context("a process name")?.1.split_whitespace().collect();
-    let ticks: u64 = fields[11].parse::<u64>()? + fields[12].parse::<u64>()?;
-    Ok(ticks * 1_000_000 / TICKS_PER_SECOND)
+    let micros = |at: usize| -> Result<u64> {
+        let ticks = fields[at].parse::<u64>()? + fields[at + 1].parse::<u64>()?;
+        Ok(ticks * 1_000_000 / TICKS_PER_SECOND)
+    };
+    Ok(Stat { parent: fields[1].parse()?, own_us: micros(11)?, ended_children_us: micros(13)? })
 }
 
 /// `USER_HZ`, which is 100 on every Linux that Rust supports.

@@ -2,11 +2,13 @@
 //! its own.
 
 use std::collections::VecDeque;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use hyper::Method;
+use hyper::body::Bytes;
 use quorate_api::batch::{LineResult, Mutation};
 use quorate_api::instance::CreateInstance;
 use quorate_api::outcome::Outcome;
@@ -18,6 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic_prost::ProstCodec;
 
 use crate::Load;
+use crate::harness::http::{Connection, JSON};
 use crate::harness::process::{cpu_us, free_addresses};
 use crate::harness::production::{self, TRACED_ONE_IN};
 use crate::harness::{collect_latencies, grpc_client, micros, runtime};
@@ -167,7 +170,8 @@ impl ServerCluster {
             Ok::<_, anyhow::Error>(Client::new(config)?)
         };
         let mut servers = Vec::new();
-        let started = commands(dir, certificates.as_deref(), route)?;
+        let binary = binary(load.quorate.as_deref())?;
+        let started = commands(&binary, 3, dir, certificates.as_deref(), route)?;
         let addresses: Vec<String> = started.iter().map(|(_, api)| api.clone()).collect();
         for (mut command, api) in started {
             let client = client(&api)?;
@@ -216,6 +220,9 @@ impl ServerCluster {
 
     async fn propose(&self, load: &Load) -> Result<Vec<u32>> {
         match load.batch {
+            None if load.bare => {
+                bare_loop(&self.addresses[self.leader().await?.0], &self.ids, load).await
+            }
             None => closed_loop(&self.client, &self.ids, load).await,
             Some(batch) => batch_loop(&self.client, &self.ids, load, batch).await,
         }
@@ -247,19 +254,31 @@ impl ServerCluster {
 /// Maps the address on which a server listens for peers to the address that its peers connect to.
 pub(crate) type Route<'a> = dyn Fn(&str) -> Result<String> + 'a;
 
-/// Returns the commands that start a cluster of three servers, each with its API address.
-pub(crate) fn commands(
-    dir: &Path,
-    certificates: Option<&Path>,
-    route: &Route<'_>,
-) -> Result<Vec<(Command, String)>> {
-    let binary = std::env::current_exe()?.with_file_name("quorate");
+/// Returns the `quorate` binary to measure: `given`, or else the one next to this program.
+pub(crate) fn binary(given: Option<&Path>) -> Result<PathBuf> {
+    let binary = given.map_or(std::env::current_exe()?.with_file_name("quorate"), Path::to_owned);
     ensure!(
         binary.exists(),
         "{} does not exist: build it first with `cargo build --release -p quorate-cli`",
         binary.display()
     );
-    let addresses = free_addresses(6)?;
+    Ok(std::path::absolute(binary)?)
+}
+
+/// The data directory of the server that [`commands`] starts with this id.
+pub(crate) fn data_dir(dir: &Path, id: u64) -> PathBuf {
+    dir.join(format!("n{id}"))
+}
+
+/// Returns the commands that start a cluster of `nodes` servers, each with its API address.
+pub(crate) fn commands(
+    binary: &Path,
+    nodes: usize,
+    dir: &Path,
+    certificates: Option<&Path>,
+    route: &Route<'_>,
+) -> Result<Vec<(Command, String)>> {
+    let addresses = free_addresses(2 * nodes)?;
     let members: Vec<String> = (1..)
         .zip(addresses.chunks(2))
         .map(|(id, pair)| {
@@ -272,7 +291,7 @@ pub(crate) fn commands(
         .zip(addresses.chunks(2))
         .map(|(id, pair)| {
             let config = dir.join(format!("n{id}.toml"));
-            let data = dir.join(format!("n{id}"));
+            let data = data_dir(dir, id);
             let text = format!(
                 "[node]\nid = {id}\ndata_dir = \"{}\"\n[cluster]\ntoken = \"bench\"\nmembers = [{members}]\n\
                  [listen]\npeer = \"{}\"\napi = \"{}\"\n[log]\nlevel = \"warn\"\n",
@@ -286,7 +305,7 @@ pub(crate) fn commands(
                 format!("[tls]\ncerts = \"{certs}\"\n[traces]\nendpoint = \"{url}\"\nsample_one_in = {TRACED_ONE_IN}\n")
             });
             std::fs::write(&config, text + &more.unwrap_or_default())?;
-            let mut command = Command::new(&binary);
+            let mut command = Command::new(binary);
             command.args(["server", "--config"]).arg(&config).stdin(Stdio::null()).stdout(Stdio::null());
             Ok((command, pair[1].clone()))
         })
@@ -353,6 +372,34 @@ async fn closed_loop(client: &Client, ids: &[String], load: &Load) -> Result<Vec
         })
         .collect();
     collect_latencies(tasks).await
+}
+
+/// Like `closed_loop`, but each caller has a bare connection to the server at `address`.
+async fn bare_loop(address: &str, ids: &[String], load: &Load) -> Result<Vec<u32>> {
+    let end = Instant::now() + Duration::from_secs_f64(load.seconds);
+    let filler = "x".repeat(load.bytes.saturating_sub(64));
+    let bodies = EVENTS.map(|event| {
+        Bytes::from(format!(r#"{{"event":"{event}","data":{{"filler":"{filler}"}}}}"#))
+    });
+    let call = |id: &String| {
+        let (address, bodies) = (address.to_owned(), bodies.clone());
+        let path = format!("/v1/machines/lifecycle/instances/{id}/proposals");
+        tokio::spawn(async move {
+            let mut connection = Connection::open(&address).await?;
+            let (mut latencies, mut since) = (Vec::new(), Instant::now());
+            while since < end {
+                for body in &bodies {
+                    // The machine ignores no event, so every outcome but a commit has an error status.
+                    connection.send(Method::POST, &path, JSON, body.clone()).await?;
+                    let now = Instant::now();
+                    latencies.push(micros(now - since));
+                    since = now;
+                }
+            }
+            anyhow::Ok(latencies)
+        })
+    };
+    collect_latencies(ids.iter().map(call).collect()).await
 }
 
 /// Sends `batch` proposals per request. Each proposal is recorded with the latency of its request.

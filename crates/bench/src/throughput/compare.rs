@@ -1,25 +1,40 @@
-//! Compares Quorate with etcd. The two take turns, with three nodes each, the same number of
-//! requests in flight, and values of the same size.
+//! Compares Quorate with etcd and PostgreSQL. They take turns, with three nodes each, the same
+//! number of requests in flight, and values of the same size.
 //!
-//! Requires `etcd` (on Debian, the package `etcd-server`).
+//! Requires `etcd` and PostgreSQL (on Debian, the packages `etcd-server` and `postgresql`).
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use clap::ValueEnum;
 
 use crate::Load;
+use crate::harness::postgres::Installation;
 use crate::harness::{etcd, server};
 use crate::report::{Measurement, median};
 
 #[derive(clap::Args)]
 pub(crate) struct CompareArgs {
-    /// Duration of each measurement, in seconds
-    #[arg(long, default_value_t = 4.0)]
-    seconds: f64,
+    /// Duration of each of the three rounds of a measurement, in seconds
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    seconds: u32,
     /// Size of each value, in bytes
     #[arg(long, default_value_t = 256)]
     bytes: usize,
-    /// Directory in which to create the nodes' temporary data
+    /// The numbers of requests in flight
+    #[arg(long, value_delimiter = ',', default_value = "1,64,1000")]
+    windows: Vec<usize>,
+    /// What to measure
+    #[arg(long, value_delimiter = ',', default_value = "etcd,postgres,http,client,batches,stream")]
+    systems: Vec<System>,
+    /// The `quorate` binary to measure [default: the one next to `quorate-bench`]
+    #[arg(long, value_name = "FILE")]
+    quorate: Option<PathBuf>,
+    /// The directory with the programs of PostgreSQL [default: `pg_config --bindir`]
+    #[arg(long, value_name = "DIR")]
+    postgres: Option<PathBuf>,
+    /// Directory in which to create the nodes' temporary data. If you are root, PostgreSQL runs as
+    /// `nobody`, who must be able to reach it
     #[arg(long, default_value = ".")]
     pub(crate) dir: PathBuf,
     /// Write a bar chart of the throughput to this SVG file
@@ -27,54 +42,103 @@ pub(crate) struct CompareArgs {
     svg: Option<PathBuf>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum System {
+    Etcd,
+    /// PostgreSQL, with `pgbench` as the client
+    Postgres,
+    /// Quorate, with single requests on bare HTTP/1.1 connections
+    Http,
+    /// Quorate, with single requests from the Rust client
+    Client,
+    /// Quorate, with batches of 64 from the Rust client
+    Batches,
+    /// Quorate, with one gRPC stream
+    Stream,
+}
+
+impl System {
+    fn name(self) -> &'static str {
+        match self {
+            System::Etcd => "etcd",
+            System::Postgres => "PostgreSQL",
+            System::Http => "Quorate",
+            System::Client => "Quorate, Rust client",
+            System::Batches => "Quorate, batches of 64",
+            System::Stream => "Quorate, one gRPC stream",
+        }
+    }
+
+    fn supports(self, window: usize) -> bool {
+        match self {
+            // More clients than the default `max_connections` would call for a connection pool.
+            System::Postgres => window < 100,
+            System::Batches | System::Stream => window >= BATCH,
+            System::Etcd | System::Http | System::Client => true,
+        }
+    }
+
+    fn measure(self, args: &CompareArgs, window: usize, dir: &Path) -> Result<Measurement> {
+        let load = Load {
+            bytes: args.bytes,
+            seconds: args.seconds.into(),
+            batch: (self == System::Batches).then_some(BATCH),
+            bare: self == System::Http,
+            quorate: args.quorate.clone(),
+            ..Load::default()
+        };
+        match self {
+            System::Etcd => etcd::measure(&load, window, dir),
+            System::Postgres => {
+                Installation::find(args.postgres.as_deref())?.measure(&load, window, dir)
+            }
+            System::Http | System::Client | System::Batches => server::measure(&load, window, dir),
+            System::Stream => server::measure_stream(&load, window, dir),
+        }
+    }
+}
+
 /// How often each system is measured for each number of requests in flight.
 const ROUNDS: usize = 3;
-const WINDOWS: [usize; 3] = [1, 64, 1_000];
-const NAMES: [&str; 4] = ["etcd", "Quorate", "Quorate, batches of 64", "Quorate, one gRPC stream"];
+const BATCH: usize = 64;
 
-/// Measures etcd and Quorate and prints a table. With `--svg` it also writes a bar chart.
+/// Measures the systems and prints a table. With `--svg` it also writes a bar chart.
 pub(crate) fn measure(args: &CompareArgs, dir: &Path) -> Result<()> {
+    if args.systems.contains(&System::Postgres) {
+        println!("{}\n", Installation::find(args.postgres.as_deref())?.version()?);
+    }
     println!(
         "| in flight | | transitions/s | p50 | p99 | CPU per transition |\n|---|---|---|---|---|---|"
     );
-    let mut rates = Vec::new();
-    for window in WINDOWS {
-        let mut rows = [const { Vec::new() }; 4];
-        for round in 0..ROUNDS {
-            for (index, row) in rows.iter_mut().enumerate() {
-                let dir = dir.join(format!("{window}-{round}-{index}"));
+    let (mut rates, dir) = (Vec::new(), dir.join("run"));
+    for &window in &args.windows {
+        let systems = args.systems.iter().filter(|system| system.supports(window));
+        let mut rows: Vec<_> = systems.map(|system| (*system, Vec::new())).collect();
+        for _ in 0..ROUNDS {
+            for (system, row) in &mut rows {
                 std::fs::create_dir(&dir)?;
-                let load = load(args, (index == 2).then_some(64));
-                row.push(match index {
-                    0 => etcd::measure(&load, window, &dir)?,
-                    2 | 3 if window < 64 => continue,
-                    3 => server::measure_stream(&load, window, &dir)?,
-                    _ => server::measure(&load, window, &dir)?,
-                });
+                row.push(system.measure(args, window, &dir)?);
                 std::fs::remove_dir_all(&dir)?;
             }
         }
-        for (row, name) in rows.into_iter().zip(NAMES) {
+        for (system, row) in rows {
             let Some(measurement) = median(row) else { continue };
             let ms = |us: u32| format!("{:.1} ms", f64::from(us) / 1_000.0);
             let Measurement { proposals_per_s, p50_us, p99_us, cpu_us_per_proposal, .. } =
                 measurement;
             println!(
-                "| {window} | {name} | {proposals_per_s} | {} | {} | {cpu_us_per_proposal:.0} µs |",
+                "| {window} | {} | {proposals_per_s} | {} | {} | {cpu_us_per_proposal:.0} µs |",
+                system.name(),
                 ms(p50_us),
                 ms(p99_us)
             );
-            rates.push((window, name, proposals_per_s));
+            rates.push((window, system.name(), proposals_per_s));
         }
     }
     match &args.svg {
         Some(file) => Ok(std::fs::write(file, bar_chart(&rates))?),
         None => Ok(()),
     }
-}
-
-fn load(args: &CompareArgs, batch: Option<usize>) -> Load {
-    Load { bytes: args.bytes, seconds: args.seconds / 3.0, batch, ..Load::default() }
 }
 
 /// Renders the throughput as an SVG bar chart.
@@ -89,7 +153,7 @@ fn bar_chart(rates: &[(usize, &str, u64)]) -> String {
             );
             (last, y) = (*window, y + 26);
         }
-        let color = if name.starts_with("etcd") { "#8a8f98" } else { "#2563eb" };
+        let color = if name.starts_with("Quorate") { "#2563eb" } else { "#8a8f98" };
         let width = (rate * 400 / highest).max(1);
         bars += &format!(
             "<text x=\"10\" y=\"{0}\">{name}</text><rect x=\"170\" y=\"{1}\" width=\"{width}\" height=\"16\" fill=\"{color}\"/><text x=\"{2}\" y=\"{0}\">{rate}/s</text>\n",

@@ -2,4 +2,5 @@
 
 pub(crate) mod compare;
 pub(crate) mod floor;
+pub(crate) mod live;
 pub(crate) mod reads;

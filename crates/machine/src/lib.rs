@@ -2,21 +2,23 @@
 //! [`StateMachine`](quorate_replica::state_machine::StateMachine).
 //!
 //! The [`Registry`] holds every [`Definition`] and its instances. A [`Command`] changes it and
-//! yields a [`Reply`]. The crate is deterministic: it does no I/O, and its only clock is the
-//! timestamp of the log entry.
+//! yields a [`Reply`]. The crate is deterministic: its only clock is the timestamp of the log
+//! entry, and it reaches the disk only through a [`Store`](quorate_store::Store).
 //!
 //! | module | contents |
 //! |---|---|
 //! | `command` | commands, replies and rejection reasons, and the checks that need no state |
 //! | `apply` | the effect of each command; [`fire`](fn@fire) decides a single proposal |
-//! | `store` | machines, instances, indexes, the change feed, principals and webhooks, and queries on them |
-//! | `wire` | the Protocol Buffers encoding of commands, replies and snapshots |
+//! | `store` | the state: machines, instances, indexes, the event log, principals and webhooks |
+//! | `query` | read-only queries, on a [`View`] |
+//! | `wire` | the Protocol Buffers encoding of commands and replies |
 //!
 //! The definition language is in [`quorate_definition`]. Its main items are re-exported here.
 
 mod apply;
 mod command;
 mod limits;
+mod query;
 mod registry;
 mod store;
 mod wire;
@@ -38,10 +40,14 @@ pub use command::{
     TakeCommand, Trigger,
 };
 pub use limits::{Limits, MAX_STATES_IN_USE};
-pub use quorate_api::feed::{EventFilter, LogPosition};
+pub use query::QueryError;
+pub use query::feed::{FeedEvent, FeedPage};
+pub use query::instances::{Filter, MAX_LIST_SCAN};
+pub use quorate_api::feed::{EventFilter, LogPosition, Position};
 pub use quorate_api::history::HistoryKind;
 pub use quorate_api::outcome::{Committed, Created, Ignored, RejectionCode};
 pub use quorate_api::proposal::Expect;
+pub use quorate_api::storage::{StorageChange, StorageSettings, StorageUsage};
 pub use quorate_definition::expr::{EvalError, EvalErrorKind, Type};
 pub use quorate_definition::field::{FieldError, FieldErrorKind};
 pub use quorate_definition::meter::Meter;
@@ -51,13 +57,12 @@ pub use quorate_definition::{
     parse, parse_bytes,
 };
 pub use registry::{ApplyObserver, MAX_FEATURE_LEVEL, Registry};
-pub use store::feed::{FeedEvent, FeedPage};
+pub use store::View;
+pub use store::checkpoint::snapshot_totals;
 pub use store::instance::StateChange;
 pub use store::principals::{
     AccessChange, MAX_GRANTS, Principal, Principals, PublicKey, Requester, principal_of,
 };
-pub use store::query::{Filter, MAX_LIST_SCAN, QueryError};
 pub use store::webhooks::{
     MAX_WEBHOOK_ERROR_BYTES, MAX_WEBHOOKS, Webhook, WebhookChange, Webhooks,
 };
-pub use wire::snapshot::snapshot_totals;

@@ -1,22 +1,23 @@
 //! The registry, and its implementation of `StateMachine`.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
 use std::io;
+use std::ops::Deref;
+use std::path::Path;
 use std::sync::Arc;
 
 use quorate_definition::Definition;
 use quorate_definition::meter::Meter;
-use quorate_replica::state_machine::{Context, Snapshot, StateMachine};
+use quorate_raft::types::EntryId;
+use quorate_replica::state_machine::{Checkpoint, Context, OnDisk, Snapshot, StateMachine};
+use quorate_store::{Store, Table};
 
 use crate::command::Command;
 use crate::command::reply::Reply;
 use crate::limits::Limits;
-use crate::store::feed::Feed;
-use crate::store::indexes::Indexes;
-use crate::store::machine::Machine;
+use crate::store::index::NextDeadlines;
 use crate::store::principals::Principals;
-use crate::store::webhooks::Webhooks;
-use crate::wire::snapshot;
+use crate::store::{Head, View, checkpoint, key};
 
 /// The highest feature level that this release of the registry supports.
 ///
@@ -27,8 +28,8 @@ pub const MAX_FEATURE_LEVEL: u16 = 1;
 /// The replicated state: all machines and their instances, the change feed, principals and
 /// webhooks.
 ///
-/// The built-in machine `lifecycle` always exists. Commands arrive through [`StateMachine::apply`];
-/// the inherent methods are queries.
+/// The built-in machine `lifecycle` always exists. Commands arrive through [`StateMachine::apply`].
+/// Queries are methods of [`View`], to which a registry dereferences.
 ///
 /// ```
 /// let registry = quorate_machine::Registry::new();
@@ -37,17 +38,10 @@ pub const MAX_FEATURE_LEVEL: u16 = 1;
 /// ```
 #[derive(Clone, Debug)]
 pub struct Registry {
-    pub(crate) limits: Limits,
-    pub(crate) machines: BTreeMap<Arc<str>, Machine>,
-    /// The number of instances. Invariant: the sum over all machines.
-    pub(crate) instances: u64,
-    pub(crate) principals: Principals,
-    /// The secondary indexes of the instances. Invariant: every instance is indexed.
-    pub(crate) indexes: Indexes,
-    /// The size of all definitions, in bytes.
-    pub(crate) definitions_bytes: u64,
-    pub(crate) feed: Feed,
-    pub(crate) webhooks: Webhooks,
+    pub(crate) view: View,
+    pub(crate) next_deadlines: RefCell<NextDeadlines>,
+    /// Reused for encoding.
+    pub(crate) buffer: Vec<u8>,
     /// The definitions of deleted machines. Freeing thousands of large ones at once would take
     /// seconds, so each command frees one.
     pub(crate) dropped: Vec<Arc<Definition>>,
@@ -89,43 +83,48 @@ impl Default for Registry {
     }
 }
 
+impl Deref for Registry {
+    type Target = View;
+
+    fn deref(&self) -> &View {
+        &self.view
+    }
+}
+
 impl Registry {
-    /// Creates a registry with the default [`Limits`].
+    /// Creates a registry that keeps its state in memory, with the default [`Limits`].
     pub fn new() -> Registry {
         Registry::with_limits(Limits::default())
     }
 
-    /// Creates a registry with the given limits, which must be the same on every node.
+    /// Creates a registry that keeps its state in memory. The limits must be the same on every
+    /// node.
     pub fn with_limits(limits: Limits) -> Registry {
-        let mut registry = Registry {
-            limits,
-            machines: BTreeMap::new(),
-            instances: 0,
-            principals: Principals::default(),
-            indexes: Indexes::default(),
-            definitions_bytes: 0,
-            feed: Feed::default(),
-            webhooks: Webhooks::default(),
+        Registry::with_table(Table::in_memory(), limits)
+    }
+
+    /// Creates a registry that keeps its state in `store`, which the node opens when it starts.
+    ///
+    /// Instances that changed recently stay in memory, up to `cache_bytes`. That may differ between
+    /// nodes, but the limits must not.
+    pub fn with_store(store: impl Store, cache_bytes: u64, limits: Limits) -> Registry {
+        Registry::with_table(Table::new(store, cache_bytes), limits)
+    }
+
+    fn with_table(table: Table, limits: Limits) -> Registry {
+        let table = table.with_hashed_prefix(key::INSTANCE);
+        Registry {
+            view: View { table, head: Head::new(), limits },
+            next_deadlines: RefCell::default(),
+            buffer: Vec::new(),
             dropped: Vec::new(),
             observers: Observers::default(),
-        };
-        registry.add_definition(Arc::new(Definition::lifecycle()));
-        registry
+        }
     }
 
-    /// Returns the number of instances of all machines.
-    pub fn instances(&self) -> u64 {
-        self.instances
-    }
-
-    /// Returns the estimated memory use of all instances and definitions, in bytes.
-    pub fn bytes(&self) -> u64 {
-        self.indexes.bytes + self.definitions_bytes
-    }
-
-    /// Returns a cheap copy of the principals.
-    pub fn principals(&self) -> Principals {
-        self.principals.clone()
+    /// Returns the current state, for queries on another thread. This is cheap.
+    pub fn view(&self) -> View {
+        self.view.clone()
     }
 
     /// Registers a callback that receives the principals after each successful change to them, and
@@ -145,13 +144,28 @@ impl Registry {
 
     pub(crate) fn notify_principals(&self) {
         if let Some(observer) = &self.observers.principals {
-            observer(&self.principals);
+            observer(&self.head.principals);
         }
     }
 
-    /// Returns a cheap copy of the webhooks.
-    pub fn webhooks(&self) -> Webhooks {
-        self.webhooks.clone()
+    /// Continues from what the table holds, after its contents were replaced.
+    fn reload(&mut self) -> io::Result<()> {
+        self.view.head = checkpoint::load_head(&self.table)?;
+        self.next_deadlines.take();
+        self.notify_principals();
+        Ok(())
+    }
+
+    pub(crate) fn begin(&mut self, context: &Context) {
+        let head = &mut self.view.head;
+        head.now_ms = context.timestamp_ms;
+        head.epochs.observe(context);
+        head.feed.begin(context);
+    }
+
+    fn finish(&mut self) {
+        self.view.evict();
+        self.view.expire_signatures();
     }
 }
 
@@ -169,49 +183,59 @@ impl StateMachine for Registry {
         if let Some(observer) = &mut self.observers.apply {
             observer.before();
         }
-        self.feed.begin(context);
+        self.begin(context);
         let reply = self.dispatch(context, command, &Meter::default());
-        self.feed.evict_to_fit(self.limits.max_feed_bytes);
         if let Some(observer) = &mut self.observers.apply {
             observer.after(context);
         }
+        self.finish();
         reply
     }
 
     fn wake_at_ms(&self) -> Option<u64> {
-        self.indexes.next_deadline().map(|(at_ms, ..)| *at_ms)
+        let deadline = self.next_deadline().map(|(at_ms, _)| at_ms);
+        let retention = self.has_retention_backlog().then_some(self.head.now_ms);
+        deadline.into_iter().chain(retention).min()
     }
 
     fn wake(&mut self, context: &Context) {
-        self.feed.begin(context);
+        self.begin(context);
         self.fire_due_timeouts(context);
-        self.feed.evict_to_fit(self.limits.max_feed_bytes);
+        self.finish();
+        self.view.sweep();
     }
 
-    /// Takes a cheap copy-on-write snapshot. It copies only pointers to chunks of instances: a few
-    /// thousand pointers for a million instances. A chunk or an instance is copied only if it
-    /// changes before the snapshot is written.
     fn snapshot(&self, _level: u16) -> Snapshot {
-        let copy = Registry {
-            limits: self.limits.clone(),
-            machines: self.machines.clone(),
-            instances: self.instances,
-            principals: self.principals.clone(),
-            // The indexes are not stored: `restore` rebuilds them.
-            indexes: Indexes::default(),
-            definitions_bytes: 0,
-            feed: self.feed.clone(),
-            webhooks: self.webhooks.clone(),
-            dropped: Vec::new(),
-            observers: Observers::default(),
-        };
-        Box::new(move |out| snapshot::write(&copy, out))
+        self.view().snapshot()
     }
 
     fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()> {
-        let restored = snapshot::read(source, self.limits.clone())?;
-        *self = Registry { observers: std::mem::take(&mut self.observers), ..restored };
-        self.notify_principals();
-        Ok(())
+        checkpoint::restore(&mut self.view.table, source)?;
+        self.reload()
+    }
+
+    fn on_disk(&mut self) -> Option<&mut dyn OnDisk> {
+        if self.table.is_on_disk() { Some(self) } else { None }
+    }
+}
+
+impl OnDisk for Registry {
+    fn open(&mut self, directory: &Path) -> io::Result<EntryId> {
+        let last = self.view.table.open(directory)?;
+        self.reload().map(|()| last)
+    }
+
+    fn clear(&mut self) -> io::Result<()> {
+        self.view.table.clear()?;
+        self.reload()
+    }
+
+    fn checkpoint(&mut self, last: EntryId) -> Checkpoint {
+        self.view.save_head();
+        self.view.table.checkpoint(last)
+    }
+
+    fn unsaved_bytes(&self) -> u64 {
+        self.table.unsaved_bytes()
     }
 }

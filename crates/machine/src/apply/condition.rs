@@ -2,13 +2,14 @@
 //! once for each version of the machine.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use quorate_definition::Definition;
 use quorate_definition::expr::{CompileError, Data, Expression, Scope};
-use quorate_definition::meter::{FIELD_COST, ITEMS_PER_UNIT, Meter};
+use quorate_definition::meter::{FIELD_COST, Meter};
 
 use crate::apply::cost::LOOKUP_COST;
-use crate::store::instance::Instance;
+use crate::store::instance::Loaded;
 use crate::store::machine::Machine;
 
 /// A filter expression for instances: its text, and a cache of its parsed form for each version of
@@ -34,13 +35,9 @@ impl<'a> Condition<'a> {
         if let Some(text) = text {
             let latest = machine.latest();
             let read_latest = read(text, latest, meter);
-            let fits = |(version, counts): (&u64, &Vec<u64>)| {
-                meter.charge(1 + counts.len() / ITEMS_PER_UNIT);
-                counts.iter().any(|count| *count > 0)
-                    && read(text, &machine.versions[version], meter).is_ok()
-            };
+            let fits = |old: &Arc<Definition>| read(text, old, meter).is_ok();
             if let Err(error) = &read_latest
-                && !machine.counts.iter().rev().take_while(|_| !meter.is_exhausted()).any(fits)
+                && !machine.versions_in_use().rev().take_while(|_| !meter.is_exhausted()).any(fits)
             {
                 return Err(error.clone());
             }
@@ -53,9 +50,7 @@ impl<'a> Condition<'a> {
     /// for the instance.
     pub(crate) fn holds(
         &mut self,
-        definition: &Definition,
-        id: &str,
-        instance: &Instance,
+        Loaded { id, instance, definition, .. }: &Loaded<'_>,
         meter: &Meter,
     ) -> bool {
         let Some(text) = self.text else { return true };

@@ -10,8 +10,10 @@ pub(crate) const TRANSITION_COST: usize = 2;
 pub(crate) const VERSION_COST: usize = 2;
 /// Writing an instance, with its history, its index entries and its feed event.
 pub(crate) const WRITE_COST: usize = 40;
-/// The history records that one unit copies.
-pub(crate) const RECORDS_PER_UNIT: usize = 8;
+/// Starting to read a range of the table.
+pub(crate) const SEEK_COST: usize = 40;
+/// The context values and list items that one unit decodes.
+pub(crate) const DECODED_ITEMS_PER_UNIT: usize = 4;
 
 #[cfg(test)]
 mod tests {
@@ -25,7 +27,7 @@ mod tests {
     /// Applies a command, and returns its reply and its cost.
     fn apply(registry: &mut Registry, command: Command) -> (Reply, usize) {
         let (context, meter) = (Context::new(EntryId::new(1, 1), 1_000), Meter::default());
-        registry.feed.begin(&context);
+        registry.begin(&context);
         (registry.dispatch(&context, command, &meter), meter.spent())
     }
 

@@ -8,8 +8,7 @@ use quorate_replica::state_machine::Context;
 use crate::command::reply::{DefineOutcome, Defined, Reply};
 use crate::limits::MAX_STATES_IN_USE;
 use crate::registry::Registry;
-use crate::store::feed::EventKind;
-use crate::store::instance::RecordMeta;
+use crate::store::event::{Details, Event, EventKind};
 use crate::store::principals::principal_of;
 
 impl Registry {
@@ -20,17 +19,11 @@ impl Registry {
                 let author = context.actor.as_deref().map(principal_of);
                 let outcome = self.outcome_of(&definition, author);
                 if outcome == DefineOutcome::New {
-                    self.feed.emit_machine_event(
-                        &definition,
-                        EventKind::Defined,
-                        RecordMeta::new(context, None),
-                    );
-                    self.add_definition(Arc::new(definition));
-                    let machine = self.machines.get_mut(&*name).expect("it was just added");
-                    machine.authors.extend(author.map(|author| (version, author.to_owned())));
-                    // Otherwise these would grow with every version that ever had an instance.
-                    machine.remove_empty_totals();
-                    self.indexes.remove_empty(&name);
+                    let definition = Arc::new(definition);
+                    self.view.add_version(&definition, author);
+                    let event = Event::new(context, &definition, EventKind::Defined);
+                    let details = Details::of(context, None);
+                    self.view.append(Event { details, ..event }, |bytes| bytes);
                 }
                 (outcome, name, version)
             }
@@ -42,8 +35,8 @@ impl Registry {
 
     /// Decides whether a valid definition can be added.
     fn outcome_of(&self, definition: &Definition, author: Option<&str>) -> DefineOutcome {
-        if let Some(machine) = self.machines.get(definition.name()) {
-            if let Some(existing) = machine.versions.get(&definition.version()) {
+        if let Some(machine) = self.head.machines.get(definition.name()) {
+            if let Some(existing) = machine.find_definition(definition.version()) {
                 return if existing.hash() == definition.hash() {
                     DefineOutcome::Unchanged
                 } else {
@@ -62,17 +55,23 @@ impl Registry {
         if let Some((state, version)) = self.unknown_old_state(definition) {
             return DefineOutcome::UnknownOldState { state, version };
         }
-        let definitions: usize = self.machines.values().map(|machine| machine.versions.len()).sum();
+        let definitions: usize =
+            self.head.machines.values().map(|machine| machine.versions.len()).sum();
         if definitions >= self.limits.max_definitions {
             return DefineOutcome::LimitReached { max_definitions: self.limits.max_definitions };
         }
-        let authors = self.machines.values().flat_map(|machine| machine.authors.values());
-        let held = authors.filter(|known| Some(known.as_str()) == author).count();
+        let versions = self.head.machines.values().flat_map(|machine| machine.versions.values());
+        let held = versions.filter(|it| author.is_some() && it.author.as_deref() == author).count();
         if held >= self.limits.max_definitions - definitions {
             return DefineOutcome::ShareReached { held };
         }
-        if self.bytes() >= self.limits.max_bytes {
-            return DefineOutcome::Full { max_bytes: self.limits.max_bytes };
+        for (bytes, max_bytes) in [
+            (self.head.used_bytes(), self.head.settings.quota_bytes),
+            (self.head.totals.definitions_bytes, self.limits.max_definitions_bytes),
+        ] {
+            if bytes >= max_bytes {
+                return DefineOutcome::Full { max_bytes };
+            }
         }
         DefineOutcome::New
     }
@@ -80,7 +79,7 @@ impl Registry {
     /// Returns the first state in `migrate.states` that the old version lacks, and that version.
     fn unknown_old_state(&self, definition: &Definition) -> Option<(String, u64)> {
         let migration = definition.migration()?;
-        let old = self.machines.get(definition.name())?.versions.get(&migration.from)?;
+        let old = self.head.machines.get(definition.name())?.find_definition(migration.from)?;
         let unknown = migration.states.keys().find(|state| old.state(state).is_none())?;
         Some((unknown.clone(), migration.from))
     }

@@ -14,8 +14,8 @@ use crate::apply::cost::{LOOKUP_COST, TRANSITION_COST};
 use crate::apply::payload::Payload;
 use crate::command::Trigger;
 use crate::command::reason::{FieldSource, Reason};
-use crate::store::indexes::Indexes;
-use crate::store::instance::{Deadline, Instance, StateChange};
+use crate::store::View;
+use crate::store::instance::{Deadline, Instance, Loaded, StateChange};
 use crate::store::machine::Machine;
 
 /// The inputs for deciding a proposal: the instance, the caller and the time.
@@ -39,14 +39,13 @@ pub struct EvalContext<'a> {
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct Occupancy<'a> {
     pub(crate) machine: &'a Machine,
-    pub(crate) indexes: &'a Indexes,
+    pub(crate) view: &'a View,
 }
 
 impl<'a> EvalContext<'a> {
     /// Takes the actor and the time from the log entry.
     pub(crate) fn of(
-        id: &'a str,
-        instance: &'a Instance,
+        Loaded { id, instance, .. }: &'a Loaded<'_>,
         context: &'a Context,
         roles: Option<&'a [String]>,
         occupancy: Occupancy<'a>,
@@ -330,10 +329,10 @@ pub(crate) fn group_cost(definition: &Definition, state: StateId, context: &[Dat
 /// limit.
 pub(crate) fn admit(definition: &Definition, eval: &EvalContext<'_>) -> Result<(), Reason> {
     let Some((max, group)) = definition.limit(eval.state, eval.context) else { return Ok(()) };
-    let Some(Occupancy { machine, indexes }) = eval.occupancy else { return Ok(()) };
+    let Some(Occupancy { machine, view }) = eval.occupancy else { return Ok(()) };
     let state = definition.state_name(eval.state);
     let count = match &group {
-        Some(group) => indexes.group_count(definition, state, group),
+        Some(group) => view.group_count(machine, state, group),
         None => machine.count_in(state),
     };
     if count < max {

@@ -17,11 +17,12 @@ use crate::apply::fire::{EvalContext, deadline, deadline_or_now};
 use crate::apply::{machine_not_found, state_of};
 use crate::command::reason::{FieldSource, Reason};
 use crate::command::reply::{InstanceState, Migrated, Rejected, Reply};
+use crate::query::{QueryError, reading};
 use crate::registry::Registry;
-use crate::store::indexes::AgeKey;
-use crate::store::instance::{Instance, MigratingInstance, RecordMeta, RequestDetails};
+use crate::store::View;
+use crate::store::instance::{Instance, Loaded, MigratingInstance};
+use crate::store::log::EventId;
 use crate::store::machine::Machine;
-use crate::store::query::{QueryError, format_age_cursor, parse_age_cursor};
 
 /// The maximum number of instances that one command migrates. It bounds the time that other
 /// commands wait.
@@ -46,7 +47,7 @@ impl Machine {
         let all = self
             .versions
             .iter()
-            .filter_map(|(version, definition)| Some((definition.migration()?.from, *version)));
+            .filter_map(|(version, it)| Some((it.definition.migration()?.from, *version)));
         let mut shortcuts = Shortcuts::new();
         shortcuts.extend(all.filter(|(from, to)| from < to));
         shortcuts
@@ -64,7 +65,7 @@ impl Machine {
         std::iter::from_fn(move || {
             let lowest = (version < latest)
                 .then(|| shortcuts.get(&version).copied().unwrap_or(version + 1))?;
-            let (_, next) = self.versions.range(lowest..).next()?;
+            let next = &self.versions.range(lowest..).next()?.1.definition;
             version = next.version();
             Some(next)
         })
@@ -78,7 +79,7 @@ impl Machine {
         (version, state): (u64, StateId),
         meter: &Meter,
     ) -> Result<&'a str, Blocker> {
-        let mut old = &self.versions[&version];
+        let mut old = self.definition(version);
         let mut name = old.state_name(state);
         // A step costs less here than in a migration, so a chain that is too long here fails there.
         let own = Meter::default();
@@ -103,7 +104,7 @@ impl Machine {
     }
 }
 
-impl Registry {
+impl View {
     /// A dry run of a migration: the target state for each older version and state. It also
     /// computes the new context of the oldest instances, and reports the first instance that cannot
     /// migrate.
@@ -112,7 +113,7 @@ impl Registry {
     /// rows.
     ///
     /// # Errors
-    /// If the machine does not exist.
+    /// If the machine does not exist, or the store fails.
     pub fn migration(
         &self,
         machine: &str,
@@ -135,12 +136,12 @@ impl Registry {
             let (to, error) = match found.migration_target(&shortcuts, slot, &page_meter) {
                 Ok(to) => (
                     Some(to.to_owned()),
-                    self.dry_run(found, &shortcuts, slot, now_ms, &sample_meter),
+                    reading(|| Ok(self.dry_run(found, &shortcuts, slot, now_ms, &sample_meter)))?,
                 ),
                 Err(blocker) => (None, Some(blocker.to_string())),
             };
-            let instances = found.counts[&version][usize::from(state.0)];
-            let state = found.versions[&version].state_name(state).to_owned();
+            let instances = found.occupants(slot).count;
+            let state = found.definition(version).state_name(state).to_owned();
             rows.push(MigrationRow { version, state, to, instances, error });
         }
         let version = found.latest().version();
@@ -157,18 +158,19 @@ impl Registry {
         now_ms: u64,
         meter: &Meter,
     ) -> Option<String> {
-        let (name, mut last) = (machine.latest().shared_name(), None);
+        let mut instances = self.by_age(machine, &[slot], None, meter);
         while !meter.is_exhausted() {
-            let (_, id) = last.insert(self.indexes.oldest(&name, &[slot], last.as_ref())?.clone());
-            if let Err(reason) =
-                migrate_to_latest(machine, shortcuts, id, machine.instances.get(id)?, now_ms, meter)
-            {
+            let (_, id) = instances.next()?;
+            let loaded = self.load_indexed(machine, &id, meter);
+            if let Err(reason) = migrate_to_latest(machine, shortcuts, &loaded, now_ms, meter) {
                 return Some(format!("{id}: {reason}"));
             }
         }
         None
     }
+}
 
+impl Registry {
     /// Migrates one batch of instances to the newest version: version by version, and within a
     /// version in the order in which the instances entered their states. `after` is the cursor that
     /// the previous batch returned.
@@ -179,11 +181,10 @@ impl Registry {
         after: Option<&str>,
         meter: &Meter,
     ) -> Reply {
-        let Some(machine) = self.machines.get(name) else {
+        let Some(machine) = self.head.machines.get(name) else {
             return machine_not_found(context, name);
         };
-        let (name, latest, shortcuts) =
-            (machine.latest().shared_name(), machine.latest().version(), machine.shortcuts());
+        let (latest, shortcuts) = (machine.latest().version(), machine.shortcuts());
         meter.charge(VERSION_COST * machine.versions.len());
         let (index, term) = (context.entry.index.0, context.entry.term.0);
         let mut reply = Migrated {
@@ -197,30 +198,32 @@ impl Registry {
         };
         let (first, resume) = after.and_then(read_cursor).unwrap_or_default();
         let versions: Vec<u64> = machine
-            .versions
+            .populations
             .keys()
             .copied()
             .filter(|version| (first..latest).contains(version))
             .collect();
         let mut scanned = 0;
         'batch: for version in versions {
-            let mut last = resume.clone().filter(|_| version == first);
+            let mut last = resume.filter(|_| version == first);
             if meter.is_exhausted() {
-                reply.next = Some(write_cursor(version, last.as_ref()));
+                reply.next = Some(write_cursor(version, last));
                 break;
             }
-            let machine = &self.machines[&name];
-            meter.charge(machine.versions[&version].state_count() / ITEMS_PER_UNIT);
+            let machine = &self.head.machines[name];
+            meter.charge(machine.definition(version).state_count() / ITEMS_PER_UNIT);
             let occupied = machine.occupied_in_version(version);
-            while let Some(oldest) = self.indexes.oldest(&name, &occupied, last.as_ref()).cloned() {
+            // One more than fit in the batch, to learn whether another batch is needed.
+            let oldest = self.by_age(machine, &occupied, last, meter);
+            let oldest: Vec<_> = oldest.take(MAX_MIGRATION_BATCH + 1 - scanned).collect();
+            for (entered, id) in oldest {
                 if scanned == MAX_MIGRATION_BATCH || meter.is_exhausted() {
-                    reply.next = Some(write_cursor(version, last.as_ref()));
+                    reply.next = Some(write_cursor(version, last));
                     break 'batch;
                 }
                 scanned += 1;
-                meter.charge(occupied.len());
-                let (_, id) = last.insert(oldest);
-                self.migrate_instance(context, (&name, id), &shortcuts, &mut reply, meter);
+                last = Some(entered);
+                self.migrate_instance(context, (name, &id), &shortcuts, &mut reply, meter);
             }
         }
         Reply::Migrated(reply)
@@ -230,32 +233,25 @@ impl Registry {
     fn migrate_instance(
         &mut self,
         context: &Context,
-        (name, id): (&Arc<str>, &str),
+        (name, id): (&str, &str),
         shortcuts: &Shortcuts,
         reply: &mut Migrated,
         meter: &Meter,
     ) {
-        self.time_out(context, name, id, meter);
-        let machine = &self.machines[name];
-        // The instance may be gone: `time_out` above deletes an instance whose retention time in a
-        // final state has expired.
-        let Some(instance) = machine.instances.get(id) else { return };
-        match migrate_to_latest(machine, shortcuts, id, instance, context.timestamp_ms, meter) {
+        meter.charge(LOOKUP_COST);
+        // The instance is deleted instead if its retention time in a final state has expired.
+        let Some(mut loaded) = self.load_current(context, name, id, meter) else { return };
+        let machine = &self.head.machines[name];
+        match migrate_to_latest(machine, shortcuts, &loaded, context.timestamp_ms, meter) {
             Ok(migrating) => {
-                let meta = RecordMeta::with(context, RequestDetails::default());
-                self.change(name, id, meter, |instance, limits| {
-                    instance.migrate(reply.version, migrating, meta, limits);
-                });
+                self.write_migration(context, &mut loaded, migrating, meter);
                 reply.moved += 1;
             }
             Err(reason) => {
                 reply.failed += 1;
                 reply.failure.get_or_insert_with(|| {
                     // The instance did not reject an event, so its allowed events are of no help.
-                    let at = InstanceState {
-                        allowed: None,
-                        ..state_of(machine.definition_of(instance), instance)
-                    };
+                    let at = InstanceState { allowed: None, ..state_of(&loaded) };
                     let (machine, index, term) = (name.to_string(), reply.index, reply.term);
                     (id.to_owned(), Rejected { machine, reason, instance: Some(at), index, term })
                 });
@@ -265,13 +261,13 @@ impl Registry {
 }
 
 /// A cursor names a version, and the last instance of that version that was tried, if any.
-fn write_cursor(version: u64, last: Option<&AgeKey>) -> String {
-    format!("{version} {}", last.map(format_age_cursor).unwrap_or_default())
+fn write_cursor(version: u64, last: Option<EventId>) -> String {
+    format!("{version} {}", last.map(|last| last.0.to_string()).unwrap_or_default())
 }
 
-fn read_cursor(cursor: &str) -> Option<(u64, Option<AgeKey>)> {
+fn read_cursor(cursor: &str) -> Option<(u64, Option<EventId>)> {
     let (version, last) = cursor.split_once(' ')?;
-    Some((version.parse().ok()?, parse_age_cursor(last)))
+    Some((version.parse().ok()?, last.parse().ok().map(EventId)))
 }
 
 /// The cursor of a plan names the version and the state of the next row.
@@ -285,15 +281,14 @@ fn read_plan_cursor(cursor: &str) -> Option<(u64, StateId)> {
 fn migrate_to_latest(
     machine: &Machine,
     shortcuts: &Shortcuts,
-    id: &str,
-    instance: &Instance,
+    Loaded { id, instance, definition, .. }: &Loaded<'_>,
     now_ms: u64,
     meter: &Meter,
 ) -> Result<MigratingInstance, Reason> {
     let Instance { state, timer_ms, deadline_ms, .. } = *instance;
     let start =
         MigratingInstance { state, context: instance.context.clone(), timer_ms, deadline_ms };
-    let mut before = machine.definition_of(instance);
+    let mut before = definition;
     // The chain of versions has a budget of its own, so that an instance does not fail because of
     // its position in the batch.
     let own = Meter::default();

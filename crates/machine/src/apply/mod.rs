@@ -21,7 +21,6 @@ pub(crate) mod take;
 pub(crate) mod timeout;
 pub(crate) mod transaction;
 
-use quorate_definition::Definition;
 use quorate_definition::meter::Meter;
 use quorate_replica::state_machine::Context;
 
@@ -31,7 +30,7 @@ use crate::command::reason::Reason;
 use crate::command::reply::{DefineOutcome, Defined, InstanceState, Rejected, Reply, TableChanged};
 use crate::command::table_outcome::TableOutcome;
 use crate::registry::Registry;
-use crate::store::instance::{Instance, RecordMeta};
+use crate::store::instance::Loaded;
 use crate::store::principals::AccessChange;
 
 /// The most bytes of event names in a rejection. Replies are cached for retries, and large ones
@@ -53,11 +52,9 @@ impl Registry {
             Command::Create { machine, id, context: given } => {
                 self.create(context, machine, id, given.as_deref(), meter)
             }
-            Command::Propose(proposal) => {
-                self.propose(context, proposal, |data| RecordMeta::new(context, data), meter)
-            }
-            Command::Signed(signed) => self.propose_signed(context, signed, meter),
-            Command::Take(take) => self.take(context, take, meter),
+            Command::Propose(proposal) => self.propose(context, &proposal, None, meter),
+            Command::Signed(signed) => self.propose_signed(context, &signed, meter),
+            Command::Take(take) => self.take(context, &take, meter),
             Command::Transact(steps) => self.transact(context, steps, meter),
             Command::Delete { machine, id, force } => {
                 self.delete(context, machine, id, force, meter)
@@ -68,19 +65,24 @@ impl Registry {
             }
             Command::Access(change) => table_reply(context, self.change_access(change)),
             Command::AccessBy { change, requester } => {
-                let denied = self.principals.authorize(&change, &requester);
+                let denied = self.head.principals.authorize(&change, &requester);
                 table_reply(context, denied.unwrap_or_else(|| self.change_access(change)))
             }
             Command::Webhook { name, change } => {
-                let end =
-                    self.feed.end().expect("the feed starts before the first command is applied");
-                table_reply(context, self.webhooks.apply(context.entry.index.0, name, change, end))
+                let head = &mut self.view.head;
+                let outcome =
+                    head.webhooks.apply(context.entry.index.0, name, change, head.feed.end);
+                table_reply(context, outcome)
+            }
+            Command::Configure(change) => {
+                self.view.head.configure(change);
+                table_reply(context, TableOutcome::Done)
             }
         }
     }
 
     fn change_access(&mut self, change: AccessChange) -> TableOutcome {
-        let outcome = self.principals.apply(change, self.limits.max_principals);
+        let outcome = self.view.head.principals.apply(change, self.view.limits.max_principals);
         if outcome == TableOutcome::Done {
             self.notify_principals();
         }
@@ -99,9 +101,10 @@ fn reject_invalid(context: &Context, command: &Command, error: &CheckError) -> R
             index: context.entry.index.0,
             term: context.entry.term.0,
         }),
-        Command::Access(_) | Command::AccessBy { .. } | Command::Webhook { .. } => {
-            table_reply(context, TableOutcome::Invalid)
-        }
+        Command::Access(_)
+        | Command::AccessBy { .. }
+        | Command::Webhook { .. }
+        | Command::Configure(_) => table_reply(context, TableOutcome::Invalid),
         Command::Create { .. }
         | Command::Propose(_)
         | Command::Signed(_)
@@ -137,7 +140,7 @@ pub(crate) fn instance_not_found(context: &Context, machine: &str, id: String) -
 
 /// Describes an instance for a rejection. This is not metered: it looks at each event once, and at
 /// most once per log entry.
-pub(crate) fn state_of(definition: &Definition, instance: &Instance) -> InstanceState {
+pub(crate) fn state_of(Loaded { definition, instance, .. }: &Loaded<'_>) -> InstanceState {
     let allowed: Vec<&str> = definition.allowed(instance.state).collect();
     let is_small = allowed.iter().map(|event| event.len()).sum::<usize>() <= MAX_ALLOWED_BYTES;
     InstanceState {

@@ -1,7 +1,5 @@
 //! `Create` and `Propose`: create an instance, and move it through a transition.
 
-use std::sync::Arc;
-
 use quorate_api::outcome::{Committed, Created, Ignored};
 use quorate_definition::Definition;
 use quorate_definition::expr::Data;
@@ -16,8 +14,9 @@ use crate::command::ProposeCommand;
 use crate::command::reason::{FieldSource, Reason};
 use crate::command::reply::Reply;
 use crate::registry::Registry;
-use crate::store::instance::{Cause, Instance, RecordMeta, StateChange};
-use crate::store::write_cost;
+use crate::store::event::{Details, Signature};
+use crate::store::instance::{Cause, Loaded, StateChange};
+use crate::store::quota::Work;
 
 /// The event name that is reported for a forced transition. No declared event can have this name.
 const FORCED: &str = "(force)";
@@ -31,44 +30,27 @@ impl Registry {
         given: Option<&str>,
         meter: &Meter,
     ) -> Reply {
-        self.time_out(context, &name, &id, meter);
-        meter.start_instance();
-        let (instances, max_instances) = (self.instances, self.limits.max_instances);
-        let (bytes, max_bytes) = (self.bytes(), self.limits.max_bytes);
-        let Some(machine) = self.machines.get(name.as_str()) else {
-            return machine_not_found(context, &name);
-        };
-        if let Some(instance) = machine.instances.get(id.as_str()) {
-            let instance = state_of(machine.definition_of(instance), instance);
+        if let Some(existing) = self.load_current(context, &name, &id, meter) {
+            let instance = state_of(&existing);
             return reject(context, &name, Reason::AlreadyExists { id }, Some(instance));
         }
-        if instances >= self.limits.with_reserve(max_instances, machine.total()) {
-            return reject(
-                context,
-                &name,
-                Reason::InstanceLimit { instances, max_instances },
-                None,
-            );
-        }
-        if bytes >= self.limits.with_reserve(max_bytes, machine.total()) {
-            return reject(context, &name, Reason::MemoryLimit { bytes, max_bytes }, None);
-        }
-        let definition = Arc::clone(machine.latest());
-        let (version, state) = (definition.version(), definition.initial());
-        let occupancy = Occupancy { machine, indexes: &self.indexes };
-        let entered = match initialize(&definition, context, &id, given, occupancy, meter) {
-            Ok(entered) => entered,
-            Err(reason) => return reject(context, &name, reason, None),
+        let Some(machine) = self.head.machines.get(name.as_str()) else {
+            return machine_not_found(context, &name);
         };
-        let instance = Instance::create(version, state, entered, RecordMeta::new(context, None));
-        meter.charge(write_cost(&definition, &instance));
-        let shared_id = id.as_str().into();
-        self.feed.emit_transition(&definition, &shared_id, &instance);
-        self.put_instance(&definition, shared_id, Arc::new(instance));
+        let definition = machine.latest();
+        let (version, state) = (definition.version(), definition.state_name(definition.initial()));
+        let (state, occupancy) = (state.to_owned(), Occupancy { machine, view: self });
+        meter.start_instance();
+        let entered = (self.head.check_quota(&name, Work::New))
+            .and_then(|()| initialize(definition, context, &id, given, occupancy, meter));
+        match entered {
+            Ok(entered) => self.insert_instance(context, (&name, &id), entered, meter),
+            Err(reason) => return reject(context, &name, reason, None),
+        }
         Reply::Created(Created {
             machine: name,
             id,
-            state: definition.state_name(state).to_owned(),
+            state,
             revision: 1,
             version,
             index: context.entry.index.0,
@@ -76,82 +58,77 @@ impl Registry {
         })
     }
 
-    /// Applies a proposal. `meta` turns its data into the metadata of the history record.
+    /// Applies a proposal, which `signed` may vouch for.
     pub(crate) fn propose(
         &mut self,
         context: &Context,
-        proposal: ProposeCommand,
-        meta: impl FnOnce(Option<String>) -> RecordMeta,
+        proposal: &ProposeCommand,
+        signed: Option<Signature<'_>>,
         meter: &Meter,
     ) -> Reply {
-        self.time_out(context, &proposal.machine, &proposal.id, meter);
+        let ProposeCommand { machine: name, id, trigger, data, expect, roles } = proposal;
+        let loaded = self.load_current(context, name, id, meter);
+        let Some(machine) = self.head.machines.get(name.as_str()) else {
+            return machine_not_found(context, name);
+        };
+        let Some(mut loaded) = loaded else { return instance_not_found(context, name, id.clone()) };
+        let details = match signed {
+            Some(_) => Details { signed, ..Details::default() },
+            None => Details::of(context, data.as_deref()),
+        };
         meter.start_instance();
-        let Some(machine) = self.machines.get(proposal.machine.as_str()) else {
-            return machine_not_found(context, &proposal.machine);
-        };
-        let Some(instance) = machine.instances.get(proposal.id.as_str()) else {
-            return instance_not_found(context, &proposal.machine, proposal.id);
-        };
-        let ProposeCommand { id, trigger, data, expect, roles, .. } = proposal;
-        let definition = Arc::clone(machine.definition_of(instance));
-        let occupancy = Occupancy { machine, indexes: &self.indexes };
-        let eval = EvalContext::of(&id, instance, context, roles.as_deref(), occupancy, meter);
-        match fire(&definition, &eval, &trigger, &Payload::new(data.as_deref()), &expect) {
-            Decision::Transition { event, change: step } => {
-                let name = definition.shared_name();
-                Reply::Committed(self.transition(
-                    context,
-                    &name,
-                    &id,
-                    (event, step),
-                    meta(data),
-                    meter,
-                ))
+        let occupancy = Occupancy { machine, view: self };
+        let eval = EvalContext::of(&loaded, context, roles.as_deref(), occupancy, meter);
+        match fire(&loaded.definition, &eval, trigger, &Payload::new(data.as_deref()), expect) {
+            Decision::Transition { event, change } => {
+                match self.transition(context, &mut loaded, (event, change), details, meter) {
+                    Ok(committed) => Reply::Committed(committed),
+                    Err(reason) => reject(context, name, reason, Some(state_of(&loaded))),
+                }
             }
             Decision::Ignore { event } => Reply::Ignored(Ignored {
-                event: definition.event_name(event).to_owned(),
-                state: definition.state_name(instance.state).to_owned(),
-                revision: instance.revision,
-                version: instance.version,
+                event: loaded.definition.event_name(event).to_owned(),
+                state: loaded.state_name().to_owned(),
+                revision: loaded.instance.revision,
+                version: loaded.instance.version,
                 index: context.entry.index.0,
                 term: context.entry.term.0,
             }),
             Decision::Reject { reason } => {
-                let (at, code) = (state_of(&definition, instance), reason.code());
-                self.record_rejection(&definition.shared_name(), &id, |instance, limits| {
-                    instance.record_rejection(trigger, code, meta(data), limits);
-                });
-                reject(context, definition.name(), reason, Some(at))
+                if self.head.check_quota(name, Work::New).is_ok() {
+                    let rejection = (trigger, reason.code());
+                    self.record_rejection(context, &mut loaded, rejection, details, meter);
+                }
+                reject(context, name, reason, Some(state_of(&loaded)))
             }
         }
     }
 
-    /// Commits a transition. `event` is `None` if an operator forced it.
+    /// Commits a transition if the quota allows it. `event` is `None` if an operator forced it.
     pub(crate) fn transition(
         &mut self,
         context: &Context,
-        machine: &Arc<str>,
-        id: &str,
-        (event, step): (Option<u16>, StateChange),
-        meta: RecordMeta,
+        loaded: &mut Loaded<'_>,
+        (event, change): (Option<u16>, StateChange),
+        details: Details<'_>,
         meter: &Meter,
-    ) -> Committed {
-        let (cause, to) = (event.map_or(Cause::Force, Cause::Event), step.to);
-        let (from, revision, version) = self.change(machine, id, meter, |instance, limits| {
-            let from = instance.state;
-            instance.transition(cause, step, meta, limits);
-            (from, instance.revision, instance.version)
-        });
-        let definition = &self.machines[machine].versions[&version];
-        Committed {
+    ) -> Result<Committed, Reason> {
+        let definition = &loaded.definition;
+        if event.is_some() && !definition.is_final(change.to) {
+            self.head.check_quota(definition.name(), Work::Existing)?;
+        }
+        let committed = Committed {
             event: event.map_or(FORCED, |event| definition.event_name(event)).to_owned(),
-            from: definition.state_name(from).to_owned(),
-            to: definition.state_name(to).to_owned(),
-            revision,
-            version,
+            from: loaded.state_name().to_owned(),
+            to: definition.state_name(change.to).to_owned(),
+            revision: loaded.instance.revision + 1,
+            version: loaded.instance.version,
             index: context.entry.index.0,
             term: context.entry.term.0,
-        }
+        };
+        let cause = event.map_or(Cause::Force, Cause::Event);
+        self.write_transition(context, loaded, (cause, change), details, meter);
+        Ok(committed)
     }
 }
 

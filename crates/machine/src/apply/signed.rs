@@ -4,12 +4,11 @@ use quorate_definition::meter::Meter;
 use quorate_replica::state_machine::Context;
 
 use crate::apply::reject;
-use crate::command::ProposeCommand;
 use crate::command::reason::Reason;
 use crate::command::reply::Reply;
-use crate::command::signed::{SignatureError, SignedProposal, SignedRecord, Statement};
+use crate::command::signed::{SignatureError, SignedProposal, Statement};
 use crate::registry::Registry;
-use crate::store::instance::{RecordMeta, RequestDetails};
+use crate::store::event::Signature;
 
 impl Registry {
     /// Applies a signed proposal. A proposal with an invalid signature is not recorded in the
@@ -17,14 +16,14 @@ impl Registry {
     pub(crate) fn propose_signed(
         &mut self,
         context: &Context,
-        signed: SignedProposal,
+        signed: &SignedProposal,
         meter: &Meter,
     ) -> Reply {
         let statement = match signed.parse() {
             Ok(statement) => statement,
             Err(error) => return reject(context, "", Reason::invalid(&error), None),
         };
-        let public_key = match self.authenticate(context, &signed, &statement) {
+        let public_key = match self.authenticate(context, signed, &statement) {
             Ok(public_key) => public_key,
             Err(error) => {
                 return reject(
@@ -35,17 +34,12 @@ impl Registry {
                 );
             }
         };
-        let signed = Some(SignedRecord { proposal: signed, public_key });
-        let Statement { by, mut proposal, .. } = statement;
-        proposal.roles = Some(self.principals.roles(&by, &proposal.machine));
-        let context = &context.clone().with_actor(Some(by));
-        let meta = |_| {
-            RecordMeta::with(
-                context,
-                RequestDetails { signed: signed.map(Box::new), ..RequestDetails::default() },
-            )
-        };
-        self.propose(context, proposal, meta, meter)
+        let Statement { by, mut proposal, until_ms, .. } = statement;
+        self.view.remember_signature(&signed.text, until_ms);
+        proposal.roles = Some(self.head.principals.roles(&by, &proposal.machine));
+        let signed =
+            Signature { text: &signed.text, signature: &signed.signature, public_key: &public_key };
+        self.propose(&context.clone().with_actor(Some(by)), &proposal, Some(signed), meter)
     }
 
     fn authenticate(
@@ -54,18 +48,11 @@ impl Registry {
         signed: &SignedProposal,
         statement: &Statement,
     ) -> Result<[u8; 32], SignatureError> {
-        let public_key = signed.verify(statement, &self.principals)?;
+        let public_key = signed.verify(statement, &self.head.principals)?;
         if context.request_id.as_ref() != Some(&statement.request_id()) {
             return Err(SignatureError::OtherRequest);
         }
-        // The cluster keeps only a limited number of replies for retries, so also search the
-        // history to detect a replayed proposal.
-        let ProposeCommand { machine, id, .. } = &statement.proposal;
-        let instance = self
-            .machines
-            .get(machine.as_str())
-            .and_then(|machine| machine.instances.get(id.as_str()));
-        if instance.is_some_and(|instance| instance.has_signed(&signed.text)) {
+        if self.knows_signature(&signed.text, statement.until_ms) {
             return Err(SignatureError::Repeated);
         }
         if context.timestamp_ms > statement.until_ms {

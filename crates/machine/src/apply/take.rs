@@ -1,7 +1,5 @@
 //! `Take`: proposes an event to the instance that has been in a state the longest.
 
-use std::sync::Arc;
-
 use quorate_api::proposal::Expect;
 use quorate_definition::meter::Meter;
 use quorate_definition::{Handler, field};
@@ -15,8 +13,12 @@ use crate::apply::{machine_not_found, reject};
 use crate::command::reason::Reason;
 use crate::command::reply::{Reply, TakenReply};
 use crate::command::{TakeCommand, Trigger};
+use crate::query::{QueryError, reading};
 use crate::registry::Registry;
-use crate::store::instance::{RecordMeta, StateChange};
+use crate::store::View;
+use crate::store::event::Details;
+use crate::store::index::ByAge;
+use crate::store::instance::StateChange;
 use crate::store::machine::Machine;
 
 /// The maximum number of instances that one `Take` command examines. It bounds the time that other
@@ -27,7 +29,7 @@ const MAX_TAKE_SCAN: usize = 1_000;
 const MAX_CONTEXT_BYTES: usize = 4 << 10;
 
 /// The id of the selected instance, the index of the event, and its effect.
-type Candidate = (Arc<str>, Option<u16>, StateChange);
+type Candidate = (String, Option<u16>, StateChange);
 
 /// The parsed parts of a `Take` command, shared by all instances that are tried.
 struct Search<'a> {
@@ -38,93 +40,97 @@ struct Search<'a> {
 
 impl Registry {
     /// Applies the event to the oldest instance in the requested state that can accept it.
-    pub(crate) fn take(&mut self, context: &Context, take: TakeCommand, meter: &Meter) -> Reply {
-        let Some(machine) = self.machines.get(take.machine.as_str()) else {
-            return machine_not_found(context, &take.machine);
+    pub(crate) fn take(&mut self, context: &Context, take: &TakeCommand, meter: &Meter) -> Reply {
+        let name = take.machine.as_str();
+        let Some(machine) = self.head.machines.get(name) else {
+            return machine_not_found(context, name);
         };
         let (actor, now_ms) = (context.actor.as_deref(), context.timestamp_ms);
-        let search = match Search::new(machine, &take, now_ms, meter) {
+        let search = match Search::new(machine, take, now_ms, meter) {
             Ok(search) => search,
-            Err(reason) => return reject(context, &take.machine, reason, None),
+            Err(reason) => return reject(context, name, reason, None),
         };
-        let name = machine.latest().shared_name();
         // Handle expired timeouts first, because they move instances into and out of the requested
         // state. They have a budget of their own, so that the timeouts of other machines cannot
         // make this command fail.
         self.fire_due_timeouts(context);
-        let (id, event, step) = match self.candidate(search, actor, now_ms, meter) {
+        let machine = &self.head.machines[name];
+        let mut queue = self.by_age(machine, &machine.occupied(&take.state), None, meter);
+        let found = self.candidate(search, &mut queue, actor, now_ms, meter);
+        for (slot, oldest) in queue.into_first_seen() {
+            self.view.head.machine_mut(name).set_oldest(slot, oldest);
+        }
+        let (id, event, change) = match found {
             Ok(Some(found)) => found,
             Ok(None) => {
                 return Reply::NoMatch { index: context.entry.index.0, term: context.entry.term.0 };
             }
-            Err(reason) => return reject(context, &take.machine, reason, None),
+            Err(reason) => return reject(context, name, reason, None),
         };
-        let committed = self.transition(
-            context,
-            &name,
-            &id,
-            (event, step),
-            RecordMeta::new(context, take.data),
-            meter,
-        );
-        let machine = &self.machines[&name];
-        let instance = machine.instances.get(&*id).expect("the instance exists");
-        let values = field::to_json(machine.definition_of(instance).context(), &instance.context);
+        let mut loaded = self.load_indexed(&self.head.machines[name], &id, meter);
+        let details = Details::of(context, take.data.as_deref());
+        let committed = match self.transition(context, &mut loaded, (event, change), details, meter)
+        {
+            Ok(committed) => committed,
+            Err(reason) => return reject(context, name, reason, None),
+        };
+        let values = field::to_json(loaded.definition.context(), &loaded.instance.context);
         let context = serde_json::Value::Object(values).to_string();
         // Leave a large context out of the reply. Replies are cached for retries, and a large reply
         // would evict other replies early.
         let context = Some(context).filter(|context| context.len() <= MAX_CONTEXT_BYTES);
-        Reply::Taken(TakenReply {
-            machine: name.to_string(),
-            id: id.to_string(),
-            committed,
-            context,
-        })
+        Reply::Taken(TakenReply { machine: name.to_owned(), id, committed, context })
     }
+}
 
+impl View {
     /// Returns `false` if `take` would find no instance at `now_ms` (Unix time), and `true` if it
     /// would succeed or be rejected.
     ///
     /// A long-polling caller uses this to avoid proposing commands that find nothing.
-    pub fn would_take(&self, take: &TakeCommand, actor: Option<&str>, now_ms: u64) -> bool {
-        let Some(machine) = self.machines.get(take.machine.as_str()) else { return true };
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn would_take(
+        &self,
+        take: &TakeCommand,
+        actor: Option<&str>,
+        now_ms: u64,
+    ) -> Result<bool, QueryError> {
+        let Some(machine) = self.head.machines.get(take.machine.as_str()) else { return Ok(true) };
         let meter = Meter::default();
-        let search = Search::new(machine, take, now_ms, &meter);
-        !matches!(search.and_then(|search| self.candidate(search, actor, now_ms, &meter)), Ok(None))
+        let Ok(search) = Search::new(machine, take, now_ms, &meter) else { return Ok(true) };
+        let mut queue = self.by_age(machine, &machine.occupied(&take.state), None, &meter);
+        reading(|| Ok(self.candidate(search, &mut queue, actor, now_ms, &meter) != Ok(None)))
     }
 
     /// Finds the oldest instance in the state that satisfies the condition and accepts the event.
     fn candidate(
         &self,
         search: Search<'_>,
+        queue: &mut ByAge<'_>,
         actor: Option<&str>,
         now_ms: u64,
         meter: &Meter,
     ) -> Result<Option<Candidate>, Reason> {
         let Search { take, mut condition, payload } = search;
-        let Some(machine) = self.machines.get(take.machine.as_str()) else { return Ok(None) };
-        let states = machine.occupied(&take.state);
-        let (name, trigger) = (machine.latest().shared_name(), Trigger::Event(take.event.clone()));
-        let mut after = None;
-        let occupancy = Occupancy { machine, indexes: &self.indexes };
-        for _ in 0..MAX_TAKE_SCAN {
-            let Some((since_ms, id)) = self.indexes.oldest(&name, &states, after.as_ref()) else {
-                break;
-            };
+        let machine = &self.head.machines[take.machine.as_str()];
+        let trigger = Trigger::Event(take.event.clone());
+        let occupancy = Occupancy { machine, view: self };
+        for (_, id) in queue.take(MAX_TAKE_SCAN) {
             if meter.is_exhausted() {
                 return Err(Reason::OverBudget);
             }
-            meter.charge(LOOKUP_COST + states.len());
+            meter.charge(LOOKUP_COST);
             meter.start_instance();
-            after = Some((*since_ms, Arc::clone(id)));
-            let instance = machine.instances.get(id).expect("the indexes has only instances");
-            let definition = machine.definition_of(instance);
+            let loaded = self.load_indexed(machine, &id, meter);
+            let (definition, instance) = (&loaded.definition, &loaded.instance);
             let is_expired = instance.deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms);
-            if is_expired || !condition.holds(definition, id, instance, meter) {
+            if is_expired || !condition.holds(&loaded, meter) {
                 continue;
             }
             let eval = EvalContext {
-                id,
+                id: &id,
                 context: &instance.context,
                 actor,
                 roles: take.roles.as_deref(),
@@ -136,7 +142,7 @@ impl Registry {
             if let Decision::Transition { event, change: step } =
                 fire(definition, &eval, &trigger, &payload, &expect)
             {
-                return Ok(Some((Arc::clone(id), event, step)));
+                return Ok(Some((id, event, step)));
             }
         }
         Ok(None)

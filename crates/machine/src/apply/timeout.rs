@@ -5,56 +5,48 @@ use quorate_replica::state_machine::Context;
 
 use crate::apply::fire::{EvalContext, Occupancy, time_out};
 use crate::registry::Registry;
-use crate::store::instance::{Cause, RecordMeta, RequestDetails};
+use crate::store::event::Details;
+use crate::store::instance::{Cause, Loaded};
 
 /// Bounds how long timeouts can delay other commands.
 const MAX_TIMEOUTS_PER_ENTRY: usize = 1_000;
 
 impl Registry {
-    /// Fires the timeout of an instance if it has expired, or deletes the instance if its state is
-    /// final. Call this before applying a command to it.
-    pub(crate) fn time_out(&mut self, context: &Context, machine: &str, id: &str, meter: &Meter) {
-        if self.indexes.next_deadline().is_none_or(|(at_ms, ..)| *at_ms > context.timestamp_ms) {
-            // Fast path: usually no timeout has expired, so the instance need not be looked up.
-            return;
+    /// Reads an instance for a command. If its timeout has expired, fires that first, or deletes
+    /// the instance if its state is final. Returns `None` if the machine or the instance does not
+    /// exist.
+    pub(crate) fn load_current<'a>(
+        &mut self,
+        context: &Context,
+        machine: &str,
+        id: &'a str,
+        meter: &Meter,
+    ) -> Option<Loaded<'a>> {
+        let machine = self.head.machines.get(machine)?;
+        let mut loaded = self.load(machine, id, meter)?;
+        if loaded.instance.deadline_ms.is_none_or(|at_ms| at_ms > context.timestamp_ms) {
+            return Some(loaded);
         }
-        let Some(found) = self.machines.get(machine) else { return };
-        let Some(instance) = found.instances.get(id) else { return };
-        if instance.deadline_ms.is_none_or(|deadline_ms| deadline_ms > context.timestamp_ms) {
-            return;
-        }
-        let definition = found.definition_of(instance);
-        let name = definition.shared_name();
-        let occupancy = Occupancy { machine: found, indexes: &self.indexes };
         meter.start_instance();
-        match time_out(definition, &EvalContext::of(id, instance, context, None, occupancy, meter))
-        {
-            Some(step) => {
-                let meta = RecordMeta::with(context, RequestDetails::default());
-                self.change(&name, id, meter, |instance, limits| {
-                    instance.transition(Cause::Timeout, step, meta, limits)
-                });
-            }
-            None => self.delete_with_event(
-                &name,
-                id,
-                RecordMeta::with(context, RequestDetails::default()),
-                meter,
-            ),
-        }
+        let eval =
+            EvalContext::of(&loaded, context, None, Occupancy { machine, view: self }, meter);
+        let Some(change) = time_out(&loaded.definition, &eval) else {
+            self.delete_instance(context, loaded, Details::default(), meter);
+            return None;
+        };
+        let step = (Cause::Timeout, change);
+        self.write_transition(context, &mut loaded, step, Details::default(), meter);
+        Some(loaded)
     }
 
     /// Fires expired timeouts within a budget of their own. Later entries fire the rest.
     pub(crate) fn fire_due_timeouts(&mut self, context: &Context) {
         let meter = Meter::default();
         for _ in 0..MAX_TIMEOUTS_PER_ENTRY {
-            let due =
-                self.indexes.next_deadline().filter(|(at_ms, ..)| *at_ms <= context.timestamp_ms);
-            let Some((_, id, machine)) = due.cloned() else { return };
-            self.time_out(context, &machine, &id, &meter);
-            if meter.is_exhausted() {
-                return;
-            }
+            let due = self.next_deadline().filter(|(at_ms, _)| *at_ms <= context.timestamp_ms);
+            let Some(deadline) = due.filter(|_| !meter.is_exhausted()) else { return };
+            let (machine, id) = self.instance_with_deadline(deadline);
+            self.load_current(context, &machine, &id, &meter);
         }
     }
 }

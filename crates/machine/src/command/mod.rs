@@ -11,9 +11,10 @@ pub(crate) mod signed;
 pub(crate) mod table_outcome;
 
 use quorate_api::proposal::{Expect, Propose};
+use quorate_api::storage::StorageChange;
 use quorate_definition::expr::MAX_EXPRESSION_BYTES;
 use quorate_definition::object::check_object;
-use quorate_definition::{BUILT_IN, Hash, MAX_ID_BYTES, check_id, check_name};
+use quorate_definition::{BUILT_IN, Hash, check_id, check_name};
 use quorate_replica::state_machine::Codec;
 
 use crate::command::error::{CheckError, at_most, malformed};
@@ -28,9 +29,8 @@ pub const MAX_DEFINITION_BYTES: usize = 1024 * 1024;
 /// The maximum number of steps in a transaction.
 pub const MAX_TRANSACTION_STEPS: usize = 128;
 
-/// The maximum size of a migration cursor, in bytes. The cursor consists of a version, a timestamp
-/// and an instance id.
-const MAX_CURSOR_BYTES: usize = MAX_ID_BYTES + 48;
+/// The maximum size of a migration cursor, which consists of two numbers, in bytes.
+const MAX_CURSOR_BYTES: usize = 48;
 
 /// A command for the [`Registry`](crate::Registry).
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -101,6 +101,8 @@ pub enum Command {
         /// The change to apply to the webhook.
         change: WebhookChange,
     },
+    /// Changes the storage quota or the retention of the feed.
+    Configure(StorageChange),
 }
 
 /// A proposal to the instance that has been in a state for the longest time.
@@ -180,6 +182,7 @@ impl Command {
             Command::Signed(signed) => signed.parse().map(|_| ()),
             Command::Access(change) | Command::AccessBy { change, .. } => change.check(),
             Command::Webhook { name, change } => change.check(name),
+            Command::Configure(_) => Ok(()),
         }
     }
 }

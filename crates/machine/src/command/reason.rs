@@ -31,13 +31,6 @@ pub enum Reason {
         /// The id of the instance.
         id: String,
     },
-    /// The registry has reached its limit of instances.
-    InstanceLimit {
-        /// The number of instances.
-        instances: u64,
-        /// The maximum number of instances.
-        max_instances: u64,
-    },
     /// No state of the machine handles the event.
     UnknownEvent {
         /// The name of the proposed event.
@@ -135,12 +128,12 @@ pub enum Reason {
         /// The current state of the instance.
         state: String,
     },
-    /// The instances and definitions have reached the memory limit.
-    MemoryLimit {
-        /// The estimated memory of all instances and definitions, in bytes.
-        bytes: u64,
-        /// The memory limit, in bytes.
-        max_bytes: u64,
+    /// The storage quota leaves no room for the command.
+    QuotaExceeded {
+        /// The logical size of all definitions, instances and histories, in bytes.
+        used_bytes: u64,
+        /// The quota, in bytes.
+        quota_bytes: u64,
     },
     /// The machine cannot be deleted, because it still has instances.
     InUse {
@@ -200,9 +193,8 @@ impl Reason {
             Reason::MachineNotFound { .. } => RejectionCode::MachineNotFound,
             Reason::InstanceNotFound { .. } => RejectionCode::InstanceNotFound,
             Reason::AlreadyExists { .. } => RejectionCode::AlreadyExists,
-            Reason::InstanceLimit { .. }
-            | Reason::MemoryLimit { .. }
-            | Reason::StateLimit { .. } => RejectionCode::LimitReached,
+            Reason::QuotaExceeded { .. } => RejectionCode::QuotaExceeded,
+            Reason::StateLimit { .. } => RejectionCode::LimitReached,
             Reason::UnknownEvent { .. } => RejectionCode::UnknownEvent,
             Reason::NotHandled { .. } | Reason::NoPath { .. } | Reason::UnknownState { .. } => {
                 RejectionCode::NoTransition
@@ -235,15 +227,10 @@ impl std::fmt::Display for Reason {
                 write!(f, "instance {} not found in machine {machine:?}", quoted(id))
             }
             Reason::AlreadyExists { id } => write!(f, "instance {} already exists", quoted(id)),
-            Reason::InstanceLimit { instances, max_instances } => {
-                write!(f, "the cluster is full: {} (limit {max_instances})", counted(*instances))
-            }
-            Reason::MemoryLimit { bytes, max_bytes } => {
-                write!(
-                    f,
-                    "the cluster is full: instances and definitions use {bytes} bytes (limit {max_bytes})"
-                )
-            }
+            Reason::QuotaExceeded { used_bytes, quota_bytes } => write!(
+                f,
+                "the storage quota is exceeded ({used_bytes} of {quota_bytes} bytes); delete instances, or ask an operator to raise it"
+            ),
             Reason::StateLimit { state, max, group } => {
                 write!(f, "state {state:?} has reached its limit of {}", counted(*max))?;
                 group.iter().try_for_each(|group| write!(f, " for {group}"))

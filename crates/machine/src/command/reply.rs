@@ -172,9 +172,9 @@ pub enum DefineOutcome {
     /// The new version and the versions that have instances would together exceed
     /// [`MAX_STATES_IN_USE`](crate::MAX_STATES_IN_USE).
     TooManyStatesInUse,
-    /// The instances and definitions have reached the memory limit.
+    /// The storage quota is used up, or the definitions have reached their total size limit.
     Full {
-        /// The memory limit, in bytes.
+        /// The limit that was reached, in bytes.
         max_bytes: u64,
     },
 }

@@ -9,7 +9,7 @@
 use quorate_api::access::Role;
 use quorate_api::header::check_key;
 use quorate_api::proposal::Expect;
-use quorate_api::signed::{PURPOSE, Proof, to_hex};
+use quorate_api::signed::PURPOSE;
 use quorate_definition::Hash;
 use quorate_replica::request::RequestId;
 use ring::signature::{ED25519, UnparsedPublicKey};
@@ -48,13 +48,6 @@ pub struct Statement {
     pub proposal: ProposeCommand,
 }
 
-/// A signed proposal in a history, with the key that its principal had at that time.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct SignedRecord {
-    pub(crate) proposal: SignedProposal,
-    pub(crate) public_key: [u8; 32],
-}
-
 /// Why a signed proposal was rejected. Replies store the discriminant, so add new variants at the
 /// end.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -80,7 +73,7 @@ pub enum SignatureError {
         "the request id does not match the signed text; submit the proposal through the HTTP API"
     )]
     OtherRequest,
-    /// A replay: the history of the instance already contains the same signed text.
+    /// A replay: the same signed text was applied before.
     #[error("this signed proposal was already applied; sign a new one for another transition")]
     Repeated,
 }
@@ -179,16 +172,5 @@ impl Statement {
         let hash =
             Hash::of(&[PURPOSE.as_bytes(), &[0], self.by.as_bytes(), &[0], self.key.as_bytes()]);
         RequestId::Key(hash.to_string().into())
-    }
-}
-
-impl SignedRecord {
-    pub(crate) fn bytes(&self) -> usize {
-        self.proposal.text.len() + self.proposal.signature.len() + self.public_key.len()
-    }
-
-    pub(crate) fn into_proof(self) -> Proof {
-        let SignedRecord { proposal: SignedProposal { text, signature }, public_key } = self;
-        Proof { text, signature: to_hex(&signature), public_key: to_hex(&public_key) }
     }
 }

@@ -1,253 +1,155 @@
-//! The feed: the newest changes of all machines as events, in log order. It is part of the
-//! replicated state and of snapshots, so a reader can continue on any node and after a restart. The
-//! oldest events are evicted when the feed is full; a reader that needs them gets an error.
+//! The feed: the part of the event log that readers can still follow.
+//!
+//! Each machine has a [`Share`] of the feed with a start of its own, so that the traffic of one
+//! machine does not evict the events of another. A share consists of one [`Segment`] for each block
+//! that has events of the machine. Segments are the unit of eviction, and let the readers of a
+//! quiet machine skip all other blocks.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_api::feed::{EventFilter, LogPosition};
-use quorate_api::history::{HistoryKind, HistoryRecord};
-use quorate_definition::Definition;
+use quorate_api::feed::LogPosition;
+use quorate_definition::BUILT_IN;
 use quorate_replica::state_machine::Context;
+use serde::{Deserialize, Serialize};
 
-use crate::store::instance::{Cause, Instance, RecordMeta, TransitionRecord, history_record};
+use super::event::Event;
+use super::{View, decode, key, to_slice};
 
-/// One change to an instance or a machine. Cloning is cheap.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct FeedEvent {
-    /// Orders the events of one log entry. Assigned by `Feed::push`.
-    pub(crate) sub: u32,
-    /// The name of the machine.
-    pub machine: Arc<str>,
-    /// The id of the instance, or empty if the event is about the machine itself.
-    pub id: Arc<str>,
-    pub(crate) kind: EventKind,
-    /// The event, source state and target state of a transition.
-    pub(crate) names: [Option<Arc<str>>; 3],
-    pub(crate) revision: u64,
-    pub(crate) version: u64,
-    pub(crate) meta: RecordMeta,
-}
-
-/// The kinds of events. Snapshots store kinds by number, so add new kinds at the end.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) enum EventKind {
-    Created,
-    Committed,
-    TimedOut,
-    Forced,
-    Migrated,
-    Deleted,
-    Defined,
-}
-
-/// One page of events from the feed.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct FeedPage {
-    /// The events that match the reader's filter, oldest first.
-    pub events: Vec<FeedEvent>,
-    /// The position up to which the feed was scanned. Pass it to read the next page.
-    pub through: LogPosition,
-}
-
-/// A bounded queue of the newest changes of all machines, in log order. It is part of the
-/// replicated state.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Feed {
-    /// The events, oldest first. Snapshots share the chunks, so adding an event copies at most the
-    /// last chunk. Invariant: no chunk is empty.
-    pub(crate) chunks: VecDeque<Arc<Vec<FeedEvent>>>,
-    /// The number of events at the start of `chunks[0]` that are already evicted from the feed.
-    pub(crate) skipped: usize,
-    /// The estimated memory usage of the events in the feed, in bytes.
-    bytes: usize,
-    /// The position of the newest evicted event. If no event was evicted yet, the start of the
-    /// feed. `None` until the first entry is applied.
-    pub(crate) start: Option<LogPosition>,
-    /// The time at which the feed began. If a cluster is deleted and created again with the same
-    /// name, this time tells the two feeds apart.
-    pub(crate) created_ms: u64,
+    /// The position of the newest event, or where the feed began. Its index is 0 until the first
+    /// entry is applied.
+    #[serde(with = "LogPositionDef")]
+    pub(crate) end: LogPosition,
+    /// The start for machines that have no share.
+    pub(crate) start: Start,
+    /// The number of events so far.
+    pub(crate) len: u64,
+    /// The size of the events that are not evicted, in bytes.
+    pub(crate) bytes: u64,
+    /// The lowest [`Share::oldest_ms`].
+    pub(super) oldest_ms: Option<u64>,
+    /// The shares by machine name. Those of deleted machines stay until they are empty.
+    pub(crate) shares: Arc<BTreeMap<String, Share>>,
+    /// The segments of the open block, by machine name.
+    open: Arc<BTreeMap<String, Segment>>,
+}
+
+/// The newest event that was evicted. All later ones can be read.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Start {
+    #[serde(with = "LogPositionDef")]
+    pub(crate) position: LogPosition,
+    /// `None` if nothing was evicted, and `position` is where the feed began.
+    pub(crate) time_ms: Option<u64>,
+}
+
+/// The events of one machine in the feed.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Share {
+    pub(crate) start: Start,
+    /// The position of the newest event.
+    #[serde(with = "LogPositionDef")]
+    pub(crate) end: LogPosition,
+    /// The number of events so far.
+    pub(crate) len: u64,
+    pub(super) bytes: u64,
+    /// No segment is in a block below this one.
+    pub(super) first_block: u64,
+    /// When the oldest segment in a full block ends. `None` if there is none.
+    pub(super) oldest_ms: Option<u64>,
+    /// Whether a machine of this name was deleted. Its events may name unknown states.
+    pub(crate) was_deleted: bool,
+}
+
+/// The events of one machine in one block.
+#[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Segment {
+    #[serde(with = "LogPositionDef")]
+    pub(super) end: LogPosition,
+    pub(super) end_ms: u64,
+    pub(super) bytes: u64,
+    /// The bytes of the event log that nothing needs once this segment is evicted.
+    pub(super) garbage_bytes: u64,
 }
 
 impl Feed {
     /// Starts the feed if this is the first entry to be applied.
     pub(crate) fn begin(&mut self, context: &Context) {
-        if self.start.is_none() {
-            self.start = Some(LogPosition { index: context.entry.index.0, sub: 0 });
-            self.created_ms = context.timestamp_ms;
+        if self.end.index == 0 {
+            self.start.position = LogPosition { index: context.entry.index.0, sub: 0 };
+            self.end = self.start.position;
+            // All other machines get their share with the event that defines them.
+            let share = Share { start: self.start, ..Share::default() };
+            Arc::make_mut(&mut self.shares).insert(BUILT_IN.to_owned(), share);
         }
     }
 
-    /// The position of the newest event.
-    pub(crate) fn end(&self) -> Option<LogPosition> {
-        self.chunks.back().and_then(|chunk| chunk.last()).map(FeedEvent::place).or(self.start)
+    pub(crate) fn start_of(&self, machine: &str) -> Start {
+        self.shares.get(machine).map_or(self.start, |share| share.start)
     }
 
-    pub(crate) fn push(&mut self, mut event: FeedEvent) {
-        let Some(end) = self.end() else { return };
-        event.sub = if end.index == event.meta.index { end.sub.saturating_add(1) } else { 0 };
-        self.bytes += event.bytes();
-        match self.chunks.back_mut().filter(|chunk| chunk.len() < MAX_CHUNK_LEN) {
-            Some(chunk) => Arc::make_mut(chunk).push(event),
-            None => {
-                let mut chunk = Vec::with_capacity(MAX_CHUNK_LEN);
-                chunk.push(event);
-                self.chunks.push_back(Arc::new(chunk));
-            }
+    pub(crate) fn mark_deleted(&mut self, machine: &str) {
+        if let Some(share) = Arc::make_mut(&mut self.shares).get_mut(machine) {
+            share.was_deleted = true;
         }
-    }
-
-    /// Adds an event for the last transition of an instance.
-    pub(crate) fn emit_transition(
-        &mut self,
-        definition: &Definition,
-        id: &Arc<str>,
-        instance: &Instance,
-    ) {
-        let TransitionRecord { from, to, cause, version, meta } = instance.last_transition();
-        if self.start.is_none() {
-            return;
-        }
-        let state = |state| Some(definition.shared_state(state));
-        let (kind, event, from) = match cause {
-            Cause::Creation => (EventKind::Created, None, None),
-            Cause::Event(event) => {
-                (EventKind::Committed, Some(definition.shared_event(*event)), state(*from))
-            }
-            Cause::Timeout => (EventKind::TimedOut, None, state(*from)),
-            Cause::Force => (EventKind::Forced, None, state(*from)),
-            Cause::Migration => (EventKind::Migrated, None, None),
-        };
-        self.push(FeedEvent {
-            sub: 0,
-            machine: definition.shared_name(),
-            id: Arc::clone(id),
-            kind,
-            names: [event, from, state(*to)],
-            revision: instance.revision,
-            version: *version,
-            meta: meta.clone(),
-        });
-    }
-
-    /// Adds an event for the deletion of an instance.
-    pub(crate) fn emit_deletion(
-        &mut self,
-        definition: &Definition,
-        id: &Arc<str>,
-        instance: &Instance,
-        meta: RecordMeta,
-    ) {
-        let from = Some(definition.shared_state(instance.state));
-        self.emit(
-            definition,
-            EventKind::Deleted,
-            (Arc::clone(id), [None, from, None], instance.revision),
-            meta,
-        );
-    }
-
-    /// Adds an event for a new definition, or for the deletion of a machine.
-    pub(crate) fn emit_machine_event(
-        &mut self,
-        definition: &Definition,
-        kind: EventKind,
-        meta: RecordMeta,
-    ) {
-        self.emit(definition, kind, ("".into(), [None, None, None], 0), meta);
-    }
-
-    fn emit(
-        &mut self,
-        definition: &Definition,
-        kind: EventKind,
-        (id, names, revision): (Arc<str>, [Option<Arc<str>>; 3], u64),
-        meta: RecordMeta,
-    ) {
-        if self.start.is_some() {
-            let (machine, version) = (definition.shared_name(), definition.version());
-            self.push(FeedEvent { sub: 0, machine, id, kind, names, revision, version, meta });
-        }
-    }
-
-    /// Removes the events after the position `end`, to roll back a failed transaction.
-    pub(crate) fn truncate(&mut self, end: Option<LogPosition>) {
-        while self.end() > end {
-            let chunk = self.chunks.back_mut().expect("the end is that of the last event");
-            let event = Arc::make_mut(chunk).pop().expect("no chunk is empty");
-            self.bytes -= event.bytes();
-            if chunk.is_empty() {
-                self.chunks.pop_back();
-            }
-        }
-    }
-
-    /// Evicts the oldest events until the feed uses at most `max_bytes` bytes.
-    pub(crate) fn evict_to_fit(&mut self, max_bytes: usize) {
-        while self.bytes > max_bytes {
-            let chunk = self.chunks.front().expect("only events take memory");
-            let event = &chunk[self.skipped];
-            (self.bytes, self.start) = (self.bytes - event.bytes(), Some(event.place()));
-            self.skipped += 1;
-            if self.skipped == chunk.len() {
-                self.chunks.pop_front();
-                self.skipped = 0;
-            }
-        }
-    }
-
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &FeedEvent> {
-        self.chunks.iter().flat_map(|chunk| chunk.iter()).skip(self.skipped)
-    }
-
-    /// Iterates over the events that follow the position `place` in the feed.
-    pub(crate) fn after(&self, place: LogPosition) -> impl Iterator<Item = &FeedEvent> {
-        let first = self
-            .chunks
-            .partition_point(|chunk| chunk.last().is_some_and(|last| last.place() <= place));
-        let events = self.chunks.range(first..).flat_map(|chunk| chunk.iter());
-        events.skip_while(move |event| event.place() <= place)
     }
 }
 
-impl FeedEvent {
-    /// The position of the event in the feed.
-    pub fn place(&self) -> LogPosition {
-        LogPosition { index: self.meta.index, sub: self.sub }
+impl View {
+    /// Appends an event to the log and the feed. `garbage` gets the size of the event, and returns
+    /// how many bytes of the log only the feed needs from now on.
+    pub(crate) fn append(&mut self, mut event: Event<'_>, garbage: impl FnOnce(u64) -> u64) {
+        let (feed, log) = (&mut self.head.feed, &mut self.head.log);
+        let shares = Arc::make_mut(&mut feed.shares);
+        let (start, first_block) = (feed.start, log.open_block);
+        let share =
+            entry(shares, event.machine, || Share { start, first_block, ..Share::default() });
+        event.sub = if feed.end.index == event.index { feed.end.sub + 1 } else { 0 };
+        (event.number, event.number_in_machine) = (feed.len, share.len);
+        let bytes = log.push(&event);
+        (feed.end, feed.len, feed.bytes) = (event.position(), feed.len + 1, feed.bytes + bytes);
+        (share.end, share.len, share.bytes) =
+            (event.position(), share.len + 1, share.bytes + bytes);
+        let segment = entry(Arc::make_mut(&mut feed.open), event.machine, Segment::default);
+        (segment.end, segment.end_ms) = (event.position(), event.time_ms);
+        segment.bytes += bytes;
+        segment.garbage_bytes += garbage(bytes);
+
+        let Some((number, block)) = log.take_full(self.limits.event_block_bytes) else { return };
+        self.table.insert(key::block(number), block);
+        for (machine, segment) in std::mem::take(&mut feed.open).iter() {
+            self.table.insert(key::segment(machine, number), to_slice(segment));
+            let share = shares.get_mut(machine).expect("a share outlives its segments");
+            let oldest_ms = *share.oldest_ms.get_or_insert(segment.end_ms);
+            feed.oldest_ms = Some(feed.oldest_ms.map_or(oldest_ms, |other| other.min(oldest_ms)));
+        }
     }
 
-    /// Whether the event matches the filter.
-    pub fn matches(&self, filter: &EventFilter) -> bool {
-        let EventFilter { machine, id, state } = filter;
-        let fits = |expected: &Option<String>, found: &str| {
-            expected.as_ref().is_none_or(|expected| expected == found)
-        };
-        let to = self.names[2].as_deref().unwrap_or_default();
-        fits(machine, &self.machine) && fits(id, &self.id) && fits(state, to)
-    }
-
-    /// Returns the event as a history record.
-    pub fn record(&self) -> HistoryRecord<String> {
-        let [event, from, to] =
-            self.names.each_ref().map(|name| name.as_deref().unwrap_or_default().to_owned());
-        let what = match self.kind {
-            EventKind::Created => HistoryKind::Created { to },
-            EventKind::Committed => HistoryKind::Committed { event, from, to },
-            EventKind::TimedOut => HistoryKind::TimedOut { from, to },
-            EventKind::Forced => HistoryKind::Forced { from, to },
-            EventKind::Migrated => HistoryKind::Migrated { to },
-            EventKind::Deleted => HistoryKind::Deleted { from },
-            EventKind::Defined => HistoryKind::Defined,
-        };
-        history_record(what, self.revision, self.version, &self.meta)
-    }
-
-    fn bytes(&self) -> usize {
-        EVENT_BYTES + self.id.len() + self.meta.bytes()
+    /// Iterates over the segments of a machine in full blocks, starting at the block `from`.
+    pub(crate) fn segments(
+        &self,
+        machine: &str,
+        from: u64,
+    ) -> impl Iterator<Item = (u64, Segment)> + use<'_> {
+        let first = self.head.feed.shares.get(machine).map_or(0, |share| share.first_block);
+        let (from, to) = (key::segment(machine, from.max(first)), key::segment(machine, u64::MAX));
+        self.range(&from, &to).map(|(key, segment)| (key::last_number(&key), decode(&segment)))
     }
 }
 
-/// The maximum number of events in a chunk. Copying a chunk takes a few microseconds.
-const MAX_CHUNK_LEN: usize = 256;
-/// The estimated memory of an event without its strings, in bytes.
-const EVENT_BYTES: usize = 200;
+/// Like `BTreeMap::entry`, but allocates the key only for a new entry.
+fn entry<'a, V>(map: &'a mut BTreeMap<String, V>, key: &str, new: impl FnOnce() -> V) -> &'a mut V {
+    if !map.contains_key(key) {
+        map.insert(key.to_owned(), new());
+    }
+    map.get_mut(key).expect("the entry exists")
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "LogPosition")]
+struct LogPositionDef {
+    index: u64,
+    sub: u32,
+}

@@ -1,47 +1,68 @@
-//! One instance: its state and its history.
+//! The record of an instance, and the only functions that write it. They keep its history, the
+//! indexes, the counts and the quota consistent.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
-use quorate_api::history::{HistoryKind, HistoryRecord};
-use quorate_api::outcome::RejectionCode;
 use quorate_definition::expr::Data;
-use quorate_definition::{StateId, field};
+use quorate_definition::meter::{COPY_BYTES_PER_UNIT, JSON_BYTES_PER_UNIT, Meter};
+use quorate_definition::{Definition, MAX_ID_BYTES, StateId, field};
 use quorate_replica::state_machine::Context;
+use quorate_store::Slice;
+use serde::{Deserialize, Serialize};
 
-use crate::command::Trigger;
-use crate::command::signed::SignedRecord;
-use crate::limits::Limits;
-use crate::store::request_id::format_request_id;
+use super::event::{Details, Event, EventKind};
+use super::history::History;
+use super::log::EventId;
+use super::machine::{Handle, Machine};
+use super::{View, damaged, decode, encode, key};
+use crate::apply::cost::{DECODED_ITEMS_PER_UNIT, WRITE_COST};
+use crate::apply::fire::group_cost;
+use crate::registry::Registry;
 
-/// One instance of a machine. To save memory, it refers to states and events by their positions in
-/// the definition, not by name.
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// The logical size of an instance with its index entries, without its id, context and history.
+const INSTANCE_BYTES: usize = 128;
+
+/// One instance of a machine, as it is stored.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Instance {
     /// The version of the definition.
     pub(crate) version: u64,
+    #[serde(with = "StateIdDef")]
     pub(crate) state: StateId,
     /// The revision of the instance. It is 1 for a new instance, and each transition adds 1.
     pub(crate) revision: u64,
     pub(crate) created_ms: u64,
     /// The time at which the instance entered its state, in milliseconds since the Unix epoch.
     pub(crate) since_ms: u64,
+    /// The event with which it did. This orders the instances of a state.
+    pub(crate) entered: EventId,
     /// The time from which the timeout or retention period counts. It differs from `since_ms` only
     /// if a migration started the timer.
     pub(crate) timer_ms: u64,
-    /// The values of the fields that the definition declares.
-    pub(crate) context: Box<[Data]>,
     /// The time at which the instance must leave its state, in milliseconds since the Unix epoch.
     pub(crate) deadline_ms: Option<u64>,
-    /// The recent transitions, oldest first. Invariant: never empty. Their revisions are
-    /// consecutive and end at `revision`.
-    pub(crate) transitions: VecDeque<TransitionRecord>,
-    /// The newest rejections, oldest first.
-    pub(crate) rejections: VecDeque<RejectionRecord>,
-    pub(crate) evicted_rejections: u64,
-    /// The total size of the variable-length data in the history, in bytes. Invariant: the sum over
-    /// `transitions` and `rejections`.
-    pub(crate) bytes: usize,
+    /// The timestamp and the log index of the last transition.
+    pub(crate) changed_ms: u64,
+    pub(crate) index: u64,
+    pub(crate) history: History,
+    /// The values of the fields that the definition declares.
+    #[serde(with = "values")]
+    pub(crate) context: Box<[Data]>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "StateId")]
+struct StateIdDef(u16);
+
+/// An instance that was read from the table, with what it takes to write it back.
+#[derive(Debug)]
+pub(crate) struct Loaded<'a> {
+    pub(crate) id: &'a str,
+    pub(crate) instance: Instance,
+    pub(crate) definition: Arc<Definition>,
+    pub(super) machine: Handle,
+    pub(super) version: Handle,
+    key: Slice,
 }
 
 /// The new state, context and deadline that a transition gives an instance.
@@ -76,300 +97,319 @@ pub(crate) enum Deadline {
 /// The cause of a transition.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Cause {
-    /// The creation of the instance, which counts as a transition.
-    Creation,
-    /// A proposed event caused the transition. The value is the position of the event in the
-    /// definition.
+    /// A proposed event, given by its position in the definition.
     Event(u16),
     /// The timeout of the state expired.
     Timeout,
     /// An operator has forced the instance into the state.
     Force,
-    /// The instance was migrated from an older version of its machine. The history record has the
-    /// new state in both `from` and `to`.
-    Migration,
 }
 
-/// One transition in the history of an instance.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct TransitionRecord {
-    pub(crate) from: StateId,
-    pub(crate) to: StateId,
-    pub(crate) cause: Cause,
-    pub(crate) version: u64,
-    pub(crate) meta: RecordMeta,
-}
-
-/// One rejected proposal in the history of an instance.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct RejectionRecord {
-    pub(crate) revision: u64,
-    pub(crate) state: StateId,
-    pub(crate) version: u64,
-    pub(crate) trigger: Trigger,
-    pub(crate) code: RejectionCode,
-    pub(crate) meta: RecordMeta,
-}
-
-/// The origin of a history record: timestamp, index and term of its log entry, and optional details
-/// of the proposal.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct RecordMeta {
-    pub(crate) time_ms: u64,
-    pub(crate) index: u64,
-    pub(crate) term: u64,
-    /// Actor, request id, data and signature. Most records have none of them, so a pointer saves
-    /// memory.
-    pub(crate) details: Option<Arc<RequestDetails>>,
-}
-
-/// The optional details of a proposal that the history keeps.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct RequestDetails {
-    pub(crate) actor: Option<String>,
-    pub(crate) request_id: Option<String>,
-    pub(crate) data: Option<String>,
-    /// The proposal's text and signature, if the proposal was signed. In that case `actor`,
-    /// `request_id` and `data` are `None`, because the text contains their values. The `Box` saves
-    /// memory for unsigned proposals.
-    pub(crate) signed: Option<Box<SignedRecord>>,
-}
-
-impl RecordMeta {
-    pub(crate) fn new(context: &Context, data: Option<String>) -> RecordMeta {
-        let (actor, request_id) =
-            (context.actor.clone(), context.request_id.as_ref().map(format_request_id));
-        RecordMeta::with(context, RequestDetails { actor, request_id, data, signed: None })
+impl Loaded<'_> {
+    pub(crate) fn state_name(&self) -> &str {
+        self.definition.state_name(self.instance.state)
     }
 
-    pub(crate) fn with(context: &Context, details: RequestDetails) -> RecordMeta {
-        let empty = details == RequestDetails::default();
-        RecordMeta {
-            time_ms: context.timestamp_ms,
-            index: context.entry.index.0,
-            term: context.entry.term.0,
-            details: (!empty).then(|| Arc::new(details)),
-        }
+    /// The logical size of the instance with its history, in bytes.
+    pub(super) fn size(&self) -> u64 {
+        let Instance { context, history, .. } = &self.instance;
+        (INSTANCE_BYTES + self.id.len() + field::bytes(context)) as u64 + history.bytes()
     }
 
-    pub(crate) fn bytes(&self) -> usize {
-        let length = |text: &Option<String>| text.as_ref().map_or(0, String::len);
-        self.details.as_ref().map_or(0, |details| {
-            let signed = details.signed.as_deref().map_or(0, SignedRecord::bytes);
-            length(&details.actor) + length(&details.request_id) + length(&details.data) + signed
-        })
+    /// The cost of finding the index entries and the size of the instance.
+    fn index_cost(&self) -> usize {
+        let Instance { state, context, .. } = &self.instance;
+        field::size_cost(context) + group_cost(&self.definition, *state, context)
     }
 }
 
-pub(crate) fn history_record(
-    kind: HistoryKind,
-    revision: u64,
-    version: u64,
-    meta: &RecordMeta,
-) -> HistoryRecord<String> {
-    let RecordMeta { time_ms, index, term, details } = meta.clone();
-    let RequestDetails { actor, request_id, data, signed } =
-        details.as_deref().cloned().unwrap_or_default();
-    let signed = signed.map(|signed| SignedRecord::into_proof(*signed));
-    HistoryRecord { kind, revision, version, index, term, time_ms, actor, request_id, data, signed }
-}
+impl View {
+    /// Reads an instance. Charges for its size, but not for the lookup.
+    pub(crate) fn load<'a>(
+        &self,
+        machine: &Machine,
+        id: &'a str,
+        meter: &Meter,
+    ) -> Option<Loaded<'a>> {
+        let key = (id.len() <= MAX_ID_BYTES).then(|| key::instance(machine.handle, id))?;
+        let record = self.get(&key)?;
+        Some(machine.decode_instance(id, key, &record, meter))
+    }
 
-impl RejectionRecord {
-    fn bytes(&self) -> usize {
-        let (Trigger::Event(name) | Trigger::State(name) | Trigger::Force(name)) = &self.trigger;
-        name.len() + self.meta.bytes()
+    /// Reads an instance that an index refers to.
+    pub(crate) fn load_indexed<'a>(
+        &self,
+        machine: &Machine,
+        id: &'a str,
+        meter: &Meter,
+    ) -> Loaded<'a> {
+        self.load(machine, id, meter).unwrap_or_else(|| damaged("an indexed instance is missing"))
     }
 }
 
-impl Instance {
-    /// A new instance in its initial state.
-    pub(crate) fn create(
-        version: u64,
-        initial: StateId,
-        (context, deadline_ms): (Vec<Data>, Option<u64>),
-        meta: RecordMeta,
-    ) -> Instance {
-        let (created_ms, bytes) = (meta.time_ms, meta.bytes());
-        let creation =
-            TransitionRecord { from: initial, to: initial, cause: Cause::Creation, version, meta };
-        Instance {
-            version,
-            state: initial,
-            revision: 1,
-            created_ms,
-            since_ms: created_ms,
-            timer_ms: created_ms,
-            context: context.into(),
-            deadline_ms,
-            transitions: VecDeque::from([creation]),
-            rejections: VecDeque::new(),
-            evicted_rejections: 0,
-            bytes,
-        }
-    }
-
-    /// Validates an instance that was read from a snapshot, and recomputes its size. `None` if its
-    /// fields are inconsistent.
-    pub(crate) fn restore(mut self) -> Option<Instance> {
-        let last = self.transitions.back()?;
-        let kept = u64::try_from(self.transitions.len()).ok()?;
-        // The bound on the counters keeps them from overflowing later.
-        let in_range = self.revision.max(self.evicted_rejections) <= u64::MAX / 2;
-        if (last.version, last.to) != (self.version, self.state)
-            || self.revision < kept
-            || !in_range
-        {
-            return None;
-        }
-        let transitions = self.transitions.iter().map(|record| record.meta.bytes()).sum::<usize>();
-        self.bytes =
-            transitions + self.rejections.iter().map(RejectionRecord::bytes).sum::<usize>();
-        Some(self)
-    }
-
-    /// Applies a transition to the instance and records it in the history.
-    pub(crate) fn transition(
-        &mut self,
-        cause: Cause,
-        step: StateChange,
-        meta: RecordMeta,
-        limits: &Limits,
-    ) {
-        let StateChange { to, context, deadline } = step;
-        if let Some(context) = context {
-            self.context = context.into();
-        }
-        if let Deadline::New(deadline_ms) = deadline {
-            (self.deadline_ms, self.since_ms, self.timer_ms) =
-                (deadline_ms, meta.time_ms, meta.time_ms);
-        }
-        let from = std::mem::replace(&mut self.state, to);
-        self.record(cause, from, meta, limits);
-    }
-
-    /// Moves the instance to a newer version of its machine and records the migration in the
-    /// history.
-    pub(crate) fn migrate(
-        &mut self,
-        version: u64,
-        MigratingInstance { state, context, timer_ms, deadline_ms }: MigratingInstance,
-        meta: RecordMeta,
-        limits: &Limits,
-    ) {
-        (self.version, self.state, self.context) = (version, state, context);
-        (self.timer_ms, self.deadline_ms) = (timer_ms, deadline_ms);
-        self.record(Cause::Migration, state, meta, limits);
-    }
-
-    /// Adds the transition that the instance has just made to its history, and increments the
-    /// revision.
-    fn record(&mut self, cause: Cause, from: StateId, meta: RecordMeta, limits: &Limits) {
-        let to = self.state;
-        self.bytes += meta.bytes();
-        self.revision += 1;
-        self.transitions.push_back(TransitionRecord {
-            from,
-            to,
-            cause,
-            version: self.version,
-            meta,
+impl Machine {
+    /// Decodes a record. The context is validated, because expressions rely on the declared types.
+    pub(crate) fn decode_instance<'a>(
+        &self,
+        id: &'a str,
+        key: Slice,
+        record: &[u8],
+        meter: &Meter,
+    ) -> Loaded<'a> {
+        let instance: Instance = decode(record);
+        let items = |value: &Data| if let Data::List(items) = value { items.len() } else { 1 };
+        let items: usize = instance.context.iter().map(items).sum();
+        meter.charge(record.len() / COPY_BYTES_PER_UNIT + items / DECODED_ITEMS_PER_UNIT);
+        let version = self.versions.get(&instance.version).filter(|version| {
+            let fields = version.definition.context();
+            let is_valid = |(field, value): (&field::Field, &Data)| field.check(value).is_ok();
+            usize::from(instance.state.0) < version.definition.state_count()
+                && fields.len() == instance.context.len()
+                && fields.iter().zip(&instance.context).all(is_valid)
         });
-        if self.transitions.len() > limits.max_transitions_per_instance.max(1) {
-            self.evict_transition();
-        }
-        self.evict_to_fit(limits);
+        let version = version.unwrap_or_else(|| damaged("an instance does not fit its definition"));
+        let definition = Arc::clone(&version.definition);
+        Loaded { id, instance, definition, machine: self.handle, version: version.handle, key }
     }
+}
 
-    /// Adds a rejection to the history.
-    pub(crate) fn record_rejection(
+impl Registry {
+    /// Adds an instance in the initial state of the newest version. The id must be unused.
+    pub(crate) fn insert_instance(
         &mut self,
-        trigger: Trigger,
-        code: RejectionCode,
-        meta: RecordMeta,
-        limits: &Limits,
+        context: &Context,
+        (machine, id): (&str, &str),
+        (values, deadline_ms): (Vec<Data>, Option<u64>),
+        meter: &Meter,
     ) {
-        let rejection = RejectionRecord {
-            revision: self.revision,
-            state: self.state,
-            version: self.version,
-            trigger,
-            code,
-            meta,
+        let found = &self.head.machines[machine];
+        let (definition, machine) = (Arc::clone(found.latest()), found.handle);
+        let (event, now_ms) = (self.head.log.next_id(), context.timestamp_ms);
+        let instance = Instance {
+            version: definition.version(),
+            state: definition.initial(),
+            revision: 0,
+            created_ms: now_ms,
+            since_ms: now_ms,
+            entered: event,
+            timer_ms: now_ms,
+            deadline_ms,
+            changed_ms: 0,
+            index: 0,
+            history: History::starting_at(event),
+            context: values.into(),
         };
-        self.bytes += rejection.bytes();
-        self.rejections.push_back(rejection);
-        if self.rejections.len() > limits.max_rejections_per_instance {
-            self.evict_rejection();
+        let (version, key) = (found.versions[&instance.version].handle, key::instance(machine, id));
+        let mut loaded =
+            Loaded { id, instance, definition: Arc::clone(&definition), machine, version, key };
+        let kind = EventKind::Created { to: definition.state_name(definition.initial()) };
+        self.record(context, &mut loaded, kind, Details::of(context, None), meter);
+        self.reindex(id, None, Some(&loaded.index_entries()));
+        self.view.head.resize(definition.name(), 0, loaded.size());
+        self.view.head.totals.instances += 1;
+        let record = self.encode_instance(&loaded);
+        self.view.table.insert(loaded.key, record);
+    }
+
+    /// Moves an instance through a transition.
+    pub(crate) fn write_transition(
+        &mut self,
+        context: &Context,
+        loaded: &mut Loaded<'_>,
+        (cause, change): (Cause, StateChange),
+        details: Details<'_>,
+        meter: &Meter,
+    ) {
+        let definition = Arc::clone(&loaded.definition);
+        let (from, to) =
+            (definition.state_name(loaded.instance.state), definition.state_name(change.to));
+        let kind = match cause {
+            Cause::Event(event) => {
+                EventKind::Committed { event: definition.event_name(event), from, to }
+            }
+            Cause::Timeout => EventKind::TimedOut { from, to },
+            Cause::Force => EventKind::Forced { from, to },
+        };
+        let (event, now_ms) = (self.head.log.next_id(), context.timestamp_ms);
+        self.change(context, loaded, (kind, details), meter, |Loaded { instance, .. }| {
+            instance.state = change.to;
+            if let Some(context) = change.context {
+                instance.context = context.into();
+            }
+            if let Deadline::New(deadline_ms) = change.deadline {
+                instance.deadline_ms = deadline_ms;
+                (instance.entered, instance.since_ms, instance.timer_ms) = (event, now_ms, now_ms);
+            }
+        });
+    }
+
+    /// Moves an instance to the newest version of its machine.
+    pub(crate) fn write_migration(
+        &mut self,
+        context: &Context,
+        loaded: &mut Loaded<'_>,
+        MigratingInstance { state, context: values, timer_ms, deadline_ms }: MigratingInstance,
+        meter: &Meter,
+    ) {
+        let machine = &self.head.machines[loaded.definition.name()];
+        let latest = Arc::clone(machine.latest());
+        let handle = machine.versions[&latest.version()].handle;
+        let kind = EventKind::Migrated { to: latest.state_name(state) };
+        self.change(context, loaded, (kind, Details::default()), meter, |loaded| {
+            (loaded.definition, loaded.version) = (Arc::clone(&latest), handle);
+            let instance = &mut loaded.instance;
+            (instance.version, instance.state, instance.context) =
+                (latest.version(), state, values);
+            (instance.timer_ms, instance.deadline_ms) = (timer_ms, deadline_ms);
+        });
+    }
+
+    fn change<'a>(
+        &mut self,
+        context: &Context,
+        loaded: &mut Loaded<'a>,
+        (kind, details): (EventKind<'_>, Details<'_>),
+        meter: &Meter,
+        change: impl FnOnce(&mut Loaded<'a>),
+    ) {
+        meter.charge(loaded.index_cost());
+        let (entries, size) = (loaded.index_entries(), loaded.size());
+        change(loaded);
+        self.record(context, loaded, kind, details, meter);
+        self.reindex(loaded.id, Some(&entries), Some(&loaded.index_entries()));
+        self.save(loaded, size);
+    }
+
+    /// Writes an instance back whose logical size was `old_size`.
+    pub(super) fn save(&mut self, loaded: &Loaded<'_>, old_size: u64) {
+        self.view.head.resize(loaded.definition.name(), old_size, loaded.size());
+        let record = self.encode_instance(loaded);
+        self.view.table.put(loaded.key.clone(), record);
+    }
+
+    fn encode_instance(&mut self, loaded: &Loaded<'_>) -> Slice {
+        self.buffer.clear();
+        encode(&loaded.instance, &mut self.buffer);
+        Slice::new(&self.buffer)
+    }
+
+    /// Gives a changed instance its next revision, and appends the event for it.
+    fn record(
+        &mut self,
+        context: &Context,
+        loaded: &mut Loaded<'_>,
+        kind: EventKind<'_>,
+        details: Details<'_>,
+        meter: &Meter,
+    ) {
+        let Loaded { id, instance, definition, .. } = loaded;
+        instance.revision += 1;
+        (instance.changed_ms, instance.index) = (context.timestamp_ms, context.entry.index.0);
+        self.buffer.clear();
+        if !definition.context().is_empty() {
+            field::write_json(definition.context(), &instance.context, &mut self.buffer);
         }
-        self.evict_to_fit(limits);
+        let json = str::from_utf8(&self.buffer).expect("JSON is UTF-8");
+        let event = Event {
+            id,
+            revision: instance.revision,
+            context: Some(json).filter(|json| !json.is_empty()),
+            details,
+            ..Event::new(context, definition, kind)
+        };
+        self.view.append_to_history(&mut instance.history, event, definition.history_limit());
+        meter.charge(WRITE_COST + json.len() / JSON_BYTES_PER_UNIT + loaded.index_cost());
     }
 
-    /// Whether the history already contains a signed proposal with this text.
-    pub(crate) fn has_signed(&self, text: &str) -> bool {
-        let transitions = self.transitions.iter().map(|record| &record.meta);
-        let mut stamps = transitions.chain(self.rejections.iter().map(|record| &record.meta));
-        stamps.any(|meta| {
-            let signed = meta.details.as_ref().and_then(|details| details.signed.as_ref());
-            signed.is_some_and(|signed| signed.proposal.text == text)
-        })
+    /// Deletes an instance. That hides its history; the events stay until the feed has evicted
+    /// them.
+    pub(crate) fn delete_instance(
+        &mut self,
+        context: &Context,
+        loaded: Loaded<'_>,
+        details: Details<'_>,
+        meter: &Meter,
+    ) {
+        meter.charge(WRITE_COST + loaded.index_cost());
+        let Loaded { id, instance, definition, .. } = &loaded;
+        self.reindex(id, Some(&loaded.index_entries()), None);
+        self.view.head.resize(definition.name(), loaded.size(), 0);
+        self.view.head.totals.instances -= 1;
+        let kind = EventKind::Deleted { from: loaded.state_name() };
+        let revision = instance.revision;
+        let event = Event { id, revision, details, ..Event::new(context, definition, kind) };
+        self.view.end_history(&instance.history, event, meter);
+        self.view.table.delete(loaded.key);
+    }
+}
+
+/// The encoding of a context.
+pub(super) mod values {
+    use quorate_definition::expr::Data;
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    /// Lists are not nested, so decoding does not recurse.
+    #[derive(Serialize, Deserialize)]
+    pub(in crate::store) enum Value<'a> {
+        Null,
+        Bool(bool),
+        Int(i64),
+        String(&'a str),
+        Bools(Vec<bool>),
+        Ints(Vec<i64>),
+        #[serde(borrow)]
+        Strings(Vec<&'a str>),
     }
 
-    /// The estimated memory of the instance, in bytes.
-    pub(crate) fn size(&self) -> u64 {
-        let records =
-            TRANSITION_BYTES * self.transitions.len() + REJECTION_BYTES * self.rejections.len();
-        (INSTANCE_BYTES + field::bytes(&self.context) + records + self.bytes) as u64
-    }
-
-    /// The last transition.
-    pub(crate) fn last_transition(&self) -> &TransitionRecord {
-        self.transitions.back().expect("an instance keeps at least its last transition")
-    }
-
-    /// The oldest revision that is still kept.
-    pub(crate) fn oldest_revision(&self) -> u64 {
-        self.revision + 1 - self.transitions.len() as u64
-    }
-
-    /// Removes the oldest records until the history is within its limit. The last transition always
-    /// stays.
-    fn evict_to_fit(&mut self, limits: &Limits) {
-        while self.bytes > limits.max_history_bytes_per_instance {
-            let oldest_transition = self
-                .transitions
-                .front()
-                .filter(|_| self.transitions.len() > 1)
-                .map(|record| record.meta.index);
-            let oldest_rejection = self.rejections.front().map(|record| record.meta.index);
-            match (oldest_transition, oldest_rejection) {
-                (None, None) => return,
-                (Some(transition), Some(rejection)) if rejection < transition => {
-                    self.evict_rejection()
+    impl<'a> From<&'a Data> for Value<'a> {
+        fn from(value: &'a Data) -> Value<'a> {
+            let items = match value {
+                Data::Null => return Value::Null,
+                Data::Bool(value) => return Value::Bool(*value),
+                Data::Int(value) => return Value::Int(*value),
+                Data::String(value) => return Value::String(value),
+                Data::List(items) => items,
+            };
+            let (mut bools, mut ints, mut strings) = (Vec::new(), Vec::new(), Vec::new());
+            for item in items.iter() {
+                match item {
+                    Data::Bool(value) => bools.push(*value),
+                    Data::Int(value) => ints.push(*value),
+                    Data::String(value) => strings.push(&**value),
+                    Data::Null | Data::List(_) => unreachable!("lists hold only scalars"),
                 }
-                (None, Some(_)) => self.evict_rejection(),
-                (Some(_), _) => self.evict_transition(),
+            }
+            match (bools.is_empty(), ints.is_empty()) {
+                (false, _) => Value::Bools(bools),
+                (_, false) => Value::Ints(ints),
+                (true, true) => Value::Strings(strings),
             }
         }
     }
 
-    fn evict_transition(&mut self) {
-        if let Some(evicted) = self.transitions.pop_front() {
-            self.bytes -= evicted.meta.bytes();
+    impl From<Value<'_>> for Data {
+        fn from(value: Value<'_>) -> Data {
+            match value {
+                Value::Null => Data::Null,
+                Value::Bool(value) => Data::Bool(value),
+                Value::Int(value) => Data::Int(value),
+                Value::String(value) => Data::String(value.into()),
+                Value::Bools(items) => Data::List(items.into_iter().map(Data::Bool).collect()),
+                Value::Ints(items) => Data::List(items.into_iter().map(Data::Int).collect()),
+                Value::Strings(items) => {
+                    Data::List(items.into_iter().map(|item| Data::String(item.into())).collect())
+                }
+            }
         }
     }
 
-    fn evict_rejection(&mut self) {
-        if let Some(evicted) = self.rejections.pop_front() {
-            self.bytes -= evicted.bytes();
-            self.evicted_rejections += 1;
-        }
+    pub(super) fn serialize<S: Serializer>(values: &[Data], out: S) -> Result<S::Ok, S::Error> {
+        out.collect_seq(values.iter().map(Value::from))
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        source: D,
+    ) -> Result<Box<[Data]>, D::Error> {
+        Ok(Vec::<Value<'de>>::deserialize(source)?.into_iter().map(Data::from).collect())
     }
 }
-
-/// The estimated memory of an instance in bytes, including its id and its index entries, but not
-/// its context and its history.
-const INSTANCE_BYTES: usize = 450;
-/// The estimated memory use of one transition record in a history, in bytes, without its strings.
-const TRANSITION_BYTES: usize = 48;
-/// The estimated memory use of one rejection record in a history, in bytes, without its strings.
-const REJECTION_BYTES: usize = 88;

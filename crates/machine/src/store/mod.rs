@@ -1,154 +1,170 @@
-//! The replicated state, and read-only access to it.
+//! The replicated state.
 //!
-//! A [`machine`] holds its versions and each [`instance`] with its history. [`indexes`] are derived
-//! from the instances. The change [`feed`], [`principals`] and [`webhooks`] are shared by all
-//! machines. [`query`] and [`describe`] read the state.
+//! Everything that grows with use is in one ordered key-value [`Table`]; [`key`] shows its layout.
+//! An [`instance`] is one record. Each change to it appends an [`event`] to the event [`log`],
+//! which serves as both its [`history`] and the [`feed`], and updates each [`index`].
+//! [`retention`] removes the events that neither needs any more.
 //!
-//! The functions in this file are the only ones that write instances. They keep counts, indexes and
-//! the feed consistent.
+//! The rest is small, and stays in memory as the [`Head`]: each [`machine`], [`principals`],
+//! [`webhooks`], [`epochs`] and the [`quota`]. [`checkpoint`] stores it in the table too.
+//!
+//! Instances are decoded on every access, whether their record comes from memory or from disk, so
+//! what a node has cached cannot influence a result or a metered cost.
+//!
+//! A failed read unwinds with [`storage_failed`]. That stops the node in `apply`, and becomes
+//! [`QueryError::Storage`](crate::QueryError::Storage) in a query.
 
-pub(crate) mod describe;
+pub(crate) mod checkpoint;
+pub(crate) mod epochs;
+pub(crate) mod event;
 pub(crate) mod feed;
-pub(crate) mod indexes;
+pub(crate) mod history;
+pub(crate) mod index;
 pub(crate) mod instance;
+pub(crate) mod key;
+pub(crate) mod log;
 pub(crate) mod machine;
 pub(crate) mod principals;
-pub(crate) mod query;
-pub(crate) mod request_id;
+pub(crate) mod quota;
+pub(crate) mod retention;
+pub(crate) mod signatures;
 pub(crate) mod webhooks;
 
+use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 
-use quorate_definition::meter::Meter;
-use quorate_definition::{Definition, field};
+use quorate_api::storage::StorageSettings;
+use quorate_definition::Definition;
+use quorate_replica::state_machine::storage_failed;
+use quorate_store::{Slice, Table};
+use serde::{Deserialize, Serialize};
 
-use crate::apply::cost::WRITE_COST;
-use crate::apply::fire::group_cost;
+use self::epochs::Epochs;
+use self::feed::Feed;
+use self::log::Log;
+use self::machine::{Handle, Machine, Version};
+use self::principals::Principals;
+use self::retention::Sweep;
+use self::webhooks::Webhooks;
 use crate::limits::Limits;
-use crate::registry::Registry;
-use crate::store::instance::{Instance, RecordMeta};
 
-impl Registry {
-    /// Adds a version to its machine.
-    pub(crate) fn add_definition(&mut self, definition: Arc<Definition>) {
-        let machine = self.machines.entry(definition.name().into()).or_default();
-        machine.counts.insert(definition.version(), vec![0; definition.state_count()]);
-        let bytes = definition.canonical_json().len() as u64;
-        if machine.versions.insert(definition.version(), definition).is_none() {
-            self.definitions_bytes += bytes;
-        }
+/// The state of a [`Registry`](crate::Registry) after one log entry, for queries.
+///
+/// A view does not change, and can be sent to another thread. Queries that return
+/// [`QueryError::Storage`](crate::QueryError::Storage) may read the disk, so run them there rather
+/// than on the thread that applies commands. Drop a view soon: it keeps the files and the memory of
+/// its state from being freed.
+///
+/// ```
+/// let view = quorate_machine::Registry::new().view();
+/// let counts = std::thread::spawn(move || view.count("lifecycle")).join().unwrap()?;
+/// assert_eq!(counts.total, 0);
+/// # Ok::<(), quorate_machine::QueryError>(())
+/// ```
+#[derive(Clone, Debug)]
+pub struct View {
+    pub(crate) table: Table,
+    pub(crate) head: Head,
+    pub(crate) limits: Limits,
+}
+
+/// The part of the state that is always in memory. A clone is cheap.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Head {
+    pub(crate) machines: Arc<BTreeMap<Arc<str>, Arc<Machine>>>,
+    pub(crate) principals: Principals,
+    pub(crate) webhooks: Webhooks,
+    pub(crate) epochs: Epochs,
+    pub(crate) log: Log,
+    pub(crate) feed: Feed,
+    pub(crate) sweep: Sweep,
+    pub(crate) settings: StorageSettings,
+    pub(crate) totals: Totals,
+    /// The handle of the next definition. Handles are never reused.
+    pub(crate) next_handle: Handle,
+    /// No remembered signature expires before this time. `None` if there is none.
+    pub(crate) signatures_expire_ms: Option<u64>,
+    /// The timestamp of the last entry.
+    pub(crate) now_ms: u64,
+}
+
+/// Sums over all machines.
+#[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Totals {
+    pub(crate) instances: u64,
+    pub(crate) definitions_bytes: u64,
+    /// The logical size of everything else that counts towards the quota.
+    pub(crate) data_bytes: u64,
+}
+
+impl Head {
+    /// The state before the first command: only the built-in machine.
+    pub(crate) fn new() -> Head {
+        let mut head = Head::default();
+        head.add_version(Arc::new(Definition::lifecycle()), None);
+        head
     }
 
-    /// Applies `change` to an instance, updates the counts and the indexes, and adds an event to
-    /// the feed.
-    pub(crate) fn change<T>(
+    /// Adds a version to its machine, and returns its handle.
+    pub(crate) fn add_version(
         &mut self,
-        machine: &Arc<str>,
-        id: &str,
-        meter: &Meter,
-        change: impl FnOnce(&mut Instance, &Limits) -> T,
-    ) -> T {
-        let found = self.machines.get_mut(machine).expect("a machine outlives its instances");
-        let (id, shared) = found.instances.get_mut(id).expect("the instance exists");
-        let instance = Arc::make_mut(shared);
-        let before = (instance.version, instance.state);
-        let old = &found.versions[&instance.version];
-        meter.charge(index_cost(old, instance));
-        self.indexes.remove(old, id, instance);
-        let result = change(instance, &self.limits);
-        let definition = &found.versions[&instance.version];
-        meter.charge(write_cost(definition, instance));
-        self.indexes.add(definition, id, instance);
-        self.feed.emit_transition(definition, id, instance);
-        let after = (instance.version, instance.state);
-        if before != after {
-            found.count(before, -1);
-            found.count(after, 1);
-        }
-        result
+        definition: Arc<Definition>,
+        author: Option<String>,
+    ) -> Handle {
+        let handle = self.next_handle;
+        self.next_handle += 1;
+        self.totals.definitions_bytes += definition.canonical_json().len() as u64;
+        self.insert_version(Version { definition, author, handle });
+        handle
     }
 
-    /// Adds a rejection to the history of an instance. The secondary indexes need no update.
-    pub(crate) fn record_rejection(
-        &mut self,
-        machine: &Arc<str>,
-        id: &str,
-        record_rejection: impl FnOnce(&mut Instance, &Limits),
-    ) {
-        let found = self.machines.get_mut(machine).expect("a machine outlives its instances");
-        let (_, shared) = found.instances.get_mut(id).expect("the instance exists");
-        let instance = Arc::make_mut(shared);
-        self.indexes.bytes -= instance.size();
-        record_rejection(instance, &self.limits);
-        self.indexes.bytes += instance.size();
+    fn insert_version(&mut self, version: Version) {
+        let machines = Arc::make_mut(&mut self.machines);
+        let machine = machines.entry(version.definition.shared_name());
+        Arc::make_mut(machine.or_insert_with(|| Arc::new(Machine::new(version.handle))))
+            .add_version(version);
     }
 
-    /// Adds an instance.
-    pub(crate) fn put_instance(
-        &mut self,
-        definition: &Definition,
-        id: Arc<str>,
-        instance: Arc<Instance>,
-    ) {
-        self.indexes.add(definition, &id, &instance);
-        let is_new = self.restore_instance(definition, id, instance);
-        assert!(is_new, "the id is unused");
-    }
-
-    /// Adds an instance without updating the secondary indexes. Returns false if the id exists
-    /// already.
-    pub(crate) fn restore_instance(
-        &mut self,
-        definition: &Definition,
-        id: Arc<str>,
-        instance: Arc<Instance>,
-    ) -> bool {
-        let machine =
-            self.machines.get_mut(definition.name()).expect("a machine outlives its instances");
-        machine.count((instance.version, instance.state), 1);
-        self.instances += 1;
-        machine.instances.insert(id, instance).is_none()
-    }
-
-    /// Deletes an instance with its history, and adds an event to the feed.
-    pub(crate) fn delete_with_event(
-        &mut self,
-        machine: &Arc<str>,
-        id: &str,
-        meta: RecordMeta,
-        meter: &Meter,
-    ) {
-        let (definition, id, instance) = self.delete_instance(machine, id);
-        // Freeing the history takes time too.
-        meter.charge(
-            write_cost(&definition, &instance)
-                + instance.transitions.len()
-                + instance.rejections.len(),
-        );
-        self.feed.emit_deletion(&definition, &id, &instance, meta);
-    }
-
-    /// Removes an instance with its history. Returns it with its definition.
-    pub(crate) fn delete_instance(
-        &mut self,
-        machine: &Arc<str>,
-        id: &str,
-    ) -> (Arc<Definition>, Arc<str>, Arc<Instance>) {
-        let found = self.machines.get_mut(machine).expect("a machine outlives its instances");
-        let (id, instance) = found.instances.remove_entry(id).expect("the instance exists");
-        let definition = Arc::clone(found.definition_of(&instance));
-        self.indexes.remove(&definition, &id, &instance);
-        found.count((instance.version, instance.state), -1);
-        self.instances -= 1;
-        (definition, id, instance)
+    pub(crate) fn machine_mut(&mut self, name: &str) -> &mut Machine {
+        let machine = Arc::make_mut(&mut self.machines).get_mut(name);
+        Arc::make_mut(machine.expect("a machine outlives its instances"))
     }
 }
 
-/// The cost of adding an instance to the secondary indexes, or of removing it.
-fn index_cost(definition: &Definition, instance: &Instance) -> usize {
-    field::size_cost(&instance.context) + group_cost(definition, instance.state, &instance.context)
+impl View {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<Slice> {
+        self.table.get(key).unwrap_or_else(|error| storage_failed(error))
+    }
+
+    /// Iterates over the entries with `from <= key < to`.
+    pub(crate) fn range(
+        &self,
+        from: &[u8],
+        to: &[u8],
+    ) -> impl Iterator<Item = (Slice, Slice)> + use<'_> {
+        self.table.range(from, to).map(|entry| entry.unwrap_or_else(|error| storage_failed(error)))
+    }
 }
 
-pub(crate) fn write_cost(definition: &Definition, instance: &Instance) -> usize {
-    WRITE_COST + index_cost(definition, instance)
+/// Appends a record to `out`, in the [postcard](https://postcard.jamesmunns.com/wire-format)
+/// format. Records are stored without tags, so changing one needs a new `checkpoint::FORMAT`.
+pub(crate) fn encode(record: &impl Serialize, out: &mut Vec<u8>) {
+    postcard::to_io(record, out).expect("a Vec grows as needed");
+}
+
+pub(crate) fn to_slice(record: &impl Serialize) -> Slice {
+    let mut bytes = Vec::with_capacity(128);
+    encode(record, &mut bytes);
+    Slice::new(&bytes)
+}
+
+pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> T {
+    postcard::from_bytes(bytes).unwrap_or_else(|error| damaged(&error.to_string()))
+}
+
+/// Reports that the table holds something that this crate cannot have written.
+pub(crate) fn damaged(what: &str) -> ! {
+    let message = format!("the stored state is damaged: {what}");
+    storage_failed(io::Error::new(io::ErrorKind::InvalidData, message))
 }

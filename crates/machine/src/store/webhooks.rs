@@ -18,7 +18,7 @@ pub struct Webhook {
     /// Selects the events that the webhook receives.
     pub filter: EventFilter,
     /// The events up to this position in the feed were delivered, or skipped because of the filter.
-    pub place: LogPosition,
+    pub position: LogPosition,
     /// Whether an operator has paused the webhook.
     pub is_paused: bool,
     /// Identifies the cluster in which the webhook was last configured. A restore from a backup
@@ -26,7 +26,7 @@ pub struct Webhook {
     pub cluster: u32,
     /// The log index at which an operator created this webhook or last changed its settings.
     pub generation: u64,
-    /// The log index at which an operator last set the webhook's delivery position, `place`.
+    /// The log index at which an operator last set the webhook's `position`.
     /// Progress reports that are based on older settings are ignored, so that they cannot overwrite
     /// the operator's position.
     pub moved: u64,
@@ -50,7 +50,7 @@ pub enum WebhookChange {
         cluster: u32,
         /// The feed position after which delivery continues. `None`: an existing webhook keeps its
         /// position, and a new webhook gets only future events.
-        place: Option<LogPosition>,
+        position: Option<LogPosition>,
     },
     /// An operator removes a webhook.
     Remove,
@@ -58,8 +58,8 @@ pub enum WebhookChange {
     Report {
         /// The version of the webhook's settings that the leader used; see [`Webhook::generation`].
         generation: u64,
-        /// The feed position up to which events were delivered; see [`Webhook::place`].
-        place: LogPosition,
+        /// The feed position up to which events were delivered; see [`Webhook::position`].
+        position: LogPosition,
         /// The reason why the last delivery failed; see [`Webhook::error`].
         error: Option<String>,
     },
@@ -96,18 +96,18 @@ impl Webhooks {
     ) -> TableOutcome {
         let before = self.0.get(&name);
         match change {
-            WebhookChange::Set { url, filter, is_paused, cluster, place } => {
+            WebhookChange::Set { url, filter, is_paused, cluster, position } => {
                 if before.is_none() && self.0.len() >= MAX_WEBHOOKS {
                     return TableOutcome::LimitReached { max_len: MAX_WEBHOOKS };
                 }
-                let (place, moved) = match (place, before) {
-                    (None, Some(before)) => (before.place, before.moved),
-                    (place, _) => (place.unwrap_or(end).min(end), index),
+                let (position, moved) = match (position, before) {
+                    (None, Some(before)) => (before.position, before.moved),
+                    (position, _) => (position.unwrap_or(end).min(end), index),
                 };
                 let webhook = Webhook {
                     url,
                     filter,
-                    place,
+                    position,
                     is_paused,
                     cluster,
                     generation: index,
@@ -122,14 +122,14 @@ impl Webhooks {
                 }
                 Arc::make_mut(&mut self.0).remove(&name);
             }
-            WebhookChange::Report { generation, place, error } => {
+            WebhookChange::Report { generation, position, error } => {
                 if before.is_none_or(|before| generation < before.moved) {
                     return TableOutcome::Unknown;
                 }
                 let webhook =
                     Arc::make_mut(&mut self.0).get_mut(&name).expect("the webhook exists");
                 // An old and a new leader may both report. Delivery must never move backwards.
-                webhook.place = webhook.place.max(place.min(end));
+                webhook.position = webhook.position.max(position.min(end));
                 if webhook.generation == generation {
                     webhook.error = error;
                 }

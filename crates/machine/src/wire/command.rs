@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use prost::{Message, Oneof};
 use quorate_api::proposal::Expect;
+use quorate_api::storage::StorageChange;
 use quorate_replica::state_machine::{Codec, DecodeError};
 
 use super::tables::{AccessProto, WebhookChangeProto};
@@ -12,7 +13,7 @@ use crate::command::{Command, ProposeCommand, TakeCommand, Trigger};
 
 #[derive(Clone, PartialEq, Message)]
 struct CommandProto {
-    #[prost(oneof = "CommandKind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "CommandKind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     kind: Option<CommandKind>,
 }
 
@@ -40,6 +41,18 @@ enum CommandKind {
     Access(AccessProto),
     #[prost(message, tag = "11")]
     Webhook(WebhookChangeProto),
+    #[prost(message, tag = "12")]
+    Configure(ConfigureProto),
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ConfigureProto {
+    #[prost(uint64, optional, tag = "1")]
+    quota_bytes: Option<u64>,
+    #[prost(uint64, optional, tag = "2")]
+    feed_max_age_ms: Option<u64>,
+    #[prost(uint64, optional, tag = "3")]
+    feed_max_bytes: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -79,7 +92,7 @@ struct ProposeProto {
 }
 
 #[derive(Clone, PartialEq, Oneof)]
-pub(super) enum TriggerKind {
+enum TriggerKind {
     #[prost(string, tag = "7")]
     Event(String),
     #[prost(string, tag = "8")]
@@ -89,7 +102,7 @@ pub(super) enum TriggerKind {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct SignedProto {
+struct SignedProto {
     #[prost(string, tag = "1")]
     text: String,
     #[prost(bytes = "vec", tag = "2")]
@@ -187,6 +200,13 @@ impl From<&Command> for CommandProto {
                 id: id.clone(),
                 force: *force,
             }),
+            &Command::Configure(StorageChange { quota_bytes, feed_max_age_ms, feed_max_bytes }) => {
+                CommandKind::Configure(ConfigureProto {
+                    quota_bytes,
+                    feed_max_age_ms,
+                    feed_max_bytes,
+                })
+            }
             Command::Drop { machine } => CommandKind::Drop(machine.clone()),
             Command::Migrate { machine, after } => CommandKind::Migrate(MigrateProto {
                 machine: machine.clone(),
@@ -239,6 +259,13 @@ impl TryFrom<CommandProto> for Command {
             }
             CommandKind::Delete(DeleteProto { machine, id, force }) => {
                 Command::Delete { machine, id, force }
+            }
+            CommandKind::Configure(ConfigureProto {
+                quota_bytes,
+                feed_max_age_ms,
+                feed_max_bytes,
+            }) => {
+                Command::Configure(StorageChange { quota_bytes, feed_max_age_ms, feed_max_bytes })
             }
             CommandKind::Drop(machine) => Command::Drop { machine },
             CommandKind::Migrate(MigrateProto { machine, after }) => {

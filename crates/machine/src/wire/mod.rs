@@ -1,9 +1,8 @@
-//! The Protocol Buffers encoding of [`command`]s, [`reply`]s with their [`reason`]s, and
-//! [`snapshot`]s. [`tables`] has the messages for principals and webhooks, which commands and
-//! snapshots share.
+//! The Protocol Buffers encoding of [`command`]s, and of [`reply`]s with their [`reason`]s.
+//! [`tables`] has the messages for principals and webhooks, which commands and checkpoints share.
 //!
-//! Replies and snapshots are hashed to compare nodes, so equal values must have equal bytes: do not
-//! use map fields. Tests pin the bytes.
+//! Replies are hashed to compare nodes, so equal values must have equal bytes: do not use map
+//! fields. Tests pin the bytes.
 //!
 //! Never reuse a tag. A new field needs a new feature level, because decoding refuses unknown
 //! fields.
@@ -11,8 +10,7 @@
 mod command;
 mod reason;
 mod reply;
-pub(crate) mod snapshot;
-mod tables;
+pub(crate) mod tables;
 
 use prost::Message;
 use quorate_definition::Hash;

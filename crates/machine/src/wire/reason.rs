@@ -13,7 +13,7 @@ use crate::command::signed::SignatureError;
 pub(super) struct ReasonProto {
     #[prost(
         oneof = "ReasonKind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
+        tags = "1, 2, 3, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
     )]
     kind: Option<ReasonKind>,
 }
@@ -26,10 +26,8 @@ enum ReasonKind {
     InstanceNotFound(InstanceNameProto),
     #[prost(string, tag = "3")]
     AlreadyExists(String),
-    #[prost(message, tag = "4")]
-    InstanceLimit(UsageProto),
     #[prost(message, tag = "5")]
-    MemoryLimit(UsageProto),
+    QuotaExceeded(UsageProto),
     #[prost(message, tag = "6")]
     StateLimit(StateLimitProto),
     #[prost(string, tag = "7")]
@@ -221,11 +219,8 @@ impl From<Reason> for ReasonProto {
                 ReasonKind::InstanceNotFound(InstanceNameProto { machine, id })
             }
             Reason::AlreadyExists { id } => ReasonKind::AlreadyExists(id),
-            Reason::InstanceLimit { instances, max_instances } => {
-                ReasonKind::InstanceLimit(UsageProto { used: instances, limit: max_instances })
-            }
-            Reason::MemoryLimit { bytes, max_bytes } => {
-                ReasonKind::MemoryLimit(UsageProto { used: bytes, limit: max_bytes })
+            Reason::QuotaExceeded { used_bytes, quota_bytes } => {
+                ReasonKind::QuotaExceeded(UsageProto { used: used_bytes, limit: quota_bytes })
             }
             Reason::StateLimit { state, max, group } => {
                 ReasonKind::StateLimit(StateLimitProto { state, max, group })
@@ -281,11 +276,8 @@ impl TryFrom<ReasonProto> for Reason {
                 Reason::InstanceNotFound { machine, id }
             }
             ReasonKind::AlreadyExists(id) => Reason::AlreadyExists { id },
-            ReasonKind::InstanceLimit(UsageProto { used: instances, limit: max_instances }) => {
-                Reason::InstanceLimit { instances, max_instances }
-            }
-            ReasonKind::MemoryLimit(UsageProto { used: bytes, limit: max_bytes }) => {
-                Reason::MemoryLimit { bytes, max_bytes }
+            ReasonKind::QuotaExceeded(UsageProto { used, limit }) => {
+                Reason::QuotaExceeded { used_bytes: used, quota_bytes: limit }
             }
             ReasonKind::StateLimit(StateLimitProto { state, max, group }) => {
                 Reason::StateLimit { state, max, group }

@@ -4,15 +4,17 @@ use prost::{Message, Oneof};
 use quorate_api::feed::{EventFilter, LogPosition};
 use quorate_replica::state_machine::DecodeError;
 
-use super::{array, hash, required};
-use crate::store::principals::{AccessChange, MAX_GRANTS, Principal, PublicKey, Requester};
-use crate::store::webhooks::{Webhook, WebhookChange};
+use super::{array, decode, hash, required};
+use crate::store::principals::{
+    AccessChange, MAX_GRANTS, Principal, Principals, PublicKey, Requester,
+};
+use crate::store::webhooks::{Webhook, WebhookChange, Webhooks};
 
 /// The maximum length of a cluster id, in bytes.
 const MAX_CLUSTER_BYTES: usize = 64;
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct PrincipalProto {
+struct PrincipalProto {
     #[prost(string, tag = "1")]
     name: String,
     #[prost(string, repeated, tag = "2")]
@@ -68,7 +70,7 @@ struct RequesterProto {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct WebhookProto {
+struct WebhookProto {
     #[prost(string, tag = "1")]
     name: String,
     #[prost(string, tag = "2")]
@@ -76,7 +78,7 @@ pub(super) struct WebhookProto {
     #[prost(message, optional, tag = "3")]
     filter: Option<FilterProto>,
     #[prost(message, optional, tag = "4")]
-    place: Option<PlaceProto>,
+    position: Option<PositionProto>,
     #[prost(bool, tag = "5")]
     is_paused: bool,
     #[prost(uint32, tag = "6")]
@@ -118,7 +120,7 @@ struct SetWebhookProto {
     #[prost(uint32, tag = "4")]
     cluster: u32,
     #[prost(message, optional, tag = "5")]
-    place: Option<PlaceProto>,
+    position: Option<PositionProto>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -126,7 +128,7 @@ struct ReportProto {
     #[prost(uint64, tag = "1")]
     generation: u64,
     #[prost(message, optional, tag = "2")]
-    place: Option<PlaceProto>,
+    position: Option<PositionProto>,
     #[prost(string, optional, tag = "3")]
     error: Option<String>,
 }
@@ -142,11 +144,44 @@ struct FilterProto {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct PlaceProto {
+struct PositionProto {
     #[prost(uint64, tag = "1")]
     index: u64,
     #[prost(uint32, tag = "2")]
     sub: u32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct TablesProto {
+    #[prost(message, repeated, tag = "1")]
+    principals: Vec<PrincipalProto>,
+    #[prost(message, repeated, tag = "2")]
+    webhooks: Vec<WebhookProto>,
+}
+
+/// Encodes all principals and webhooks, for a checkpoint.
+pub(crate) fn encode_tables(principals: &Principals, webhooks: &Webhooks) -> Vec<u8> {
+    let principals = principals.iter().map(|(name, it)| PrincipalProto::new(name, it)).collect();
+    let webhooks = webhooks.iter().map(|(name, it)| WebhookProto::new(name, it)).collect();
+    TablesProto { principals, webhooks }.encode_to_vec()
+}
+
+pub(crate) fn decode_tables(bytes: &[u8]) -> Result<(Principals, Webhooks), DecodeError> {
+    let tables: TablesProto = decode(bytes)?;
+    let (mut principals, mut webhooks) = (Principals::default(), Webhooks::default());
+    for principal in tables.principals {
+        let (name, principal) = principal.into_entry()?;
+        if !principals.restore(name, principal) {
+            return Err(DecodeError::new("invalid or duplicate principal"));
+        }
+    }
+    for webhook in tables.webhooks {
+        let (name, webhook) = webhook.into_entry()?;
+        if !webhooks.restore(name, webhook) {
+            return Err(DecodeError::new("duplicate webhook"));
+        }
+    }
+    Ok((principals, webhooks))
 }
 
 impl PrincipalProto {
@@ -233,33 +268,49 @@ impl AccessProto {
 
 impl WebhookProto {
     pub(super) fn new(name: &str, webhook: &Webhook) -> WebhookProto {
-        let Webhook { url, filter, place, is_paused, cluster, generation, moved, error } =
+        let Webhook { url, filter, position, is_paused, cluster, generation, moved, error } =
             webhook.clone();
-        let (name, filter, place) = (name.to_owned(), Some(filter.into()), Some(place.into()));
-        WebhookProto { name, url, filter, place, is_paused, cluster, generation, moved, error }
+        let (name, filter, position) =
+            (name.to_owned(), Some(filter.into()), Some(position.into()));
+        WebhookProto { name, url, filter, position, is_paused, cluster, generation, moved, error }
     }
 
     pub(super) fn into_entry(self) -> Result<(String, Webhook), DecodeError> {
-        let WebhookProto { name, url, filter, place, is_paused, cluster, generation, moved, error } =
-            self;
-        let (filter, place) =
-            (required(filter, "filter")?.into(), required(place, "position")?.into());
-        Ok((name, Webhook { url, filter, place, is_paused, cluster, generation, moved, error }))
+        let WebhookProto {
+            name,
+            url,
+            filter,
+            position,
+            is_paused,
+            cluster,
+            generation,
+            moved,
+            error,
+        } = self;
+        let (filter, position) =
+            (required(filter, "filter")?.into(), required(position, "position")?.into());
+        Ok((name, Webhook { url, filter, position, is_paused, cluster, generation, moved, error }))
     }
 }
 
 impl WebhookChangeProto {
     pub(super) fn new(name: &str, change: &WebhookChange) -> WebhookChangeProto {
         let change = match change.clone() {
-            WebhookChange::Set { url, filter, is_paused, cluster, place } => {
-                let (filter, place) = (Some(filter.into()), place.map(Into::into));
-                WebhookChangeKind::Set(SetWebhookProto { url, filter, is_paused, cluster, place })
+            WebhookChange::Set { url, filter, is_paused, cluster, position } => {
+                let (filter, position) = (Some(filter.into()), position.map(Into::into));
+                WebhookChangeKind::Set(SetWebhookProto {
+                    url,
+                    filter,
+                    is_paused,
+                    cluster,
+                    position,
+                })
             }
             WebhookChange::Remove => WebhookChangeKind::Remove(()),
-            WebhookChange::Report { generation, place, error } => {
+            WebhookChange::Report { generation, position, error } => {
                 WebhookChangeKind::Report(ReportProto {
                     generation,
-                    place: Some(place.into()),
+                    position: Some(position.into()),
                     error,
                 })
             }
@@ -269,15 +320,22 @@ impl WebhookChangeProto {
 
     pub(super) fn into_parts(self) -> Result<(String, WebhookChange), DecodeError> {
         let change = match required(self.change, "webhook change")? {
-            WebhookChangeKind::Set(SetWebhookProto { url, filter, is_paused, cluster, place }) => {
-                let (filter, place) = (required(filter, "filter")?.into(), place.map(Into::into));
-                WebhookChange::Set { url, filter, is_paused, cluster, place }
+            WebhookChangeKind::Set(SetWebhookProto {
+                url,
+                filter,
+                is_paused,
+                cluster,
+                position,
+            }) => {
+                let (filter, position) =
+                    (required(filter, "filter")?.into(), position.map(Into::into));
+                WebhookChange::Set { url, filter, is_paused, cluster, position }
             }
             WebhookChangeKind::Remove(()) => WebhookChange::Remove,
-            WebhookChangeKind::Report(ReportProto { generation, place, error }) => {
+            WebhookChangeKind::Report(ReportProto { generation, position, error }) => {
                 WebhookChange::Report {
                     generation,
-                    place: required(place, "position")?.into(),
+                    position: required(position, "position")?.into(),
                     error,
                 }
             }
@@ -298,14 +356,14 @@ impl From<FilterProto> for EventFilter {
     }
 }
 
-impl From<LogPosition> for PlaceProto {
-    fn from(LogPosition { index, sub }: LogPosition) -> PlaceProto {
-        PlaceProto { index, sub }
+impl From<LogPosition> for PositionProto {
+    fn from(LogPosition { index, sub }: LogPosition) -> PositionProto {
+        PositionProto { index, sub }
     }
 }
 
-impl From<PlaceProto> for LogPosition {
-    fn from(PlaceProto { index, sub }: PlaceProto) -> LogPosition {
+impl From<PositionProto> for LogPosition {
+    fn from(PositionProto { index, sub }: PositionProto) -> LogPosition {
         LogPosition { index, sub }
     }
 }

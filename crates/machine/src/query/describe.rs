@@ -6,13 +6,13 @@ use quorate_definition::{Definition, did_you_mean};
 
 use crate::command::reason::{FieldSource, Reason};
 use crate::command::reply::Rejected;
-use crate::registry::Registry;
-use crate::store::query::QueryError;
+use crate::query::QueryError;
+use crate::store::View;
 
 /// The most names that a suggestion considers, because `apply` waits while a query runs.
 pub(crate) const MAX_SUGGESTION_CANDIDATES: usize = 100;
 
-impl Registry {
+impl View {
     /// Converts a rejection for a client, adding a "did you mean" hint, the error in a `where`
     /// expression, and any missing list of allowed events.
     ///
@@ -21,8 +21,8 @@ impl Registry {
     pub fn describe(&self, rejected: Rejected) -> Rejection {
         let version = rejected.instance.as_ref().map(|instance| instance.version);
         let definition =
-            self.machines.get(rejected.machine.as_str()).and_then(|machine| match version {
-                Some(version) => machine.versions.get(&version),
+            self.head.machines.get(rejected.machine.as_str()).and_then(|machine| match version {
+                Some(version) => machine.find_definition(version),
                 None => Some(machine.latest()),
             });
         let definition = definition.map(AsRef::as_ref);
@@ -62,7 +62,7 @@ impl Registry {
         definition: Option<&'a Definition>,
     ) -> Option<Box<dyn Iterator<Item = &'a str> + 'a>> {
         if let Reason::MachineNotFound { .. } = reason {
-            return Some(Box::new(self.machines.keys().map(AsRef::as_ref)));
+            return Some(Box::new(self.head.machines.keys().map(AsRef::as_ref)));
         }
         let definition = definition?;
         let fields = match reason {

@@ -1,0 +1,244 @@
+//! Queries for instances and their histories.
+
+use quorate_api::history::HistoryPage;
+use quorate_api::instance::{Instance, InstanceSummary};
+use quorate_definition::field;
+use quorate_definition::meter::Meter;
+
+use super::{PAGE_BYTES, QueryError, reading};
+use crate::apply::condition::Condition;
+use crate::store::event::Event;
+use crate::store::instance::Loaded;
+use crate::store::log::EventId;
+use crate::store::machine::Machine;
+use crate::store::{View, decode, key};
+
+/// The maximum number of instances that one call of [`View::list`] looks at.
+pub const MAX_LIST_SCAN: usize = 100_000;
+
+/// What it costs a list by age to read an instance. Unlike a list by id, it reads them one by one.
+const RANDOM_READ_COST: usize = 8;
+
+/// Selects the instances that a list query returns.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Filter {
+    /// Only instances in this state.
+    pub state: Option<String>,
+    /// Only instances that entered their state at or before this time, in milliseconds since the
+    /// Unix epoch.
+    pub before_ms: Option<u64>,
+    /// Only instances that satisfy this [expression](https://cel.dev), as in `ctx.amount > 100`.
+    pub condition: Option<String>,
+    /// The value of `now` in `condition`, in milliseconds since the Unix epoch.
+    pub now_ms: u64,
+}
+
+/// A page of a list that is being filled.
+struct Page<'a> {
+    rows: Vec<InstanceSummary>,
+    limit: usize,
+    state: Option<&'a str>,
+    condition: Condition<'a>,
+    meter: &'a Meter,
+}
+
+impl Page<'_> {
+    fn is_complete(&self) -> bool {
+        self.rows.len() >= self.limit || self.meter.is_exhausted()
+    }
+
+    /// Adds an instance if it matches the filter.
+    fn offer(&mut self, loaded: &Loaded<'_>) {
+        let (instance, state) = (&loaded.instance, loaded.state_name());
+        self.meter.charge(1);
+        self.meter.start_instance();
+        if self.state.is_none_or(|it| it == state) && self.condition.holds(loaded, self.meter) {
+            self.rows.push(InstanceSummary {
+                id: loaded.id.to_owned(),
+                state: state.to_owned(),
+                revision: instance.revision,
+                version: instance.version,
+                since_ms: instance.since_ms,
+                changed_ms: instance.changed_ms,
+            });
+        }
+    }
+}
+
+impl View {
+    /// Returns the current state and context of an instance.
+    ///
+    /// # Errors
+    /// If the machine or the instance does not exist, or the store fails.
+    pub fn instance(&self, machine: &str, id: &str) -> Result<Instance, QueryError> {
+        let Loaded { instance, definition, .. } = reading(|| self.find(machine, id))?;
+        Ok(Instance {
+            machine: machine.to_owned(),
+            id: id.to_owned(),
+            state: definition.state_name(instance.state).to_owned(),
+            is_final: definition.is_final(instance.state),
+            revision: instance.revision,
+            version: instance.version,
+            allowed: definition.allowed(instance.state).map(str::to_owned).collect(),
+            context: field::to_json(definition.context(), &instance.context),
+            deadline_ms: instance.deadline_ms,
+            created_ms: instance.created_ms,
+            since_ms: instance.since_ms,
+            changed_ms: instance.changed_ms,
+            index: instance.index,
+        })
+    }
+
+    /// Returns at most `limit` instances that match the filter, sorted by id, or oldest first if
+    /// `Filter::before_ms` is set. If more instances may follow, also returns the value of `after`
+    /// for the next page. A page may be shorter than `limit`, because one call scans at most
+    /// [`MAX_LIST_SCAN`] instances, and fewer if they are large, the condition is expensive or the
+    /// order is by age.
+    ///
+    /// # Errors
+    /// If the machine or the state does not exist, the condition is not valid, or the store fails.
+    pub fn list(
+        &self,
+        machine: &str,
+        filter: &Filter,
+        limit: usize,
+        after: Option<&str>,
+    ) -> Result<(Vec<InstanceSummary>, Option<String>), QueryError> {
+        let found = self.machine(machine)?;
+        let (state, text) = (filter.state.as_deref(), filter.condition.as_deref());
+        state.map_or(Ok(()), |state| found.check_state(state))?;
+        let condition =
+            Condition::new(text, found, filter.now_ms, &Meter::default()).map_err(|error| {
+                QueryError::Condition { what: error.describe(text.unwrap_or_default()) }
+            })?;
+        let meter = &Meter::new(MAX_LIST_SCAN);
+        let mut page = Page { rows: Vec::new(), limit, state, condition, meter };
+        let next = reading(|| match filter.before_ms {
+            Some(before_ms) => Ok(self.list_by_age(found, &mut page, before_ms, after)),
+            None => Ok(self.list_by_id(found, &mut page, after)),
+        })?;
+        Ok((page.rows, next))
+    }
+
+    /// Fills a page, and returns the cursor for the next one.
+    fn list_by_id(
+        &self,
+        machine: &Machine,
+        page: &mut Page<'_>,
+        after: Option<&str>,
+    ) -> Option<String> {
+        let (from, to) = key::instances(machine.handle, after);
+        let mut last = None;
+        for (key, record) in self.range(&from, &to) {
+            if page.is_complete() {
+                return last.as_deref().map(key::id_of).or(after).map(str::to_owned);
+            }
+            page.offer(&machine.decode_instance(
+                key::id_of(&key),
+                key.clone(),
+                &record,
+                page.meter,
+            ));
+            last = Some(key);
+        }
+        None
+    }
+
+    /// Like `list_by_id`, for the instances that entered their state at or before `before_ms`.
+    fn list_by_age(
+        &self,
+        machine: &Machine,
+        page: &mut Page<'_>,
+        before_ms: u64,
+        after: Option<&str>,
+    ) -> Option<String> {
+        let slots = page.state.map_or_else(|| machine.all_occupied(), |it| machine.occupied(it));
+        let mut last = after.and_then(|cursor| cursor.parse().ok()).map(EventId);
+        // Opening the indexes does not count, or a page might end before its first instance.
+        let seeks = Meter::default();
+        for (entered, id) in self.by_age(machine, &slots, last, &seeks) {
+            let loaded = self.load_indexed(machine, &id, page.meter);
+            if loaded.instance.since_ms > before_ms {
+                break;
+            }
+            if page.is_complete() {
+                return last.map(|last| last.0.to_string());
+            }
+            page.meter.charge(RANDOM_READ_COST);
+            page.offer(&loaded);
+            last = Some(entered);
+        }
+        None
+    }
+
+    /// Returns one page of an instance's history, by default from the oldest revision. The records
+    /// of one revision are never split across pages, so a page may have more than `limit` records.
+    ///
+    /// # Errors
+    /// If the machine or the instance does not exist, the history no longer has the revision, or
+    /// the store fails.
+    pub fn history(
+        &self,
+        machine: &str,
+        id: &str,
+        from_revision: Option<u64>,
+        limit: usize,
+    ) -> Result<HistoryPage<String>, QueryError> {
+        reading(|| self.read_history(machine, id, from_revision, limit))
+    }
+
+    fn read_history(
+        &self,
+        machine: &str,
+        id: &str,
+        from_revision: Option<u64>,
+        limit: usize,
+    ) -> Result<HistoryPage<String>, QueryError> {
+        let Loaded { instance, .. } = self.find(machine, id)?;
+        let oldest_revision = instance.history.oldest_revision;
+        let from = from_revision.unwrap_or(oldest_revision).max(1);
+        if from < oldest_revision {
+            return Err(QueryError::Compacted { from, oldest_revision });
+        }
+        let mut page = HistoryPage {
+            machine: machine.to_owned(),
+            id: id.to_owned(),
+            records: Vec::new(),
+            oldest_revision,
+            rejections_dropped: instance.history.first_rejection,
+            next: None,
+        };
+        let rejections: Vec<_> = self.rejections(&instance.history).collect();
+        // If the caller gave no start revision, also include rejections that are older than the
+        // oldest transition in the history.
+        let mut rejections = (rejections.iter().map(|record| decode::<Event<'_>>(record)))
+            .filter(|rejection| from_revision.is_none() || rejection.revision >= from)
+            .peekable();
+        let (mut run, mut bytes) = (Vec::new().into_iter(), 0);
+        for revision in from..=instance.revision {
+            while let Some(rejection) = rejections.next_if(|it| it.revision < revision) {
+                bytes += rejection.payload_bytes();
+                page.records.push(rejection.to_record());
+            }
+            if revision > from && (page.records.len() >= limit || bytes >= PAGE_BYTES) {
+                page.next = Some(revision);
+                return Ok(page);
+            }
+            if run.as_slice().is_empty() {
+                run = self.history_run(&instance, revision).into_iter();
+            }
+            let record = run.next().expect("a run starts with the requested revision");
+            let event: Event<'_> = decode(&record);
+            bytes += event.payload_bytes();
+            page.records.push(event.to_record());
+        }
+        page.records.extend(rejections.map(|rejection| rejection.to_record()));
+        Ok(page)
+    }
+
+    fn find<'a>(&self, machine: &str, id: &'a str) -> Result<Loaded<'a>, QueryError> {
+        self.load(self.machine(machine)?, id, &Meter::default()).ok_or_else(|| {
+            QueryError::InstanceNotFound { machine: machine.to_owned(), id: id.to_owned() }
+        })
+    }
+}

@@ -1,0 +1,267 @@
+//! Read-only queries on a [`View`]. They return the types of the HTTP API.
+//!
+//! This file has those that need no disk. [`instances`] and [`feed`] read the table, and
+//! [`describe`] completes rejections.
+
+pub(crate) mod describe;
+pub(crate) mod feed;
+pub(crate) mod instances;
+
+use std::io;
+use std::ops::Bound;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
+
+use quorate_api::definition::MachineSummary;
+use quorate_api::instance::Count;
+use quorate_definition::{BUILT_IN, Definition, did_you_mean};
+use quorate_replica::state_machine::StorageFailure;
+
+use self::describe::MAX_SUGGESTION_CANDIDATES;
+use crate::store::View;
+use crate::store::machine::Machine;
+use crate::store::principals::Principals;
+use crate::store::webhooks::Webhooks;
+
+/// A page of events ends when their data and contexts reach this size, in bytes. Limiting only
+/// their number would allow huge pages.
+const PAGE_BYTES: usize = 4 << 20;
+
+/// The error of a query.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum QueryError {
+    /// The feed no longer keeps the events after the requested position.
+    #[error("the events after this position are no longer retained")]
+    Gone,
+    /// The position is not one of this history: it belongs to another cluster, or to a history that
+    /// a restore has undone, or this view has not reached it.
+    #[error("this position is not in the history of this cluster")]
+    UnknownPosition,
+    /// The store has failed or is damaged. The node must stop.
+    #[error("cannot read the stored state: {message}")]
+    Storage {
+        /// `InvalidData` if the store is damaged.
+        kind: io::ErrorKind,
+        /// The store's description of the error.
+        message: String,
+    },
+    /// No machine has this name.
+    #[error("machine {machine:?} not found{}", hint(.suggestion.as_ref()))]
+    MachineNotFound {
+        /// The requested machine name.
+        machine: String,
+        /// An existing machine name that is similar to the requested name, for a "did you mean"
+        /// hint.
+        suggestion: Option<String>,
+    },
+    /// The machine does not have this version.
+    #[error("machine {machine:?} has no version {version}; the latest is {latest}")]
+    UnknownVersion {
+        /// The name of the machine.
+        machine: String,
+        /// The requested version.
+        version: u64,
+        /// The newest version of the machine.
+        latest: u64,
+    },
+    /// The machine has no instance with this id.
+    #[error("instance {id:?} not found in machine {machine:?}")]
+    InstanceNotFound {
+        /// The name of the machine.
+        machine: String,
+        /// The id of the instance.
+        id: String,
+    },
+    /// Neither the newest version of the machine nor an older version with instances has this
+    /// state.
+    #[error("machine {machine:?} has no state {state:?}{}", hint(.suggestion.as_ref()))]
+    UnknownState {
+        /// The name of the machine.
+        machine: String,
+        /// The requested state name.
+        state: String,
+        /// An existing state name that is similar to the requested name, for a "did you mean" hint.
+        suggestion: Option<String>,
+    },
+    /// A feed filter names a state but no machine, and no machine has this state.
+    #[error("no machine has a state {state:?}{}", hint(.suggestion.as_ref()))]
+    UnknownStateInAnyMachine {
+        /// The requested state name.
+        state: String,
+        /// An existing state name that is similar to the requested name, for a "did you mean" hint.
+        suggestion: Option<String>,
+    },
+    /// The `where` expression of a list query is invalid.
+    #[error("invalid `where` expression: {what}")]
+    Condition {
+        /// The error message.
+        what: String,
+    },
+    /// The history no longer has this revision.
+    #[error(
+        "revision {from} has been compacted; the oldest available revision is {oldest_revision}"
+    )]
+    Compacted {
+        /// The first revision of the instance's history that the query asked for.
+        from: u64,
+        /// The oldest revision in the history.
+        oldest_revision: u64,
+    },
+}
+
+fn hint(suggestion: Option<&String>) -> String {
+    suggestion.map(|name| format!("; did you mean {name:?}?")).unwrap_or_default()
+}
+
+/// Runs a query that reads the table. The read functions are shared with `apply`, so they unwind if
+/// the store fails; this turns that into an error.
+pub(crate) fn reading<T>(query: impl FnOnce() -> Result<T, QueryError>) -> Result<T, QueryError> {
+    catch_unwind(AssertUnwindSafe(query)).unwrap_or_else(|payload| {
+        let failure = payload.downcast().unwrap_or_else(|other| resume_unwind(other));
+        let StorageFailure(error) = *failure;
+        Err(QueryError::Storage { kind: error.kind(), message: error.to_string() })
+    })
+}
+
+impl View {
+    /// Returns the number of instances of all machines.
+    pub fn instances(&self) -> u64 {
+        self.head.totals.instances
+    }
+
+    /// Returns a cheap copy of the principals.
+    pub fn principals(&self) -> Principals {
+        self.head.principals.clone()
+    }
+
+    /// Returns a cheap copy of the webhooks.
+    pub fn webhooks(&self) -> Webhooks {
+        self.head.webhooks.clone()
+    }
+
+    /// All machines in byte order of their names.
+    pub fn machines(&self) -> Vec<MachineSummary> {
+        self.machines_page(usize::MAX, None).0
+    }
+
+    /// Returns at most `limit` machines after the name `after`, sorted by name. If more machines
+    /// follow, also returns the last name as a cursor.
+    pub fn machines_page(
+        &self,
+        limit: usize,
+        after: Option<&str>,
+    ) -> (Vec<MachineSummary>, Option<String>) {
+        let info = |machine: &Arc<Machine>| {
+            let latest = machine.latest();
+            MachineSummary {
+                machine: latest.name().to_owned(),
+                version: latest.version(),
+                versions: machine.versions.keys().copied().collect(),
+                hash: latest.hash().to_string(),
+                description: latest.description().map(str::to_owned),
+                instances: machine.total(),
+                built_in: latest.name() == BUILT_IN && latest.version() == 1,
+            }
+        };
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let mut rest = self
+            .head
+            .machines
+            .range::<str, _>((from, Bound::Unbounded))
+            .map(|(_, machine)| machine);
+        let page = rest.by_ref().take(limit.max(1)).map(info).collect::<Vec<_>>();
+        let next = rest.next().and_then(|_| page.last()).map(|last| last.machine.clone());
+        (page, next)
+    }
+
+    /// Returns a definition of the machine, by default the newest version.
+    ///
+    /// # Errors
+    /// If the machine or the version does not exist.
+    pub fn definition(
+        &self,
+        machine: &str,
+        version: Option<u64>,
+    ) -> Result<Arc<Definition>, QueryError> {
+        let found = self.machine(machine)?;
+        let latest = found.latest();
+        let Some(version) = version else { return Ok(Arc::clone(latest)) };
+        found.find_definition(version).cloned().ok_or_else(|| QueryError::UnknownVersion {
+            machine: machine.to_owned(),
+            version,
+            latest: latest.version(),
+        })
+    }
+
+    /// Returns the number of instances in each state, from counters rather than by a scan.
+    ///
+    /// # Errors
+    /// If the machine does not exist.
+    pub fn count(&self, machine: &str) -> Result<Count, QueryError> {
+        let found = self.machine(machine)?;
+        let latest = found.latest();
+        let old = found.all_occupied().into_iter();
+        let states = (latest.states().map(|state| latest.state_name(state)))
+            .chain(old.map(|(version, state)| found.definition(version).state_name(state)))
+            .map(|name| (name.to_owned(), found.count_in(name)))
+            .collect();
+        let (version, total) = (latest.version(), found.total());
+        Ok(Count { machine: machine.to_owned(), version, total, states, position: self.feed_end() })
+    }
+
+    /// The number of instances in each state, for one version of the machine.
+    ///
+    /// # Errors
+    /// If the machine or the version does not exist.
+    pub fn count_version(&self, machine: &str, version: u64) -> Result<Count, QueryError> {
+        let definition = self.definition(machine, Some(version))?;
+        let found = self.machine(machine)?;
+        let count = |state| found.occupants((version, state)).count;
+        let states =
+            definition.states().map(|it| (definition.state_name(it).to_owned(), count(it)));
+        Ok(Count {
+            machine: machine.to_owned(),
+            version,
+            total: definition.states().map(count).sum(),
+            states: states.collect(),
+            position: self.feed_end(),
+        })
+    }
+
+    pub(crate) fn machine(&self, name: &str) -> Result<&Machine, QueryError> {
+        self.head.machines.get(name).map(AsRef::as_ref).ok_or_else(|| QueryError::MachineNotFound {
+            machine: name.to_owned(),
+            suggestion: did_you_mean(
+                name,
+                self.head.machines.keys().take(MAX_SUGGESTION_CANDIDATES).map(AsRef::as_ref),
+            )
+            .map(str::to_owned),
+        })
+    }
+}
+
+impl Machine {
+    /// Whether `state` exists in the newest version of the machine, or in an older version that
+    /// still has instances.
+    fn has_state(&self, state: &str) -> bool {
+        let mut versions = std::iter::once(self.latest()).chain(self.versions_in_use());
+        versions.any(|definition| definition.state(state).is_some())
+    }
+
+    fn check_state(&self, state: &str) -> Result<(), QueryError> {
+        if self.has_state(state) {
+            return Ok(());
+        }
+        Err(QueryError::UnknownState {
+            machine: self.latest().name().to_owned(),
+            state: state.to_owned(),
+            suggestion: did_you_mean(state, self.state_names().take(MAX_SUGGESTION_CANDIDATES))
+                .map(str::to_owned),
+        })
+    }
+
+    /// The states of the newest version.
+    fn state_names(&self) -> impl Iterator<Item = &str> {
+        self.latest().states().map(|state| self.latest().state_name(state))
+    }
+}

@@ -1,0 +1,118 @@
+//! The keys of the table. Numbers are big-endian, so that keys sort by them.
+//!
+//! | key | value |
+//! |---|---|
+//! | `HEAD` | the [`Head`](super::Head) |
+//! | `DEFINITION` version | its author and its canonical JSON |
+//! | `INSTANCE` machine, id | the [`Instance`](super::instance::Instance) |
+//! | `AGE` version, state, event | the id of the instance that entered the state with the event |
+//! | `DEADLINE` time, event | the machine and the id of that instance |
+//! | `GROUP` machine, hash of a state and a value | the number of instances, for `limit.per` |
+//! | `BLOCK` number | a block of the event log |
+//! | `SEGMENT` machine's name, block | a [`Segment`](super::feed::Segment) of the feed |
+//! | `LANDMARK` instance, revision | the event with that revision |
+//! | `REJECTION` instance, number | a rejected proposal |
+//! | `SIGNATURE` expiry time, hash | nothing |
+//!
+//! Machines and versions are given by their [`Handle`], and an instance by the event that created
+//! it, which tells it from earlier instances with the same id.
+
+use quorate_definition::{Hash, StateId};
+use quorate_store::Slice;
+
+use super::damaged;
+use super::log::EventId;
+use super::machine::Handle;
+
+pub(crate) const HEAD: &[u8] = &[1];
+const DEFINITION: u8 = 2;
+/// Instances are looked up by every command, so the table keeps their changes in a hash table.
+pub(crate) const INSTANCE: u8 = 3;
+const AGE: u8 = 4;
+const DEADLINE: u8 = 5;
+const GROUP: u8 = 6;
+const BLOCK: u8 = 7;
+const SEGMENT: u8 = 8;
+const LANDMARK: u8 = 9;
+const REJECTION: u8 = 10;
+const SIGNATURE: u8 = 11;
+
+/// Fits the longest key, that of an instance.
+const MAX_KEY_BYTES: usize = 16 + quorate_definition::MAX_ID_BYTES;
+
+fn join(kind: u8, parts: &[&[u8]]) -> Slice {
+    let (mut key, mut len) = ([kind; MAX_KEY_BYTES], 1);
+    for part in parts {
+        key[len..len + part.len()].copy_from_slice(part);
+        len += part.len();
+    }
+    Slice::new(&key[..len])
+}
+
+pub(crate) fn definition(version: Handle) -> Slice {
+    join(DEFINITION, &[&version.to_be_bytes()])
+}
+
+/// `id` must not be longer than a valid id.
+pub(crate) fn instance(machine: Handle, id: &str) -> Slice {
+    join(INSTANCE, &[&machine.to_be_bytes(), id.as_bytes()])
+}
+
+/// Returns the bounds of the instances whose id is greater than `after`, which may be any text.
+pub(crate) fn instances(machine: Handle, after: Option<&str>) -> (Vec<u8>, Slice) {
+    let after = after.unwrap_or_default().as_bytes();
+    let after = &after[..after.len().min(MAX_KEY_BYTES)];
+    ([&instance(machine, ""), after, &[0]].concat(), instance(machine + 1, ""))
+}
+
+pub(crate) fn id_of(instance: &[u8]) -> &str {
+    let id = instance.get(1 + size_of::<Handle>()..).and_then(|id| str::from_utf8(id).ok());
+    id.unwrap_or_else(|| damaged("invalid instance id"))
+}
+
+pub(crate) fn age(version: Handle, state: StateId, entered: EventId) -> Slice {
+    join(AGE, &[&version.to_be_bytes(), &state.0.to_be_bytes(), &entered.0.to_be_bytes()])
+}
+
+pub(crate) fn deadline((at_ms, entered): (u64, EventId)) -> Slice {
+    join(DEADLINE, &[&at_ms.to_be_bytes(), &entered.0.to_be_bytes()])
+}
+
+pub(crate) fn group(machine: Handle, state_and_value: Hash) -> Slice {
+    join(GROUP, &[&machine.to_be_bytes(), &state_and_value.0])
+}
+
+pub(crate) fn block(number: u64) -> Slice {
+    join(BLOCK, &[&number.to_be_bytes()])
+}
+
+/// A machine's events outlive it and its handle, so this key has its name.
+pub(crate) fn segment(machine: &str, block: u64) -> Slice {
+    join(SEGMENT, &[machine.as_bytes(), &[0], &block.to_be_bytes()])
+}
+
+pub(crate) fn landmark(instance: EventId, revision: u64) -> Slice {
+    join(LANDMARK, &[&instance.0.to_be_bytes(), &revision.to_be_bytes()])
+}
+
+pub(crate) fn rejection(instance: EventId, number: u64) -> Slice {
+    join(REJECTION, &[&instance.0.to_be_bytes(), &number.to_be_bytes()])
+}
+
+pub(crate) fn signature(until_ms: u64, text: Hash) -> Slice {
+    join(SIGNATURE, &[&until_ms.to_be_bytes(), &text.0])
+}
+
+/// The first key after all signatures.
+pub(crate) const END: &[u8] = &[SIGNATURE + 1];
+
+/// Returns the `u64` that a key starts with, after its kind.
+pub(crate) fn first_number(key: &[u8]) -> u64 {
+    let bytes = key.get(1..).and_then(<[u8]>::first_chunk);
+    u64::from_be_bytes(*bytes.unwrap_or_else(|| damaged("short key")))
+}
+
+/// Returns the `u64` that a key ends with.
+pub(crate) fn last_number(key: &[u8]) -> u64 {
+    u64::from_be_bytes(*key.last_chunk().unwrap_or_else(|| damaged("short key")))
+}

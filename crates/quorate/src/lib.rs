@@ -91,6 +91,7 @@ pub use quorate_replica::state_machine::{
 };
 pub use quorate_replica::status::Histogram;
 pub use quorate_replica::trace::{Step, StepKind};
+pub use quorate_replica::wire::group::MAX_GROUP_LEN;
 pub use quorate_tls::{Tls, TlsError};
 pub use quorate_transport::bind_listener;
 pub use quorate_wal::error::LogError;
@@ -103,7 +104,9 @@ pub use crate::error::{
 #[cfg(feature = "json")]
 pub use crate::json::Json;
 pub use crate::net::identity::NodeIdentity;
-pub use crate::node::{Backup, NewMember, Node, Pending, Proposal, Proposed, Stale};
+pub use crate::node::{
+    Backup, GroupCommand, NewMember, Node, Pending, PendingGroup, Proposal, Proposed, Stale,
+};
 pub use crate::status::{Latency, MemberStatus, NodeStatus, PeerStatus, StateChecksum};
 pub use crate::telemetry::metrics::Metrics;
 pub use crate::telemetry::traces::{ProposalTrace, TraceReceiver};

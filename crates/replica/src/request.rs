@@ -59,6 +59,9 @@ pub enum CommandKind {
     RaiseLevel,
     /// Wakes the state machine if its timer is due. The body is empty. Only leaders propose it.
     Wake,
+    /// Several commands for the application's state machine, which are applied in order. Each has
+    /// its own request id and reply; see [`crate::wire::group`].
+    Group,
 }
 
 /// A command as stored in the log: the application's bytes and optional metadata.

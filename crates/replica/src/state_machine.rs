@@ -206,7 +206,7 @@ pub type Snapshot = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> + Send>
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Context {
-    /// The entry's term and index.
+    /// The entry's term and index. The commands of a group (`Node::submit_group`) share an entry.
     pub entry: EntryId,
     /// When the leader appended the entry, in milliseconds since the Unix epoch. Never decreases.
     pub timestamp_ms: u64,

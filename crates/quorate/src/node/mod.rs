@@ -5,6 +5,7 @@
 
 mod admin;
 mod backup;
+mod group;
 mod propose;
 mod read;
 
@@ -24,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::admin::NewMember;
 pub use self::backup::Backup;
 pub(crate) use self::backup::BackupSource;
+pub use self::group::{GroupCommand, PendingGroup};
 pub use self::propose::{Pending, Proposal, Proposed};
 pub(crate) use self::read::MAX_CONCURRENT_READS;
 pub use self::read::Stale;

@@ -243,7 +243,8 @@ impl<S: StateMachine> Node<S> {
     /// Queues a proposal without waiting for it, and returns a future for its result.
     ///
     /// Use this to keep many proposals in flight from one task, so that they share disk writes and
-    /// round trips. Proposals that are in flight together may be applied in any order.
+    /// round trips. Proposals that are in flight together may be applied in any order; to
+    /// keep their order, use [`submit_group`](Self::submit_group).
     ///
     /// # Errors
     ///
@@ -274,8 +275,19 @@ impl<S: StateMachine> Node<S> {
         &self,
         proposal: Proposal<S::Command>,
     ) -> Result<Pending<S::Reply>, ProposeError> {
+        let body = encode_checked::<S>(&proposal.command)?;
+        self.submit_encoded(CommandKind::User, body, proposal)
+    }
+
+    /// Queues `body` with the options of `proposal`.
+    pub(super) fn submit_encoded<C, R>(
+        &self,
+        kind: CommandKind,
+        body: Vec<u8>,
+        proposal: Proposal<C>,
+    ) -> Result<Pending<R>, ProposeError> {
         let Proposal {
-            command,
+            command: _,
             request_id,
             timeout,
             age,
@@ -285,15 +297,12 @@ impl<S: StateMachine> Node<S> {
             baggage,
             explain,
         } = proposal;
-        S::check(&command).map_err(|error| CommandError::Check { message: error.to_string() })?;
-        let mut body = Vec::with_capacity(INITIAL_COMMAND_CAPACITY);
-        command.encode(&mut body);
         let (bytes, max_bytes) = (body.len(), self.inner.config.max_command_bytes);
         if bytes > max_bytes {
             return Err(ProposeError::TooLarge { bytes, max_bytes });
         }
         let command = CommandEnvelope {
-            kind: CommandKind::User,
+            kind,
             request_id,
             age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
             principal,
@@ -383,4 +392,14 @@ impl<S: StateMachine> Node<S> {
             }
         })
     }
+}
+
+/// Validates a command with [`StateMachine::check`] and encodes it.
+pub(super) fn encode_checked<S: StateMachine>(
+    command: &S::Command,
+) -> Result<Vec<u8>, ProposeError> {
+    S::check(command).map_err(|error| CommandError::Check { message: error.to_string() })?;
+    let mut body = Vec::with_capacity(INITIAL_COMMAND_CAPACITY);
+    command.encode(&mut body);
+    Ok(body)
 }

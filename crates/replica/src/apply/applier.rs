@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::{fmt, io};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use quorate_raft::entry::{Entry, Membership, Payload};
 use quorate_raft::level::Level;
 use quorate_raft::snapshot::{LevelTooNew, SnapshotMeta};
@@ -22,6 +22,8 @@ use crate::session::codec as session_codec;
 use crate::session::table::{CachedReply, SessionLimits, Sessions};
 use crate::state_machine::{Codec, Context, DecodeError, Snapshot, StateMachine};
 use crate::trace::Trace;
+use crate::wire::fixed::Writer;
+use crate::wire::group;
 
 /// The state machine and its session table. The runtime runs it on a thread of its own.
 ///
@@ -232,12 +234,15 @@ impl<S: StateMachine> Applier<S> {
     /// Applies a command and leaves its reply in `self.reply`. A retry gets the cached reply, even
     /// if the state has changed since.
     fn apply_command(&mut self, bytes: &Bytes) -> Result<(), ProposeError> {
-        let envelope = CommandEnvelope::decode(bytes).map_err(CommandError::Decode)?;
+        self.apply_envelope(CommandEnvelope::decode(bytes).map_err(CommandError::Decode)?)
+    }
+
+    fn apply_envelope(&mut self, envelope: CommandEnvelope) -> Result<(), ProposeError> {
         let CommandEnvelope {
             kind, request_id, principal, actor, node_session, age_ms, body, ..
         } = envelope;
         match kind {
-            CommandKind::User => {}
+            CommandKind::User | CommandKind::Group => {}
             CommandKind::OpenSession => return self.open_session(request_id.as_ref(), principal),
             CommandKind::RaiseLevel => return self.raise_level(&body),
             CommandKind::Wake => {
@@ -245,8 +250,16 @@ impl<S: StateMachine> Applier<S> {
                 return Ok(());
             }
         }
+        let apply = |applier: &mut Self, request_id| {
+            if kind == CommandKind::Group {
+                let shared = CommandEnvelope { principal, actor, age_ms, ..Default::default() };
+                applier.apply_group(&body, &shared)
+            } else {
+                applier.apply_once(&body, actor, request_id)
+            }
+        };
         let Some(request) = request_id else {
-            let cached = self.apply_once(&body, actor, None);
+            let cached = apply(self, None);
             return result::<S>(&cached, &body);
         };
         if matches!(request, RequestId::Session { sequence: 0, .. }) {
@@ -263,8 +276,20 @@ impl<S: StateMachine> Applier<S> {
             age_ms,
         )? {
             None => {
-                let cached =
-                    self.apply_once(&body, actor, (!node_session).then(|| request.clone()));
+                let cached = apply(self, (!node_session).then(|| request.clone()));
+                // The commands of a group have changed the table. If they have evicted or taken the
+                // group's own id, a retry of the group is refused without a record.
+                if kind == CommandKind::Group
+                    && self.sessions.look_up(
+                        &request,
+                        principal,
+                        command_hash,
+                        self.uptime_ms,
+                        age_ms,
+                    ) != Ok(None)
+                {
+                    return result::<S>(&cached, &body);
+                }
                 self.sessions.record(
                     &request,
                     principal,
@@ -282,6 +307,20 @@ impl<S: StateMachine> Applier<S> {
             }
         };
         result::<S>(&cached, &body)
+    }
+
+    /// Applies the commands of a group in order. Each inherits the fields of `shared`.
+    fn apply_group(&mut self, body: &Bytes, shared: &CommandEnvelope) -> CachedReply {
+        let Ok(commands) = group::decode_commands(body) else { return CachedReply::Malformed };
+        let mut results = Writer(BytesMut::new());
+        for (request_id, body) in commands {
+            let result =
+                self.apply_envelope(CommandEnvelope { request_id, body, ..shared.clone() });
+            group::put_result(&mut results, result.map(|()| &self.reply[..]));
+            self.reply.clear();
+        }
+        self.reply.extend_from_slice(&results.0);
+        CachedReply::Reply(self.reply.as_slice().into())
     }
 
     fn open_session(

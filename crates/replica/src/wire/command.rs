@@ -184,8 +184,13 @@ fn put_head(out: &mut BytesMut, tag: u8, len: usize) {
 
 /// The version of the envelope format that this binary writes and reads.
 const VERSION: u8 = 1;
-const KINDS: [CommandKind; 4] =
-    [CommandKind::User, CommandKind::OpenSession, CommandKind::RaiseLevel, CommandKind::Wake];
+const KINDS: [CommandKind; 5] = [
+    CommandKind::User,
+    CommandKind::OpenSession,
+    CommandKind::RaiseLevel,
+    CommandKind::Wake,
+    CommandKind::Group,
+];
 const TAG_BODY: u8 = 0;
 const TAG_SESSION: u8 = 1;
 const TAG_KEY: u8 = 2;

@@ -5,12 +5,14 @@
 //! - `fixed`: the fixed-layout encoding of forwarded requests and snapshot transfers.
 //! - `admin`: the protobuf encoding of admin requests and results.
 //! - `command`: the encoding of a command envelope, as stored in the log.
+//! - `group`: the encoding of several commands in one envelope, and of their results.
 //! - `validate`: rejects well-formed messages that no correct peer would send.
 
 mod admin;
 mod codec;
 pub(crate) mod command;
 pub(crate) mod fixed;
+pub mod group;
 mod message;
 mod validate;
 

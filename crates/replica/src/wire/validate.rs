@@ -58,7 +58,7 @@ impl CommandEnvelope {
             CommandKind::OpenSession if !opens => {
                 invalid("a session is opened with its id and sequence 0")
             }
-            CommandKind::OpenSession | CommandKind::User => Ok(()),
+            CommandKind::OpenSession | CommandKind::User | CommandKind::Group => Ok(()),
         }
     }
 }

@@ -27,8 +27,8 @@ use super::{error_trailers, proto as pb};
 use crate::error::{ApiError, Result};
 use crate::middleware::{Interruptible, single_header};
 use crate::service::{
-    BatchLine, InstanceFilter, Page, Read, RequestContext, Service, Subscription, TakeOptions,
-    parse_position,
+    BatchKind, BatchLine, InstanceFilter, Page, Read, RequestContext, Service, Subscription,
+    TakeOptions, parse_position,
 };
 
 pub(super) struct GrpcApi(pub(super) Service);
@@ -92,7 +92,9 @@ impl Quorate for GrpcApi {
             };
             BatchLine { number, mutation, reservation }
         });
-        Ok(Response::new(self.0.open_batch(context)?.run(lines).map_ok(Into::into).boxed()))
+        Ok(Response::new(
+            self.0.open_batch(context, BatchKind::Stream)?.run(lines).map_ok(Into::into).boxed(),
+        ))
     }
 
     async fn transact(&self, request: Request<pb::Transaction>) -> Reply<pb::Outcome> {

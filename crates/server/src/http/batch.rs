@@ -28,7 +28,7 @@ use super::extract::require_media_type;
 use super::{NDJSON, response};
 use crate::error::{ApiError, Result};
 use crate::net::connection::{Connection, Reservation};
-use crate::service::{BatchLine, RequestContext, Service, parse_json};
+use crate::service::{BatchKind, BatchLine, RequestContext, Service, parse_json};
 
 /// A buffered body is kept in chunks of about this size, each released once it is parsed.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -71,7 +71,7 @@ async fn propose_batch(
 ) -> Result<Response> {
     let (connection, len) = (Arc::clone(&context.connection), body.size_hint().lower());
     let mut upload = Upload { body: Some(body.into_data_stream()), timeout: service.timeouts.body };
-    let batch = service.open_batch(context.clone())?;
+    let batch = service.open_batch(context.clone(), BatchKind::Request)?;
     require_media_type(&headers, NDJSON)?;
 
     // One connection can get a third of the budget.

@@ -1,25 +1,24 @@
 //! Batches: many independent proposals and creations (*lines*) in one request, with one response
 //! for each, in order.
 //!
-//! Lines go to the node without waiting for each other, so that they share disk writes. Only lines
-//! for the same instance wait, in that instance's *lane*; this keeps them in order even across a
-//! leader change. If a line gets no outcome, the lines queued behind it are refused, because they
-//! would otherwise overtake its retry.
+//! Consecutive lines go to the node as a *group*, which is one log entry and so keeps its order.
+//! Many groups are in flight at once, and a leader change may reorder them. A line therefore waits
+//! while another group holds a line of its instance. If that group gets no outcome, the line is
+//! refused, because it would otherwise overtake the retry.
 
-use std::collections::hash_map::Entry;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
-use quorate::ProposeError;
+use quorate::{GroupCommand, MAX_GROUP_LEN, PendingGroup, ProposeError, Proposed};
 use quorate_api::access::Role;
 use quorate_api::batch::{LineResponse, LineResult, Mutation};
 use quorate_api::outcome::{Outcome, Rejection};
 use quorate_api::problem::{ProblemCode, WasApplied};
-use quorate_machine::Command;
+use quorate_machine::{Registry, Reply};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -32,7 +31,9 @@ use crate::net::connection::Reservation;
 /// The server stops reading a batch while this many of its lines have no response.
 const MAX_OPEN_LINES: usize = 4_096;
 /// How many lines are validated before any of them is submitted.
-const MAX_GROUP_LEN: usize = 256;
+const MAX_CHUNK_LEN: usize = 2 * MAX_GROUP_LEN;
+/// The maximum size of a group with more than one line.
+const MAX_GROUP_BYTES: usize = 128 << 10;
 /// How long an interrupted batch waits for its proposals in flight. They usually commit at once,
 /// which spares the client an unknown outcome.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -47,46 +48,73 @@ pub(crate) struct BatchLine {
     pub(crate) reservation: Reservation,
 }
 
+/// How the lines of a batch arrive.
+#[derive(Copy, Clone, PartialEq, Eq)]
+pub(crate) enum BatchKind {
+    /// All before the first response, so none can be the retry of another.
+    Request,
+    /// While responses are sent, so the client may repeat a line that has failed.
+    Stream,
+}
+
 /// An authorized batch request. Once its interrupt fires, no further line is submitted.
 pub(crate) struct Batch {
     service: Service,
     context: RequestContext,
+    kind: BatchKind,
     options: WriteOptions,
     pub(crate) interrupt: Interrupt,
-    /// Maps an instance to the key of its lane. Instances whose keys collide share a lane.
+    /// Maps an instance to its key. Instances whose keys collide wait for each other.
     hasher: RandomState,
-    lanes: Mutex<HashMap<u64, Lane>>,
+    pipeline: Mutex<Pipeline>,
 }
 
-/// The lines of one instance that have no response yet. Only the first can be in flight.
-struct Lane {
-    /// `None` if the line is being awaited, or if it was not submitted.
-    first: Option<Result<Submitted, ProposeError>>,
-    queued: VecDeque<ValidLine>,
+/// The valid lines that have no response yet.
+#[derive(Default)]
+struct Pipeline {
+    /// The lines that are not submitted yet, in order.
+    waiting: Vec<ValidLine>,
+    /// The submitted groups, oldest first.
+    groups: VecDeque<Group>,
+    /// The instances that have a line in a group without a result.
+    busy: HashSet<u64>,
+    /// The instances that have a line without an outcome. Their later lines are refused.
+    failed: HashSet<u64>,
+    /// The results by line number. `None` if the line was never submitted.
+    results: HashMap<u64, Option<Result<Reply, Failure>>>,
 }
 
 struct ValidLine {
-    command: Command,
-    options: WriteOptions,
+    number: u64,
+    instance: u64,
+    command: GroupCommand<Registry>,
     arrived: Instant,
+}
+
+struct Group {
+    /// The number and the instance of each line.
+    lines: Vec<(u64, u64)>,
+    submitted: Result<Submitted<PendingGroup<Reply>>, ProposeError>,
+}
+
+/// Why a submitted line has no reply.
+#[derive(Clone)]
+enum Failure {
+    Propose(ProposeError),
+    /// The batch was interrupted and has stopped waiting.
+    Abandoned,
 }
 
 /// The place of one line in the order of responses.
 struct Slot {
     number: u64,
-    state: SlotState,
+    /// Set if the line was refused before it entered the pipeline.
+    refusal: Option<Result<Box<Rejection>>>,
     _reservation: Reservation,
 }
 
-enum SlotState {
-    /// The line was refused without being proposed.
-    Refused(Result<Box<Rejection>>),
-    /// The line is in the lane with this key.
-    Open(u64),
-}
-
 impl Service {
-    pub(crate) fn open_batch(&self, context: RequestContext) -> Result<Batch> {
+    pub(crate) fn open_batch(&self, context: RequestContext, kind: BatchKind) -> Result<Batch> {
         self.authorize(&context, Role::Proposer)?;
         if context.write.request_id.is_some() {
             return Err(ApiError::invalid_argument(
@@ -100,7 +128,8 @@ impl Service {
             interrupt: self.register_interrupt(&context)?,
             context,
             hasher: RandomState::new(),
-            lanes: Mutex::default(),
+            kind,
+            pipeline: Mutex::default(),
         })
     }
 }
@@ -126,7 +155,7 @@ impl Batch {
                 let Some(slot) = slots.recv().await else {
                     return reader.await.map_err(ApiError::internal)?.map(|()| None);
                 };
-                let result = match batch.outcome(slot.state, &mut cutoff).await {
+                let result = match batch.outcome(slot.number, slot.refusal, &mut cutoff).await {
                     Ok(outcome) => LineResult::Outcome(outcome),
                     Err(error) => LineResult::Problem(error.into_problem()),
                 };
@@ -143,117 +172,171 @@ impl Batch {
         input: impl Stream<Item = Result<BatchLine, E>>,
         slots: mpsc::Sender<Slot>,
     ) -> Result<(), E> {
-        let mut groups = pin!(input.ready_chunks(MAX_GROUP_LEN));
-        while let Some(group) = groups.next().await {
-            // Validate the whole group first, so that its proposals reach the node together.
-            let arrived = Instant::now();
-            let validate = |BatchLine { number, mutation, reservation }| {
-                let line = mutation
-                    .and_then(|mutation| self.validate(mutation, reservation.bytes(), arrived));
-                (number, line, reservation)
-            };
-            let group: Vec<_> = group.into_iter().map(|line| line.map(validate)).collect();
-            for line in group {
-                let (number, line, reservation) = line?;
-                let Ok(permit) = slots.reserve().await else { return Ok(()) };
-                let state = match line {
-                    Ok(Ok((lane, line))) => self.enqueue(lane, line),
-                    Ok(Err(rejection)) => SlotState::Refused(Ok(Box::new(rejection))),
-                    Err(error) => SlotState::Refused(Err(error)),
+        let mut chunks = pin!(input.ready_chunks(MAX_CHUNK_LEN));
+        while let Some(chunk) = chunks.next().await {
+            let Ok(permits) = slots.reserve_many(chunk.len()).await else { return Ok(()) };
+            let (arrived, mut end) = (Instant::now(), Ok(()));
+            let (mut valid, mut open) = (Vec::new(), Vec::new());
+            for line in chunk {
+                let BatchLine { number, mutation, reservation } = match line {
+                    Ok(line) => line,
+                    Err(error) => {
+                        end = Err(error);
+                        break;
+                    }
                 };
-                permit.send(Slot { number, state, _reservation: reservation });
+                let refusal = match mutation.and_then(|line| self.validate(number, line, arrived)) {
+                    Ok(Ok(line)) => {
+                        valid.push(line);
+                        None
+                    }
+                    Ok(Err(rejection)) => Some(Ok(Box::new(rejection))),
+                    Err(error) => Some(Err(error)),
+                };
+                open.push(Slot { number, refusal, _reservation: reservation });
             }
+            // No await from here on: a submitted line must get its slot even if reading is cancelled.
+            let mut pipeline = self.pipeline();
+            pipeline.waiting.append(&mut valid);
+            self.dispatch(&mut pipeline);
+            permits.zip(open).for_each(|(permit, slot)| permit.send(slot));
+            end?;
         }
         Ok(())
     }
 
-    /// Returns the key of the line's lane and its command, or a rejection.
     fn validate(
         &self,
+        number: u64,
         mut mutation: Mutation,
-        bytes: usize,
         arrived: Instant,
-    ) -> Result<Result<(u64, ValidLine), Rejection>> {
+    ) -> Result<Result<ValidLine, Rejection>> {
         let request_id =
             parse_request_id(mutation.key.take().as_deref(), mutation.request.take().as_deref())?;
-        let lane = self.hasher.hash_one((&mutation.machine, &mutation.id));
+        let instance = self.hasher.hash_one((&mutation.machine, &mutation.id));
         let command = self.service.mutation_command(&self.context, mutation)?;
         if let Some(rejection) = validate(&command)? {
             return Ok(Err(rejection));
         }
-        let mut options = self.options.clone();
-        (options.request_id, options.bytes) =
-            (request_id.map(|id| self.context.scope_request_id(id)), bytes);
-        Ok(Ok((lane, ValidLine { command, options, arrived })))
+        let request_id = request_id.map(|id| self.context.scope_request_id(id));
+        let command = GroupCommand::new(&command, request_id.as_ref())?;
+        Ok(Ok(ValidLine { number, instance, command, arrived }))
     }
 
-    fn enqueue(&self, key: u64, line: ValidLine) -> SlotState {
-        match self.lanes().entry(key) {
-            Entry::Occupied(lane) => lane.into_mut().queued.push_back(line),
-            Entry::Vacant(lane) => {
-                _ = lane.insert(Lane { first: self.submit(line), queued: VecDeque::new() })
+    /// Submits or refuses every waiting line whose instance has no line in flight.
+    fn dispatch(&self, pipeline: &mut Pipeline) {
+        let is_interrupted = self.interrupt.check().is_err();
+        let max_bytes = MAX_GROUP_BYTES.min(self.service.limits.max_command_bytes);
+        let (mut group, mut bytes) = (Vec::new(), 0);
+        for line in std::mem::take(&mut pipeline.waiting) {
+            if group.len() == MAX_GROUP_LEN || bytes + line.command.bytes() > max_bytes {
+                self.submit(pipeline, std::mem::take(&mut group), std::mem::take(&mut bytes));
+            }
+            if is_interrupted || pipeline.failed.contains(&line.instance) {
+                pipeline.results.insert(line.number, None);
+            } else if pipeline.busy.contains(&line.instance) {
+                pipeline.waiting.push(line);
+            } else {
+                bytes += line.command.bytes();
+                group.push(line);
             }
         }
-        SlotState::Open(key)
+        self.submit(pipeline, group, bytes);
     }
 
-    fn submit(
-        &self,
-        ValidLine { command, mut options, arrived }: ValidLine,
-    ) -> Option<Result<Submitted, ProposeError>> {
-        self.interrupt.check().ok()?;
+    fn submit(&self, pipeline: &mut Pipeline, group: Vec<ValidLine>, bytes: usize) {
+        let Some(oldest) = group.first() else { return };
+        let mut options = self.options.clone();
         // The cluster uses the age to detect a retry whose key it may have evicted.
-        options.age = options.age.saturating_add(arrived.elapsed());
-        Some(self.service.submit(options, command))
+        (options.age, options.bytes) =
+            (options.age.saturating_add(oldest.arrived.elapsed()), bytes);
+        pipeline.busy.extend(group.iter().map(|line| line.instance));
+        let (lines, commands) =
+            group.into_iter().map(|line| ((line.number, line.instance), line.command)).unzip();
+        let submitted = self.service.submit_group(options, commands);
+        pipeline.groups.push_back(Group { lines, submitted });
     }
 
     /// Waits for the outcome of a line. `cutoff` is when an interrupted batch stops waiting.
-    async fn outcome(&self, state: SlotState, cutoff: &mut Option<Instant>) -> Result<Outcome> {
-        let key = match state {
-            SlotState::Refused(rejection) => return Ok(Outcome::Rejected(*rejection?)),
-            SlotState::Open(key) => key,
+    async fn outcome(
+        &self,
+        number: u64,
+        refusal: Option<Result<Box<Rejection>>>,
+        cutoff: &mut Option<Instant>,
+    ) -> Result<Outcome> {
+        if let Some(refusal) = refusal {
+            return Ok(Outcome::Rejected(*refusal?));
+        }
+        let result = loop {
+            let oldest = {
+                let mut pipeline = self.pipeline();
+                if let Some(result) = pipeline.results.remove(&number) {
+                    break result;
+                }
+                pipeline.groups.pop_front()
+            };
+            // A line without a result is in a group, or waits for one.
+            self.complete(oldest.ok_or_else(ApiError::unexpected_reply)?, cutoff).await;
         };
-        let first = self.lanes().get_mut(&key).and_then(|lane| lane.first.take());
-        let result = match first {
-            Some(Ok(mut submitted)) => tokio::select! {
+        let interruption = || self.interrupt.check().err().unwrap_or_else(blocked_by_earlier_line);
+        let result = match result.ok_or_else(interruption)? {
+            Ok(reply) => Ok(Proposed { reply, steps: None }),
+            Err(Failure::Propose(error)) => Err(error),
+            Err(Failure::Abandoned) => return Err(interruption().with_applied(WasApplied::Unknown)),
+        };
+        self.service.record_outcome(self.service.interpret(result).await?)
+    }
+
+    /// Waits for the results of a group, and dispatches the lines that have waited for it.
+    async fn complete(&self, Group { lines, submitted }: Group, cutoff: &mut Option<Instant>) {
+        let replies = match submitted {
+            Ok(mut submitted) => tokio::select! {
                 biased;
-                result = &mut submitted.pending => Ok(result),
-                reason = self.drained(cutoff) => Err(reason.with_applied(WasApplied::Unknown)),
+                result = &mut submitted.pending => result.map_err(Failure::Propose),
+                () = self.drained(cutoff) => Err(Failure::Abandoned),
             },
-            Some(Err(error)) => Ok(Err(error)),
-            None => Err(self.interrupt.check().err().unwrap_or_else(blocked_by_earlier_line)),
+            Err(error) => Err(Failure::Propose(error)),
         };
-        let may_be_retried = matches!(
-            result,
-            Err(_)
-                | Ok(Err(ProposeError::NoLeader { .. }
-                    | ProposeError::Overloaded
-                    | ProposeError::DiskFull
-                    | ProposeError::TimedOut))
-        );
-        if let Entry::Occupied(mut lane) = self.lanes().entry(key) {
-            match lane.get_mut().queued.pop_front() {
-                Some(next) if !may_be_retried => lane.get_mut().first = self.submit(next),
-                Some(_) => {}
-                None => drop(lane.remove()),
+        let mut pipeline = self.pipeline();
+        for (_, instance) in &lines {
+            pipeline.busy.remove(instance);
+        }
+        match replies {
+            Ok(proposed) => {
+                let results = lines.iter().zip(proposed.reply);
+                pipeline.results.extend(
+                    results.map(|((number, _), reply)| {
+                        (*number, Some(reply.map_err(Failure::Propose)))
+                    }),
+                );
+            }
+            Err(failure) => {
+                // A line that is too large is rejected for good, and is alone in its group.
+                if !matches!(failure, Failure::Propose(ProposeError::TooLarge { .. })) {
+                    pipeline.failed.extend(lines.iter().map(|(_, instance)| instance));
+                }
+                let results = lines.iter().map(|(number, _)| (*number, Some(Err(failure.clone()))));
+                pipeline.results.extend(results);
             }
         }
-        self.service.record_outcome(self.service.interpret(result?).await?)
+        self.dispatch(&mut pipeline);
+        if self.kind == BatchKind::Stream {
+            pipeline.failed.clear();
+        }
     }
 
     /// Completes [`DRAIN_TIMEOUT`] after the interrupt has fired.
-    async fn drained(&self, cutoff: &mut Option<Instant>) -> ApiError {
-        let reason = self.interrupt.wait().await;
+    async fn drained(&self, cutoff: &mut Option<Instant>) {
+        self.interrupt.wait().await;
         let now = Instant::now();
         let cutoff = *cutoff.get_or_insert(now + DRAIN_TIMEOUT);
         if now < cutoff {
             tokio::time::sleep_until(cutoff).await;
         }
-        reason
     }
 
-    fn lanes(&self) -> MutexGuard<'_, HashMap<u64, Lane>> {
-        self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pipeline(&self) -> MutexGuard<'_, Pipeline> {
+        self.pipeline.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -47,7 +47,7 @@ use quorate_machine::{Principals, Registry};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::apply_time::ApplyTime;
-pub(crate) use self::batch::BatchLine;
+pub(crate) use self::batch::{BatchKind, BatchLine};
 pub(crate) use self::context::{RequestContext, WriteMetadata, parse_json, parse_request_id};
 pub(crate) use self::instances::InstanceFilter;
 pub(crate) use self::interrupt::Interrupt;

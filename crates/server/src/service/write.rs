@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use quorate::{Pending, PrincipalId, Proposal, ProposeError, Proposed, RequestId};
+use quorate::{
+    GroupCommand, Pending, PendingGroup, PrincipalId, Proposal, ProposeError, Proposed, RequestId,
+};
 use quorate_api::outcome::{Outcome, Rejection, RejectionCode};
 use quorate_api::problem::ProblemCode;
-use quorate_machine::{CheckError, Command, Rejected, Reply};
+use quorate_machine::{CheckError, Command, Registry, Rejected, Reply};
 
 use super::read::with_timeout;
 use super::{RequestContext, Service};
@@ -37,8 +39,8 @@ pub(super) struct WriteOptions {
 }
 
 /// A proposal in flight. It counts against its client's share until it is dropped.
-pub(super) struct Submitted {
-    pub(super) pending: Pending<Reply>,
+pub(super) struct Submitted<P> {
+    pub(super) pending: P,
     _permit: Permit,
 }
 
@@ -113,7 +115,27 @@ impl Service {
         &self,
         options: WriteOptions,
         command: Command,
-    ) -> Result<Submitted, ProposeError> {
+    ) -> Result<Submitted<Pending<Reply>>, ProposeError> {
+        let (proposal, permit) = self.admit(options, command)?;
+        Ok(Submitted { pending: self.node.submit(proposal)?, _permit: permit })
+    }
+
+    /// Hands validated commands to the node, which applies them in order.
+    pub(super) fn submit_group(
+        &self,
+        options: WriteOptions,
+        commands: Vec<GroupCommand<Registry>>,
+    ) -> Result<Submitted<PendingGroup<Reply>>, ProposeError> {
+        let (proposal, permit) = self.admit(options, commands)?;
+        Ok(Submitted { pending: self.node.submit_group(proposal)?, _permit: permit })
+    }
+
+    /// Charges a proposal to the shares of its client.
+    fn admit<C>(
+        &self,
+        options: WriteOptions,
+        command: C,
+    ) -> Result<(Proposal<C>, Permit), ProposeError> {
         if let ClientId::Principal(name) = &options.client
             && self.apply_time.is_over_share(name)
         {
@@ -138,7 +160,7 @@ impl Service {
         if let Some(trace) = options.trace {
             (proposal.trace, proposal.baggage) = (Some(trace.traceparent), trace.baggage);
         }
-        Ok(Submitted { pending: self.node.submit(proposal)?, _permit: permit })
+        Ok((proposal, permit))
     }
 
     /// Separates rejections from other replies and from errors.

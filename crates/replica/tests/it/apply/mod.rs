@@ -3,4 +3,5 @@
 pub(crate) mod applier;
 mod divergence;
 mod feature_levels;
+mod groups;
 mod timers;

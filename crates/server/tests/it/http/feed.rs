@@ -479,8 +479,10 @@ async fn no_line_overtakes_an_undecided_line_of_its_instance() {
     for server in cluster.servers.split_off(1) {
         server.shutdown_with_all().await;
     }
-    let lines =
-        ["a", "a", "b", "a"].map(|id| json!({ "machine": "lifecycle", "id": id }).to_string());
+    // The first 128 lines are one proposal, and so share its fate.
+    let ids = std::iter::repeat_n("a", 128).chain(["a", "b", "a"]);
+    let lines: Vec<_> =
+        ids.map(|id| json!({ "machine": "lifecycle", "id": id }).to_string()).collect();
     let ask = get("/v1/proposals?timeout=2s")
         .method("POST")
         .header("content-type", "application/x-ndjson");
@@ -489,7 +491,7 @@ async fn no_line_overtakes_an_undecided_line_of_its_instance() {
         |response: &Value| response["code"] == "not_ready" && response["applied"] == "no";
     assert_eq!(
         response.iter().map(is_unsent).collect::<Vec<_>>(),
-        [false, true, false, true],
+        [vec![false; 128], vec![true, false, true]].concat(),
         "{response:?}"
     );
     cluster.stop().await;

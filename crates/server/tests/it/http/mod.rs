@@ -2,6 +2,7 @@
 
 mod backups;
 mod bad_input;
+mod batches;
 mod cluster;
 mod definitions;
 mod docs;

@@ -1,0 +1,115 @@
+//! The body of a [`Group`](crate::request::CommandKind::Group) envelope, and its reply (ADR 50).
+//!
+//! In the fixed-layout encoding, the body is a sequence of (optional request id, command), and the
+//! reply is a sequence of results, one for each command. Neither starts with a count.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+use crate::effect::ProposeResult;
+use crate::error::{CommandError, ProposeError};
+use crate::request::RequestId;
+use crate::state_machine::DecodeError;
+use crate::wire::MAX_KEY_BYTES;
+use crate::wire::fixed::{Reader, Wire, Writer};
+
+/// The maximum number of commands in a group. It bounds the time that one entry takes to apply.
+pub const MAX_GROUP_LEN: usize = 128;
+
+/// Encodes one command of a group. The body of the group is the concatenation of its commands.
+///
+/// # Errors
+/// If the request key is empty or too long.
+pub fn encode_command(
+    request_id: Option<&RequestId>,
+    command: &[u8],
+) -> Result<Bytes, DecodeError> {
+    let mut out = Writer(BytesMut::with_capacity(MAX_OVERHEAD_BYTES + command.len()));
+    out.put(&request_id.is_some());
+    if let Some(id) = request_id {
+        if let RequestId::Key(key) = id {
+            check_key(key)?;
+        }
+        out.put(id);
+    }
+    out.put(&command.len()).rest(command);
+    Ok(out.0.freeze())
+}
+
+/// Decodes the body of a group. The commands share its memory.
+pub(crate) fn decode_commands(
+    body: &Bytes,
+) -> Result<Vec<(Option<RequestId>, Bytes)>, DecodeError> {
+    decode_all(body)
+}
+
+/// Appends the result of one command to the reply of its group.
+///
+/// That reply is cached, and is part of the state hash. The message of an invalid command may
+/// differ between releases, so it is left out.
+pub(crate) fn put_result(out: &mut Writer, result: Result<&[u8], ProposeError>) {
+    out.put(&result.is_ok());
+    match result {
+        Ok(reply) => out.put(&reply.len()).rest(reply),
+        Err(ProposeError::InvalidCommand(_)) => out.put(&ProposeError::from(CommandError::Skipped)),
+        Err(error) => out.put(&error),
+    };
+}
+
+/// Decodes the reply to a group.
+///
+/// # Errors
+/// If `reply` is not the reply to a group.
+pub fn decode_results(reply: &Bytes) -> Result<Vec<ProposeResult>, DecodeError> {
+    decode_all(reply)
+}
+
+fn decode_all<T: Wire>(bytes: &Bytes) -> Result<Vec<T>, DecodeError> {
+    let (mut from, mut items) = (Reader(bytes.clone()), Vec::new());
+    while !from.0.is_empty() {
+        if items.len() == MAX_GROUP_LEN {
+            return Err(DecodeError::new(format!("a group has at most {MAX_GROUP_LEN} commands")));
+        }
+        items.push(from.take()?);
+    }
+    Ok(items)
+}
+
+fn check_key(key: &[u8]) -> Result<(), DecodeError> {
+    if key.is_empty() || key.len() > MAX_KEY_BYTES {
+        return Err(DecodeError::new(format!("a request key has 1 to {MAX_KEY_BYTES} bytes")));
+    }
+    Ok(())
+}
+
+impl Wire for RequestId {
+    fn put(&self, out: &mut Writer) {
+        match self {
+            RequestId::Session { session, sequence, acknowledged } => {
+                out.variant(0).0.put_u128_le(*session);
+                out.put(sequence).put(acknowledged)
+            }
+            RequestId::Key(key) => out.variant(1).put(key),
+        };
+    }
+
+    fn take(from: &mut Reader) -> Result<RequestId, DecodeError> {
+        match from.variant()? {
+            0 => {
+                let session = from.0.try_get_u128_le();
+                let session = session.map_err(|_| DecodeError::new("truncated message"))?;
+                let (sequence, acknowledged) = from.take()?;
+                Ok(RequestId::Session { session, sequence, acknowledged })
+            }
+            1 => {
+                let key: Bytes = from.take()?;
+                check_key(&key)?;
+                // A state machine that keeps the key must not keep the whole entry alive.
+                Ok(RequestId::Key(Bytes::copy_from_slice(&key)))
+            }
+            other => Err(DecodeError::new(format!("RequestId has no variant {other}"))),
+        }
+    }
+}
+
+/// The most bytes that a group adds to one command: two tags, two lengths and the longest key.
+const MAX_OVERHEAD_BYTES: usize = 2 + 2 * 8 + MAX_KEY_BYTES;

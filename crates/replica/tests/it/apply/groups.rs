@@ -1,0 +1,124 @@
+//! Groups: several commands in one entry, each with its own request id and result.
+
+use bytes::Bytes;
+use quorate_raft::entry::{Entry, Payload};
+use quorate_raft::level::Level;
+use quorate_raft::types::EntryId;
+use quorate_replica::apply::Applier;
+use quorate_replica::effect::{ApplyBatch, ProposeResult, Waiter};
+use quorate_replica::error::{CommandError, ProposeError};
+use quorate_replica::input::Ticket;
+use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
+use quorate_replica::session::SessionLimits;
+use quorate_replica::state_machine::Codec;
+use quorate_replica::wire::group::{MAX_GROUP_LEN, decode_results, encode_command};
+
+use super::applier::{Tally, envelope};
+
+const NODE_SESSION: u128 = 7;
+
+fn in_session(session: u128, sequence: u64, acknowledged: u64) -> Option<RequestId> {
+    Some(RequestId::Session { session, sequence, acknowledged })
+}
+
+fn key(text: &'static str) -> Option<RequestId> {
+    Some(RequestId::Key(text.into()))
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "shorter calls")]
+fn add(request_id: Option<RequestId>, amount: u64) -> Bytes {
+    encode_command(request_id.as_ref(), &amount.to_le_bytes()).unwrap()
+}
+
+/// A group with the given sequence of the node's session.
+fn group(sequence: u64, commands: &[Bytes]) -> CommandEnvelope {
+    CommandEnvelope {
+        kind: CommandKind::Group,
+        request_id: in_session(NODE_SESSION, sequence, 0),
+        node_session: true,
+        actor: Some("ann".to_owned()),
+        body: commands.concat().into(),
+        ..CommandEnvelope::default()
+    }
+}
+
+fn apply(applier: &mut Applier<Tally>, command: &CommandEnvelope) -> ProposeResult {
+    let id = EntryId::new(1, applier.applied().index.0 + 1);
+    let payload = Payload::Command(command.encode().unwrap());
+    let batch = ApplyBatch {
+        entries: vec![Entry { id, timestamp_ms: 0, uptime_ms: 0, payload }],
+        waiters: vec![Waiter { index: id.index, ticket: Ticket(1), forwarded: false, trace: None }],
+    };
+    applier.apply(batch).responses.remove(0).outcome
+}
+
+fn sums(applier: &mut Applier<Tally>, group: &CommandEnvelope) -> Vec<Result<u64, ProposeError>> {
+    let results = decode_results(&apply(applier, group).unwrap()).unwrap();
+    results.into_iter().map(|result| Ok(u64::decode(&result?).unwrap())).collect()
+}
+
+fn with_open_session() -> Applier<Tally> {
+    let mut applier = Applier::new(Tally::default(), Level::FIRST, SessionLimits::default());
+    let (kind, request_id) = (CommandKind::OpenSession, in_session(NODE_SESSION, 0, 0));
+    apply(&mut applier, &CommandEnvelope { kind, request_id, ..Default::default() }).unwrap();
+    applier
+}
+
+#[test]
+fn each_command_has_its_own_result_and_is_applied_once() {
+    let mut applier = with_open_session();
+    apply(&mut applier, &envelope(key("alone"), 1)).unwrap();
+    let commands = [
+        add(None, 10),
+        add(key("alone"), 1),
+        add(key("alone"), 2),
+        add(in_session(99, 1, 0), 3),
+        encode_command(None, b"short").unwrap(),
+        add(key("new"), 100),
+    ];
+    let expected = [
+        Ok(11),
+        Ok(1),
+        Err(ProposeError::IdempotencyConflict),
+        Err(ProposeError::SessionUnknown),
+        Err(CommandError::Skipped.into()),
+        Ok(111),
+    ];
+    // The second time, it is a copy that the node has forwarded again.
+    for _ in 0..2 {
+        assert_eq!(sums(&mut applier, &group(1, &commands)), expected);
+    }
+    assert_eq!(sums(&mut applier, &group(2, &[add(key("new"), 100)])), [Ok(111)]);
+
+    let seen = applier.state().seen[1..].iter();
+    let seen: Vec<_> = seen
+        .map(|seen| (seen.entry.index.0, seen.actor.as_deref(), seen.request_id.clone()))
+        .collect();
+    assert_eq!(seen, [(3, Some("ann"), None), (3, Some("ann"), key("new"))]);
+}
+
+#[test]
+fn a_command_that_takes_or_expires_the_id_of_its_group_does_not_stop_the_node() {
+    for (inner, error) in [
+        (in_session(NODE_SESSION, 1, 0), ProposeError::IdempotencyConflict),
+        (in_session(NODE_SESSION, 5, 4), ProposeError::RequestIdExpired),
+    ] {
+        let mut applier = with_open_session();
+        let group = group(1, &[add(None, 1), add(inner, 2)]);
+        assert_eq!(sums(&mut applier, &group), [Ok(1), Ok(3)]);
+        assert_eq!(apply(&mut applier, &group), Err(error));
+        assert_eq!(applier.state().sum, 3);
+    }
+}
+
+#[test]
+fn no_command_of_a_truncated_or_overlong_group_is_applied() {
+    let mut applier = with_open_session();
+    let truncated = [add(None, 1), add(None, 2).slice(..9)];
+    for group in [group(1, &truncated), group(2, &vec![add(None, 1); MAX_GROUP_LEN + 1])] {
+        assert!(matches!(apply(&mut applier, &group), Err(ProposeError::InvalidCommand(_))));
+    }
+    assert_eq!(applier.state().sum, 0);
+    let longest = group(3, &vec![add(None, 1); MAX_GROUP_LEN]);
+    assert_eq!(sums(&mut applier, &longest).len(), MAX_GROUP_LEN);
+}

@@ -1,0 +1,104 @@
+//! The order of the lines of one instance in a batch.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use crate::support::{Cluster, get, send};
+
+/// The creation of an instance of `lifecycle`, and events that are only valid in this order.
+fn life(id: &str, events: usize) -> impl Iterator<Item = Value> + use<> {
+    let (id, cycle) = (id.to_owned(), ["start", "stop", "reset"].into_iter().cycle());
+    let create = json!({ "machine": "lifecycle", "id": id });
+    let events = cycle
+        .take(events)
+        .map(move |event| json!({ "machine": "lifecycle", "id": id, "event": event }));
+    std::iter::once(create).chain(events)
+}
+
+/// Returns the responses without the end line.
+async fn run(cluster: &Cluster, server: usize, lines: &[Value]) -> Vec<Value> {
+    let body: String = lines.iter().map(|line| format!("{line}\n")).collect();
+    let request =
+        get("/v1/proposals").method("POST").header("content-type", "application/x-ndjson");
+    let response = send(cluster.servers[server].api_address(), request.body(body)).await;
+    let responses = serde_json::Deserializer::from_slice(&response.body).into_iter();
+    let mut responses: Vec<Value> = responses.map(Result::unwrap).collect();
+    assert_eq!(responses.pop(), Some(json!({ "complete": true, "responses": lines.len() })));
+    responses
+}
+
+#[tokio::test]
+async fn the_lines_of_one_instance_share_log_entries() {
+    let cluster = Cluster::one().await;
+    let pairs = (0..500).flat_map(|id| life(&id.to_string(), 1));
+    for (lines, last_revision) in
+        [(pairs.collect::<Vec<_>>(), 2), (life("one", 999).collect(), 1_000)]
+    {
+        let responses = run(&cluster, 0, &lines).await;
+        assert!(responses.iter().all(|response| response["outcome"] != "rejected"));
+        assert_eq!(responses[999]["revision"], last_revision);
+        let entries: BTreeSet<_> =
+            responses.iter().map(|response| response["index"].as_u64().unwrap()).collect();
+        assert!(entries.len() <= 16, "{entries:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lines_are_applied_in_order_and_once_while_the_leader_changes() {
+    // Small groups, so that many are in flight and instances span several of them.
+    let cluster = Cluster::three_with(|config| config.limits.max_command_bytes = 1_024).await;
+    let (transfers, done) = (std::cell::Cell::new(0), std::cell::Cell::new(false));
+    let transfer = async {
+        while !done.get() {
+            cluster.hand_over(transfers.get() % 3 + 1).await;
+            transfers.set(transfers.get() + 1);
+        }
+    };
+    let load = async {
+        let mut batches_with_two_terms = 0;
+        for round in 0..1_000 {
+            let lives = (0..20).flat_map(|id| life(&format!("{round}-{id}"), 49));
+            let responses = run(&cluster, round % 3, &lives.collect::<Vec<_>>()).await;
+            for life in responses.chunks(50) {
+                // A busy host may refuse lines, but then all that follow for the instance.
+                let applied = life.iter().take_while(|line| line.get("outcome").is_some()).count();
+                for (revision, line) in (1..).zip(&life[..applied]) {
+                    assert!(
+                        line["outcome"] != "rejected" && line["revision"] == revision,
+                        "{line}"
+                    );
+                }
+                assert!(
+                    life[applied..].iter().all(|line| line.get("outcome").is_none()),
+                    "{life:?}"
+                );
+            }
+            let terms: BTreeSet<_> =
+                responses.iter().filter_map(|line| line["term"].as_u64()).collect();
+            batches_with_two_terms += usize::from(terms.len() > 1);
+            if batches_with_two_terms == 4 {
+                return done.set(true);
+            }
+        }
+        panic!("too few leader changes fell into a batch");
+    };
+    tokio::join!(transfer, load);
+}
+
+#[tokio::test]
+async fn no_line_overtakes_one_that_was_refused() {
+    let cluster = Cluster::one_with(|config| {
+        (config.limits.max_command_bytes, config.limits.max_pending_bytes) = (1_024, 4_096);
+    })
+    .await;
+    // All creations come first, and only a few groups of them are accepted.
+    let mut lives: Vec<_> = (0..1_000).map(|id| life(&id.to_string(), 1)).collect();
+    let lines: Vec<_> = (0..2_000).map(|line| lives[line % 1_000].next().unwrap()).collect();
+    let responses = run(&cluster, 0, &lines).await;
+    let (creations, events) = responses.split_at(1_000);
+    let refused =
+        creations.iter().zip(events).filter(|(creation, _)| creation["code"] == "overloaded");
+    let codes: BTreeSet<_> = refused.map(|(_, event)| event["code"].as_str()).collect();
+    assert_eq!(codes, BTreeSet::from([Some("not_ready")]));
+}

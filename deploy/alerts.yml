@@ -29,6 +29,15 @@ groups:
           cause: "The disk is too small (see docs/limits.md), or other files are filling it."
           action: "Free up space or grow the disk. The node resumes without a restart."
 
+      - alert: QuorateStorageQuotaNear
+        expr: "max by (job) (quorate_storage_used_bytes / quorate_storage_quota_bytes) >= 0.8"
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster has used 80 % of its storage quota. At 100 %, new instances and definitions are rejected."
+          cause: "Instances and their histories are kept until they are deleted."
+          action: "Delete finished instances (`retain` does this automatically), or check the free disk space and raise the quota with `quorate storage set --quota`."
+
       - alert: QuorateDiskSlow
         expr: "histogram_quantile(0.99, rate(quorate_fsync_seconds_bucket[5m])) > 0.2"
         for: 10m

@@ -8,6 +8,8 @@ tests:
       - { series: 'quorate_voters{job="a", instance="1"}', values: "3x60" }
       - { series: 'quorate_voters_active{job="a", instance="1"}', values: "2x60" }
       - { series: 'quorate_disk_full{job="a", instance="1"}', values: "1x60" }
+      - { series: 'quorate_storage_used_bytes{job="a", instance="1"}', values: "800x60" }
+      - { series: 'quorate_storage_quota_bytes{job="a", instance="1"}', values: "1000x60" }
       - { series: 'quorate_fsync_seconds_bucket{job="a", instance="1", le="0.131072"}', values: "0+98x60" }
       - { series: 'quorate_fsync_seconds_bucket{job="a", instance="1", le="0.262144"}', values: "0+98x60" }
       - { series: 'quorate_fsync_seconds_bucket{job="a", instance="1", le="+Inf"}', values: "0+100x60" }
@@ -32,6 +34,7 @@ tests:
           - { labels: '{alertname="QuorateNoLeader"}', value: 1 }
           - { labels: '{alertname="QuorateVoterMissing"}', value: 1 }
           - { labels: '{alertname="QuorateDiskFull"}', value: 1 }
+          - { labels: '{alertname="QuorateStorageQuotaNear"}', value: 1 }
           - { labels: '{alertname="QuorateDiskSlow"}', value: 1 }
           - { labels: '{alertname="QuorateNodeLagging"}', value: 1 }
           - { labels: '{alertname="QuorateClockSkew"}', value: 1 }
@@ -57,6 +60,8 @@ tests:
       - { series: 'quorate_voters_active{job="a", instance="1"}', values: "3x60" }
       - { series: 'quorate_voters_active{job="a", instance="2"}', values: "0x60" }
       - { series: 'quorate_disk_full{job="a", instance="1"}', values: "0x60" }
+      - { series: 'quorate_storage_used_bytes{job="a", instance="1"}', values: "799x60" }
+      - { series: 'quorate_storage_quota_bytes{job="a", instance="1"}', values: "1000x60" }
       - { series: 'quorate_fsync_seconds_bucket{job="a", instance="1", le="0.131072"}', values: "0+100x60" }
       - { series: 'quorate_fsync_seconds_bucket{job="a", instance="1", le="+Inf"}', values: "0+100x60" }
       # A burst of writes: the peer catches up again and again.

@@ -60,6 +60,8 @@ export interface Event {
   time_ms: number;
   actor?: string;
   data?: Record<string, unknown>;
+  /** The context after the change. */
+  context?: Record<string, unknown>;
 }
 
 /** One request in a batch for `proposeAll`. If `event` or `to` is set, the request is a proposal. Otherwise it creates the instance. */
@@ -109,12 +111,14 @@ export class Client {
   get(machine: string, id: string): Promise<Instance>;
   list(machine: string, options?: { state?: string; where?: string; olderThan?: string }): AsyncGenerator<Row>;
   count(machine: string): Promise<Record<string, number>>;
+  /** The current position of the feed. Get it before `list` and pass it to `watch`, to miss no change. */
+  position(machine: string): Promise<string>;
   take(
     machine: string,
     state: string,
     event: string,
     options?: { waitMs?: number; where?: string; data?: Record<string, unknown> },
   ): Promise<Outcome | null>;
-  /** Continues on another node if one fails. Throws `no_response` if no node has served the feed for `timeoutMs`. */
+  /** `position` may also be "oldest" or a UTC time. Continues on another node if one fails. Throws `no_response` if no node has served the feed for `timeoutMs`. */
   watch(options?: { machine?: string; id?: string; state?: string; position?: string }): AsyncGenerator<Event>;
 }

@@ -129,6 +129,11 @@ export class Client {
     return (await this.#call("GET", `/v1/machines/${quoted(machine)}/count`)).states;
   }
 
+  /** Returns the current position of the feed. Get it before `list` and pass it to `watch`, to miss no change. */
+  async position(machine) {
+    return (await this.#call("GET", `/v1/machines/${quoted(machine)}/count`)).position ?? "oldest";
+  }
+
   /** Proposes `event` to the instance that has been in `state` the longest. Waits up to `waitMs` for an instance in that state. Returns null if there is none. */
   async take(machine, state, event, options = {}) {
     const { waitMs = 0, where, data } = check(options, "waitMs", "where", "data");
@@ -153,6 +158,7 @@ export class Client {
   /**
    * Yields all changes from now on, or all changes after `options.position`. If a node fails or ends the stream, the client resumes from its last
    * position on another node. Throws `no_response` if no node has served the feed for `timeoutMs`, and the server's error if the watch is refused.
+   * `options.position` may also be "oldest", or a UTC time such as "2026-01-31T08:00:00Z".
    */
   async *watch(options = {}) {
     const { machine, id, state } = check(options, "machine", "id", "state", "position");

@@ -81,6 +81,8 @@ class Event(TypedDict, total=False):
     revision: int
     time_ms: int
     data: dict[str, Any]
+    context: dict[str, Any]
+    data: dict[str, Any]
 
 
 class QuorateError(Exception):
@@ -198,6 +200,10 @@ class Client:
         """Counts the instances of a machine by state."""
         return self._call("GET", f"/v1/machines/{_quoted(machine)}/count")["states"]
 
+    def position(self, machine: str) -> str:
+        """Returns the current position of the feed. Get it before `list` and pass it to `watch`, to miss no change."""
+        return self._call("GET", f"/v1/machines/{_quoted(machine)}/count").get("position", "oldest")
+
     def take(self, machine: str, state: str, event: str, *, wait: float = 0, where: Optional[str] = None, data: Optional[Mapping[str, Any]] = None) -> Optional[Outcome]:
         """Proposes `event` to the oldest instance in `state`.
 
@@ -224,6 +230,8 @@ class Client:
 
     def watch(self, machine: Optional[str] = None, id: Optional[str] = None, *, state: Optional[str] = None, position: Optional[str] = None) -> Iterator[Event]:
         """Yields every change from now on, or after `position`, across node failures.
+
+        `position` may also be "oldest", or a UTC time such as "2026-01-31T08:00:00Z".
 
         Raises `QuorateError` with the code `no_response` if no node serves the feed within the
         client's timeout, or with the server's code (`compacted`, `unauthenticated`) if the watch

@@ -233,11 +233,16 @@ impl From<QueryError> for ApiError {
                 "use an expression such as `ctx.amount > 100`".to_owned(),
                 None,
             ),
-            QueryError::Gone => (
+            QueryError::Gone | QueryError::UnknownPosition => (
                 ProblemCode::Compacted,
-                "read the current state, then watch again without `from`".to_owned(),
+                "list the instances again, then watch from the `position` of the list".to_owned(),
                 None,
             ),
+            // The message may name files of the server. The node logs it as it stops.
+            QueryError::Storage { .. } => {
+                let detail = "this node cannot read its data, and is shutting down";
+                return ApiError::new(ProblemCode::Stopping, detail, TRY_ANOTHER_NODE);
+            }
             QueryError::Compacted { oldest_revision, .. } => (
                 ProblemCode::Compacted,
                 format!("start at `from={oldest_revision}`"),

@@ -26,6 +26,7 @@
 //! - `service/`: one typed function for each operation, with its authorization check
 //! - `auth/`: principals and the audit log
 //! - `feed/`: readers of the change feed, and webhook delivery
+//! - `query.rs`: runs reads that may touch the disk, off the thread that applies commands
 //! - `config/`, `telemetry/`: settings; logs, metrics and traces
 //! - `server.rs`: startup and shutdown
 //!
@@ -40,6 +41,7 @@ mod grpc;
 mod http;
 mod middleware;
 mod net;
+mod query;
 mod server;
 mod service;
 mod telemetry;
@@ -49,8 +51,8 @@ mod tests;
 pub use config::{
     AccessSettings, AdvertiseSettings, ClusterSettings, ConfigError, EffectiveSetting,
     InvalidSetting, LimitSettings, ListenSettings, LogFormat, LogSettings, MemberSettings,
-    NodeSettings, Origin, Override, ReadSettings, ServerConfig, TimeoutSettings, TlsSettings,
-    TraceSettings, WebhookSettings,
+    NodeSettings, Origin, Override, ReadSettings, ServerConfig, StorageSettings, TimeoutSettings,
+    TlsSettings, TraceSettings, WebhookSettings,
 };
 pub use grpc::proto;
 pub use http::console_file;

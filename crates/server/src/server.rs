@@ -8,7 +8,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
 use quorate::{Node, NodeError, NodeId};
-use quorate_machine::Registry;
+use quorate_machine::{Limits, Registry};
+use quorate_store::LsmStore;
 use quorate_tls::Tls;
 use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
@@ -93,7 +94,9 @@ impl Server {
         config: ServerConfig,
         listeners: Listeners,
     ) -> Result<RunningServer, StartError> {
-        start(config, listeners, Registry::new()).await
+        let table_cache = config.storage.cache_size / 3;
+        let store = LsmStore::new(config.storage.cache_size - table_cache);
+        start(config, listeners, Registry::with_store(store, table_cache, Limits::default())).await
     }
 }
 

@@ -33,7 +33,7 @@ export async function cluster(signal, repeat) {
       if (!dev) throw error;
       return { members: [], failed: processes.map(({ id }) => ({ id, reason: "" })) };
     });
-    render(nodes, nodeTable(status, processes), status.members.some((node) => node.role === "leader") ? "" : noLeader(status));
+    render(nodes, nodeTable(status, processes), status.members.some((node) => node.role === "leader") ? "" : noLeader(status), storage(status));
     noteLeader(status);
     render(leaders, table(["Time", "Leader"], seen.leaders, "No leader seen yet."));
     const [now, commit] = [performance.now(), Math.max(0, ...status.members.map((node) => node.commit))];
@@ -46,6 +46,14 @@ export async function cluster(signal, repeat) {
     render(rate, chart(seen.rates, `${number(Math.round(seen.rates.at(-1) ?? 0))}/s now; peak ${number(Math.round(Math.max(0, ...seen.rates)))}/s in the last minute`));
     render(duration, chart(seen.times, slowest.commit_p99_us ? `p99 ${milliseconds(slowest.commit_p99_us)} over the last ten seconds on the slowest node; peak ${highest}` : "no changes in the last ten seconds"));
   });
+}
+
+function storage({ storage }) {
+  if (!storage) return "";
+  const mebibytes = (bytes) => `${number(Math.round(bytes / 2 ** 20))} MiB`;
+  const { used_bytes: used, feed_bytes: feed, settings } = storage;
+  const text = `Storage: ${mebibytes(used)} of a quota of ${mebibytes(settings.quota_bytes)}; the feed has ${mebibytes(feed)}.`;
+  return el("p", { class: used >= 0.8 * settings.quota_bytes ? "bad" : "hint" }, text);
 }
 
 const changeRow = (event) => [time(event.time_ms), event.id ? instanceLink(event.machine, event.id) : machineLink(event.machine), describeChange(event)];

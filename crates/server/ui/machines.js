@@ -112,7 +112,7 @@ export async function instance(signal, repeat, name, id) {
     const hint = now.final ? "This state is final." : "No event leads out of this state.";
     render(events, possible.length ? possible.map(form) : el("span", { class: "hint" }, now.allowed.length ? "You have no role for the events of this state." : hint));
     const from = Math.max(1, now.revision - 49);
-    // The oldest records may have been deleted to free space.
+    // The definition may keep fewer transitions than that.
     const page = await request(`${path}/history?limit=200&from=${from}`).catch(() => request(`${path}/history?limit=200`));
     const rows = page.records.reverse().map((record) => [dateTime(record.time_ms), record.revision, describeChange(record), record.actor, record.data && el("code", {}, breakable(JSON.stringify(record.data)))]);
     render(history, table(["Time", "#Revision", "Change", "Actor", "Data"], rows, ""));

@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::storage::StorageUsage;
 use crate::webhooks::WebhookState;
 
 /// The id of a node: a number in JSON. Ids start at 1, and a cluster never reuses one. The server
@@ -68,6 +69,10 @@ pub struct ClusterStatus {
     /// none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failing_webhooks: Vec<FailingWebhook>,
+    /// How much the cluster stores, as far as the reporting node has applied the log. Absent if its
+    /// state machine did not respond in time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage: Option<StorageUsage>,
 }
 
 /// A webhook that is not receiving events. Its URL and its error are only shown to operators, in
@@ -79,7 +84,7 @@ pub struct FailingWebhook {
     pub name: String,
     /// `active` if deliveries fail and are retried; otherwise the reason why they have stopped.
     pub state: WebhookState,
-    /// The number of events after the webhook's position, including those that its filter skips.
+    /// The number of events of the webhook's machine after its position.
     pub lag: u64,
 }
 

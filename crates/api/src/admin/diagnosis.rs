@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use crate::cluster::{ClusterStatus, FailingWebhook, Member, MemberFailure, NodeId};
+use crate::storage::StorageUsage;
 use crate::webhooks::WebhookState;
 
 /// The kinds of problems, most severe first.
@@ -25,6 +26,8 @@ pub enum FindingCode {
     Diverged,
     /// The disk of a node is full.
     DiskFull,
+    /// The cluster has used up its storage quota, or most of it.
+    StorageQuota,
     /// Two nodes reach each other, but one rejects the other's identity or certificate.
     Rejected,
     /// A node does not respond.
@@ -102,6 +105,7 @@ pub fn findings(statuses: &[ClusterStatus]) -> Vec<Finding> {
     findings.extend(broken_links(best, &running, &views));
     findings.extend(skewed_clocks(best));
     findings.extend(best.failing_webhooks.iter().map(failing_webhook));
+    findings.extend(best.storage.as_ref().and_then(storage_quota));
     findings.extend(two_voters(best));
     if too_few_with_data(best).is_some() {
         // Without a quorum nobody catches up, so the advice to wait would be wrong.
@@ -241,6 +245,22 @@ fn broken_link(from: NodeId, failed: &MemberFailure, both_ways: bool) -> Finding
         ),
         "check the address, the network and the firewall between these two nodes. A node that is cut off from the leader receives no entries",
     )
+}
+
+fn storage_quota(usage: &StorageUsage) -> Option<Finding> {
+    /// The alert `QuorateStorageQuotaNear` uses the same share.
+    const WARNING_PERCENT: u128 = 80;
+    let percent =
+        u128::from(usage.used_bytes) * 100 / u128::from(usage.settings.quota_bytes.max(1));
+    let effect = if percent < 100 { "; at 100 % it will reject" } else { ", so it rejects" };
+    (percent >= WARNING_PERCENT).then(|| {
+        finding(
+            FindingCode::StorageQuota,
+            None,
+            format!("the cluster uses {percent} % of its storage quota{effect} new instances and definitions"),
+            "delete finished instances (`retain` does this automatically), or check the free disk space and raise the quota with `quorate storage set --quota`",
+        )
+    })
 }
 
 fn failing_webhook(webhook: &FailingWebhook) -> Finding {

@@ -30,7 +30,7 @@ impl Default for StorageSettings {
     }
 }
 
-/// The body of `PATCH /v1/storage`. An absent field keeps its value.
+/// The body of `PUT /v1/storage`. An absent field keeps its value.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -46,7 +46,7 @@ pub struct StorageChange {
     pub feed_max_bytes: Option<u64>,
 }
 
-/// The response to `GET /v1/storage` and `PATCH /v1/storage`.
+/// The response to `GET /v1/storage` and `PUT /v1/storage`.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct StorageUsage {

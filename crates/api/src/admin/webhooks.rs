@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::feed::{EventFilter, Position};
+use crate::feed::{EventFilter, Position, Start};
 
 /// The body of `PUT /v1/webhooks/{name}`: adds a webhook or replaces its settings.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -18,10 +18,10 @@ pub struct SetWebhook {
     /// Whether delivery to the webhook is paused.
     #[serde(default, skip_serializing_if = "is_default")]
     pub paused: bool,
-    /// The webhook receives the events after this position. By default an existing webhook keeps
-    /// its position, and a new webhook gets only future events.
+    /// Where delivery starts: after a position, at `oldest`, or at an RFC 3339 time in UTC. By
+    /// default an existing webhook keeps its position, and a new webhook gets only future events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub from: Option<Position>,
+    pub from: Option<Start>,
 }
 
 /// The response to `GET /v1/webhooks`.
@@ -47,8 +47,8 @@ pub struct WebhookStatus {
     pub state: WebhookState,
     /// The events up to this position were delivered.
     pub position: Position,
-    /// The number of events after `position`, including events that do not match the webhook's
-    /// filter.
+    /// The number of events after `position`, including those that the filter skips because of
+    /// their instance or state. Events of other machines do not count.
     pub lag: u64,
     /// Why the last delivery failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]

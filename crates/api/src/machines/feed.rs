@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -130,6 +131,101 @@ impl Serialize for Position {
 
 impl<'de> Deserialize<'de> for Position {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Position, D::Error> {
+        let text = std::borrow::Cow::<str>::deserialize(deserializer)?;
+        text.parse().map_err(serde::de::Error::custom)
+    }
+}
+
+/// Where a watch or a webhook starts. As text, it is a position, `oldest`, or an RFC 3339 time in
+/// UTC.
+///
+/// ```
+/// use quorate_api::feed::Start;
+///
+/// assert_eq!("oldest".parse(), Ok(Start::Oldest));
+/// assert_eq!("2026-01-01T00:00:00.5Z".parse(), Ok(Start::TimeMs(1_767_225_600_500)));
+/// assert!(matches!("5be0cd19137e2179-815.0".parse(), Ok(Start::After(_))));
+/// ```
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum Start {
+    /// With the event after this position.
+    After(Position),
+    /// With the oldest event from which the feed is complete for the reader's filter.
+    Oldest,
+    /// With the first event at or after this time, in milliseconds since the Unix epoch. A time in
+    /// the future means now.
+    TimeMs(u64),
+}
+
+/// The text is not a valid [`Start`].
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub struct StartError;
+
+impl fmt::Display for StartError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(
+            "expected a position such as 5be0cd19137e2179-815.0, `oldest`, or a UTC time such as 2026-01-31T08:00:00Z",
+        )
+    }
+}
+
+impl std::error::Error for StartError {}
+
+impl From<Position> for Start {
+    fn from(position: Position) -> Start {
+        Start::After(position)
+    }
+}
+
+impl fmt::Display for Start {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        /// The end of the year 9999, after which humantime fails to format a time.
+        const MAX_TIME_MS: u64 = 253_402_300_799_999;
+        match self {
+            Start::After(position) => position.fmt(f),
+            Start::Oldest => f.write_str("oldest"),
+            Start::TimeMs(time_ms) => {
+                let time = UNIX_EPOCH + Duration::from_millis(MAX_TIME_MS.min(*time_ms));
+                humantime::format_rfc3339_millis(time).fmt(f)
+            }
+        }
+    }
+}
+
+impl FromStr for Start {
+    type Err = StartError;
+
+    fn from_str(text: &str) -> Result<Start, StartError> {
+        let time = || {
+            let since_epoch =
+                humantime::parse_rfc3339(text).ok()?.duration_since(UNIX_EPOCH).ok()?;
+            Some(Start::TimeMs(since_epoch.as_millis().try_into().ok()?))
+        };
+        match text {
+            "oldest" => Ok(Start::Oldest),
+            _ => text.parse().ok().map(Start::After).or_else(time).ok_or(StartError),
+        }
+    }
+}
+
+#[cfg(feature = "openapi")]
+impl utoipa::PartialSchema for Start {
+    fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
+        String::schema()
+    }
+}
+
+#[cfg(feature = "openapi")]
+impl utoipa::ToSchema for Start {}
+
+impl Serialize for Start {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Start {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Start, D::Error> {
         let text = std::borrow::Cow::<str>::deserialize(deserializer)?;
         text.parse().map_err(serde::de::Error::custom)
     }

@@ -91,7 +91,7 @@ pub enum ProblemCode {
     QuotaExceeded,
     /// The cluster refuses the request; the detail gives the reason.
     Refused,
-    /// The requested part of a history or of the feed is no longer kept.
+    /// The requested part of a history or of the feed is no longer kept, or a restore has undone it.
     Compacted,
     /// The request's body did not arrive in time.
     RequestTimeout,
@@ -154,6 +154,10 @@ pub enum HintCode {
     HistoryFrom,
     /// List the webhooks.
     ListWebhooks,
+    /// Give the webhook a new start.
+    WebhookFrom,
+    /// Delete data, or raise the storage quota.
+    StorageQuota,
     /// A code that this client does not know.
     #[serde(other)]
     Other,

@@ -2,6 +2,7 @@
 
 use quorate_api::cluster::ClusterStatus;
 use quorate_api::diagnosis::findings;
+use quorate_api::storage::{StorageSettings, StorageUsage};
 use serde_json::{Value, json};
 
 /// Builds the status of three voters. Each item of `nodes` is an object that overrides healthy
@@ -219,6 +220,15 @@ fn risks_are_named_before_they_cause_an_outage() {
         &["two_voters null"],
         "needs both",
     );
+    for (used_bytes, expected, words) in [
+        (799, &[][..], ""),
+        (800, &["storage_quota null"], "80 % of its storage quota; at 100 % it will reject"),
+        (1_000, &["storage_quota null"], "100 % of its storage quota, so it rejects"),
+    ] {
+        let settings = StorageSettings { quota_bytes: 1_000, ..StorageSettings::default() };
+        let storage = Some(StorageUsage { settings, used_bytes, feed_bytes: 5_000 });
+        check(&[ClusterStatus { storage, ..healthy.clone() }], expected, words);
+    }
     for (state, words) in
         [("active", "deliveries are failing"), ("restored", "restore"), ("compacted", "compacted")]
     {

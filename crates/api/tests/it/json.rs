@@ -2,6 +2,7 @@
 
 use quorate_api::cluster::{ClusterStatus, Health, SessionOpened};
 use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList};
+use quorate_api::feed::Start;
 use quorate_api::history::HistoryPage;
 use quorate_api::instance::{Count, Instance, ListPage};
 use quorate_api::outcome::{Outcome, ProposalResponse};
@@ -145,4 +146,17 @@ fn a_problem_code_of_a_newer_server_is_read_as_other() {
     )
     .unwrap();
     assert_eq!(problem.code, ProblemCode::Other);
+}
+
+#[test]
+fn the_start_of_a_reader_is_a_position_a_word_or_a_time_in_utc() {
+    for text in ["00e0cd19137e2179-815.2", "oldest", "2026-01-31T08:00:00.250Z"] {
+        check::<Start>(&format!("{text:?}"));
+    }
+    // Python's `isoformat` writes UTC like this.
+    assert_eq!("1970-01-01T00:00:01.000999+00:00".parse(), Ok(Start::TimeMs(1_000)));
+    for text in ["", "now", "1f0c22ab-815.0", "2026-01-31", "2026-01-31T08:00:00+01:00"] {
+        assert!(text.parse::<Start>().is_err(), "{text}");
+    }
+    assert_eq!(Start::TimeMs(u64::MAX).to_string(), "9999-12-31T23:59:59.999Z");
 }

@@ -10,6 +10,7 @@ mod doctor;
 mod instance;
 mod machine;
 pub(crate) mod node;
+mod storage;
 mod top;
 mod watch;
 mod webhook;
@@ -123,6 +124,9 @@ pub(crate) enum Command {
     /// Show cluster status and change membership
     #[command(subcommand, arg_required_else_help = true)]
     Cluster(cluster::ClusterCommand),
+    /// Show and change the storage quota and the retention of the feed
+    #[command(subcommand, arg_required_else_help = true)]
+    Storage(storage::StorageCommand),
     /// Create, verify and restore backups
     #[command(subcommand, arg_required_else_help = true)]
     Backup(backup::BackupCommand),
@@ -172,6 +176,7 @@ pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, C
         Command::Top(args) => top::run(output, global, &args).await,
         Command::Doctor => doctor::run(output, global).await,
         Command::Cluster(command) => cluster::run(&mut context()?, command).await,
+        Command::Storage(command) => storage::run(&mut context()?, command).await,
         Command::Backup(command) => backup::run(output, global, command).await,
         Command::Log(command) => node::log::run(output, command),
         Command::Recover(args) => node::recover::run(output, &args),

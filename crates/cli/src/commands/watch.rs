@@ -1,6 +1,6 @@
 //! `quorate watch`: follows the change feed.
 
-use quorate_api::feed::{Event, EventFilter, Position};
+use quorate_api::feed::{Event, EventFilter, Start};
 use quorate_api::status_codes::Exit;
 use quorate_client::ClientError;
 
@@ -20,9 +20,10 @@ pub(crate) struct WatchArgs {
     /// Only show changes that enter this state
     #[arg(long)]
     state: Option<String>,
-    /// Start after this feed position [default: now]
-    #[arg(long, value_name = "POSITION")]
-    from: Option<Position>,
+    /// Start after a feed position, at `oldest`, or at a UTC time such as 2026-01-31T08:00:00Z
+    /// [default: now]
+    #[arg(long, value_name = "START")]
+    from: Option<Start>,
 }
 
 pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, CliError> {
@@ -30,7 +31,7 @@ pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, 
     let filter = filter(target.as_deref(), state)?;
     let machine = filter.machine.clone();
     let mut watch = match from {
-        Some(position) => context.client.watch_from(filter, position),
+        Some(from) => context.client.watch_from(filter, from),
         None => context.client.watch(filter),
     };
     let mut is_first = true;

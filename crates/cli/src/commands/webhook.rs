@@ -1,6 +1,6 @@
 //! `quorate webhook`: manages webhooks.
 
-use quorate_api::feed::Position;
+use quorate_api::feed::Start;
 use quorate_api::status_codes::Exit;
 use quorate_api::webhooks::{SetWebhook, WebhookState, WebhookStatus};
 
@@ -25,9 +25,9 @@ pub(crate) enum WebhookCommand {
         /// Only send changes that enter this state
         #[arg(long)]
         state: Option<String>,
-        /// Start after this feed position [default: now]
-        #[arg(long, value_name = "POSITION")]
-        from: Option<Position>,
+        /// Start after a feed position, at `oldest`, or at a UTC time [default: now]
+        #[arg(long, value_name = "START")]
+        from: Option<Start>,
     },
     /// Pause deliveries
     Pause {
@@ -38,9 +38,10 @@ pub(crate) enum WebhookCommand {
     Resume {
         /// The webhook's name
         name: String,
-        /// Resume after this feed position [default: the last delivered change]
-        #[arg(long, value_name = "POSITION")]
-        from: Option<Position>,
+        /// Resume after a feed position, at `oldest`, or at a UTC time [default: after the last
+        /// delivered change]
+        #[arg(long, value_name = "START")]
+        from: Option<Start>,
     },
     /// Delete a webhook
     Delete {

@@ -9,5 +9,6 @@ mod instances;
 mod machines;
 pub(crate) mod options;
 pub(crate) mod pipeline;
+mod storage;
 pub(crate) mod watch;
 mod webhooks;

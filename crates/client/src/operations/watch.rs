@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use quorate_api::feed::{Event, EventFilter, Position};
+use quorate_api::feed::{Event, EventFilter, Position, Start};
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 
 use crate::client::Client;
@@ -36,7 +36,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
 pub struct Watch {
     client: Client,
     filter: EventFilter,
-    position: Option<Position>,
+    /// Where the next connection starts. It becomes a position with the first message.
+    from: Option<Start>,
     stream: Option<Incoming>,
     /// The endpoint of the current or last stream. A reconnect tries it last.
     endpoint: Option<String>,
@@ -53,7 +54,7 @@ impl Client {
         Watch {
             client: self.clone(),
             filter,
-            position: None,
+            from: None,
             stream: None,
             endpoint: None,
             buffer: BytesMut::new(),
@@ -62,9 +63,26 @@ impl Client {
         }
     }
 
-    /// Watches the changes after `position`.
-    pub fn watch_from(&self, filter: EventFilter, position: Position) -> Watch {
-        Watch { position: Some(position), ..self.watch(filter) }
+    /// Watches the changes after a [`Position`], or from another [`Start`].
+    ///
+    /// # Examples
+    ///
+    /// Reads the instances, and then every change since:
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+    /// use quorate_client::ListQuery;
+    /// use quorate_client::api::feed::{EventFilter, Start};
+    ///
+    /// let first_page = client.list("order", &ListQuery::default()).await?;
+    /// let filter = EventFilter { machine: Some("order".into()), ..EventFilter::default() };
+    /// let mut watch = client.watch_from(filter, first_page.position.map_or(Start::Oldest, Start::After));
+    /// let event = watch.next().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn watch_from(&self, filter: EventFilter, from: impl Into<Start>) -> Watch {
+        Watch { from: Some(from.into()), ..self.watch(filter) }
     }
 }
 
@@ -72,7 +90,7 @@ impl Watch {
     /// How far the feed has been read. [`Client::watch_from`] resumes here without missing a
     /// change.
     pub fn position(&self) -> Option<Position> {
-        self.position
+        if let Some(Start::After(position)) = self.from { Some(position) } else { None }
     }
 
     /// Waits for the next change, reconnecting to another node if necessary. Cancel safe.
@@ -80,7 +98,7 @@ impl Watch {
     /// # Errors
     ///
     /// - [`ClientError::Refused`] with the code `compacted`: the changes after the position are no
-    ///   longer retained. Read the current state and start a new watch.
+    ///   longer retained, or a restore has undone it. List the instances and watch from there.
     /// - [`ClientError::Refused`] with another code: for example, the filter names an unknown
     ///   machine or state, or the token was revoked.
     /// - [`ClientError::NotAccepted`]: no node served the feed within the call timeout (30 seconds
@@ -123,11 +141,12 @@ impl Watch {
                         detail: format!("invalid event: {error}"),
                         applied: WasApplied::No,
                     })?;
-                self.position = Some(event.position);
+                self.from = Some(event.position.into());
                 return Ok(Some(event));
             }
             ("position", _) | ("message", None) => {
-                self.position = field("id:").and_then(|id| id.parse().ok()).or(self.position);
+                self.from =
+                    field("id:").and_then(|id| id.parse().ok()).map(Start::After).or(self.from);
             }
             ("end", data) => match data.map(serde_json::from_str::<Problem>) {
                 Some(Ok(problem)) if problem.code == ProblemCode::Compacted => {
@@ -153,7 +172,7 @@ impl Watch {
             .query("machine", self.filter.machine.as_ref())
             .query("id", self.filter.id.as_ref())
             .query("state", self.filter.state.as_ref())
-            .query("from", self.position)
+            .query("from", self.from)
             .without_timeout();
         let since = *self.connecting_since.get_or_insert_with(Instant::now);
         let mut endpoints = self.client.endpoints().to_vec();
@@ -180,7 +199,7 @@ impl Watch {
         }
         self.failed_rounds += 1;
         // Without a position, a later connection would silently miss the changes in between.
-        if self.position.is_none() || since.elapsed() >= self.client.reconnect_timeout() {
+        if self.from.is_none() || since.elapsed() >= self.client.reconnect_timeout() {
             let per_round = u32::try_from(endpoints.len()).unwrap_or(u32::MAX);
             let attempts = per_round.saturating_mul(std::mem::take(&mut self.failed_rounds));
             self.connecting_since = None;

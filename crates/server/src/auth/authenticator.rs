@@ -161,7 +161,11 @@ impl Authenticator {
     pub(crate) async fn warn_if_unrestricted(&self) {
         if self.operators.is_empty()
             && self.node.ready().await.is_ok()
-            && self.node.read(Registry::principals).await.is_ok_and(|table| table.is_empty())
+            && self
+                .node
+                .read(|registry| registry.principals())
+                .await
+                .is_ok_and(|table| table.is_empty())
         {
             tracing::warn!(
                 "every client certificate has full access: list the operators in access.operators, and \

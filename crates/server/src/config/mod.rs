@@ -30,8 +30,8 @@ pub use self::load::{Origin, Override};
 pub use self::reference::EffectiveSetting;
 pub use self::sections::{
     AccessSettings, AdvertiseSettings, ClusterSettings, LimitSettings, ListenSettings, LogFormat,
-    LogSettings, MemberSettings, NodeSettings, ReadSettings, TimeoutSettings, TlsSettings,
-    TraceSettings, WebhookSettings,
+    LogSettings, MemberSettings, NodeSettings, ReadSettings, StorageSettings, TimeoutSettings,
+    TlsSettings, TraceSettings, WebhookSettings,
 };
 pub(crate) use self::validate::parse_log_filter;
 
@@ -63,6 +63,8 @@ pub struct ServerConfig {
     pub tls: TlsSettings,
     /// Access control.
     pub access: AccessSettings,
+    /// The memory for the state on disk.
+    pub storage: StorageSettings,
     /// Resource limits.
     pub limits: LimitSettings,
     /// Timeouts.
@@ -86,7 +88,7 @@ pub struct ServerConfig {
 impl ServerConfig {
     /// Returns the settings of the underlying [`quorate::Node`].
     pub fn node_config(&self) -> quorate::Config {
-        let ServerConfig { node, limits, timeouts, reads, .. } = self;
+        let ServerConfig { node, storage, limits, timeouts, reads, .. } = self;
         let mut config = quorate::Config::default();
         config.priority = node.priority;
         config.max_command_bytes = limits.max_command_bytes;
@@ -95,6 +97,7 @@ impl ServerConfig {
         config.max_pending_bytes = limits.max_pending_bytes;
         config.max_uncommitted_bytes = limits.max_uncommitted_bytes;
         config.max_window_bytes = limits.max_window_bytes;
+        config.max_unsaved_bytes = storage.max_unsaved_bytes;
         config.segment_bytes = limits.segment_bytes;
         config.min_snapshot_log_bytes = limits.min_snapshot_log_bytes;
         config.snapshot_send_bytes_per_second = limits.snapshot_send_bytes_per_second;

@@ -20,7 +20,7 @@ pub struct NodeSettings {
     /// The id of this node, starting at 1. With `tls.certs`, it defaults to the id in the node's
     /// certificate.
     pub id: u64,
-    /// The directory that holds the log and snapshots.
+    /// The directory that holds the log and the state.
     pub data_dir: PathBuf,
     /// Leadership priority, from 0 to 100. A node with priority 0 leads only if no other node can.
     pub priority: u8,
@@ -140,6 +140,31 @@ pub struct AccessSettings {
     pub operators: Vec<String>,
 }
 
+/// The `[storage]` section. The quota and the retention of the feed are replicated, and so are not
+/// here: see `quorate storage`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct StorageSettings {
+    /// Memory for caching instances, indexes and events. It affects only speed, and may differ
+    /// between nodes.
+    #[serde(with = "Size")]
+    pub cache_size: u64,
+    /// Memory for changes that no checkpoint has saved yet. More means fewer disk writes and a
+    /// longer restart.
+    #[serde(with = "Size")]
+    pub max_unsaved_bytes: u64,
+}
+
+impl Default for StorageSettings {
+    fn default() -> Self {
+        Self {
+            cache_size: 128 << 20,
+            max_unsaved_bytes: quorate::Config::default().max_unsaved_bytes,
+        }
+    }
+}
+
 /// The `[limits]` section. Sizes are in bytes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -181,8 +206,7 @@ pub struct LimitSettings {
     /// Size of one log segment file.
     #[serde(with = "Size")]
     pub segment_bytes: u64,
-    /// A snapshot is taken when the log has grown by this much, or by the size of the last snapshot
-    /// if that is larger.
+    /// A checkpoint is taken, and the log is compacted, when the log has grown by this much.
     #[serde(with = "Size")]
     pub min_snapshot_log_bytes: u64,
     /// Rate limit for sending snapshots to other nodes.

@@ -16,20 +16,20 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use quorate::NodeStatus;
-use quorate_api::feed::LogPosition;
+use quorate_api::feed::{LogPosition, Position};
 use quorate_api::problem::ProblemCode;
 use quorate_client::{Breaker, BreakerPolicy, Jitter, RetryPolicy};
-use quorate_machine::{
-    Command, FeedEvent, MAX_WEBHOOK_ERROR_BYTES, Registry, Webhook, WebhookChange,
-};
+use quorate_machine::{Command, FeedEvent, MAX_WEBHOOK_ERROR_BYTES, Webhook, WebhookChange};
 use quorate_tls::ClientTls;
 use ring::hmac;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{Feed, WebhookMetrics};
+use super::{Feed, Reader, WebhookMetrics, decode_event};
 use crate::config::WebhookSettings;
+use crate::error::ApiError;
+use crate::net::quota::ClientId;
 
 /// How often the leader looks for changed webhooks.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -88,14 +88,13 @@ impl WebhookSender {
         loop {
             let node = &sender.feed.node;
             let webhooks = node
-                .read_stale(Registry::webhooks)
+                .read_stale(|registry| registry.webhooks())
                 .await
                 .map(|read| read.value)
                 .unwrap_or_default();
-            let (is_leader, feed_id) =
-                (node.inspect(NodeStatus::is_leader), sender.feed.id().await);
+            let (is_leader, cluster) = (node.inspect(NodeStatus::is_leader), sender.feed.cluster());
             let is_active =
-                |webhook: &Webhook| is_leader && !webhook.is_paused && webhook.cluster == feed_id;
+                |webhook: &Webhook| is_leader && !webhook.is_paused && webhook.cluster == cluster;
             running.retain(|name, (generation, cancel)| {
                 let is_current = webhooks
                     .get(name)
@@ -125,8 +124,16 @@ impl WebhookSender {
 
 impl Delivery {
     async fn run(self, cancel: CancellationToken) {
-        let mut reader = self.sender.feed.reader(self.webhook.filter.clone(), self.webhook.place);
-        let (mut reported, mut delivered) = (self.webhook.place, self.webhook.place);
+        let Webhook { position: start, filter, .. } = self.webhook.clone();
+        // All webhooks together are one client, with a name that no principal can have.
+        let (feed, client) = (Arc::clone(&self.sender.feed), ClientId::Principal("".into()));
+        let mut reader =
+            match Reader::open(feed, client, filter, move |view, _| Ok(view.position(start))).await
+            {
+                Ok(reader) => reader,
+                Err(error) => return self.report_end(start, &error).await,
+            };
+        let (mut reported, mut delivered) = (start, start);
         let mut next_report = Instant::now() + REPORT_INTERVAL;
         loop {
             tokio::select! {
@@ -136,39 +143,42 @@ impl Delivery {
                         if cancel.run_until_cancelled(self.send_with_retry(&event, progress)).await.is_none() {
                             return self.report(progress, None).await;
                         }
-                        delivered = event.place();
+                        delivered = event.position.log;
                     }
-                    Err(error) if error.code() == ProblemCode::Compacted => {
-                        let error = "the next event is no longer retained: set a new position";
-                        return self.report(reported, Some(error.to_owned())).await;
-                    }
-                    Err(_) => return,
+                    Err(error) => return self.report_end(reader.position().log, &error).await,
                 },
                 () = tokio::time::sleep_until(next_report) => reader.skip_filtered(),
-                () = cancel.cancelled() => return self.report(reader.place(), None).await,
+                () = cancel.cancelled() => return self.report(reader.position().log, None).await,
             }
             if Instant::now() >= next_report {
                 next_report = Instant::now() + REPORT_INTERVAL;
-                if reader.place() > reported {
-                    reported = reader.place();
+                if reader.position().log > reported {
+                    reported = reader.position().log;
                     self.report(reported, None).await;
                 }
             }
         }
     }
 
+    /// Records that delivery has ended because the events after `position` are gone.
+    async fn report_end(&self, position: LogPosition, error: &ApiError) {
+        if error.code() == ProblemCode::Compacted {
+            let error = "the next event is no longer retained: set a new position";
+            self.report(position, Some(error.to_owned())).await;
+        }
+    }
+
     /// Sends one event until the receiver accepts it. The events up to `progress` have been
     /// delivered.
     async fn send_with_retry(&self, event: &FeedEvent, progress: LogPosition) {
-        let Ok(Ok(body)) = self.sender.feed.decode(event).map(|event| serde_json::to_vec(&event))
-        else {
+        let Ok(Ok(body)) = decode_event(event).map(|event| serde_json::to_vec(&event)) else {
             return;
         };
         let (body, start) = (Bytes::from(body), Instant::now());
         let (mut breaker, mut jitter, mut last_error) =
             (Breaker::new(BREAKER), Jitter::from_entropy(), None);
         for failures in 1.. {
-            let result = self.send(event.place(), body.clone()).await;
+            let result = self.send(event.position, body.clone()).await;
             self.sender.metrics.count_attempt(&result);
             let Err(error) = result else { return };
             if last_error.as_ref() != Some(&error) {
@@ -185,10 +195,10 @@ impl Delivery {
     }
 
     /// Makes one attempt. The error is the text that operators see in the webhook's status.
-    async fn send(&self, place: LogPosition, body: Bytes) -> Result<(), String> {
+    async fn send(&self, position: Position, body: Bytes) -> Result<(), String> {
         let mut request = Request::post(&self.webhook.url)
             .header(header::CONTENT_TYPE, "application/json")
-            .header("quorate-event", self.sender.feed.position(place).to_string());
+            .header("quorate-event", position.to_string());
         if let Some(secret) = &self.sender.secret {
             let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
             let signature =
@@ -214,7 +224,7 @@ impl Delivery {
     }
 
     /// Stores the progress and the last error. If this fails, the next report makes up for it.
-    async fn report(&self, place: LogPosition, mut error: Option<String>) {
+    async fn report(&self, position: LogPosition, mut error: Option<String>) {
         if let Some(error) = &mut error {
             error.truncate(
                 (0..=MAX_WEBHOOK_ERROR_BYTES)
@@ -222,7 +232,7 @@ impl Delivery {
                     .unwrap_or(0),
             );
         }
-        let change = WebhookChange::Report { generation: self.webhook.generation, place, error };
+        let change = WebhookChange::Report { generation: self.webhook.generation, position, error };
         let _ = self
             .sender
             .feed

@@ -11,41 +11,55 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use quorate_api::cluster::FailingWebhook;
-use quorate_api::feed::Position;
+use quorate_api::feed::{EventFilter, LogPosition};
 use quorate_api::webhooks::{WebhookState, WebhookStatus};
-use quorate_machine::{Registry, Webhook};
+use quorate_machine::{QueryError, View, Webhook};
 
 use super::Feed;
+use crate::net::quota::ClientId;
 
 impl Feed {
     /// The webhooks in this node's state. Needs no leader. `None` if the node does not respond in
     /// time.
-    pub(crate) async fn webhooks(&self, timeout: Duration) -> Option<Vec<WebhookStatus>> {
-        let read = async {
-            let feed_id = self.id().await;
-            self.node.read_stale(move |registry| webhook_statuses(registry, feed_id)).await
-        };
-        Some(tokio::time::timeout(timeout, read).await.ok()?.ok()?.value)
+    pub(crate) async fn webhooks(
+        &self,
+        client: &ClientId,
+        timeout: Duration,
+    ) -> Option<Vec<WebhookStatus>> {
+        let cluster = self.cluster();
+        let read = self.query(client, move |view| webhook_statuses(view, cluster));
+        tokio::time::timeout(timeout, read).await.ok()?.ok()
     }
 }
 
-pub(crate) fn webhook_statuses(registry: &Registry, feed_id: u32) -> Vec<WebhookStatus> {
-    let start = registry.feed_start().unwrap_or_default();
-    let status = |(name, webhook): (&str, &Webhook)| WebhookStatus {
-        name: name.to_owned(),
-        url: webhook.url.clone(),
-        filter: webhook.filter.clone(),
-        state: match webhook.is_paused {
-            true => WebhookState::Paused,
-            false if webhook.cluster != feed_id => WebhookState::Restored,
-            false if webhook.place < start => WebhookState::Compacted,
-            false => WebhookState::Active,
-        },
-        position: Position { cluster: feed_id, place: webhook.place },
-        lag: registry.feed_len_after(webhook.place),
-        error: webhook.error.clone(),
+/// `cluster` is [`Feed::cluster`].
+pub(crate) fn webhook_statuses(
+    view: &View,
+    cluster: u32,
+) -> Result<Vec<WebhookStatus>, QueryError> {
+    let status = |(name, webhook): (&str, &Webhook)| {
+        let Webhook { filter, position, .. } = webhook;
+        Ok(WebhookStatus {
+            name: name.to_owned(),
+            url: webhook.url.clone(),
+            filter: filter.clone(),
+            state: match webhook.is_paused {
+                true => WebhookState::Paused,
+                false if webhook.cluster != cluster => WebhookState::Restored,
+                false if has_lost_events(view, filter, *position) => WebhookState::Compacted,
+                false => WebhookState::Active,
+            },
+            position: view.position(*position),
+            lag: view.feed_len_after(*position, filter)?,
+            error: webhook.error.clone(),
+        })
     };
-    registry.webhooks().iter().map(status).collect()
+    view.webhooks().iter().map(status).collect()
+}
+
+/// Whether the feed has evicted events after `position` that could match `filter`.
+pub(crate) fn has_lost_events(view: &View, filter: &EventFilter, position: LogPosition) -> bool {
+    view.feed_start(filter).is_some_and(|start| position < start.log)
 }
 
 /// The webhooks that should get events and do not.
@@ -97,7 +111,7 @@ impl Collector for WebhookMetrics {
             ),
             (
                 "quorate_webhook_lag_events",
-                "events after the position of the webhook, including those that its filter skips, by webhook",
+                "events of its machine (or of all) after the position of the webhook, by webhook",
                 |webhook| i64::try_from(webhook.lag).unwrap_or(i64::MAX),
             ),
         ];

@@ -5,13 +5,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate::Node;
-use quorate_api::feed::{EventFilter, LogPosition};
-use quorate_machine::{FeedEvent, FeedPage, Registry};
+use quorate_api::feed::{EventFilter, Position};
+use quorate_machine::{FeedEvent, FeedPage, QueryError, Registry};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
+use crate::error::Result;
+use crate::query;
+
 /// The maximum number of events in one read.
-pub(super) const PAGE_LEN: usize = 1_000;
+const PAGE_LEN: usize = 1_000;
 /// The pause between two reads, so that events are read in batches.
 pub(super) const BATCH_DELAY: Duration = Duration::from_millis(2);
 /// A reader with more queued events is unsubscribed and has to catch up.
@@ -30,7 +33,7 @@ struct Subscribers {
     /// Whether the task is running. It ends when no subscriber is left.
     is_running: bool,
     /// All events up to here have been distributed.
-    through: LogPosition,
+    through: Option<Position>,
     /// Those that watch a single instance, by machine and id.
     by_instance: HashMap<(String, String), Vec<Subscriber>>,
     others: Vec<Subscriber>,
@@ -52,8 +55,8 @@ pub(super) enum Notification {
 }
 
 impl Hub {
-    /// The place up to which all events have been distributed.
-    pub(super) fn through(&self) -> LogPosition {
+    /// The position up to which all events have been distributed.
+    pub(super) fn through(&self) -> Option<Position> {
         self.subscribers().through
     }
 
@@ -104,7 +107,7 @@ impl Subscribers {
             }
             self.others.retain(keep);
         }
-        self.through = page.through;
+        self.through = Some(page.through);
     }
 
     fn remove_closed(&mut self) {
@@ -117,26 +120,47 @@ impl Subscribers {
     }
 }
 
+/// The events that the hub has to distribute next.
+struct Update {
+    page: FeedPage,
+    /// Whether events were evicted before the hub has read them.
+    has_gap: bool,
+    /// Whether the page reaches the end of the feed.
+    is_last: bool,
+}
+
+async fn read(node: &Node<Registry>, after: Option<Position>) -> Result<Option<Update>> {
+    let view = query::local_view(node).await?;
+    let Some(end) = view.feed_end() else { return Ok(None) };
+    let at_end = move |has_gap| Update {
+        page: FeedPage { events: Vec::new(), through: end },
+        has_gap,
+        is_last: true,
+    };
+    let Some(after) = after.filter(|after| after.log < end.log) else {
+        return Ok(Some(at_end(false)));
+    };
+    let read = move || match view.feed_after(after.log, &EventFilter::default(), PAGE_LEN) {
+        Ok(page) => Ok(Update { has_gap: false, is_last: page.through.log >= end.log, page }),
+        Err(QueryError::Gone) => Ok(at_end(true)),
+        Err(error) => Err(error),
+    };
+    query::run(node, None, read).await.map(Some)
+}
+
 async fn run(hub: Arc<Hub>, node: Node<Registry>) {
     let (mut after, mut last_cleanup) = (None, Instant::now());
     loop {
         let seen = node.inspect(|status| status.applied_index);
-        let read = node.read_stale(move |registry| {
-            let end = registry.feed_end()?;
-            let from = after.unwrap_or(end);
-            let page = registry.feed_after(from, &EventFilter::default(), PAGE_LEN);
-            Some((from, page.unwrap_or(FeedPage { events: Vec::new(), through: end })))
-        });
-        let Ok(Some((from, page))) = read.await.map(|read| read.value) else {
-            // The node is stopping or overloaded, or the feed has not started.
+        let Ok(Some(Update { page, has_gap, is_last })) = read(&node, after).await else {
+            // The node is stopping, or the feed has not started.
             *hub.subscribers() = Subscribers::default();
             return;
         };
         {
             let mut subscribers = hub.subscribers();
-            // Events were evicted before the hub read them. The readers detect the gap when they
-            // catch up from the state machine.
-            if page.events.is_empty() && from < page.through {
+            // The readers find out whether the gap concerns them when they catch up.
+            if has_gap {
                 *subscribers = Subscribers::default();
             }
             if last_cleanup.elapsed() > CLEANUP_INTERVAL {
@@ -151,7 +175,7 @@ async fn run(hub: Arc<Hub>, node: Node<Registry>) {
             }
         }
         after = Some(page.through);
-        if page.events.len() < PAGE_LEN {
+        if is_last {
             tokio::time::sleep(BATCH_DELAY).await;
             tokio::select! {
                 _ = node.wait(|status| status.applied_index > seen) => {}
@@ -173,7 +197,7 @@ mod tests {
     #[tokio::test]
     async fn the_hub_stops_after_its_last_idle_reader_is_dropped() {
         let server = TestServer::start(&[]).await;
-        server.service.feed.resolve(None).await.unwrap();
+        server.service.feed.current_view().await.unwrap();
         let hub = Arc::new(Hub::default());
         let mut reader = hub.subscribe(&server.service.node, &EventFilter::default());
         assert!(reader.recv().await.is_some());

@@ -12,88 +12,120 @@ mod health;
 mod hub;
 mod reader;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use quorate::Node;
-use quorate_api::feed::{Event, EventFilter, LogPosition, Position};
+use quorate_api::feed::{Event, EventFilter, LogPosition, Position, Start};
 use quorate_api::history::HistoryRecord;
 use quorate_api::signed::SignedText;
-use quorate_machine::{Command, FeedEvent, Hash, QueryError, Registry, WebhookChange};
+use quorate_machine::{Command, FeedEvent, Hash, QueryError, Registry, View, WebhookChange};
 
 pub(crate) use self::delivery::WebhookSender;
-pub(crate) use self::health::{WebhookMetrics, failing_webhooks, webhook_statuses};
+pub(crate) use self::health::{
+    WebhookMetrics, failing_webhooks, has_lost_events, webhook_statuses,
+};
 use self::hub::Hub;
 pub(crate) use self::reader::Reader;
 use crate::error::{ApiError, Result};
+use crate::net::quota::{ClientId, FairSemaphore, Quota};
+use crate::query;
+
+/// Reading a page of the feed occupies a core for a few milliseconds.
+const MAX_CONCURRENT_READS: usize = 4;
 
 /// This node's view of the feed.
 pub(crate) struct Feed {
     node: Node<Registry>,
     hub: Arc<Hub>,
-    id: OnceLock<u32>,
+    reads: FairSemaphore,
+    /// The server's memory budget, which covers the pages of readers that are catching up.
+    memory: Arc<Quota>,
 }
 
 impl Feed {
-    pub(crate) fn new(node: Node<Registry>) -> Arc<Feed> {
-        Arc::new(Feed { node, hub: Arc::default(), id: OnceLock::new() })
-    }
-
-    /// Returns a reader of the events after `place`.
-    pub(crate) fn reader(self: &Arc<Self>, filter: EventFilter, place: LogPosition) -> Reader {
-        Reader::new(Arc::clone(self), filter, place)
-    }
-
-    /// The number that is part of every position and changes when a backup is restored. It is 0
-    /// until the feed has started.
-    pub(crate) async fn id(&self) -> u32 {
-        if let Some(id) = self.id.get() {
-            return *id;
-        }
-        let created_ms =
-            self.node.read_stale(Registry::feed_created_ms).await.ok().and_then(|read| read.value);
-        let (Some(created_ms), Some(cluster)) = (created_ms, self.node.cluster_id()) else {
-            return 0;
-        };
-        *self.id.get_or_init(|| feed_id(&cluster.to_string(), created_ms))
-    }
-
-    /// Validates a position from a client. Without one, returns the current end of the feed.
-    pub(crate) async fn resolve(&self, from: Option<Position>) -> Result<LogPosition> {
-        let read_bounds =
-            || self.node.read(|registry| registry.feed_start().zip(registry.feed_end()));
-        let (start, end) = match read_bounds().await? {
-            Some(bounds) => bounds,
-            None => {
-                // The feed starts with the first applied command.
-                self.node.propose(no_op_command()).await?;
-                read_bounds().await?.ok_or_else(|| ApiError::internal("the feed did not start"))?
-            }
-        };
-        let id = self.id().await;
-        match from {
-            None => Ok(end),
-            Some(from) if from.cluster != id || from.place < start => Err(QueryError::Gone.into()),
-            Some(from) if from.place > end => Err(ApiError::invalid_argument(
-                format!("the position {from} is in the future"),
-                "pass the last `position` that you received",
-            )),
-            Some(from) => Ok(from.place),
-        }
-    }
-
-    pub(crate) fn position(&self, place: LogPosition) -> Position {
-        Position { cluster: self.id.get().copied().unwrap_or_default(), place }
-    }
-
-    /// Converts a stored event for clients.
-    pub(crate) fn decode(&self, event: &FeedEvent) -> Result<Event> {
-        Ok(Event {
-            position: self.position(event.place()),
-            machine: event.machine.to_string(),
-            id: Some(event.id.to_string()).filter(|id| !id.is_empty()),
-            record: decode_record(event.record())?,
+    pub(crate) fn new(node: Node<Registry>, memory: Arc<Quota>) -> Arc<Feed> {
+        Arc::new(Feed {
+            node,
+            hub: Arc::default(),
+            reads: FairSemaphore::new(MAX_CONCURRENT_READS),
+            memory,
         })
     }
+
+    /// Returns a reader of the events from `from`, or of new events if it is `None`.
+    pub(crate) async fn open(
+        self: &Arc<Self>,
+        client: ClientId,
+        filter: EventFilter,
+        from: Option<Start>,
+    ) -> Result<Reader> {
+        // A position that this node has not reached yet must not be taken for an unknown one.
+        self.current_view().await?;
+        Reader::open(Arc::clone(self), client, filter, move |view, filter| {
+            resolve(view, filter, from)
+        })
+        .await
+    }
+
+    /// Returns the state after a linearizable read. The feed has started in it.
+    pub(crate) async fn current_view(&self) -> Result<View> {
+        let view = self.node.read(Registry::view).await?;
+        if view.feed_end().is_some() {
+            return Ok(view);
+        }
+        // The feed starts with the first applied command.
+        self.node.propose(no_op_command()).await?;
+        Ok(self.node.read(Registry::view).await?)
+    }
+
+    /// The number by which a webhook notices that its cluster was restored from a backup, which
+    /// changes the cluster id.
+    pub(crate) fn cluster(&self) -> u32 {
+        self.node.cluster_id().map_or(0, |cluster| cluster_number(&cluster.to_string()))
+    }
+
+    /// Runs a query on this node's state, once it is the turn of `client`.
+    async fn query<T: Send + 'static>(
+        &self,
+        client: &ClientId,
+        query: impl FnOnce(&View) -> Result<T, QueryError> + Send + 'static,
+    ) -> Result<T> {
+        let permit = self.reads.acquire(client.clone()).await;
+        let view = query::local_view(&self.node).await?;
+        query::run(&self.node, permit, move || query(&view)).await
+    }
+}
+
+/// Returns the position after which a reader starts. `view` must be at least as new as
+/// [`Feed::current_view`] was when `from` arrived.
+pub(crate) fn resolve(
+    view: &View,
+    filter: &EventFilter,
+    from: Option<Start>,
+) -> Result<Position, QueryError> {
+    let position = match from {
+        None => view.feed_end(),
+        Some(Start::Oldest) => view.feed_start(filter),
+        Some(Start::TimeMs(time_ms)) => view.feed_position_at(time_ms, filter)?,
+        Some(Start::After(position)) => {
+            view.check_position(position)?;
+            if has_lost_events(view, filter, position.log) {
+                return Err(QueryError::Gone);
+            }
+            Some(position)
+        }
+    };
+    position.ok_or(QueryError::UnknownPosition)
+}
+
+/// Converts a stored event for clients.
+pub(crate) fn decode_event(event: &FeedEvent) -> Result<Event> {
+    Ok(Event {
+        position: event.position,
+        machine: event.machine.to_string(),
+        id: Some(event.id.to_string()).filter(|id| !id.is_empty()),
+        record: decode_record(event.record())?,
+    })
 }
 
 /// Parses the data of a stored record. The actor, request id and data of a signed proposal come
@@ -114,12 +146,12 @@ pub(crate) fn decode_record(record: HistoryRecord<impl AsRef<str>>) -> Result<Hi
 /// at 1, so the state machine ignores it.
 fn no_op_command() -> Command {
     let change =
-        WebhookChange::Report { generation: 0, place: LogPosition::default(), error: None };
+        WebhookChange::Report { generation: 0, position: LogPosition::default(), error: None };
     Command::Webhook { name: "none".to_owned(), change }
 }
 
-fn feed_id(cluster: &str, created_ms: u64) -> u32 {
-    u32::from_le_bytes(Hash::of(&[cluster.as_bytes(), &created_ms.to_le_bytes()]).first())
+fn cluster_number(cluster: &str) -> u32 {
+    u32::from_le_bytes(Hash::of(&[cluster.as_bytes()]).first())
 }
 
 #[cfg(test)]
@@ -127,16 +159,17 @@ mod tests {
     use std::time::Duration;
 
     use quorate_api::problem::ProblemCode;
+    use quorate_api::storage::StorageChange;
     use quorate_machine::Limits;
     use tokio::time::{sleep, timeout};
 
-    use super::{Command, EventFilter, Registry, WebhookChange};
+    use super::{ClientId, Command, EventFilter, Registry, WebhookChange};
     use crate::tests::TestServer;
 
-    /// Clients store their positions, and a newer version must still accept them.
+    /// Webhooks store the number, and would all stop if a newer version computed another.
     #[test]
-    fn the_feed_id_is_stable() {
-        assert_eq!(super::feed_id("c1", 7), 0xd4db8580);
+    fn the_number_of_a_cluster_is_stable() {
+        assert_eq!(super::cluster_number("c1"), 0xca31f6d0);
     }
 
     /// Regression test: this command used to remove a webhook that was really called `none`.
@@ -145,7 +178,8 @@ mod tests {
         let server = TestServer::start(&[]).await;
         let node = &server.service.node;
         let (url, filter) = ("http://webhook.invalid/".to_owned(), EventFilter::default());
-        let change = WebhookChange::Set { url, filter, is_paused: true, cluster: 0, place: None };
+        let change =
+            WebhookChange::Set { url, filter, is_paused: true, cluster: 0, position: None };
         node.propose(Command::Webhook { name: "none".to_owned(), change }).await.unwrap();
         let webhook =
             async || node.read(|registry| registry.webhooks().get("none").cloned()).await.unwrap();
@@ -156,13 +190,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_reader_detects_events_that_were_evicted_before_the_hub_read_them() {
-        let server = TestServer::with_registry(Registry::with_limits(Limits {
-            max_feed_bytes: 4_000,
-            ..Limits::default()
-        }))
-        .await;
+        let limits = Limits { event_block_bytes: 256, ..Limits::default() };
+        let server = TestServer::with_registry(Registry::with_limits(limits)).await;
         let (node, feed) = (&server.service.node, &server.service.feed);
-        let mut reader = feed.reader(EventFilter::default(), feed.resolve(None).await.unwrap());
+        let change = StorageChange { feed_max_bytes: Some(1_000), ..StorageChange::default() };
+        node.propose(Command::Configure(change)).await.unwrap();
+        let mut reader =
+            feed.open(ClientId::Anonymous, EventFilter::default(), None).await.unwrap();
         let create = |id: u64| Command::Create {
             machine: "lifecycle".into(),
             id: id.to_string(),

@@ -5,45 +5,65 @@
 //! the hub goes back to catching up.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use quorate::ReadError;
-use quorate_api::feed::{EventFilter, LogPosition};
-use quorate_machine::{FeedEvent, FeedPage};
+use quorate_api::feed::{EventFilter, Position};
+use quorate_machine::{FeedEvent, FeedPage, QueryError, View};
 use tokio::sync::mpsc;
 
 use super::Feed;
-use super::hub::{BATCH_DELAY, Notification, PAGE_LEN};
-use crate::error::{ApiError, Result};
+use super::hub::{BATCH_DELAY, Notification};
+use crate::error::Result;
+use crate::net::quota::{ClientId, Permit};
 
-const OVERLOAD_BACKOFF: Duration = Duration::from_secs(1);
+/// The maximum number of events in one read.
+const PAGE_LEN: usize = 256;
 
 pub(crate) struct Reader {
     feed: Arc<Feed>,
+    client: ClientId,
     filter: EventFilter,
-    place: LogPosition,
+    position: Position,
+    /// The rest of the last page, and the position up to which that page has searched.
+    events: std::vec::IntoIter<FeedEvent>,
+    through: Position,
+    /// Covers the memory of `events`.
+    permit: Option<Permit>,
     state: State,
 }
 
 enum State {
     Unsubscribed,
-    /// Meanwhile, new events queue up in `live`.
-    CatchingUp {
-        events: std::vec::IntoIter<FeedEvent>,
-        through: LogPosition,
-        live: mpsc::Receiver<Notification>,
-    },
+    /// Meanwhile, new events queue up in the receiver.
+    CatchingUp(mpsc::Receiver<Notification>),
     Live(mpsc::Receiver<Notification>),
 }
 
 impl Reader {
-    pub(super) fn new(feed: Arc<Feed>, filter: EventFilter, place: LogPosition) -> Reader {
-        Reader { feed, filter, place, state: State::Unsubscribed }
+    /// Opens a reader at the position that `start` finds.
+    ///
+    /// The first page comes from the same view. In a full feed the oldest events are evicted all
+    /// the time, and a reader that starts with them would otherwise fail at once.
+    pub(super) async fn open(
+        feed: Arc<Feed>,
+        client: ClientId,
+        filter: EventFilter,
+        start: impl FnOnce(&View, &EventFilter) -> Result<Position, QueryError> + Send + 'static,
+    ) -> Result<Reader> {
+        let read = feed.query(&client, move |view| {
+            let position = start(view, &filter)?;
+            Ok((position, view.feed_after(position.log, &filter, PAGE_LEN)?, filter))
+        });
+        let (position, page, filter) = read.await?;
+        let (events, through, state) = (Vec::new().into_iter(), position, State::Unsubscribed);
+        let mut reader =
+            Reader { feed, client, filter, position, events, through, permit: None, state };
+        reader.keep(page);
+        Ok(reader)
     }
 
-    /// All events up to this place have been returned or filtered out.
-    pub(crate) fn place(&self) -> LogPosition {
-        self.place
+    /// All events up to this position have been returned or filtered out.
+    pub(crate) fn position(&self) -> Position {
+        self.position
     }
 
     /// Waits for the next event. Cancel-safe.
@@ -52,39 +72,36 @@ impl Reader {
     /// stopped.
     pub(crate) async fn next(&mut self) -> Result<FeedEvent> {
         loop {
+            if let Some(event) = self.events.next() {
+                self.position = event.position;
+                return Ok(event);
+            }
+            (self.events, self.permit) = Default::default();
+            self.advance(self.through);
             match &mut self.state {
                 State::Unsubscribed => {
+                    // A reader that is far behind would only keep the hub busy.
+                    if self.read_page().await? {
+                        continue;
+                    }
                     let mut live = self.feed.hub.subscribe(&self.feed.node, &self.filter);
-                    if let Some(Notification::Subscribed) = live.recv().await {
-                        self.state = State::CatchingUp {
-                            events: Vec::new().into_iter(),
-                            through: self.place,
-                            live,
-                        };
-                    } else {
-                        // The hub has ended. Subscribing again restarts it, unless this read fails.
-                        read_page(&self.feed, self.place, &self.filter).await?;
-                        tokio::time::sleep(BATCH_DELAY).await;
+                    match live.recv().await {
+                        Some(Notification::Subscribed) => self.state = State::CatchingUp(live),
+                        // The hub has ended. Subscribing again restarts it.
+                        _ => tokio::time::sleep(BATCH_DELAY).await,
                     }
                 }
-                State::CatchingUp { events, through, .. } => {
-                    if let Some(event) = events.next() {
-                        self.place = event.place();
-                        return Ok(event);
-                    }
-                    self.place = self.place.max(*through);
-                    let page = read_page(&self.feed, self.place, &self.filter).await?;
-                    if page.through > self.place {
-                        (*events, *through) = (page.events.into_iter(), page.through);
-                    } else if let State::CatchingUp { live, .. } =
-                        std::mem::replace(&mut self.state, State::Unsubscribed)
+                State::CatchingUp(_) => {
+                    if !self.read_page().await?
+                        && let State::CatchingUp(live) =
+                            std::mem::replace(&mut self.state, State::Unsubscribed)
                     {
                         self.state = State::Live(live);
                     }
                 }
                 State::Live(live) => match live.recv().await {
-                    Some(Notification::Event(event)) if event.place() > self.place => {
-                        self.place = event.place();
+                    Some(Notification::Event(event)) if event.position.log > self.position.log => {
+                        self.position = event.position;
                         return Ok(event);
                     }
                     Some(_) => {}
@@ -97,56 +114,80 @@ impl Reader {
     /// Advances past the events that the filter excludes. With a filter that rarely matches, the
     /// position would otherwise fall behind the oldest retained event.
     pub(crate) fn skip_filtered(&mut self) {
-        let State::Live(live) = &self.state else { return };
-        let through = self.feed.hub.through();
-        if live.is_empty() && !live.is_closed() {
-            self.place = self.place.max(through);
+        let (State::Live(live), Some(through)) = (&self.state, self.feed.hub.through()) else {
+            return;
+        };
+        if self.events.len() == 0 && live.is_empty() && !live.is_closed() {
+            self.advance(through);
         }
     }
-}
 
-async fn read_page(feed: &Feed, after: LogPosition, filter: &EventFilter) -> Result<FeedPage> {
-    loop {
-        let filter = filter.clone();
-        match feed
-            .node
-            .read_stale(move |registry| registry.feed_after(after, &filter, PAGE_LEN))
-            .await
-        {
-            Ok(read) => return Ok(read.value?),
-            // Retry: an empty page would look as if the reader had caught up, and it would skip
-            // events.
-            Err(ReadError::Overloaded) => tokio::time::sleep(OVERLOAD_BACKOFF).await,
-            Err(_) => return Err(ApiError::stopping()),
+    fn advance(&mut self, to: Position) {
+        if to.log > self.position.log {
+            self.position = to;
         }
+    }
+
+    /// Reads the next page. Returns whether the feed goes on after it.
+    async fn read_page(&mut self) -> Result<bool> {
+        let (after, filter) = (self.position.log, self.filter.clone());
+        let read = self.feed.query(&self.client, move |view| {
+            Ok((view.feed_after(after, &filter, PAGE_LEN)?, view.feed_end()))
+        });
+        let (page, end) = read.await?;
+        self.keep(page);
+        Ok(end.is_some_and(|end| self.through.log < end.log))
+    }
+
+    /// Makes `page` the next events. A stalled reader keeps them for a long time, so a client that
+    /// is out of memory gets one event at a time.
+    fn keep(&mut self, FeedPage { mut events, through }: FeedPage) {
+        let bytes = events.iter().map(FeedEvent::bytes).sum();
+        (self.through, self.permit) =
+            (through, self.feed.memory.acquire(self.client.clone(), bytes));
+        if let (None, Some(first)) = (&self.permit, events.first()) {
+            self.through = first.position;
+            events.truncate(1);
+        }
+        self.events = events.into_iter();
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use futures_util::FutureExt;
+    use quorate::ReadError;
     use quorate_machine::Command;
 
-    use super::{EventFilter, Notification, OVERLOAD_BACKOFF, ReadError, State, mpsc, read_page};
+    use super::{ClientId, EventFilter, FeedEvent, Notification, Reader, State, mpsc};
     use crate::tests::TestServer;
+
+    /// Returns a reader that has not seen the creations of `old` and `new`, and these two events.
+    async fn behind_two_events(server: &TestServer) -> (Reader, Vec<FeedEvent>) {
+        let (node, feed) = (&server.service.node, &server.service.feed);
+        let reader = feed.open(ClientId::Anonymous, EventFilter::default(), None).await.unwrap();
+        for id in ["old", "new"] {
+            let (machine, id) = ("lifecycle".into(), id.into());
+            node.propose(Command::Create { machine, id, context: None }).await.unwrap();
+        }
+        let view = feed.current_view().await.unwrap();
+        let events = view.feed_after(reader.position.log, &reader.filter, 2).unwrap().events;
+        (reader, events)
+    }
 
     /// Regression test: the reader took a refused read for the end of the feed, and went on with
     /// the hub's newer events.
     #[tokio::test]
     async fn a_reader_skips_no_event_while_the_node_refuses_reads() {
         let server = TestServer::start(&[]).await;
-        let (node, feed) = (&server.service.node, &server.service.feed);
-        let start = feed.resolve(None).await.unwrap();
-        for id in ["old", "new"] {
-            let (machine, id) = ("lifecycle".into(), id.into());
-            node.propose(Command::Create { machine, id, context: None }).await.unwrap();
-        }
+        let (node, (mut reader, mut events)) =
+            (&server.service.node, behind_two_events(&server).await);
         // The reader subscribed between the two events.
-        let mut page = read_page(feed, start, &EventFilter::default()).await.unwrap();
         let (hub, live) = mpsc::channel(1);
-        hub.try_send(Notification::Event(page.events.pop().unwrap())).unwrap();
-        let mut reader = feed.reader(EventFilter::default(), start);
-        reader.state = State::CatchingUp { events: Vec::new().into_iter(), through: start, live };
+        hub.try_send(Notification::Event(events.pop().unwrap())).unwrap();
+        reader.state = State::CatchingUp(live);
 
         // Block the thread that runs reads, and use up the node's limit of 32,768 queued ones.
         let (unblock, blocked) = std::sync::mpsc::channel::<()>();
@@ -163,7 +204,7 @@ mod tests {
             tokio::task::yield_now().await;
         }
         let unblock = async {
-            tokio::time::sleep(OVERLOAD_BACKOFF / 2).await;
+            tokio::time::sleep(Duration::from_millis(500)).await;
             drop(unblock);
         };
         let (first, ()) = tokio::join!(reader.next(), unblock);
@@ -171,18 +212,23 @@ mod tests {
         assert_eq!(&*reader.next().await.unwrap().id, "new");
     }
 
+    #[tokio::test]
+    async fn a_reader_without_memory_keeps_one_event_and_misses_none() {
+        let server = TestServer::start(&[]).await;
+        let (mut reader, _) = behind_two_events(&server).await;
+        let memory = &server.service.memory;
+        let _all = memory.acquire(ClientId::Anonymous, memory.capacity()).unwrap();
+        assert_eq!(&*reader.next().await.unwrap().id, "old");
+        assert_eq!(reader.events.len(), 0);
+        assert_eq!(&*reader.next().await.unwrap().id, "new");
+    }
+
     /// An event that arrives while the reader catches up is both in a page and in the hub's queue.
     #[tokio::test]
     async fn a_reader_that_has_caught_up_does_not_repeat_its_last_event() {
         let server = TestServer::start(&[]).await;
-        let (node, feed) = (&server.service.node, &server.service.feed);
-        let start = feed.resolve(None).await.unwrap();
-        for id in ["old", "new"] {
-            let (machine, id) = ("lifecycle".into(), id.into());
-            node.propose(Command::Create { machine, id, context: None }).await.unwrap();
-        }
-        let events = read_page(feed, start, &EventFilter::default()).await.unwrap().events;
-        let mut reader = feed.reader(EventFilter::default(), events[0].place());
+        let (mut reader, events) = behind_two_events(&server).await;
+        reader.position = events[0].position;
         let (hub, live) = mpsc::channel(2);
         events.into_iter().for_each(|event| hub.try_send(Notification::Event(event)).unwrap());
         reader.state = State::Live(live);

@@ -14,6 +14,7 @@ use quorate_api::instance::CreateInstance;
 use quorate_api::log::LogLevel;
 use quorate_api::proposal::Propose;
 use quorate_api::signed::AddKey;
+use quorate_api::storage::StorageChange;
 use quorate_api::take::Take;
 use quorate_api::transaction::Transaction;
 use quorate_api::webhooks::SetWebhook;
@@ -28,7 +29,7 @@ use crate::error::{ApiError, Result};
 use crate::middleware::{Interruptible, single_header};
 use crate::service::{
     BatchKind, BatchLine, InstanceFilter, Page, Read, RequestContext, Service, Subscription,
-    TakeOptions, parse_position,
+    TakeOptions, parse_start,
 };
 
 pub(super) struct GrpcApi(pub(super) Service);
@@ -294,6 +295,17 @@ impl Quorate for GrpcApi {
         reply(pb::Leader { leader: transferred.leader.get() })
     }
 
+    async fn get_storage(&self, request: Request<pb::Empty>) -> Reply<pb::Storage> {
+        read_reply(self.0.get_storage(&split(request)?.0).await?)
+    }
+
+    async fn set_storage(&self, request: Request<pb::StorageRequest>) -> Reply<pb::Storage> {
+        let (context, pb::StorageRequest { quota_bytes, feed_max_age_ms, feed_max_bytes, timeout }) =
+            split(request)?;
+        let change = StorageChange { quota_bytes, feed_max_age_ms, feed_max_bytes };
+        reply(self.0.set_storage(&context.with_options(timeout, None)?, change).await?)
+    }
+
     async fn get_config(&self, request: Request<pb::Empty>) -> Reply<pb::Config> {
         reply(self.0.get_config(&split(request)?.0)?)
     }
@@ -341,7 +353,7 @@ impl Quorate for GrpcApi {
         let (context, pb::WebhookRequest { name, url, filter, paused, from }) = split(request)?;
         let filter =
             filter.map(|pb::Filter { machine, id, state }| EventFilter { machine, id, state });
-        let from = from.as_deref().map(parse_position).transpose()?;
+        let from = from.as_deref().map(parse_start).transpose()?;
         let request = SetWebhook {
             url,
             filter: filter.unwrap_or_default(),

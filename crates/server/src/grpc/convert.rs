@@ -22,6 +22,7 @@ use quorate_api::outcome::{
 };
 use quorate_api::proposal::Expect;
 use quorate_api::signed::Proof;
+use quorate_api::storage::{StorageSettings, StorageUsage};
 use quorate_api::take::{Deleted, DeletedMachine, Deletion, TakeOutcome, Taken};
 use quorate_api::transaction::TransactionOutcome;
 use quorate_api::webhooks::{WebhookChanged, WebhookList, WebhookStatus};
@@ -289,17 +290,24 @@ impl From<Instance> for pb::Instance {
 }
 
 impl From<ListPage> for pb::InstanceList {
-    fn from(ListPage { machine, instances, cursor }: ListPage) -> Self {
+    fn from(ListPage { machine, instances, cursor, position }: ListPage) -> Self {
         let row = |InstanceSummary { id, version, state, revision, since_ms, changed_ms }| {
             pb::instance_list::Row { id, version, state, revision, since_ms, changed_ms }
         };
-        pb::InstanceList { machine, instances: instances.into_iter().map(row).collect(), cursor }
+        let position = position.map(|position| position.to_string());
+        pb::InstanceList {
+            machine,
+            instances: instances.into_iter().map(row).collect(),
+            cursor,
+            position,
+        }
     }
 }
 
 impl From<Count> for pb::Counts {
-    fn from(Count { machine, version, total, states }: Count) -> Self {
-        pb::Counts { machine, version, total, states }
+    fn from(Count { machine, version, total, states, position }: Count) -> Self {
+        let position = position.map(|position| position.to_string());
+        pb::Counts { machine, version, total, states, position }
     }
 }
 
@@ -330,6 +338,7 @@ impl From<HistoryRecord> for pb::Record {
             actor,
             request_id,
             data,
+            context,
             signed,
         } = record;
         let signed = signed.map(|Proof { text, signature, public_key }| pb::Proof {
@@ -337,7 +346,7 @@ impl From<HistoryRecord> for pb::Record {
             signature,
             public_key,
         });
-        let data = data.map(json_text);
+        let (data, context) = (data.map(json_text), context.map(json_text));
         let common = pb::Record {
             revision,
             version,
@@ -347,6 +356,7 @@ impl From<HistoryRecord> for pb::Record {
             actor,
             request_id,
             data,
+            context,
             signed,
             ..pb::Record::default()
         };
@@ -396,6 +406,7 @@ impl From<Event> for pb::Event {
             actor,
             request_id,
             data,
+            context,
             signed,
         } = record.into();
         pb::Event {
@@ -414,6 +425,7 @@ impl From<Event> for pb::Event {
             actor,
             request_id,
             data,
+            context,
             signed,
         }
     }
@@ -547,7 +559,7 @@ impl From<MigrationBatch> for pb::Migrated {
 
 impl From<ClusterStatus> for pb::Cluster {
     fn from(
-        ClusterStatus { cluster, node, leader, voters, members, failed, failing_webhooks }: ClusterStatus,
+        ClusterStatus { cluster, node, leader, voters, members, failed, failing_webhooks, storage }: ClusterStatus,
     ) -> Self {
         let webhook = |FailingWebhook { name, state, lag }| pb::cluster::FailingWebhook {
             name,
@@ -562,7 +574,16 @@ impl From<ClusterStatus> for pb::Cluster {
             members: convert_all(members),
             failed: convert_all(failed),
             failing_webhooks: failing_webhooks.into_iter().map(webhook).collect(),
+            storage: storage.map(Into::into),
         }
+    }
+}
+
+impl From<StorageUsage> for pb::Storage {
+    fn from(StorageUsage { settings, used_bytes, feed_bytes }: StorageUsage) -> Self {
+        let StorageSettings { quota_bytes, feed_max_age_ms, feed_max_bytes } = settings;
+        let settings = Some(pb::storage::Settings { quota_bytes, feed_max_age_ms, feed_max_bytes });
+        pb::Storage { settings, used_bytes, feed_bytes }
     }
 }
 

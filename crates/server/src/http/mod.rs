@@ -20,6 +20,7 @@ mod principals;
 mod probes;
 mod proposals;
 mod response;
+mod storage;
 mod watch;
 mod webhooks;
 
@@ -52,6 +53,7 @@ fn routes() -> OpenApiRouter<Service> {
         .merge(watch::routes())
         .merge(webhooks::routes())
         .merge(cluster::routes())
+        .merge(storage::routes())
         .merge(principals::routes())
         .merge(admin::routes())
         .merge(probes::routes())

@@ -38,7 +38,8 @@ struct WatchParams {
     id: Option<String>,
     /// Only events that lead to this state.
     state: Option<String>,
-    /// Resume after this position. By default, only new events are sent.
+    /// Where to start: after a position, at `oldest`, or at an RFC 3339 time in UTC. By default,
+    /// only new events are sent.
     from: Option<String>,
 }
 

@@ -85,18 +85,15 @@ impl Service {
     /// Returns the metrics in the OpenMetrics text format.
     pub(crate) async fn metrics(&self, context: &RequestContext) -> Result<String> {
         self.authorize_diagnosis(context)?;
-        let sizes = self.node.read_stale(|registry| (registry.instances(), registry.bytes()));
-        let (sizes, webhooks) = tokio::join!(
-            tokio::time::timeout(METRICS_TIMEOUT, sizes),
-            self.feed.webhooks(METRICS_TIMEOUT)
+        let (usage, webhooks) = tokio::join!(
+            self.local_usage(METRICS_TIMEOUT),
+            self.feed.webhooks(&context.client, METRICS_TIMEOUT)
         );
         if let Some(webhooks) = webhooks {
             self.telemetry.webhooks.update(webhooks);
         }
-        if let Ok(Ok(sizes)) = sizes {
-            let (instances, bytes) = sizes.value;
-            self.telemetry.instances.set(i64::try_from(instances).unwrap_or(i64::MAX));
-            self.telemetry.state_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
+        if let Some((instances, storage)) = usage {
+            self.telemetry.set_usage(instances, &storage);
         }
         self.telemetry.page().map_err(ApiError::internal)
     }

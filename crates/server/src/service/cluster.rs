@@ -35,8 +35,11 @@ impl Service {
             return Err(ClusterError::Removed.into());
         }
         let timeout = timeout.unwrap_or(DEFAULT_STATUS_TIMEOUT).min(MAX_STATUS_TIMEOUT);
-        let (reports, webhooks) =
-            tokio::join!(self.node.cluster_status(timeout), self.feed.webhooks(timeout));
+        let (reports, webhooks, usage) = tokio::join!(
+            self.node.cluster_status(timeout),
+            self.feed.webhooks(&context.client, timeout),
+            self.local_usage(timeout)
+        );
         let statuses = || reports.iter().filter_map(|report| report.status.as_ref().ok());
         let commit = statuses().map(|status| status.commit_index).max().unwrap_or(0);
         let newest = statuses()
@@ -55,6 +58,7 @@ impl Service {
             members: Vec::new(),
             failed: Vec::new(),
             failing_webhooks: failing_webhooks(webhooks.unwrap_or_default()),
+            storage: usage.map(|(_, storage)| storage),
         };
         for report in &reports {
             let (id, peer) =

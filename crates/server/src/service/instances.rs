@@ -6,7 +6,7 @@ use quorate_api::history::HistoryPage;
 use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
 use quorate_api::outcome::Outcome;
 use quorate_api::take::Deletion;
-use quorate_machine::{Command, Filter, Hash, Reply};
+use quorate_machine::{Command, Filter, Hash, Reply, View};
 use serde_json::Value;
 
 use super::context::parse_duration;
@@ -51,7 +51,7 @@ impl Service {
         id: String,
     ) -> Result<Read<Instance>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
-        self.read(context, move |registry, _| registry.instance(&machine, &id)).await
+        self.look_up(context, move |view| view.instance(&machine, &id)).await
     }
 
     pub(crate) async fn list_instances(
@@ -66,11 +66,16 @@ impl Service {
         let InstanceFilter { state, older_than, condition } = filter;
         let min_age = older_than.map(|text| parse_duration("older_than", &text)).transpose()?;
         let min_age_ms = min_age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
-        let query = move |registry: &quorate_machine::Registry, now_ms: u64| {
+        let query = move |view: &View, now_ms: u64| {
             let before_ms = min_age_ms.map(|age_ms| now_ms.saturating_sub(age_ms));
             let filter = Filter { state, before_ms, condition, now_ms };
-            let (instances, next) = registry.list(&machine, &filter, limit, after.as_deref())?;
-            Ok(ListPage { machine, instances, cursor: encode_cursor(next) })
+            let (instances, next) = view.list(&machine, &filter, limit, after.as_deref())?;
+            Ok(ListPage {
+                machine,
+                instances,
+                cursor: encode_cursor(next),
+                position: view.feed_end(),
+            })
         };
         self.scan(context, query).await
     }
@@ -81,7 +86,7 @@ impl Service {
         machine: String,
     ) -> Result<Read<Count>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
-        self.scan(context, move |registry, _| registry.count(&machine)).await
+        self.scan(context, move |view, _| view.count(&machine)).await
     }
 
     /// Returns one page of an instance's history, starting at the revision `from`.
@@ -95,8 +100,7 @@ impl Service {
     ) -> Result<Read<HistoryPage>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
         let limit = page_len(limit)?;
-        // Decode the records here, so that the thread that applies commands does not have to.
-        self.scan(context, move |registry, _| registry.history(&machine, &id, from, limit))
+        self.scan(context, move |view, _| view.history(&machine, &id, from, limit))
             .await?
             .try_map(|page| page.try_map_records(decode_record))
     }

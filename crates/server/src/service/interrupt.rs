@@ -143,7 +143,7 @@ pub(super) async fn monitor(service: Service, mut principals: watch::Receiver<Pr
         }
         let started = Instant::now();
         let read = tokio::select! {
-            read = timeout(CONFIRM_TIMEOUT, service.node.read(Registry::principals)) => read,
+            read = timeout(CONFIRM_TIMEOUT, service.node.read(|registry| registry.principals())) => read,
             never = keep_expiring(&service, confirmed) => match never {},
         };
         // A read proves only that the state was current when the read started.

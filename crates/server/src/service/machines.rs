@@ -90,7 +90,7 @@ impl Service {
         self.authorize(context, Role::Reader)?;
         let (limit, after) = (page_len(page.limit)?, decode_cursor(page.cursor)?);
         let read = self
-            .scan(context, move |registry, _| Ok(registry.machines_page(limit, after.as_deref())))
+            .scan(context, move |view, _| Ok(view.machines_page(limit, after.as_deref())))
             .await?;
         Ok(read.map(|(mut machines, next)| {
             machines.retain(|summary| context.has_role(Role::Reader, &summary.machine));
@@ -147,10 +147,10 @@ impl Service {
         format: DiagramFormat,
     ) -> Result<Read<String>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
-        let read = self.scan(context, move |registry, _| {
-            let definition = registry.definition(&machine, version)?;
-            let counts = registry.count_version(&machine, definition.version())?;
-            Ok((definition, registry.count(&machine)?.total - counts.total, counts.states))
+        let read = self.scan(context, move |view, _| {
+            let definition = view.definition(&machine, version)?;
+            let counts = view.count_version(&machine, definition.version())?;
+            Ok((definition, view.count(&machine)?.total - counts.total, counts.states))
         });
         Ok(read.await?.map(|(definition, others, counts)| match format {
             DiagramFormat::Svg => diagram::svg(&definition, &counts),
@@ -174,9 +174,8 @@ impl Service {
     ) -> Result<Read<MigrationPlan>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
         let from = decode_cursor(cursor)?;
-        let read = self.scan(context, move |registry, now_ms| {
-            registry.migration(&machine, now_ms, from.as_deref())
-        });
+        let read = self
+            .scan(context, move |view, now_ms| view.migration(&machine, now_ms, from.as_deref()));
         Ok(read.await?.map(|plan| MigrationPlan { cursor: encode_cursor(plan.cursor), ..plan }))
     }
 
@@ -291,13 +290,16 @@ fn was_created(defined: &Defined) -> Result<bool> {
             ),
             format!("run `quorate migrate {machine}` first"),
         ),
-        DefineOutcome::Full { max_bytes } => (
-            ProblemCode::LimitReached,
-            format!(
-                "instances and definitions have reached their memory limit of {max_bytes} bytes"
-            ),
-            "delete instances in final states; `retain` does this automatically".to_owned(),
-        ),
+        DefineOutcome::Full { max_bytes } => {
+            let error = ApiError::new(
+                ProblemCode::QuotaExceeded,
+                format!(
+                    "the storage quota, or the limit for all definitions, is reached ({max_bytes} bytes)"
+                ),
+                "delete finished instances or unused machines, or raise the quota with `PUT /v1/storage`",
+            );
+            return Err(error.with_hint_code(HintCode::StorageQuota));
+        }
         DefineOutcome::HashMismatch { .. } | DefineOutcome::Invalid => (
             ProblemCode::InvalidDefinition,
             "the leader refused a definition that is valid on this node".to_owned(),

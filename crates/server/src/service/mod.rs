@@ -9,6 +9,7 @@
 //! - `batch`: many independent proposals in one request
 //! - `take`: job queues
 //! - `watch`, `webhooks`: the change feed
+//! - `storage`: the storage quota and the retention of the feed
 //! - `cluster`: status, membership and leadership
 //! - `principals`: tokens, roles and signing keys
 //! - `admin`: backups, settings, log level and metrics
@@ -33,6 +34,7 @@ mod machines;
 mod principals;
 mod proposals;
 mod read;
+mod storage;
 mod take;
 mod watch;
 mod webhooks;
@@ -54,7 +56,7 @@ pub(crate) use self::interrupt::Interrupt;
 pub(crate) use self::machines::DiagramFormat;
 pub(crate) use self::read::{Consistency, Page, Read};
 pub(crate) use self::take::TakeOptions;
-pub(crate) use self::watch::{WatchItem, parse_position};
+pub(crate) use self::watch::{WatchItem, parse_start};
 use crate::auth::{AuditLog, Authenticator};
 use crate::config::{LimitSettings, MemberSettings, ServerConfig, TimeoutSettings};
 use crate::error::Result;
@@ -62,9 +64,11 @@ use crate::feed::Feed;
 use crate::net::quota::{FairSemaphore, Quota};
 use crate::telemetry::Telemetry;
 
-/// Lists and histories run on the thread that applies commands, so only a few may queue there.
+/// A list or a history occupies a core for up to tens of milliseconds.
 const MAX_CONCURRENT_SCANS: usize = 4;
-/// A waiting `take` searches on that thread too. It is usually quick, and workers need throughput.
+/// Reading one instance is quick, but may wait for the disk.
+const MAX_CONCURRENT_LOOKUPS: usize = 64;
+/// The search of a waiting `take` is usually quick too, and workers need throughput.
 const MAX_CONCURRENT_POLLS: usize = 64;
 /// Parsing a large definition occupies a core.
 const MAX_CONCURRENT_PARSES: usize = 2;
@@ -92,6 +96,7 @@ pub(crate) struct ServiceState {
     /// The node's capacity for pending proposals, in bytes.
     pending_proposals: Arc<Quota>,
     pub(crate) scans: FairSemaphore,
+    lookups: FairSemaphore,
     polls: FairSemaphore,
     parses: FairSemaphore,
     apply_time: Arc<ApplyTime>,
@@ -118,6 +123,7 @@ impl Service {
         apply_time: Arc<ApplyTime>,
         config: &ServerConfig,
     ) -> Service {
+        let memory = Quota::new(config.limits.max_http_bytes);
         let service = Service(Arc::new(ServiceState {
             auth: Authenticator::new(
                 node.clone(),
@@ -125,17 +131,18 @@ impl Service {
                 config.access.operators.clone(),
             ),
             audit: AuditLog::default(),
-            feed: Feed::new(node.clone()),
+            feed: Feed::new(node.clone(), Arc::clone(&memory)),
             telemetry: Arc::new(Telemetry::new(&node)),
             node,
             limits: config.limits.clone(),
             timeouts: config.timeouts.clone(),
             stopping: CancellationToken::new(),
-            memory: Quota::new(config.limits.max_http_bytes),
+            memory,
             requests: Quota::new(config.limits.max_requests),
             waiting_requests: Quota::new(config.limits.max_waiting_requests),
             pending_proposals: Quota::new(config.limits.max_pending_bytes),
             scans: FairSemaphore::new(MAX_CONCURRENT_SCANS),
+            lookups: FairSemaphore::new(MAX_CONCURRENT_LOOKUPS),
             polls: FairSemaphore::new(MAX_CONCURRENT_POLLS),
             parses: FairSemaphore::new(MAX_CONCURRENT_PARSES),
             apply_time,

@@ -7,11 +7,12 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use quorate::{EntryId, ReadError};
 use quorate_api::header::{QUORATE_APPLIED, QUORATE_APPLIED_MS, QUORATE_CONTACT_MS};
 use quorate_api::problem::ProblemCode;
-use quorate_machine::{QueryError, Registry};
+use quorate_machine::{QueryError, Registry, View};
 
 use super::{RequestContext, Service};
 use crate::error::{ApiError, Result};
 use crate::net::quota::{FairPermit, FairSemaphore};
+use crate::query;
 
 const DEFAULT_PAGE_LEN: i64 = 100;
 const MAX_PAGE_LEN: i64 = 1_000;
@@ -66,6 +67,8 @@ pub(crate) struct Page {
 impl Service {
     /// Runs `query` on the state, with the consistency and the timeout of the request. The query
     /// also gets the current time in milliseconds since the Unix epoch.
+    ///
+    /// It runs on the thread that applies commands, so it must be quick and not read the disk.
     pub(super) async fn read<T: Send + 'static>(
         &self,
         context: &RequestContext,
@@ -105,16 +108,34 @@ impl Service {
         with_timeout(context.timeout, read).await.unwrap_or_else(|| Err(ReadError::TimedOut.into()))
     }
 
+    /// Like [`Service::read`], for a query that is quick but may read the disk.
+    pub(super) async fn look_up<T: Send + 'static>(
+        &self,
+        context: &RequestContext,
+        query: impl FnOnce(&View) -> Result<T, QueryError> + Send + 'static,
+    ) -> Result<Read<T>> {
+        // The view comes first, so that no permit is held while a quorum confirms the read.
+        let Read { value: view, headers } =
+            self.read(context, |registry, _| Ok(registry.view())).await?;
+        let permit = self.acquire(context, &self.lookups).await?;
+        Ok(Read { value: query::run(&self.node, permit, move || query(&view)).await?, headers })
+    }
+
     /// Like [`Service::read`], for an expensive query. Only a few of these run at a time, so that
     /// they cannot starve writes and small reads.
     pub(super) async fn scan<T: Send + 'static>(
         &self,
         context: &RequestContext,
-        query: impl FnOnce(&Registry, u64) -> Result<T, QueryError> + Send + 'static,
+        query: impl FnOnce(&View, u64) -> Result<T, QueryError> + Send + 'static,
     ) -> Result<Read<T>> {
+        // The permit comes first, because a view keeps old data alive while it waits.
         let permit = self.acquire(context, &self.scans).await?;
-        // The query owns the permit, because it still runs if the client goes away.
-        self.read(context, move |registry, now_ms| permit.run(|| query(registry, now_ms))).await
+        let Read { value: (view, now_ms), headers } =
+            self.read(context, |registry, now_ms| Ok((registry.view(), now_ms))).await?;
+        Ok(Read {
+            value: query::run(&self.node, permit, move || query(&view, now_ms)).await?,
+            headers,
+        })
     }
 
     /// Takes a permit. If that means waiting, the request counts as waiting and can be interrupted.

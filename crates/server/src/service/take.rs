@@ -13,7 +13,7 @@ use quorate::RequestId;
 use quorate_api::access::Role;
 use quorate_api::problem::WasApplied;
 use quorate_api::take::{Take, TakeOutcome, Taken};
-use quorate_machine::{Command, Hash, Reply, TakeCommand, TakenReply};
+use quorate_machine::{Command, Hash, QueryError, Registry, Reply, TakeCommand, TakenReply, View};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -21,6 +21,7 @@ use super::context::{MAX_TIMEOUT, parse_duration};
 use super::read::now_ms;
 use super::{RequestContext, Service};
 use crate::error::{ApiError, Result};
+use crate::query;
 
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A guard that depends on the time can become true without a new log entry.
@@ -112,7 +113,7 @@ impl Service {
             let index = match result.map(|proposed| proposed.reply) {
                 Ok(Reply::NoMatch { index, .. }) => index,
                 Ok(Reply::Taken(taken)) => {
-                    return self.complete_taken(taken).await.map(TakeOutcome::Taken);
+                    return self.complete_taken(context, taken).await.map(TakeOutcome::Taken);
                 }
                 Ok(_) => return Err(ApiError::unexpected_reply()),
                 Err(rejection) => return Ok(TakeOutcome::Rejected(rejection)),
@@ -172,28 +173,34 @@ impl Service {
     ) -> bool {
         let (command, actor) = (command.clone(), actor.map(str::to_owned));
         let permit = self.polls.acquire(context.client.clone()).await;
-        let read = self.node.read_stale(move |registry| {
-            permit.run(|| registry.would_take(&command, actor.as_deref(), now_ms()))
-        });
-        read.await.is_ok_and(|read| read.value)
+        let Ok(read) = self.node.read_stale(Registry::view).await else { return false };
+        let search = move || read.value.would_take(&command, actor.as_deref(), now_ms());
+        query::run(&self.node, permit, search).await.unwrap_or(false)
     }
 
     /// Adds the instance's context, which must be read separately if it was too large for the
     /// reply.
     async fn complete_taken(
         &self,
+        request: &RequestContext,
         TakenReply { machine, id, committed, context }: TakenReply,
     ) -> Result<Taken> {
         let context = match context {
             Some(text) => serde_json::from_str(&text).map_err(ApiError::internal),
             None => {
                 let (machine, id) = (machine.clone(), id.clone());
-                let instance =
-                    self.node.read(move |registry| registry.instance(&machine, &id)).await;
                 // The instance may have been deleted in the meantime.
-                instance
-                    .map(|found| found.map(|instance| instance.context).unwrap_or_default())
-                    .map_err(ApiError::from)
+                let read = move |view: View| match view.instance(&machine, &id) {
+                    Err(error @ QueryError::Storage { .. }) => Err(error),
+                    found => Ok(found.map(|instance| instance.context).unwrap_or_default()),
+                };
+                match self.node.read(Registry::view).await {
+                    Ok(view) => {
+                        let permit = self.lookups.acquire(request.client.clone()).await;
+                        query::run(&self.node, permit, move || read(view)).await
+                    }
+                    Err(error) => Err(error.into()),
+                }
             }
         };
         Ok(Taken {

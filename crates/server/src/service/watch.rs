@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use quorate_api::access::Role;
-use quorate_api::feed::{Event, EventFilter, Position};
+use quorate_api::feed::{Event, EventFilter, Position, Start};
 use tokio::time::{Interval, MissedTickBehavior};
 
 use super::{RequestContext, Service, Subscription};
 use crate::error::{ApiError, Result};
-use crate::feed::Reader;
+use crate::feed::{Reader, decode_event};
 
 /// Shorter than the idle timeouts of common proxies.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
@@ -22,17 +22,16 @@ pub(crate) enum WatchItem {
 }
 
 struct Watcher {
-    service: Service,
     context: RequestContext,
     reader: Reader,
     heartbeats: Interval,
 }
 
 impl Service {
-    /// Streams the events after the position `from`, or only new events if it is `None`.
+    /// Streams the events from a [`Start`], or only new events if `from` is `None`.
     ///
-    /// The names in the filter must exist, unless the watch resumes: the events of a machine that
-    /// has since been deleted are still in the feed.
+    /// The names in the filter must exist, unless the watch resumes from a position: the events of
+    /// a machine that has since been deleted are still in the feed.
     pub(crate) async fn watch(
         &self,
         context: RequestContext,
@@ -43,12 +42,13 @@ impl Service {
             Some(machine) => self.authorize_machine(&context, Role::Reader, machine)?,
             None => self.authorize(&context, Role::Reader)?,
         }
-        let from = from.map(parse_position).transpose()?;
+        let from = from.map(parse_start).transpose()?;
         let interrupt = self.register_interrupt(&context)?;
-        let start = interrupt.guard(self.feed.resolve(from)).await??;
-        if from.is_none() {
-            // A stale read will do, because `resolve` has made this node catch up.
-            let (filter, context) = (filter.clone(), context.clone());
+        let open = self.feed.open(context.client.clone(), filter.clone(), from);
+        let reader = interrupt.guard(open).await??;
+        if !matches!(from, Some(Start::After(_))) {
+            // A stale read will do, because `open` has made this node catch up.
+            let context = context.clone();
             let check = self.node.read_stale(move |registry| {
                 registry.check_filter(&filter, |machine| context.has_role(Role::Reader, machine))
             });
@@ -57,16 +57,11 @@ impl Service {
         let mut heartbeats = tokio::time::interval(HEARTBEAT_INTERVAL);
         heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         heartbeats.reset();
-        let watcher = Watcher {
-            service: self.clone(),
-            context,
-            reader: self.feed.reader(filter, start),
-            heartbeats,
-        };
+        let first = stream::iter([Ok(WatchItem::Heartbeat(reader.position()))]);
+        let watcher = Watcher { context, reader, heartbeats };
         let rest = stream::try_unfold(watcher, |mut watcher| async move {
             Ok(Some((watcher.next().await?, watcher)))
         });
-        let first = stream::iter([Ok(WatchItem::Heartbeat(self.feed.position(start)))]);
         Ok(Subscription { interrupt, items: first.chain(rest).boxed() })
     }
 }
@@ -79,12 +74,12 @@ impl Watcher {
                 // First, so that a flood of events that the caller may not read cannot starve it.
                 _ = self.heartbeats.tick() => {
                     self.reader.skip_filtered();
-                    return Ok(WatchItem::Heartbeat(self.service.feed.position(self.reader.place())));
+                    return Ok(WatchItem::Heartbeat(self.reader.position()));
                 }
                 event = self.reader.next() => {
                     let event = event?;
                     if self.context.has_role(Role::Reader, &event.machine) {
-                        return Ok(WatchItem::Event(Box::new(self.service.feed.decode(&event)?)));
+                        return Ok(WatchItem::Event(Box::new(decode_event(&event)?)));
                     }
                 }
             }
@@ -92,10 +87,10 @@ impl Watcher {
     }
 }
 
-pub(crate) fn parse_position(text: &str) -> Result<Position> {
+pub(crate) fn parse_start(text: &str) -> Result<Start> {
     text.parse().map_err(|error| {
         ApiError::invalid_argument(
-            format!("invalid position: {error}"),
+            format!("invalid `from`: {error}"),
             "pass the last `position` that you received",
         )
     })

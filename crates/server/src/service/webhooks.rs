@@ -1,14 +1,18 @@
 //! Managing webhooks. [`crate::feed`] delivers their events.
 
+use std::sync::Arc;
+
 use axum::http::Uri;
 use quorate_api::access::Role;
+use quorate_api::feed::Start;
 use quorate_api::problem::{HintCode, ProblemCode};
 use quorate_api::webhooks::{SetWebhook, WebhookChanged, WebhookList};
-use quorate_machine::{Command, Reply, TableOutcome, WebhookChange};
+use quorate_machine::{Command, QueryError, Reply, TableOutcome, WebhookChange};
 
 use super::{Read, RequestContext, Service};
 use crate::error::{ApiError, Result};
-use crate::feed::webhook_statuses;
+use crate::feed::{has_lost_events, resolve, webhook_statuses};
+use crate::query;
 
 impl Service {
     pub(crate) async fn list_webhooks(
@@ -16,9 +20,9 @@ impl Service {
         context: &RequestContext,
     ) -> Result<Read<WebhookList>> {
         self.authorize(context, Role::Operator)?;
-        let feed_id = self.feed.id().await;
-        self.read(context, move |registry, _| {
-            Ok(WebhookList { webhooks: webhook_statuses(registry, feed_id) })
+        let feed = Arc::clone(&self.feed);
+        self.look_up(context, move |view| {
+            Ok(WebhookList { webhooks: webhook_statuses(view, feed.cluster())? })
         })
         .await
     }
@@ -33,24 +37,34 @@ impl Service {
         self.authorize_operator(context, &name)?;
         let SetWebhook { url, filter, paused, from } = request;
         check_url(&url)?;
-        // This also starts the feed if necessary, and only a started feed has an id.
-        let place = self.feed.resolve(from).await?;
-        // A webhook whose machine was deleted can still be paused and resumed.
-        let check = self.node.read_stale({
+        let view = self.feed.current_view().await?;
+        let check = {
             let (name, filter) = (name.clone(), filter.clone());
-            move |registry| match registry.webhooks().get(&name) {
-                Some(webhook) if webhook.filter == filter => Ok(()),
-                _ => registry.check_filter(&filter, |_| true),
+            move || {
+                let webhooks = view.webhooks();
+                let before = webhooks.get(&name);
+                // A webhook whose machine was deleted can still be paused and resumed.
+                if before.is_none_or(|before| before.filter != filter) {
+                    view.check_filter(&filter, |_| true)?;
+                }
+                match (from, before) {
+                    (Some(from), _) => Ok(Some(resolve(&view, &filter, Some(from))?.log)),
+                    (None, Some(before))
+                        if !paused && has_lost_events(&view, &filter, before.position) =>
+                    {
+                        Err(QueryError::Gone)
+                    }
+                    (None, _) => Ok(None),
+                }
             }
-        });
-        check.await?.value?;
-        let (cluster, place) = (self.feed.id().await, from.map(|_| place));
-        self.change_webhook(
-            context,
-            name,
-            WebhookChange::Set { url, filter, is_paused: paused, cluster, place },
-        )
-        .await
+        };
+        let permit = self.acquire(context, &self.lookups).await?;
+        let position = query::run(&self.node, permit, check)
+            .await
+            .map_err(|error| explain_loss(error, &name, from))?;
+        let cluster = self.feed.cluster();
+        let change = WebhookChange::Set { url, filter, is_paused: paused, cluster, position };
+        self.change_webhook(context, name, change).await
     }
 
     pub(crate) async fn delete_webhook(
@@ -93,6 +107,17 @@ impl Service {
             | TableOutcome::Lockout => Err(ApiError::unexpected_reply()),
         }
     }
+}
+
+/// Rewords the error for a start that the feed does not have. Its usual hint is meant for a watch.
+fn explain_loss(error: ApiError, name: &str, from: Option<Start>) -> ApiError {
+    let detail = match from {
+        _ if error.code() != ProblemCode::Compacted => return error,
+        Some(_) => error.to_string(),
+        None => format!("the feed has evicted events that webhook {name} has not received"),
+    };
+    let hint = r#"resynchronize the receiver, then set `from` to the `position` of a list, or to "oldest""#;
+    ApiError::new(ProblemCode::Compacted, detail, hint).with_hint_code(HintCode::WebhookFrom)
 }
 
 fn check_url(url: &str) -> Result<()> {

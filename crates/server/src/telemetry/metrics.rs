@@ -12,6 +12,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Metric, Registry, Unit};
 use quorate::Node;
+use quorate_api::storage::StorageUsage;
 
 use super::export::SPANS_DROPPED;
 use crate::feed::WebhookMetrics;
@@ -32,8 +33,11 @@ pub(crate) struct Telemetry {
     durations: Family<RouteLabels, Histogram, fn() -> Histogram>,
     outcomes: Family<OutcomeLabels, Counter>,
     pub(crate) webhooks: Arc<WebhookMetrics>,
-    pub(crate) instances: Gauge,
-    pub(crate) state_bytes: Gauge,
+    instances: Gauge,
+    storage_used: Gauge,
+    storage_quota: Gauge,
+    feed: Gauge,
+    feed_max: Gauge,
     pub(crate) connections: Gauge,
     pub(crate) connections_refused: Counter,
     pub(crate) connections_evicted: Counter,
@@ -73,13 +77,23 @@ impl Telemetry {
             Unit::Seconds,
             durations.clone(),
         );
-        let state_bytes = Gauge::default();
-        registry.register_with_unit(
-            "state",
-            "Memory used by instances and definitions; new ones are rejected above 16 GiB",
-            Unit::Bytes,
-            state_bytes.clone(),
-        );
+        let [storage_used, storage_quota, feed, feed_max] = [
+            (
+                "storage_used",
+                "Size of all definitions, instances and histories, before compression",
+            ),
+            (
+                "storage_quota",
+                "The storage quota, at which new instances and definitions are rejected",
+            ),
+            ("feed", "Size of the events in the feed, before compression"),
+            ("feed_max", "Size at which the feed evicts events, whatever their age"),
+        ]
+        .map(|(name, help)| {
+            let gauge = Gauge::default();
+            registry.register_with_unit(name, help, Unit::Bytes, gauge.clone());
+            gauge
+        });
         registry.register(
             "spans_dropped",
             "Sampled spans that could not be exported",
@@ -109,7 +123,10 @@ impl Telemetry {
                 "Client connections closed to admit a new one",
             ),
             durations,
-            state_bytes,
+            storage_used,
+            storage_quota,
+            feed,
+            feed_max,
             webhooks,
             registry: root,
         }
@@ -129,6 +146,19 @@ impl Telemetry {
             .get_or_create(&RouteLabels { method, route })
             .observe(duration.as_secs_f64());
         self.requests.get_or_create(&RequestLabels { method, route, status }).inc();
+    }
+
+    /// Sets the gauges that describe the replicated state.
+    pub(crate) fn set_usage(&self, instances: u64, storage: &StorageUsage) {
+        for (gauge, value) in [
+            (&self.instances, instances),
+            (&self.storage_used, storage.used_bytes),
+            (&self.storage_quota, storage.settings.quota_bytes),
+            (&self.feed, storage.feed_bytes),
+            (&self.feed_max, storage.settings.feed_max_bytes),
+        ] {
+            gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
+        }
     }
 
     /// Counts the outcome of a proposal or a creation.

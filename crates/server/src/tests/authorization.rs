@@ -24,6 +24,7 @@ const OPERATIONS: &str = r#"
     reader   GET    /metrics                                        -
     reader   GET    /v1/access                                      GetAccess
     reader   GET    /v1/cluster                                     GetCluster
+    reader   GET    /v1/storage                                     GetStorage
     reader   GET    /v1/watch                                       Watch
     reader   GET    /v1/machines                                    ListMachines
     reader   GET    /v1/machines/{machine}                          GetMachine
@@ -47,6 +48,7 @@ const OPERATIONS: &str = r#"
     operator GET    /v1/backup                                      Backup
     operator GET    /v1/config                                      GetConfig
     operator PUT    /v1/log-level                                   SetLogLevel        {"level":"info"}
+    operator PUT    /v1/storage                                     SetStorage         {}
     operator POST   /v1/cluster/transfer                            TransferLeadership
     operator POST   /v1/cluster/members                             AddMember          {"peer":""}
     operator POST   /v1/cluster/members/{node}/promote              PromoteMember
@@ -252,7 +254,10 @@ async fn concurrent_revocations_leave_an_operator() {
             server.send("DELETE", paths[1], &[("authorization", "Bearer p1")], ""),
         );
         assert_ne!(first.0 == 200, second.0 == 200, "{first:?} {second:?}");
-        assert_eq!(server.service.node.read(Registry::principals).await.unwrap().len(), 1);
+        assert_eq!(
+            server.service.node.read(|registry| registry.principals()).await.unwrap().len(),
+            1
+        );
     }
 }
 

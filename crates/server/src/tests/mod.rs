@@ -4,6 +4,7 @@ mod authorization;
 mod batches;
 mod revocation;
 mod signatures;
+mod storage;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -10,6 +10,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
+use quorate_api::feed::Start;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -173,12 +174,13 @@ async fn a_reader_sees_each_change_once_and_continues_on_another_node() {
     let expected: Vec<String> = (0..20).chain([7]).map(|id| id.to_string()).collect();
     assert_eq!(seen, expected);
 
-    let (cluster_id, place) = last.split_once('-').unwrap();
-    let other = format!("{:08x}-{place}", u32::from_str_radix(cluster_id, 16).unwrap() ^ 1);
+    let (epoch, log) = last.split_once('-').unwrap();
+    let other = format!("{:016x}-{log}", u64::from_str_radix(epoch, 16).unwrap() ^ 1);
     for (from, code) in [
         (other, (410, "compacted")),
-        (format!("{cluster_id}-1.0"), (410, "compacted")),
-        (format!("{cluster_id}-99999.0"), (400, "invalid_argument")),
+        (format!("{epoch}-1.0"), (410, "compacted")),
+        // A restore may have undone the end of an epoch.
+        (format!("{epoch}-99999.0"), (410, "compacted")),
         ("1.0".to_owned(), (400, "invalid_argument")),
     ] {
         let (status, problem) = cluster.get(&format!("/v1/watch?from={from}")).await;
@@ -495,4 +497,117 @@ async fn no_line_overtakes_an_undecided_line_of_its_instance() {
         "{response:?}"
     );
     cluster.stop().await;
+}
+
+const COUNTER: &str = r#"format = 1
+machine = "counter"
+version = 1
+initial = "On"
+context.count = { type = "int", default = 0 }
+[states.On]
+on.add = { target = "On", assign.count = "ctx.count + 1" }
+"#;
+
+/// Starts one node with the instance `counter/a`.
+async fn with_counter() -> Cluster {
+    let cluster = Cluster::one().await;
+    assert_eq!(cluster.check(put_toml("/v1/machines/counter", COUNTER)).await.0, 201);
+    assert_eq!(cluster.post("/v1/machines/counter/instances", r#"{"id":"a"}"#).await.0, 201);
+    cluster
+}
+
+/// Sends `add` to `counter/a`, each time with `bytes` of data.
+async fn add(cluster: &Cluster, times: usize, bytes: usize) {
+    let data = json!({ "text": "x".repeat(bytes) });
+    let line = json!({ "machine": "counter", "id": "a", "event": "add", "data": data });
+    let responses = batch_responses(cluster.address(), batch(&vec![line; times])).await;
+    assert!(responses.iter().all(|response| response["outcome"] == "committed"), "{responses:?}");
+}
+
+#[tokio::test]
+async fn a_watch_starts_at_a_list_at_a_time_or_at_the_oldest_event_and_shows_contexts() {
+    let cluster = with_counter().await;
+    let history =
+        async || cluster.get("/v1/machines/counter/instances/a/history").await.1["records"].clone();
+    // Until an event has a later time than the creation.
+    while {
+        add(&cluster, 1, 0).await;
+        let records = history().await;
+        records[0]["time_ms"] == records.as_array().unwrap().last().unwrap()["time_ms"]
+    } {}
+    let list = cluster.get("/v1/machines/counter/instances").await.1;
+    assert_eq!(list["position"], cluster.get("/v1/machines/counter/count").await.1["position"]);
+    let count = list["instances"][0]["revision"].as_u64().unwrap() - 1;
+    add(&cluster, 1, 0).await;
+    let last_listed = &history().await[usize::try_from(count).unwrap()];
+    assert_eq!(last_listed["context"], json!({ "count": count }));
+
+    let time = Start::TimeMs(last_listed["time_ms"].as_u64().unwrap()).to_string();
+    for (from, count) in
+        [(list["position"].as_str().unwrap(), count + 1), (&time, count), ("oldest", 0)]
+    {
+        let mut watch =
+            Watch::open(cluster.address(), &format!("machine=counter&id=a&from={from}")).await;
+        assert_eq!(watch.next().await.unwrap()["context"], json!({ "count": count }), "{from}");
+    }
+    assert_eq!(cluster.get("/v1/watch?machine=countr&from=oldest").await.0, 404);
+}
+
+#[tokio::test]
+async fn a_full_feed_stops_only_the_readers_of_the_machine_that_has_filled_it() {
+    let cluster = with_counter().await;
+    let limit = post("/v1/storage", r#"{"feed_max_bytes":100000}"#).method("PUT");
+    assert_eq!(cluster.check(limit).await.0, 200);
+    let (url, mut received) = receiver(0).await;
+    let set = async |machine: &str, paused: bool, from: Option<&str>| {
+        let body =
+            json!({ "url": url, "filter": { "machine": machine }, "paused": paused, "from": from });
+        cluster
+            .check(post(&format!("/v1/webhooks/{machine}"), &body.to_string()).method("PUT"))
+            .await
+    };
+    let create = async |id: &str| {
+        let body = json!({ "id": id }).to_string();
+        assert_eq!(cluster.post("/v1/machines/lifecycle/instances", &body).await.0, 201);
+    };
+    for machine in ["lifecycle", "counter"] {
+        assert_eq!(set(machine, true, None).await.0, 200);
+    }
+    let list = cluster.get("/v1/machines/lifecycle/count").await.1;
+    let before = list["position"].as_str().unwrap();
+    let mut live = Watch::open(cluster.address(), "machine=lifecycle").await;
+    create("before").await;
+    add(&cluster, 100, 10_000).await;
+    create("after").await;
+
+    let mut resumed =
+        Watch::open(cluster.address(), &format!("machine=lifecycle&from={before}")).await;
+    assert_eq!(set("lifecycle", false, None).await.0, 200);
+    let mut delivered =
+        async || tokio::time::timeout(DEADLINE, received.recv()).await.unwrap().unwrap().1;
+    for id in ["before", "after"] {
+        for event in [live.next().await.unwrap(), resumed.next().await.unwrap(), delivered().await]
+        {
+            assert_eq!(event["id"], id, "{event}");
+        }
+    }
+
+    for query in [format!("from={before}"), "machine=counter&from=2000-01-01T00:00:00Z".to_owned()]
+    {
+        assert_eq!(
+            cluster.get(&format!("/v1/watch?{query}")).await.1["code"],
+            "compacted",
+            "{query}"
+        );
+    }
+    for from in [None, Some(before)] {
+        let (status, problem) = set("counter", false, from).await;
+        assert_eq!((status, &problem["hint_code"]), (410, &json!("webhook_from")), "{problem}");
+    }
+    assert_eq!(cluster.get("/v1/webhooks").await.1["webhooks"][0]["state"], "paused");
+    assert_eq!(set("counter", false, Some("oldest")).await.0, 200);
+    let oldest = delivered().await["revision"].as_u64().unwrap();
+    assert!((85..100).contains(&oldest), "{oldest}");
+    let history = cluster.get("/v1/machines/counter/instances/a/history?limit=1").await.1;
+    assert_eq!(history["records"][0]["revision"], 1, "the history outlives the feed");
 }

@@ -14,4 +14,5 @@ mod probes;
 mod proposals;
 mod proxies;
 mod routes;
+mod storage;
 mod workflows;

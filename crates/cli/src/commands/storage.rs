@@ -1,0 +1,67 @@
+//! `quorate storage`: the storage quota and the retention of the feed.
+
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use quorate_api::status_codes::Exit;
+use quorate_api::storage::{StorageChange, StorageUsage};
+
+use crate::context::Context;
+use crate::error::CliError;
+use crate::options::duration;
+
+#[derive(clap::Subcommand, Debug)]
+pub(crate) enum StorageCommand {
+    /// Show how much the cluster stores, and its limits
+    Show,
+    /// Change the limits, for the whole cluster
+    #[command(group = clap::ArgGroup::new("setting").required(true).multiple(true))]
+    Set {
+        /// Reject new instances and definitions above this size, e.g. 500GiB
+        #[arg(long, value_name = "SIZE", group = "setting")]
+        quota: Option<ByteSize>,
+        /// Keep events in the feed for this long, e.g. 30d
+        #[arg(long, value_name = "DURATION", value_parser = duration, group = "setting")]
+        feed_max_age: Option<Duration>,
+        /// Keep at most this much in the feed, e.g. 10GiB
+        #[arg(long, value_name = "SIZE", group = "setting")]
+        feed_max_size: Option<ByteSize>,
+    },
+}
+
+pub(crate) async fn run(context: &mut Context, command: StorageCommand) -> Result<Exit, CliError> {
+    match command {
+        StorageCommand::Show => {
+            let usage = context.client.storage().await?;
+            print(context, &usage)
+        }
+        StorageCommand::Set { quota, feed_max_age, feed_max_size } => {
+            let change = StorageChange {
+                quota_bytes: quota.map(|size| size.as_u64()),
+                feed_max_age_ms: feed_max_age
+                    .map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
+                feed_max_bytes: feed_max_size.map(|size| size.as_u64()),
+            };
+            let usage = context.client.set_storage(&change).await.map_err(CliError::from_write)?;
+            print(context, &usage).map_err(CliError::after_applied)
+        }
+    }
+}
+
+fn print(context: &mut Context, usage: &StorageUsage) -> Result<Exit, CliError> {
+    if !context.output.is_table() {
+        context.output.value(usage)?;
+        return Ok(Exit::Ok);
+    }
+    let StorageUsage { settings, used_bytes, feed_bytes } = *usage;
+    let row = |name: &str, bytes, max_bytes, max_age: String| {
+        vec![name.to_owned(), ByteSize(bytes).to_string(), ByteSize(max_bytes).to_string(), max_age]
+    };
+    let max_age = humantime::format_duration(Duration::from_millis(settings.feed_max_age_ms));
+    let rows = vec![
+        row("instances", used_bytes, settings.quota_bytes, String::new()),
+        row("feed", feed_bytes, settings.feed_max_bytes, max_age.to_string()),
+    ];
+    context.output.table(&["DATA", "USED", "LIMIT", "MAX AGE"], rows)?;
+    Ok(Exit::Ok)
+}

@@ -1,0 +1,20 @@
+//! The storage quota and the retention of the feed.
+
+use quorate_api::storage::{StorageChange, StorageUsage};
+
+use crate::client::Client;
+use crate::error::ClientError;
+use crate::http::Operation;
+
+/// Storage.
+impl Client {
+    /// Returns the replicated storage settings, and how much the cluster stores.
+    pub async fn storage(&self) -> Result<StorageUsage, ClientError> {
+        self.call(&Operation::get(&["v1", "storage"])).await
+    }
+
+    /// Changes the settings that `change` names, and returns all of them with the usage.
+    pub async fn set_storage(&self, change: &StorageChange) -> Result<StorageUsage, ClientError> {
+        self.call(&Operation::put(&["v1", "storage"]).json(change)?).await
+    }
+}

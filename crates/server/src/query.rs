@@ -1,0 +1,46 @@
+//! Runs queries that may read the disk.
+//!
+//! The thread that applies commands only hands out a [`View`], which is cheap. The query then runs
+//! on tokio's blocking pool, so a slow disk or a long scan delays no write.
+
+use std::time::Duration;
+
+use quorate::{Node, ReadError};
+use quorate_machine::{QueryError, Registry, View};
+
+use crate::error::{ApiError, Result};
+use crate::net::quota::FairPermit;
+
+const OVERLOAD_BACKOFF: Duration = Duration::from_millis(100);
+
+/// Runs `query` on the blocking pool, and stops the node if its store has failed.
+///
+/// The query owns the permit, because it still runs if the caller goes away. Only tasks of which a
+/// server has one may pass `None`.
+pub(crate) async fn run<T: Send + 'static>(
+    node: &Node<Registry>,
+    permit: impl Into<Option<FairPermit>>,
+    query: impl FnOnce() -> Result<T, QueryError> + Send + 'static,
+) -> Result<T> {
+    let (node, permit) = (node.clone(), permit.into());
+    let run = move || {
+        let _permit = permit;
+        query().inspect_err(|error| {
+            if let QueryError::Storage { kind, message } = error {
+                node.stop_with_storage_error(std::io::Error::new(*kind, message.clone()));
+            }
+        })
+    };
+    Ok(tokio::task::spawn_blocking(run).await.map_err(ApiError::internal)??)
+}
+
+/// Returns this node's state, which may be stale. Waits while the node is overloaded.
+pub(crate) async fn local_view(node: &Node<Registry>) -> Result<View> {
+    loop {
+        match node.read_stale(Registry::view).await {
+            Ok(read) => return Ok(read.value),
+            Err(ReadError::Overloaded) => tokio::time::sleep(OVERLOAD_BACKOFF).await,
+            Err(_) => return Err(ApiError::stopping()),
+        }
+    }
+}

@@ -2,12 +2,14 @@
 //!
 //! A state machine keeps its state in a [`Table`], an ordered map of byte strings. The table
 //! collects changes in memory, and saves them to a [`Store`] when the node takes a checkpoint.
-//! [`MemoryStore`] is a model of a store for tests and the simulator.
+//! [`LsmStore`] keeps them in files, and [`MemoryStore`] is its model for tests and the simulator.
 
+mod lsm;
 mod memory;
 mod store;
 mod table;
 
+pub use lsm::LsmStore;
 pub use memory::MemoryStore;
 pub use store::{Changes, Entries, Reader, Store};
 pub use table::Table;

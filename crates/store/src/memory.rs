@@ -43,7 +43,7 @@ impl MemoryStore {
         self.state().read_error = error;
     }
 
-    /// Makes commits fail with `error` and change nothing. `None` ends this.
+    /// Makes `commit` and `clear` fail with `error` and change nothing. `None` ends this.
     pub fn fail_commits(&self, error: Option<io::ErrorKind>) {
         self.state().commit_error = error;
     }
@@ -98,7 +98,11 @@ impl Store for MemoryStore {
     }
 
     fn clear(&self) -> io::Result<()> {
-        self.state().entries = Arc::default();
+        let mut state = self.state();
+        if let Some(kind) = state.commit_error {
+            return Err(kind.into());
+        }
+        state.entries = Arc::default();
         Ok(())
     }
 }

@@ -7,7 +7,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use quorate_raft::types::EntryId;
 use quorate_replica::state_machine::{Checkpoint, OnDisk};
-use quorate_store::{MemoryStore, Slice, Store, Table};
+use quorate_store::{LsmStore, MemoryStore, Slice, Store, Table};
 
 type Model = BTreeMap<Slice, Slice>;
 
@@ -196,5 +196,18 @@ proptest! {
     ) {
         let store = MemoryStore::new();
         run(|| store.clone(), Path::new(""), cache_bytes, &steps);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..Default::default() })]
+
+    #[test]
+    fn a_table_over_the_lsm_store_behaves_like_a_btree_map(
+        cache_bytes in cache_bytes(),
+        steps in vec(step(), 0..200),
+    ) {
+        let directory = tempfile::tempdir().unwrap();
+        run(|| LsmStore::new(cache_bytes.min(1 << 20)), directory.path(), cache_bytes, &steps);
     }
 }

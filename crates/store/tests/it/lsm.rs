@@ -1,0 +1,319 @@
+//! The store on real files: compaction, damage and full disks.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use quorate_store::{LsmStore, Reader, Slice, Store};
+
+type Model = BTreeMap<Slice, Slice>;
+
+fn try_open(directory: &Path) -> io::Result<LsmStore> {
+    let store = LsmStore::new(1 << 20);
+    store.open(directory).map(|()| store)
+}
+
+fn open(directory: &Path) -> LsmStore {
+    try_open(directory).unwrap()
+}
+
+fn key(number: u32) -> Slice {
+    format!("key {number:06}").into()
+}
+
+/// Bytes that cannot be compressed.
+fn noise(seed: u32, len: usize) -> Slice {
+    let mut rng = fastrand::Rng::with_seed(seed.into());
+    std::iter::repeat_with(|| rng.u8(..)).take(len).collect()
+}
+
+fn commit(
+    store: &LsmStore,
+    model: &mut Model,
+    changes: impl IntoIterator<Item = (u32, Option<Slice>)>,
+) -> io::Result<()> {
+    let changes: BTreeMap<_, _> = changes.into_iter().map(|(n, value)| (key(n), value)).collect();
+    store.commit(&mut changes.clone().into_iter())?;
+    for (key, value) in changes {
+        match value {
+            Some(value) => model.insert(key, value),
+            None => model.remove(&key),
+        };
+    }
+    Ok(())
+}
+
+/// Panics at a wrong answer, and returns the first error.
+fn compare(reader: &dyn Reader, model: &Model) -> io::Result<()> {
+    for (key, value) in model {
+        assert!(reader.get(key)?.as_ref() == Some(value), "{key:?} has a wrong value");
+    }
+    assert!(reader.range(&[], &[0xff]).collect::<io::Result<Model>>()? == *model);
+    Ok(())
+}
+
+/// Returns the files below `directory` and their sizes.
+fn files(directory: &Path) -> BTreeMap<PathBuf, u64> {
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
+        match entry.metadata() {
+            Ok(metadata) if metadata.is_dir() => found.extend(files(&entry.path())),
+            Ok(metadata) => drop(found.insert(entry.path(), metadata.len())),
+            // A compaction has just removed it.
+            Err(error) => assert_eq!(error.kind(), ErrorKind::NotFound),
+        }
+    }
+    found
+}
+
+fn blob_bytes(directory: &Path) -> u64 {
+    files(&directory.join("blobs")).values().sum()
+}
+
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    let start = Instant::now();
+    while !condition() {
+        assert!(start.elapsed() < Duration::from_secs(120), "timed out until {what}");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+#[test]
+fn compactions_bound_the_number_of_files_and_change_no_result() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut store, mut model) = (open(directory.path()), Model::new());
+    let mut rng = fastrand::Rng::with_seed(1);
+    let mut views = Vec::new();
+    for round in 0..150 {
+        let changes = (0..20).map(|_| {
+            let value = rng.choice([None, Some(0), Some(30), Some(9_000)]).unwrap();
+            (rng.u32(..100), value.map(|len| noise(rng.u32(..), len)))
+        });
+        commit(&store, &mut model, changes).unwrap();
+        if round % 10 == 0 {
+            views.push((store.view(), model.clone()));
+        }
+        if round % 50 == 49 {
+            views.drain(..).for_each(|(view, model)| compare(&*view, &model).unwrap());
+            drop(store);
+            store = open(directory.path());
+        }
+    }
+    compare(&store, &model).unwrap();
+    wait_until("the tables are merged", || files(&directory.path().join("tables")).len() <= 6);
+}
+
+/// The sizes of the index and of the partitions of indexes and filters matter only here.
+#[test]
+fn ranges_start_and_end_anywhere_in_a_large_table() {
+    let directory = tempfile::tempdir().unwrap();
+    let (store, mut model) = (open(directory.path()), Model::new());
+    commit(&store, &mut model, (0..8_000).map(|n| (2 * n, Some(noise(n, 200))))).unwrap();
+    for from in (0..16_000).step_by(3) {
+        assert_eq!(store.get(&key(from)).unwrap().as_ref(), model.get(&key(from)));
+        let found = store.range(&key(from), &key(from + 3)).map(|entry| entry.unwrap().0);
+        assert!(found.eq(model.range(key(from)..key(from + 3)).map(|(key, _)| key.clone())));
+    }
+}
+
+#[test]
+fn compactions_do_not_rewrite_live_large_values() {
+    let directory = tempfile::tempdir().unwrap();
+    let (store, mut model) = (open(directory.path()), Model::new());
+    commit(&store, &mut model, (1..20).map(|n| (n, Some(noise(n, 16_000))))).unwrap();
+    let before = files(&directory.path().join("blobs"));
+    for round in 0..10 {
+        commit(&store, &mut model, [0, 99].map(|n| (n, Some(noise(round, 10))))).unwrap();
+    }
+    wait_until("the tables are merged", || files(&directory.path().join("tables")).len() <= 6);
+    assert_eq!(before.len(), 1);
+    assert_eq!(files(&directory.path().join("blobs")), before);
+}
+
+#[test]
+fn deleted_large_values_are_reclaimed_when_no_view_needs_them() {
+    // Files that are dead, and files that are partly dead.
+    for is_deleted in [|n| n < 300, |n| n % 4 != 0] {
+        let directory = tempfile::tempdir().unwrap();
+        let (store, mut model) = (open(directory.path()), Model::new());
+        for batch in [0..300, 300..400] {
+            commit(&store, &mut model, batch.map(|n| (n, Some(noise(n, 8_000))))).unwrap();
+        }
+        let (view, old_model) = (store.view(), model.clone());
+        let old_tables = files(&directory.path().join("tables"));
+        commit(&store, &mut model, (0..400).filter(|&n| is_deleted(n)).map(|n| (n, None))).unwrap();
+        wait_until("the tombstones are merged", || {
+            let garbage = fs::read_to_string(directory.path().join("garbage")).unwrap();
+            garbage.parse() == Ok(0)
+        });
+        assert!(old_tables.keys().all(|path| path.exists()));
+        compare(&*view, &old_model).unwrap();
+        drop(view);
+        wait_until("the space is free", || blob_bytes(directory.path()) < 900_000);
+        compare(&store, &model).unwrap();
+        drop(store);
+        compare(&open(directory.path()), &model).unwrap();
+    }
+}
+
+#[test]
+fn clear_removes_the_files_when_no_view_needs_them() {
+    let directory = tempfile::tempdir().unwrap();
+    let (store, mut model) = (open(directory.path()), Model::new());
+    commit(&store, &mut model, [(1, Some(noise(1, 8_000)))]).unwrap();
+    store.clear().unwrap();
+    assert_eq!(blob_bytes(directory.path()), 0);
+
+    commit(&store, &mut model, [(1, Some(noise(2, 8_000)))]).unwrap();
+    let view = store.view();
+    store.clear().unwrap();
+    compare(&*view, &model).unwrap();
+    compare(&store, &Model::new()).unwrap();
+    drop(view);
+    wait_until("the files are removed", || blob_bytes(directory.path()) == 0);
+}
+
+/// Creates a store with two tables and a blob file, and returns its contents and its files.
+fn small_store(directory: &Path) -> (Model, BTreeMap<PathBuf, Vec<u8>>) {
+    let (store, mut model) = (open(directory), Model::new());
+    let large = |byte| Some(Slice::from(vec![byte; 5_000]));
+    commit(&store, &mut model, [(1, Some("a".into())), (2, large(2)), (3, large(3))]).unwrap();
+    commit(&store, &mut model, [(1, None), (4, Some("b".into()))]).unwrap();
+    drop(store);
+    fs::remove_file(directory.join("reserve")).unwrap();
+    let paths = files(directory).into_keys();
+    (model, paths.map(|path| (path.clone(), fs::read(path).unwrap())).collect())
+}
+
+/// Returns whether the damage was detected.
+fn is_detected(directory: &Path, model: &Model) -> bool {
+    let Err(error) = try_open(directory).and_then(|store| compare(&store, model)) else {
+        return false;
+    };
+    assert_eq!(error.kind(), ErrorKind::InvalidData, "{error}");
+    assert_eq!(try_open(directory).unwrap_err().kind(), ErrorKind::InvalidData);
+    fs::remove_file(directory.join("damaged")).unwrap();
+    true
+}
+
+/// Each detection syncs a directory, which takes no time in memory.
+fn fast_directory() -> tempfile::TempDir {
+    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
+}
+
+/// lsm-tree 3.1.10 alone fails this: it does not verify its manifest, allocates for the count in a
+/// table of contents before verifying it, and trusts the length in the header of a blob.
+#[test]
+fn a_flipped_byte_is_detected_or_harmless() {
+    let directory = fast_directory();
+    let (model, originals) = small_store(directory.path());
+    let (mut detected, mut total) = (0, 0);
+    for (path, original) in &originals {
+        for at in 0..original.len() {
+            let mut bytes = original.clone();
+            bytes[at] ^= 0x41;
+            fs::write(path, bytes).unwrap();
+            detected += u32::from(is_detected(directory.path(), &model));
+            total += 1;
+        }
+        fs::write(path, original).unwrap();
+    }
+    assert!(detected > total * 9 / 10, "{detected} of {total}");
+    assert!(!is_detected(directory.path(), &model));
+}
+
+/// lsm-tree 3.1.10 alone opens as empty without `current`, and panics in reads without `blobs`.
+#[test]
+fn a_missing_or_truncated_file_is_detected() {
+    let directory = fast_directory();
+    let (model, originals) = small_store(directory.path());
+    assert_eq!(originals.len(), 5, "{:?}", originals.keys());
+    for (path, original) in &originals {
+        fs::remove_file(path).unwrap();
+        assert!(is_detected(directory.path(), &model), "{path:?}");
+        for len in [0, 7, original.len() / 2] {
+            fs::write(path, &original[..len]).unwrap();
+            assert!(is_detected(directory.path(), &model), "{path:?} at {len}");
+        }
+        fs::write(path, original).unwrap();
+    }
+    for folder in ["tables", "blobs"].map(|name| directory.path().join(name)) {
+        fs::rename(&folder, directory.path().join("aside")).unwrap();
+        assert!(is_detected(directory.path(), &model), "{folder:?}");
+        fs::rename(directory.path().join("aside"), &folder).unwrap();
+    }
+    assert!(!is_detected(directory.path(), &model));
+}
+
+#[test]
+fn damage_that_a_compaction_finds_fails_commits_and_the_next_open() {
+    // A data block has a checksum. The id of a linked blob file has none, and causes a panic.
+    for is_link in [false, true] {
+        let directory = fast_directory();
+        let (mut model, originals) = small_store(directory.path());
+        let path = directory.path().join("tables/0");
+        let mut bytes = originals[&path].clone();
+        let link = [1_u32.to_le_bytes().as_slice(), &[0; 8], &2_u64.to_le_bytes()].concat();
+        let link = bytes.windows(link.len()).position(|window| window == link).unwrap() + 4;
+        bytes[if is_link { link } else { 40 }] ^= 0x41;
+        fs::write(path, bytes).unwrap();
+
+        let store = open(directory.path());
+        let mut write = || commit(&store, &mut model, [(0, None), (9, None)]).err();
+        let error = (0..100).find_map(|_| write()).unwrap();
+        wait_until("the damage is recorded", || directory.path().join("damaged").exists());
+        assert_eq!(error.kind(), ErrorKind::InvalidData, "{error}");
+        drop(store);
+        assert_eq!(try_open(directory.path()).unwrap_err().kind(), ErrorKind::InvalidData);
+    }
+}
+
+#[test]
+fn files_of_an_unfinished_commit_are_ignored_and_removed() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut model, originals) = small_store(directory.path());
+    let store = open(directory.path());
+    commit(&store, &mut model.clone(), [(2, None), (5, Some(noise(5, 8_000)))]).unwrap();
+    drop(store);
+    // This is the state just before `current` is replaced.
+    originals.iter().for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
+    fs::write(directory.path().join(".tmpAbc"), "").unwrap();
+    fs::write(directory.path().join("tables/77"), &*noise(7, 100)).unwrap();
+    for name in ["reserve", "garbage"] {
+        fs::remove_file(directory.path().join(name)).unwrap();
+    }
+
+    let store = open(directory.path());
+    assert!(files(directory.path()).keys().eq(originals.keys()));
+    commit(&store, &mut model, [(6, Some(noise(6, 8_000)))]).unwrap();
+    compare(&store, &model).unwrap();
+}
+
+/// Writes to `/dev/full` fail with `ENOSPC`.
+#[test]
+#[cfg(target_os = "linux")]
+fn a_commit_on_a_full_disk_leaves_no_files_and_can_be_retried() {
+    for next_file in ["blobs/1", "v3"] {
+        let directory = tempfile::tempdir().unwrap();
+        let (store, mut model) = (open(directory.path()), Model::new());
+        commit(&store, &mut model, [(1, Some(noise(1, 8_000)))]).unwrap();
+        // The first table moves to the last level.
+        wait_until("the store is idle", || !directory.path().join("v1").exists());
+        let mut before = files(directory.path());
+        assert!(before.remove(&directory.path().join("reserve")).is_some());
+
+        std::os::unix::fs::symlink("/dev/full", directory.path().join(next_file)).unwrap();
+        let changes = [(1, None), (2, Some(noise(2, 80_000)))];
+        let error = commit(&store, &mut model, changes.clone()).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::StorageFull, "{error}");
+        assert_eq!(files(directory.path()), before);
+        compare(&store, &model).unwrap();
+
+        commit(&store, &mut model, changes).unwrap();
+        assert!(directory.path().join("reserve").exists());
+        drop(store);
+        compare(&open(directory.path()), &model).unwrap();
+    }
+}

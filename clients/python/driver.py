@@ -29,6 +29,8 @@ def call(name, a):
         return list(client.list(a["machine"], state=a.get("state")))
     if name == "count":
         return client.count(a["machine"])
+    if name == "position":
+        return client.position(a["machine"])
     if name == "take":
         return client.take(a["machine"], a["state"], a["event"], wait=a["wait_ms"] / 1000)
     if name == "watch":

@@ -28,6 +28,7 @@ const calls = {
   get: (a) => client.get(a.machine, a.id),
   list: ({ machine, ...rest }) => collect(client.list(machine, rest)),
   count: (a) => client.count(a.machine),
+  position: (a) => client.position(a.machine),
   take: (a) => client.take(a.machine, a.state, a.event, { waitMs: a.wait_ms }),
   watch: ({ count, ...rest }) => collect((feed ??= client.watch(rest)), count),
 };

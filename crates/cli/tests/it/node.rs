@@ -240,11 +240,11 @@ fn a_watch_that_cannot_reconnect_says_so_and_how_to_continue() {
         "1s",
         "watch",
         "--from",
-        "00000007-4.0",
+        "0000000000000007-4.0",
     ]);
     run.check(
         6,
-        &["err:cannot reconnect", "err:resume with --from 00000007-4.0", "err:127.0.0.1:1"],
+        &["err:cannot reconnect", "err:resume with --from 0000000000000007-4.0", "err:127.0.0.1:1"],
     );
 }
 

@@ -120,6 +120,8 @@ fn queue_and_webhook_commands() {
         "webhook set mail http://127.0.0.1:1/ --of lifecicle",
         "webhook set mail http://127.0.0.1:1/ --of lifecycle",
         "webhook pause mail",
+        "webhook resume mail --from 0000000000000007-4.0",
+        "webhook resume mail --from oldest",
         "webhook delete mail",
         "webhook resume mail",
         "webhook list",

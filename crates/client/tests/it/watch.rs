@@ -12,7 +12,7 @@ use crate::support::{DEADLINE, client, client_of, problem, reply};
 /// A change as the server sends it.
 fn event(index: u64, id: &str) -> String {
     format!(
-        "id: 00000007-{index}.0\ndata: {{\"position\":\"00000007-{index}.0\",\"machine\":\"m\",\"id\":\"{id}\",\"outcome\":\"created\",\
+        "id: 0000000000000007-{index}.0\ndata: {{\"position\":\"0000000000000007-{index}.0\",\"machine\":\"m\",\"id\":\"{id}\",\"outcome\":\"created\",\
          \"to\":\"Init\",\"revision\":1,\"version\":1,\"index\":{index},\"term\":1,\"time_ms\":1}}\n\n"
     )
 }
@@ -29,7 +29,7 @@ async fn a_truncated_event_is_delivered_once() {
     for index in [5, 6] {
         assert_eq!(watch.next().await.expect("an event").position.place.index, index);
     }
-    assert!(fake.seen()[1].contains("from=00000007-4.0"), "{:?}", fake.seen());
+    assert!(fake.seen()[1].contains("from=0000000000000007-4.0"), "{:?}", fake.seen());
 }
 
 #[tokio::test]
@@ -45,7 +45,7 @@ async fn a_watch_fails_over_and_eventually_gives_up() {
     for id in ["a", "second"] {
         assert_eq!(watch.next().await.expect("an event").id.as_deref(), Some(id));
     }
-    assert!(second.seen()[0].contains("from=00000007-5.0"), "{:?}", second.seen());
+    assert!(second.seen()[0].contains("from=0000000000000007-5.0"), "{:?}", second.seen());
 
     let (_socket, deaf) = closed_port();
     let mut watch = client_of(&[deaf])
@@ -56,7 +56,7 @@ async fn a_watch_fails_over_and_eventually_gives_up() {
         .expect("it gives up")
         .expect_err("no node runs");
     assert!(matches!(error, ClientError::NotAccepted { .. }), "{error}");
-    assert_eq!(watch.position(), "00000007-6.0".parse().ok());
+    assert_eq!(watch.position(), "0000000000000007-6.0".parse().ok());
 }
 
 #[tokio::test]
@@ -87,13 +87,13 @@ async fn a_watch_does_not_skip_an_invalid_event() {
     let mut watch = client(&[&fake]).watch(EventFilter::default());
     let error = watch.next().await.expect_err("there is no valid event");
     assert!(matches!(error, ClientError::InvalidResponse { .. }), "{error}");
-    assert_eq!(watch.position(), "00000007-12.0".parse().ok());
+    assert_eq!(watch.position(), "0000000000000007-12.0".parse().ok());
 }
 
 /// A position heartbeat as the server sends it.
 fn tick(index: u64) -> String {
     format!(
-        "event: position\nid: 00000007-{index}.0\ndata: {{\"position\":\"00000007-{index}.0\"}}\n\n"
+        "event: position\nid: 0000000000000007-{index}.0\ndata: {{\"position\":\"0000000000000007-{index}.0\"}}\n\n"
     )
 }
 

@@ -8,7 +8,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use quorate_api::batch::Mutation;
-use quorate_api::feed::EventFilter;
+use quorate_api::feed::{EventFilter, Start};
 use quorate_api::instance::CreateInstance;
 use quorate_api::proposal::{Expect, Propose};
 use quorate_api::take::Take;
@@ -153,6 +153,7 @@ async fn call_rust(
             to_json(client.list(&machine, &query).await.map(|page| page.instances))
         }
         "count" => to_json(client.count(&machine).await.map(|count| count.states)),
+        "position" => to_json(client.count(&machine).await.map(|count| count.position)),
         "take" => {
             let take = Take { state: text("state"), event: event.unwrap(), ..Take::default() };
             let wait = std::time::Duration::from_millis(args["wait_ms"].as_u64().unwrap());
@@ -161,7 +162,7 @@ async fn call_rust(
         }
         "watch" => {
             let filter = EventFilter { machine: Some(machine), ..EventFilter::default() };
-            let position = text("position").parse().unwrap();
+            let position: Start = text("position").parse().unwrap();
             let watch = watch.get_or_insert_with(|| client.watch_from(filter, position));
             let mut events = Vec::new();
             for _ in 0..args["count"].as_u64().unwrap() {
@@ -242,19 +243,8 @@ async fn a_batch_has_one_result_per_line_when_the_leader_stops_or_pauses() {
 async fn check_operations(client: &mut Driver, cluster: &mut Cluster) {
     let applied = client.call("apply", json!({ "machine": "job", "definition": JOB })).await;
     assert_eq!(applied["created"], true, "{applied}");
-    let rust_client = connect_with_retries(&cluster.endpoints());
-    let mut first = rust_client.watch(EventFilter::default());
     let create = |id: usize| json!({ "machine": "job", "id": id.to_string(), "context": { "url": "u" }, "key": format!("k{id}") });
-    // Get a position in the change feed before any job exists: create an unrelated instance and
-    // watch for its event. Repeat until an event arrives, because the watch misses events while it
-    // is still connecting.
-    let mut event = None;
-    while event.is_none() {
-        let create = CreateInstance::default();
-        rust_client.create("lifecycle", &create, &WriteOptions::default()).await.unwrap();
-        event = tokio::time::timeout(Duration::from_millis(200), first.next()).await.ok();
-    }
-    let position = event.unwrap().unwrap().position.to_string();
+    let position = client.call("position", json!({ "machine": "job" })).await;
     for id in 0..30 {
         if id == 10 {
             let leader = cluster.leader().unwrap();
@@ -330,6 +320,7 @@ async fn check_operations(client: &mut Driver, cluster: &mut Cluster) {
     let created = events.iter().filter(|event| event["outcome"] == "created").count();
     positions.dedup();
     assert_eq!((events.len(), positions.len(), created), (51, 51, 30), "{events:?}");
+    assert_eq!(events[0]["context"]["url"], "u", "{events:?}");
 }
 
 #[test]

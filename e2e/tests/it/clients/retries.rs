@@ -157,7 +157,7 @@ async fn run(driver: &mut Driver, call: &str) -> String {
     };
     if call == "watch" {
         let changes = driver
-            .call(call, json!({ "machine": "m", "position": "00000007-3.0", "count": 2 }))
+            .call(call, json!({ "machine": "m", "position": "0000000000000007-3.0", "count": 2 }))
             .await;
         let Some(changes) = changes.as_array() else { return word(&changes) };
         return changes
@@ -266,7 +266,7 @@ impl Node {
         }
         let mut events: Vec<_> = keys.iter().map(|(event, _)| event.clone()).collect();
         let oversized = events.len() > 1 && body.len() > quorate_client::MAX_BATCH_BYTES;
-        let from = head[0].split_once("from=00000007-").and_then(|(_, rest)| rest.split_once('.'));
+        let from = head[0].split_once("from=0000000000000007-").and_then(|(_, rest)| rest.split_once('.'));
         events.extend(from.map(|(index, _)| index.to_owned()));
         keys.extend(header("idempotency-key: ").map(|key| (String::new(), key.to_owned())));
         let mut log = self.log.0.lock().unwrap();
@@ -334,7 +334,7 @@ impl Node {
 /// name.
 fn feed_event(word: &str) -> String {
     let (kind, index) = word.split_once(':').unwrap();
-    let position = format!("00000007-{index}.0");
+    let position = format!("0000000000000007-{index}.0");
     let change = format!(
         r#"{{"position":"{position}","machine":"m","id":"a","outcome":"created","to":"A","revision":1,"version":1,"index":{index},"term":1,"time_ms":1}}"#
     );

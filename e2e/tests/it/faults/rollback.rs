@@ -3,7 +3,11 @@
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_e2e::{Cluster, ClusterOptions};
+use quorate_client::api::feed::{EventFilter, Position};
+use quorate_client::api::instance::CreateInstance;
+use quorate_client::api::problem::ProblemCode;
+use quorate_client::{Client, WriteOptions};
+use quorate_e2e::{Cluster, ClusterOptions, connect_with_retries};
 
 use crate::workload::load::Load;
 
@@ -56,4 +60,72 @@ async fn a_rolled_back_data_directory_loses_no_acknowledged_write() {
     }
     load.progress(SOME_WRITES).await;
     load.stop().await.verify(&cluster).await;
+}
+
+/// After all nodes are restored from cold copies, the cluster id, terms and indexes all repeat. A
+/// reader that resumed at a position of the undone history would silently miss events.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_position_that_cold_copies_of_all_nodes_have_undone_is_refused() {
+    let directories = tempfile::tempdir().unwrap();
+    let data = |node: usize| directories.path().join(node.to_string());
+    let copy = |node: usize| directories.path().join(format!("copy-{node}"));
+    let data_dirs = (0..3).map(|node| (node, data(node))).collect();
+    let mut cluster = Cluster::start_with(ClusterOptions { data_dirs, ..ClusterOptions::default() }).unwrap();
+    let client = connect_with_retries(&cluster.endpoints());
+    let mut restart_all = |while_stopped: &dyn Fn(usize)| {
+        (0..3).for_each(|node| cluster.kill(node).unwrap());
+        (0..3).for_each(while_stopped);
+        (0..3).for_each(|node| cluster.start_node(node).unwrap());
+        (0..3).for_each(|node| cluster.wait_ready(node).unwrap());
+    };
+    let first_event = async |from: Position| {
+        let event = client.watch_from(EventFilter::default(), from).next().await;
+        event.map(|event| event.id.unwrap()).map_err(|error| error.problem().unwrap().code)
+    };
+
+    let kept = create(&client, "kept").await;
+    restart_all(&|node| {
+        let copied = Command::new("cp").arg("-a").args([data(node), copy(node)]).status().unwrap();
+        assert!(copied.success(), "the directory is copied");
+    });
+    create(&client, "undone-1").await;
+    let undone = create(&client, "undone-2").await;
+    restart_all(&|node| {
+        std::fs::remove_dir_all(data(node)).unwrap();
+        std::fs::rename(copy(node), data(node)).unwrap();
+    });
+
+    assert_eq!(first_event(undone).await, Err(ProblemCode::Compacted), "beyond the new end");
+    let mut count = 0;
+    while create(&client, &format!("new-{count}")).await.log.index <= undone.log.index + 1 {
+        count += 1;
+    }
+    assert_eq!(first_event(undone).await, Err(ProblemCode::Compacted), "within the new history");
+    assert_eq!(first_event(kept).await, Ok("new-0".to_owned()));
+}
+
+/// A node that is behind does not know the newest positions either, but must not refuse them.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_behind_accepts_a_position_that_it_has_not_reached() {
+    let mut cluster = Cluster::start(3).unwrap();
+    let client = connect_with_retries(&cluster.endpoints());
+    create(&client, "seen").await;
+    cluster.kill(0).unwrap();
+    let position = create(&client, "missed").await;
+    create(&client, "next").await;
+    // Alone, the node serves requests but cannot catch up.
+    (1..3).for_each(|node| cluster.kill(node).unwrap());
+    cluster.start_node(0).unwrap();
+    let mut watch = connect_with_retries(&cluster.endpoint(0)).watch_from(EventFilter::default(), position);
+    let refused = async || quorate_e2e::http::get(cluster.api(0), &format!("/v1/watch?from={position}"));
+    assert_eq!(refused().await.unwrap().0, 503);
+    (1..3).for_each(|node| cluster.start_node(node).unwrap());
+    assert_eq!(watch.next().await.unwrap().id.unwrap(), "next");
+}
+
+/// Creates an instance, and returns the position of that event.
+async fn create(client: &Client, id: &str) -> Position {
+    let create = CreateInstance { id: Some(id.to_owned()), context: None };
+    client.create("lifecycle", &create, &WriteOptions::default()).await.unwrap();
+    client.count("lifecycle").await.unwrap().position.unwrap()
 }

@@ -226,6 +226,8 @@ async fn each_response_matches_the_schema_of_its_status() {
         ("plan_migration", 200, get(&job("/migration"))),
         ("migrate", 200, get(&job("/migration")).method("POST")),
         ("open_session", 200, post("/v1/sessions", r#"{"id":"00112233445566778899aabbccddeeff"}"#)),
+        ("set_storage", 200, put("/v1/storage", r#"{"feed_max_age_ms":3600000}"#)),
+        ("get_storage", 200, get("/v1/storage")),
         ("set_webhook", 200, put("/v1/webhooks/h", webhook)),
         ("list_webhooks", 200, get("/v1/webhooks")),
         ("delete_webhook", 200, delete("/v1/webhooks/h")),

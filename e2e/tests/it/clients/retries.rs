@@ -266,7 +266,8 @@ impl Node {
         }
         let mut events: Vec<_> = keys.iter().map(|(event, _)| event.clone()).collect();
         let oversized = events.len() > 1 && body.len() > quorate_client::MAX_BATCH_BYTES;
-        let from = head[0].split_once("from=0000000000000007-").and_then(|(_, rest)| rest.split_once('.'));
+        let from =
+            head[0].split_once("from=0000000000000007-").and_then(|(_, rest)| rest.split_once('.'));
         events.extend(from.map(|(index, _)| index.to_owned()));
         keys.extend(header("idempotency-key: ").map(|key| (String::new(), key.to_owned())));
         let mut log = self.log.0.lock().unwrap();

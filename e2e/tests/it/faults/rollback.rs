@@ -3,13 +3,13 @@
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_client::api::feed::{EventFilter, Position};
-use quorate_client::api::instance::CreateInstance;
-use quorate_client::api::problem::ProblemCode;
+use quorate_api::feed::{EventFilter, Position};
+use quorate_api::instance::CreateInstance;
+use quorate_api::problem::ProblemCode;
 use quorate_client::{Client, WriteOptions};
-use quorate_e2e::{Cluster, ClusterOptions, connect_with_retries};
+use quorate_e2e::{Cluster, ClusterOptions, http};
 
-use crate::workload::load::Load;
+use crate::workload::load::{Load, connect_with_retries};
 
 /// The number of clients; each has its own instance.
 const CLIENTS: usize = 8;
@@ -70,7 +70,8 @@ async fn a_position_that_cold_copies_of_all_nodes_have_undone_is_refused() {
     let data = |node: usize| directories.path().join(node.to_string());
     let copy = |node: usize| directories.path().join(format!("copy-{node}"));
     let data_dirs = (0..3).map(|node| (node, data(node))).collect();
-    let mut cluster = Cluster::start_with(ClusterOptions { data_dirs, ..ClusterOptions::default() }).unwrap();
+    let mut cluster =
+        Cluster::start_with(ClusterOptions { data_dirs, ..ClusterOptions::default() }).unwrap();
     let client = connect_with_retries(&cluster.endpoints());
     let mut restart_all = |while_stopped: &dyn Fn(usize)| {
         (0..3).for_each(|node| cluster.kill(node).unwrap());
@@ -116,10 +117,13 @@ async fn a_node_that_is_behind_accepts_a_position_that_it_has_not_reached() {
     // Alone, the node serves requests but cannot catch up.
     (1..3).for_each(|node| cluster.kill(node).unwrap());
     cluster.start_node(0).unwrap();
-    let mut watch = connect_with_retries(&cluster.endpoint(0)).watch_from(EventFilter::default(), position);
-    let refused = async || quorate_e2e::http::get(cluster.api(0), &format!("/v1/watch?from={position}"));
-    assert_eq!(refused().await.unwrap().0, 503);
+    let mut watch =
+        connect_with_retries(&cluster.endpoint(0)).watch_from(EventFilter::default(), position);
+    quorate_e2e::wait_until("the node listens", || http::is_ok(cluster.api(0), "/livez")).unwrap();
+    let response = http::get(cluster.api(0), &format!("/v1/watch?from={position}")).unwrap();
+    assert_eq!(http::status(&response), Some(503), "{response}");
     (1..3).for_each(|node| cluster.start_node(node).unwrap());
+    cluster.wait_ready(0).unwrap();
     assert_eq!(watch.next().await.unwrap().id.unwrap(), "next");
 }
 

@@ -222,9 +222,17 @@ async fn operator_methods() {
     assert_eq!(stub.get_access(Empty {}).await.unwrap().into_inner().roles, ["operator"]);
 
     let filter = Some(pb::Filter { machine: text("lifecycle"), ..Default::default() });
-    let change = pb::StorageRequest { quota_bytes: Some(1 << 40), feed_max_bytes: Some(1 << 30), ..Default::default() };
+    let change = pb::StorageRequest {
+        quota_bytes: Some(1 << 40),
+        feed_max_bytes: Some(1 << 30),
+        ..Default::default()
+    };
     let storage = stub.set_storage(change).await.unwrap().into_inner();
-    let settings = pb::storage::Settings { quota_bytes: 1 << 40, feed_max_age_ms: 604_800_000, feed_max_bytes: 1 << 30 };
+    let settings = pb::storage::Settings {
+        quota_bytes: 1 << 40,
+        feed_max_age_ms: 604_800_000,
+        feed_max_bytes: 1 << 30,
+    };
     assert_eq!(storage.settings, Some(settings));
     assert_eq!(stub.get_storage(Empty {}).await.unwrap().into_inner(), storage);
 

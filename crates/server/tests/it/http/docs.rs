@@ -69,7 +69,10 @@ fn block(language: &str) -> Vec<String> {
 
 /// Removes values that differ from run to run: log indices, times, addresses, the leader.
 fn mask(value: &mut Value) {
-    const MASKED: [&str; 21] = [
+    const MASKED: [&str; 24] = [
+        "position",
+        "used_bytes",
+        "feed_bytes",
         "cluster",
         "checksum",
         "since_ms",

@@ -208,14 +208,6 @@ impl<T: Clone> SharedQueue<T> {
         self.0.len()
     }
 
-    pub(crate) fn front(&self) -> Option<&T> {
-        self.0.first_key_value().map(|(_, value)| value)
-    }
-
-    pub(crate) fn back(&self) -> Option<&T> {
-        self.0.last_key_value().map(|(_, value)| value)
-    }
-
     pub(crate) fn push_back(&mut self, value: T) {
         let number = self.0.last_key_value().map_or(0, |(last, _)| last + 1);
         self.0.insert(number, value);
@@ -298,7 +290,10 @@ mod tests {
                     (model.pop_front(), model.pop_front())
                 );
             }
-            assert_eq!((queue.len(), queue.back()), (model.len(), model.back()));
+            assert_eq!(
+                (queue.len(), queue.0.last_key_value().map(|last| last.1)),
+                (model.len(), model.back())
+            );
             if step % 1_000 == 0 {
                 copies.push((queue.clone(), model.clone()));
             }

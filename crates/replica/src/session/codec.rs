@@ -1,16 +1,15 @@
-//! The session table's encoding in snapshots. Numbers are little-endian `u64`s. Each length prefix
-//! is checked against its limit before anything is allocated.
+//! The session table's encoding in snapshots. Numbers are little-endian `u64`s, and keys are
+//! encoded as in `keys`. Each length prefix is checked against its limit before anything is allocated.
 
 use std::io::{self, Read, Write};
 
-use bytes::Bytes;
-
 use crate::request::PrincipalId;
+use crate::session::keys::Header;
 use crate::session::table::{CachedReply, ReplyRecord, Session, SessionLimits, Sessions};
 use crate::wire::command::MAX_KEY_BYTES;
 
 /// Writes the session tables in this order: the counter `uses`, the open sessions, the ids of
-/// closed sessions, `keys_since_ms`, and the request keys of each principal.
+/// closed sessions, `Keys::since_ms`, and the request keys of each principal.
 pub(crate) fn write(tables: &Sessions, out: &mut dyn Write) -> io::Result<()> {
     write_number(out, tables.uses)?;
     write_number(out, tables.sessions.len() as u64)?;
@@ -33,20 +32,13 @@ pub(crate) fn write(tables: &Sessions, out: &mut dyn Write) -> io::Result<()> {
             write_number(out, principal.0)?;
         }
     }
-    write_number(out, tables.keys_since_ms)?;
-    write_number(out, tables.key_shares.len() as u64)?;
-    for (principal, share) in &tables.key_shares {
+    write_number(out, tables.keys.since_ms)?;
+    write_number(out, tables.keys.shares.len() as u64)?;
+    for (principal, share) in &tables.keys.shares {
         write_number(out, principal.0)?;
         write_number(out, share.since_ms)?;
-        write_number(out, share.by_age.len() as u64)?;
-        for (uptime_ms, key) in share.by_age.iter() {
-            write_number(out, *uptime_ms)?;
-            write_bytes(out, key)?;
-            write_record(
-                out,
-                tables.keys.get(key).expect("each key in the order of age is in the table"),
-            )?;
-        }
+        write_number(out, share.len as u64)?;
+        share.encoded().try_for_each(|records| out.write_all(records))?;
     }
     Ok(())
 }
@@ -77,20 +69,28 @@ pub(crate) fn read(limits: SessionLimits, source: &mut dyn Read) -> io::Result<S
             return Err(invalid("a closed session is also open, or is listed twice"));
         }
     }
-    tables.keys_since_ms = read_number(source)?;
+    let mut body = Vec::new();
+    tables.keys.since_ms = read_number(source)?;
     for _ in 0..read_len(source, limits.max_principals_len)? {
         let principal = PrincipalId(read_number(source)?);
-        if tables.key_shares.contains_key(&principal) {
+        if tables.keys.shares.contains_key(&principal) {
             return Err(invalid("a principal is listed twice"));
         }
-        tables.key_share(principal).since_ms = read_number(source)?;
+        tables.keys.share(principal).since_ms = read_number(source)?;
         for _ in 0..read_len(source, limits.max_keys_len - tables.keys.len())? {
-            let uptime_ms = read_number(source)?;
-            let key = read_bytes(source, MAX_KEY_BYTES)?;
-            if !tables.add_key(principal, uptime_ms, key, read_record(source)?) {
-                return Err(invalid("a key is listed twice or out of order"));
+            let header = Header(read_array(source)?);
+            let (key_len, reply_len) = (header.key_len(), header.reply_len().unwrap_or(0));
+            if key_len > MAX_KEY_BYTES || reply_len > MAX_REPLY_BYTES {
+                return Err(invalid("a key or its reply is too long"));
+            }
+            read_bytes(source, key_len + reply_len, &mut body)?;
+            if !tables.keys.push(principal, header.record(&body)) {
+                return Err(invalid("a key is out of order"));
             }
         }
+    }
+    if tables.keys.has_duplicates() {
+        return Err(invalid("a key is listed twice"));
     }
     Ok(tables)
 }
@@ -109,7 +109,11 @@ fn write_record(out: &mut dyn Write, record: &ReplyRecord) -> io::Result<()> {
 fn read_record(source: &mut dyn Read) -> io::Result<ReplyRecord> {
     let command_hash = read_number(source)?;
     let cached = match read_array(source)? {
-        [0] => CachedReply::Reply(read_bytes(source, MAX_REPLY_BYTES)?[..].into()),
+        [0] => {
+            let (len, mut reply) = (read_len(source, MAX_REPLY_BYTES)?, Vec::new());
+            read_bytes(source, len, &mut reply)?;
+            CachedReply::Reply(reply.into())
+        }
         [1] => CachedReply::Malformed,
         _ => return Err(invalid("unknown kind of cached reply")),
     };
@@ -135,16 +139,16 @@ fn write_bytes(out: &mut dyn Write, bytes: &[u8]) -> io::Result<()> {
     out.write_all(bytes)
 }
 
-/// Reads a length and that many bytes. Memory grows with the bytes that arrive, not with the
-/// announced length.
-fn read_bytes(source: &mut dyn Read, max_bytes: usize) -> io::Result<Bytes> {
-    let len = read_len(source, max_bytes)?;
-    let mut bytes = Vec::with_capacity(len.min(MAX_PREALLOCATION_BYTES));
-    source.take(len as u64).read_to_end(&mut bytes)?;
-    if bytes.len() < len {
-        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the session table is truncated"));
+/// Replaces the contents of `bytes` with the next `len` bytes. Memory grows with the bytes that
+/// arrive, not with the announced length.
+fn read_bytes(source: &mut dyn Read, len: usize, bytes: &mut Vec<u8>) -> io::Result<()> {
+    bytes.clear();
+    while bytes.len() < len {
+        let start = bytes.len();
+        bytes.resize(len.min(start + MAX_PREALLOCATION_BYTES), 0);
+        source.read_exact(&mut bytes[start..])?;
     }
-    Ok(Bytes::from(bytes))
+    Ok(())
 }
 
 fn read_len(source: &mut dyn Read, max_len: usize) -> io::Result<usize> {
@@ -158,8 +162,8 @@ fn invalid(what: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
-/// The maximum initial capacity of the buffer in `read_bytes`, so that a corrupt length field
-/// cannot cause a large allocation.
+/// How far `read_bytes` allocates ahead of the data, so that a corrupt length field cannot
+/// cause a large allocation.
 const MAX_PREALLOCATION_BYTES: usize = 4 << 10;
 /// The longest reply, in bytes. A longer one would not fit a frame.
 const MAX_REPLY_BYTES: usize = 1 << 30;

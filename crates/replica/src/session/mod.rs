@@ -1,12 +1,14 @@
 //! Exactly-once semantics: client sessions and idempotency keys (thesis 6.3).
 //!
 //! - `table`: the replicated cache of replies, by session or key.
+//! - `keys`: the compact storage of the keys.
 //! - `fair_share`: the eviction policy between principals.
 //! - `codec`: the table's encoding in snapshots.
 //! - `node_session`: the session a node uses for proposals that have no request id.
 
 pub(crate) mod codec;
 mod fair_share;
+mod keys;
 pub(crate) mod node_session;
 pub(crate) mod table;
 

@@ -10,11 +10,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use crate::error::ProposeError;
 use crate::request::{PrincipalId, RequestId};
 use crate::session::fair_share::{Usage, victim};
+use crate::session::keys::{Keys, Record};
 use crate::shared_map::{SharedMap, SharedQueue};
 
 /// Size limits of the session and key tables. They decide what is evicted, so they must be the same
@@ -96,24 +95,7 @@ pub struct Sessions {
     closed_ids: SharedMap<u128, ()>,
     /// The total size of the stored replies of all sessions, in bytes.
     bytes: usize,
-    pub(crate) keys: SharedMap<Bytes, ReplyRecord>,
-    /// The request keys of each principal. Invariant: each key of `keys` is in exactly one share.
-    pub(crate) key_shares: BTreeMap<PrincipalId, KeyShare>,
-    /// [`KeyShare::since_ms`] for the principals that have no share.
-    pub(crate) keys_since_ms: u64,
-    /// The bytes of all keys and their replies.
-    keys_bytes: usize,
-}
-
-/// The request keys of one principal.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct KeyShare {
-    /// The keys, oldest first, each with the cluster uptime at which it was logged.
-    pub(crate) by_age: SharedQueue<(u64, Bytes)>,
-    /// Every key that the principal logged at or after this cluster uptime is still stored.
-    pub(crate) since_ms: u64,
-    /// The bytes of the keys and their replies.
-    bytes: usize,
+    pub(crate) keys: Keys,
 }
 
 /// One open session.
@@ -254,13 +236,21 @@ impl Sessions {
                     None => Ok(None),
                 }
             }
-            RequestId::Key(key) => match self.keys.get(key) {
-                Some(record) => record.replay(command_hash),
-                None if self.may_have_evicted(principal, uptime_ms, age_ms) => {
-                    Err(ProposeError::RequestIdExpired)
+            RequestId::Key(key) => {
+                let may_have_evicted = self.may_have_evicted(principal, uptime_ms, age_ms);
+                match self.keys.get(key) {
+                    Some(record) if record.command_hash != command_hash => {
+                        Err(ProposeError::IdempotencyConflict)
+                    }
+                    Some(Record { reply, .. }) => {
+                        Ok(Some(reply.map_or(CachedReply::Malformed, |reply| {
+                            CachedReply::Reply(reply.into())
+                        })))
+                    }
+                    None if may_have_evicted => Err(ProposeError::RequestIdExpired),
+                    None => Ok(None),
                 }
-                None => Ok(None),
-            },
+            }
         }
     }
 
@@ -271,8 +261,7 @@ impl Sessions {
     /// time.
     fn may_have_evicted(&self, principal: PrincipalId, uptime_ms: u64, age_ms: u64) -> bool {
         let first_ms = uptime_ms.saturating_sub(age_ms).saturating_sub(KEY_DELAY_MS);
-        first_ms
-            < self.key_shares.get(&principal).map_or(self.keys_since_ms, |share| share.since_ms)
+        first_ms < self.keys.complete_since_ms(principal)
     }
 
     /// Caches the reply to a request that was applied for the first time.
@@ -288,9 +277,9 @@ impl Sessions {
         uptime_ms: u64,
         cached: CachedReply,
     ) {
-        let record = ReplyRecord { command_hash, cached };
         match request {
             RequestId::Session { session: id, sequence, .. } => {
+                let record = ReplyRecord { command_hash, cached };
                 let session = self.sessions.get_mut(id).expect("the session was found before");
                 assert!(
                     *sequence > session.floor,
@@ -313,60 +302,12 @@ impl Sessions {
                 while self.bytes > self.limits.max_sessions_bytes && self.shrink_largest(*id) {}
             }
             RequestId::Key(key) => {
-                // Copy the key, or it would keep the whole received frame alive.
-                let fresh = self.add_key(principal, uptime_ms, Bytes::copy_from_slice(key), record);
+                let record = Record { uptime_ms, command_hash, key, reply: cached.reply() };
+                let fresh = self.keys.get(key).is_none() && self.keys.push(principal, record);
                 assert!(fresh, "a request with a key is applied once, in the order of the log");
-                self.trim_keys(principal, uptime_ms);
+                self.keys.trim(&self.limits, principal, uptime_ms);
             }
         }
-    }
-
-    /// Evicts keys until the table is within its limits. `current` has just added a key.
-    fn trim_keys(&mut self, current: PrincipalId, uptime_ms: u64) {
-        if self.key_shares.len() > self.limits.max_principals_len {
-            let others = self.key_shares.iter().filter(|(principal, _)| **principal != current);
-            let idle = others.min_by_key(|(_, share)| {
-                share.by_age.back().map_or(share.since_ms, |(at_ms, _)| *at_ms)
-            });
-            let idle = *idle.expect("there are at least two principals").0;
-            while self.evict_key(idle) {}
-            let share = self.key_shares.remove(&idle).expect("it was found above");
-            self.keys_since_ms = self.keys_since_ms.max(share.since_ms);
-        }
-        loop {
-            let (limit, size): (usize, fn(&KeyShare) -> usize) =
-                if self.keys.len() > self.limits.max_keys_len {
-                    (self.limits.max_keys_len, |share| share.by_age.len())
-                } else if self.keys_bytes > self.limits.max_keys_bytes && self.keys.len() > 1 {
-                    (self.limits.max_keys_bytes, |share| share.bytes)
-                } else {
-                    return;
-                };
-            let usages = self.key_shares.iter().filter_map(|(principal, share)| {
-                let (at_ms, _) = share.by_age.front()?;
-                Some(Usage {
-                    principal: *principal,
-                    size: size(share),
-                    oldest: (*at_ms, principal.0),
-                })
-            });
-            let principal = victim(usages, self.key_shares.len(), limit, uptime_ms);
-            let is_evicted = principal.is_some_and(|principal| self.evict_key(principal));
-            assert!(is_evicted, "a full table has a key to evict");
-        }
-    }
-
-    /// Evicts the oldest key of a principal. Returns false if it has none.
-    fn evict_key(&mut self, principal: PrincipalId) -> bool {
-        let share =
-            self.key_shares.get_mut(&principal).expect("only principals with a share lose keys");
-        let Some((uptime_ms, key)) = share.by_age.pop_front() else { return false };
-        let record = self.keys.remove(&key).expect("each key in the order of age is in the table");
-        let bytes = record.len_with(&key);
-        share.bytes -= bytes;
-        self.keys_bytes -= bytes;
-        share.since_ms = share.since_ms.max(uptime_ms.saturating_add(1));
-        true
     }
 
     /// Evicts replies of the largest session of the largest principal, lowest sequence first, until
@@ -427,33 +368,6 @@ impl Sessions {
         let fresh = session.last_use <= self.uses && by_use.insert(session.last_use, id).is_none();
         fresh && above && self.sessions.insert(id, session).is_none()
     }
-
-    /// The share of a principal in the table of keys. It is created if necessary.
-    pub(crate) fn key_share(&mut self, principal: PrincipalId) -> &mut KeyShare {
-        // The principal may have had a share before, which was dropped with its keys.
-        let since_ms = self.keys_since_ms;
-        self.key_shares
-            .entry(principal)
-            .or_insert_with(|| KeyShare { since_ms, ..KeyShare::default() })
-    }
-
-    /// Adds a key with its cached reply. Returns false if the key exists already, or is older than
-    /// the last key of its principal.
-    pub(crate) fn add_key(
-        &mut self,
-        principal: PrincipalId,
-        uptime_ms: u64,
-        key: Bytes,
-        record: ReplyRecord,
-    ) -> bool {
-        let bytes = record.len_with(&key);
-        self.keys_bytes += bytes;
-        let share = self.key_share(principal);
-        share.bytes += bytes;
-        let in_order = uptime_ms >= share.by_age.back().map_or(0, |(before_ms, _)| *before_ms);
-        share.by_age.push_back((uptime_ms, key.clone()));
-        self.keys.insert(key, record).is_none() && in_order
-    }
 }
 
 impl Session {
@@ -475,6 +389,15 @@ impl Session {
     }
 }
 
+impl CachedReply {
+    fn reply(&self) -> Option<&[u8]> {
+        match self {
+            CachedReply::Reply(reply) => Some(reply),
+            CachedReply::Malformed => None,
+        }
+    }
+}
+
 impl ReplyRecord {
     /// Returns the cached reply, unless the retry carries a different command.
     fn replay(&self, command_hash: u64) -> Result<Option<CachedReply>, ProposeError> {
@@ -488,18 +411,12 @@ impl ReplyRecord {
     /// The memory charged for this record. Without the overhead, a million empty replies would be
     /// free.
     fn len(&self) -> usize {
-        let reply = if let CachedReply::Reply(reply) = &self.cached { reply.len() } else { 0 };
-        RECORD_OVERHEAD_BYTES + reply
-    }
-
-    /// Like `len`, plus the key, which is stored twice.
-    fn len_with(&self, key: &Bytes) -> usize {
-        self.len() + 2 * key.len()
+        RECORD_OVERHEAD_BYTES + self.cached.reply().map_or(0, <[u8]>::len)
     }
 }
 
 /// The estimated cost of a record beyond its reply: table entry, hash and allocation.
-const RECORD_OVERHEAD_BYTES: usize = 96;
+pub(crate) const RECORD_OVERHEAD_BYTES: usize = 96;
 /// The assumed maximum delay between a client sending a request and the leader appending it, in
 /// milliseconds. It allows for slow networks, paused nodes and the search for a leader. A client
 /// that does not set `age_ms` can safely retry a request with a key for this long.

@@ -1,0 +1,406 @@
+//! Idempotency keys with their replies.
+//!
+//! The table holds half a million keys, and every checkpoint includes it. So the keys of a principal
+//! are packed into chunks, oldest first, in the encoding that snapshots use: a clone shares the
+//! chunks, and writing it copies them without decoding.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+
+use crate::request::PrincipalId;
+use crate::session::fair_share::{Usage, victim};
+use crate::session::table::{RECORD_OVERHEAD_BYTES, SessionLimits};
+
+/// A chunk has at most this size, unless it holds a single longer record.
+const CHUNK_BYTES: usize = 8 << 10;
+/// The reply length that stands for a malformed command.
+const NO_REPLY: u32 = u32::MAX;
+
+/// The keys of all principals.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Keys {
+    pub(crate) shares: BTreeMap<PrincipalId, Share>,
+    /// [`Share::since_ms`] for the principals that have no share.
+    pub(crate) since_ms: u64,
+    len: usize,
+    /// The bytes charged for all records.
+    bytes: usize,
+    index: Index,
+}
+
+/// The keys of one principal: a queue of records.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Share {
+    /// Every key that the principal logged at or after this cluster uptime is still stored.
+    pub(crate) since_ms: u64,
+    pub(crate) len: usize,
+    /// The bytes charged for the records.
+    bytes: usize,
+    /// The uptime of the newest record; 0 if there is none.
+    newest_ms: u64,
+    /// Invariant: each chunk ends with a record that has not been evicted.
+    chunks: VecDeque<Arc<Vec<u8>>>,
+    /// The position of the oldest record: `CHUNK_BYTES` for each chunk that was ever dropped, plus
+    /// the offset in the first chunk.
+    front: u64,
+}
+
+/// Finds records by key. It is derived from the shares, so it is neither cloned nor compared.
+#[derive(Debug, Default)]
+struct Index {
+    /// Random, so that clients cannot choose keys that collide. It never affects a result.
+    hasher: RandomState,
+    /// The hash of each key, with the share and the position of its record. Built on first use.
+    entries: Option<BTreeSet<(u64, PrincipalId, u64)>>,
+}
+
+/// A key and its reply. The encoding is a [`Header`], the key and the reply.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Record<'a> {
+    /// The cluster uptime at which the key was logged.
+    pub(crate) uptime_ms: u64,
+    pub(crate) command_hash: u64,
+    pub(crate) key: &'a [u8],
+    /// `None` if the command was malformed.
+    pub(crate) reply: Option<&'a [u8]>,
+}
+
+/// The uptime and the command hash as `u64`, then the lengths of the key and the reply as `u32`,
+/// all little-endian.
+pub(crate) struct Header(pub(crate) [u8; Header::BYTES]);
+
+impl Keys {
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(crate) fn get(&mut self, key: &[u8]) -> Option<Record<'_>> {
+        let hash = self.index.hasher.hash_one(key);
+        let entries = self.index.entries(&self.shares).range((hash, PrincipalId(0), 0)..);
+        entries
+            .take_while(|(other, ..)| *other == hash)
+            .map(|(_, principal, position)| self.shares[principal].at(*position))
+            .find(|record| record.key == key)
+    }
+
+    /// Returns the uptime since which `principal` has lost no key.
+    pub(crate) fn complete_since_ms(&self, principal: PrincipalId) -> u64 {
+        self.shares.get(&principal).map_or(self.since_ms, |share| share.since_ms)
+    }
+
+    /// Returns the share of a principal, and creates it if necessary.
+    pub(crate) fn share(&mut self, principal: PrincipalId) -> &mut Share {
+        // The principal may have had a share before, which was dropped with its keys.
+        let since_ms = self.since_ms;
+        self.shares.entry(principal).or_insert_with(|| Share { since_ms, ..Share::default() })
+    }
+
+    /// Appends a record. Returns false if it is older than the last one of its principal.
+    #[must_use]
+    pub(crate) fn push(&mut self, principal: PrincipalId, record: Record<'_>) -> bool {
+        let share = self.share(principal);
+        if record.uptime_ms < share.newest_ms {
+            return false;
+        }
+        let position = share.push(record);
+        self.len += 1;
+        self.bytes += record.charged_bytes();
+        if let Some(entries) = &mut self.index.entries {
+            entries.insert((self.index.hasher.hash_one(record.key), principal, position));
+        }
+        true
+    }
+
+    /// Whether some key has two records.
+    pub(crate) fn has_duplicates(&mut self) -> bool {
+        let entries = self.index.entries(&self.shares);
+        let key = |(_, principal, position): &(u64, PrincipalId, u64)| {
+            self.shares[principal].at(*position).key
+        };
+        let mut rest = entries.iter();
+        while let Some(entry) = rest.next() {
+            let mut same_hash = rest.clone().take_while(|other| other.0 == entry.0);
+            if same_hash.any(|other| key(other) == key(entry)) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Evicts keys until the table is within its limits. `current` has just added a key.
+    pub(crate) fn trim(&mut self, limits: &SessionLimits, current: PrincipalId, uptime_ms: u64) {
+        if self.shares.len() > limits.max_principals_len {
+            let others = self.shares.iter().filter(|(principal, _)| **principal != current);
+            let idle =
+                others.min_by_key(
+                    |(_, share)| {
+                        if share.len > 0 { share.newest_ms } else { share.since_ms }
+                    },
+                );
+            let idle = *idle.expect("there are at least two principals").0;
+            while self.evict(idle) {}
+            let share = self.shares.remove(&idle).expect("it was found above");
+            self.since_ms = self.since_ms.max(share.since_ms);
+        }
+        loop {
+            let (limit, size): (usize, fn(&Share) -> usize) = if self.len > limits.max_keys_len {
+                (limits.max_keys_len, |share| share.len)
+            } else if self.bytes > limits.max_keys_bytes && self.len > 1 {
+                (limits.max_keys_bytes, |share| share.bytes)
+            } else {
+                return;
+            };
+            let usages = self.shares.iter().filter_map(|(principal, share)| {
+                let oldest = (share.oldest()?.uptime_ms, principal.0);
+                Some(Usage { principal: *principal, size: size(share), oldest })
+            });
+            let principal = victim(usages, self.shares.len(), limit, uptime_ms);
+            let is_evicted = principal.is_some_and(|principal| self.evict(principal));
+            assert!(is_evicted, "a full table has a key to evict");
+        }
+    }
+
+    /// Evicts the oldest key of a principal. Returns false if it has none.
+    fn evict(&mut self, principal: PrincipalId) -> bool {
+        let share =
+            self.shares.get_mut(&principal).expect("only principals with a share lose keys");
+        let Some(oldest) = share.oldest() else { return false };
+        if let Some(entries) = &mut self.index.entries {
+            let entry = (self.index.hasher.hash_one(oldest.key), principal, share.front);
+            assert!(entries.remove(&entry), "each record is in the index");
+        }
+        self.len -= 1;
+        self.bytes -= oldest.charged_bytes();
+        share.pop();
+        true
+    }
+}
+
+impl Share {
+    /// The encoded records, oldest first, in pieces.
+    pub(crate) fn encoded(&self) -> impl Iterator<Item = &[u8]> {
+        let mut offset = split(self.front).1;
+        self.chunks.iter().map(move |chunk| &chunk[std::mem::take(&mut offset)..])
+    }
+
+    /// The records with their positions, oldest first.
+    fn records(&self) -> impl Iterator<Item = (u64, Record<'_>)> {
+        let mut position = self.front;
+        (0..self.len).map(move |_| {
+            let next = self.after(position);
+            let position = std::mem::replace(&mut position, next);
+            (position, self.at(position))
+        })
+    }
+
+    fn oldest(&self) -> Option<Record<'_>> {
+        (self.len > 0).then(|| self.at(self.front))
+    }
+
+    fn at(&self, position: u64) -> Record<'_> {
+        let (header, body) = self.bytes_from(position).split_first_chunk().expect("a whole record");
+        Header(*header).record(body)
+    }
+
+    /// The position that follows the record at `position`.
+    fn after(&self, position: u64) -> u64 {
+        match self.at(position).encoded_len() {
+            len if len < self.bytes_from(position).len() => position + len as u64,
+            _ => (split(position).0 + 1) * CHUNK_BYTES as u64,
+        }
+    }
+
+    /// The rest of the chunk that contains `position`.
+    fn bytes_from(&self, position: u64) -> &[u8] {
+        let (number, offset) = split(position);
+        let index = usize::try_from(number - split(self.front).0).expect("the chunk is in memory");
+        &self.chunks[index][offset..]
+    }
+
+    /// Appends a record, and returns its position.
+    fn push(&mut self, record: Record<'_>) -> u64 {
+        let len = record.encoded_len();
+        if self.chunks.back().is_none_or(|chunk| chunk.len() + len > CHUNK_BYTES) {
+            self.chunks.push_back(Arc::default());
+        }
+        let number = split(self.front).0 + self.chunks.len() as u64 - 1;
+        let chunk = Arc::make_mut(self.chunks.back_mut().expect("there is a chunk with room"));
+        let offset = chunk.len();
+        chunk.reserve_exact(len.max(CHUNK_BYTES - offset));
+        record.encode(chunk);
+        self.len += 1;
+        self.bytes += record.charged_bytes();
+        self.newest_ms = record.uptime_ms;
+        number * CHUNK_BYTES as u64 + offset as u64
+    }
+
+    fn pop(&mut self) {
+        let oldest = self.at(self.front);
+        let (bytes, uptime_ms) = (oldest.charged_bytes(), oldest.uptime_ms);
+        self.len -= 1;
+        self.bytes -= bytes;
+        self.since_ms = self.since_ms.max(uptime_ms.saturating_add(1));
+        self.front = self.after(self.front);
+        if split(self.front).1 == 0 {
+            self.chunks.pop_front();
+        }
+        if self.len == 0 {
+            self.newest_ms = 0;
+        }
+    }
+}
+
+/// Splits a position into the number of a chunk and the offset in it.
+fn split(position: u64) -> (u64, usize) {
+    let offset = usize::try_from(position % CHUNK_BYTES as u64).expect("less than CHUNK_BYTES");
+    (position / CHUNK_BYTES as u64, offset)
+}
+
+/// Shares with equal records are equal, even if their chunks differ.
+impl PartialEq for Share {
+    fn eq(&self, other: &Share) -> bool {
+        self.since_ms == other.since_ms && self.encoded().flatten().eq(other.encoded().flatten())
+    }
+}
+
+impl Eq for Share {}
+
+impl Index {
+    fn entries(
+        &mut self,
+        shares: &BTreeMap<PrincipalId, Share>,
+    ) -> &BTreeSet<(u64, PrincipalId, u64)> {
+        let hasher = &self.hasher;
+        self.entries.get_or_insert_with(|| {
+            let entries = shares.iter().flat_map(|(principal, share)| {
+                share.records().map(|(at, record)| (hasher.hash_one(record.key), *principal, at))
+            });
+            entries.collect()
+        })
+    }
+}
+
+impl Clone for Index {
+    fn clone(&self) -> Index {
+        Index::default()
+    }
+}
+
+impl PartialEq for Index {
+    fn eq(&self, _: &Index) -> bool {
+        true
+    }
+}
+
+impl Eq for Index {}
+
+impl Record<'_> {
+    fn encoded_len(&self) -> usize {
+        Header::BYTES + self.key.len() + self.reply.map_or(0, <[u8]>::len)
+    }
+
+    /// The size that counts against `max_keys_bytes`. It covers the index entry too.
+    fn charged_bytes(&self) -> usize {
+        RECORD_OVERHEAD_BYTES + 2 * self.key.len() + self.reply.map_or(0, <[u8]>::len)
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        let len = |bytes: &[u8]| u32::try_from(bytes.len()).expect("a key or reply fits a frame");
+        out.extend_from_slice(&self.uptime_ms.to_le_bytes());
+        out.extend_from_slice(&self.command_hash.to_le_bytes());
+        out.extend_from_slice(&len(self.key).to_le_bytes());
+        out.extend_from_slice(&self.reply.map_or(NO_REPLY, len).to_le_bytes());
+        out.extend_from_slice(self.key);
+        out.extend_from_slice(self.reply.unwrap_or_default());
+    }
+}
+
+impl Header {
+    pub(crate) const BYTES: usize = 24;
+
+    pub(crate) fn key_len(&self) -> usize {
+        u32::from_le_bytes(self.0.as_chunks().0[4]) as usize
+    }
+
+    pub(crate) fn reply_len(&self) -> Option<usize> {
+        let len = u32::from_le_bytes(self.0.as_chunks().0[5]);
+        (len != NO_REPLY).then_some(len as usize)
+    }
+
+    /// Returns the record whose key and reply are at the start of `body`.
+    pub(crate) fn record<'a>(&self, body: &'a [u8]) -> Record<'a> {
+        let (key, rest) = body.split_at(self.key_len());
+        let [uptime_ms, command_hash] = [0, 1].map(|n| u64::from_le_bytes(self.0.as_chunks().0[n]));
+        Record { uptime_ms, command_hash, key, reply: self.reply_len().map(|len| &rest[..len]) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use super::{CHUNK_BYTES, Header, Keys, PrincipalId, Record};
+    use crate::hash::mix;
+
+    /// A key, and the length of its reply.
+    type Stored = ([u8; 8], Option<usize>);
+    static REPLY: [u8; 3 * CHUNK_BYTES] = [7; 3 * CHUNK_BYTES];
+
+    fn record((key, reply_len): &Stored) -> Record<'_> {
+        let uptime_ms = u64::from_le_bytes(*key);
+        Record { uptime_ms, command_hash: !uptime_ms, key, reply: reply_len.map(|n| &REPLY[..n]) }
+    }
+
+    #[test]
+    fn keys_of_any_size_are_found_until_they_are_evicted_and_clones_are_unaffected() {
+        let (mut keys, mut model) = (Keys::default(), [const { VecDeque::<Stored>::new() }; 2]);
+        let (mut copies, fills_a_chunk) = (Vec::new(), CHUNK_BYTES - Header::BYTES - 8);
+        for step in 0..6_000_u64 {
+            let [share, action, size, len, ..] = mix(1, step).to_le_bytes().map(usize::from);
+            let (principal, queue) = (PrincipalId(share as u64 % 2), &mut model[share % 2]);
+            // Alternate between growing and running empty.
+            if action < [60, 220][usize::from(step % 2_000 >= 1_000)] {
+                keys.share(principal);
+                assert_eq!(keys.evict(principal), !queue.is_empty());
+                assert!(queue.pop_front().is_none_or(|(key, _)| keys.get(&key).is_none()));
+            } else {
+                let reply_len = match size {
+                    0..4 => None,
+                    4..10 => Some(fills_a_chunk - 1 + size % 3),
+                    10 => Some(REPLY.len()),
+                    _ => Some(len),
+                };
+                let stored = (step.to_le_bytes(), reply_len);
+                assert!(keys.push(principal, record(&stored)));
+                assert_eq!(keys.get(&stored.0), Some(record(&stored)));
+                queue.push_back(stored);
+            }
+            if step % 250 == 0 {
+                copies.push((keys.clone(), model.clone()));
+            }
+        }
+        for (mut keys, model) in copies {
+            assert_eq!(keys.len(), model.iter().flatten().count());
+            assert!(!keys.has_duplicates());
+            for stored in model.iter().flatten() {
+                assert_eq!(keys.get(&stored.0), Some(record(stored)));
+            }
+            for (principal, share) in &keys.shares {
+                let mut expected = Vec::new();
+                let queue = &model[usize::from(principal.0 == 1)];
+                queue.iter().for_each(|stored| record(stored).encode(&mut expected));
+                assert!(share.encoded().collect::<Vec<_>>().concat() == expected);
+            }
+        }
+    }
+
+    #[test]
+    fn duplicates_and_records_out_of_order_are_detected() {
+        let (mut keys, [old, new]) = (Keys::default(), [1_u64, 2].map(|n| (n.to_le_bytes(), None)));
+        assert!(keys.push(PrincipalId(1), record(&new)));
+        assert!(!keys.push(PrincipalId(1), record(&old)));
+        assert!(keys.push(PrincipalId(2), record(&old)) && !keys.has_duplicates());
+        assert!(keys.push(PrincipalId(2), record(&new)) && keys.has_duplicates());
+    }
+}

@@ -210,6 +210,11 @@ impl Raft {
         raft.reported_membership = raft.newest_membership().map_or(Index(0), |(index, _)| index);
         raft.log.on_committed(raft.log.base.index, raft.commit);
         raft.restart_election_timer();
+        if raft.may_campaign() && raft.other_voters().is_empty() {
+            // There is no split vote to break. It still waits, because its directory may be an old
+            // copy from before the cluster grew; the leader then has time to reach it.
+            raft.election_due_ticks = raft.config.election_timeout_ticks;
+        }
         raft.begin_startup_grace();
         raft.emit_damage();
         raft.check_cheap_invariants();

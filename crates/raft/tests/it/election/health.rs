@@ -319,3 +319,16 @@ fn s6_2_cooldown_grows_after_repeated_faults() {
     }
     assert!(in_cooldown.windows(2).all(|pair| pair[0] < pair[1]), "{in_cooldown:?}");
 }
+
+/// A sole voter has no competitor, so neither jitter nor its priority delays its election.
+#[test]
+fn a_sole_voter_leads_exactly_one_election_timeout_after_its_start() {
+    let config = quorate_raft::config::Config { priority: 1, ..small_config(1) };
+    let timeout = config.election_timeout_ticks;
+    let log = vec![Entry::bootstrap(Membership::from_voters([id(1)]))];
+    let mut cluster = Cluster::from_logs([(config, HardState::default(), log)]);
+    cluster.tick(timeout - 1);
+    assert!(cluster.leaders().is_empty());
+    cluster.tick(1);
+    assert_eq!(cluster.leaders(), [1]);
+}

@@ -27,7 +27,7 @@ async fn a_truncated_event_is_delivered_once() {
     let fake = FakeServer::start(vec![reply(200, broken), reply(200, &whole)]).await;
     let mut watch = client(&[&fake]).watch(EventFilter::default());
     for index in [5, 6] {
-        assert_eq!(watch.next().await.expect("an event").position.place.index, index);
+        assert_eq!(watch.next().await.expect("an event").position.log.index, index);
     }
     assert!(fake.seen()[1].contains("from=0000000000000007-4.0"), "{:?}", fake.seen());
 }

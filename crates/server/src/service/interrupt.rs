@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use quorate::ReadError;
 use quorate_api::problem::{HintCode, ProblemCode};
-use quorate_machine::{Principals, Registry};
+use quorate_machine::Principals;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;

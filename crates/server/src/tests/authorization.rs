@@ -5,7 +5,7 @@ use std::cell::Cell;
 use axum::body::Body;
 use axum::extract::Request;
 use quorate_api::access::{Grant, Role};
-use quorate_machine::{AccessChange, Hash, Principal, Registry};
+use quorate_machine::{AccessChange, Hash, Principal};
 
 use super::TestServer;
 use crate::net::quota::ClientId;

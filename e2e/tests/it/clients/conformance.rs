@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use quorate_api::batch::Mutation;
 use quorate_api::feed::{EventFilter, Start};
-use quorate_api::instance::CreateInstance;
 use quorate_api::proposal::{Expect, Propose};
 use quorate_api::take::Take;
 use quorate_client::{

@@ -203,6 +203,7 @@ mod tests {
             to: "Running".to_owned(),
         };
         let good = HistoryRecord {
+            context: None,
             kind: committed("start"),
             revision: 2,
             version: 1,

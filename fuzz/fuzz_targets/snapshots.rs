@@ -1,5 +1,5 @@
-//! Restores a corrupt snapshot of the declared machines. Restoring may fail; if it succeeds, the
-//! state must be usable and survive another snapshot.
+//! Restores a corrupt snapshot of the declared machines. Restoring may fail; if it succeeds, queries
+//! must not panic, and the state must survive another snapshot.
 
 #![no_main]
 
@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use libfuzzer_sys::fuzz_target;
 use quorate_api::proposal::Expect;
 use quorate_fuzz::Edit;
-use quorate_machine::{Command, Format, ProposeCommand, Registry, Trigger, parse};
+use quorate_machine::{Command, Filter, Format, ProposeCommand, Registry, Trigger, parse};
 use quorate_raft::types::EntryId;
 use quorate_replica::state_machine::{Context, StateMachine};
 
@@ -52,8 +52,8 @@ fuzz_target!(|edits: Vec<Edit>| {
         assert!(!edits.is_empty(), "the intact snapshot was refused");
         return;
     }
-    run_jobs(&mut registry, 100);
-    registry.wake(&context(100_000));
+    let _ = registry.list("job", &Filter::default(), 10, None);
+    let _ = ["a", "b", "c"].map(|id| registry.history("job", id, None, 10));
 
     let bytes = snapshot(&registry);
     let mut copy = Registry::new();

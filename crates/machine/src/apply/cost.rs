@@ -97,6 +97,6 @@ mod tests {
             Command::Delete { machine: "m".into(), id: "1".into(), force: true },
         ]
         .map(|command| apply(registry, command).1);
-        assert_eq!(costs, [54, 100, 0, 210, 192, 103, 101]);
+        assert_eq!(costs, [55, 107, 40, 214, 234, 157, 222]);
     }
 }

@@ -116,8 +116,16 @@ impl View {
         (segment.end, segment.end_ms) = (event.position(), event.time_ms);
         segment.bytes += bytes;
         segment.garbage_bytes += garbage(bytes);
+        if log.is_full(self.limits.event_block_bytes) {
+            self.close_block();
+        }
+    }
 
-        let Some((number, block)) = log.take_full(self.limits.event_block_bytes) else { return };
+    /// Moves the open block and its segments to the table.
+    pub(super) fn close_block(&mut self) {
+        let (number, block) = self.head.log.close();
+        let feed = &mut self.head.feed;
+        let shares = Arc::make_mut(&mut feed.shares);
         self.table.insert(key::block(number), block);
         for (machine, segment) in std::mem::take(&mut feed.open).iter() {
             self.table.insert(key::segment(machine, number), to_slice(segment));

@@ -223,6 +223,8 @@ impl Iterator for ByAge<'_> {
             if let Some((next, _)) = cursor.peek() {
                 self.order.push(Reverse((*next, number)));
                 self.first_seen.extend(item.is_none().then_some((slot, *next)));
+            } else {
+                self.cursors[number].1 = None;
             }
             if item.is_some() {
                 return item;

@@ -45,6 +45,8 @@ pub(crate) struct Log {
     pub(super) open_block: u64,
     next_ordinal: u16,
     open: Arc<Vec<u8>>,
+    /// The time of the first event in the open block.
+    pub(super) opened_ms: Option<u64>,
     /// The size of all full blocks before compression, in bytes.
     pub(super) bytes: u64,
 }
@@ -66,19 +68,22 @@ impl Log {
         let length = length.expect("commands and contexts are small");
         block[start + 2..start + FRAME_HEADER_BYTES].copy_from_slice(&length.to_le_bytes());
         self.next_ordinal += 1;
+        self.opened_ms.get_or_insert(event.time_ms);
         (block.len() - start) as u64
     }
 
-    /// Closes the open block if it is full, and returns its number and its contents.
-    pub(super) fn take_full(&mut self, block_bytes: usize) -> Option<(u64, Slice)> {
-        if self.open.len() < block_bytes && self.next_ordinal < u16::MAX {
-            return None;
-        }
+    pub(super) fn is_full(&self, block_bytes: usize) -> bool {
+        self.open.len() >= block_bytes || self.next_ordinal == u16::MAX
+    }
+
+    /// Closes the open block, and returns its number and its contents.
+    pub(super) fn close(&mut self) -> (u64, Slice) {
         let full = (self.open_block, Slice::new(&self.open));
         self.bytes += self.open.len() as u64;
         (self.open_block, self.next_ordinal) = (self.open_block + 1, 0);
-        self.open = Arc::new(Vec::with_capacity(block_bytes + block_bytes / 8));
-        Some(full)
+        self.opened_ms = None;
+        Arc::make_mut(&mut self.open).clear();
+        full
     }
 }
 

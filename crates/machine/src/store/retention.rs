@@ -44,10 +44,18 @@ impl View {
 
     /// Evicts the segments that the feed's settings no longer cover.
     pub(crate) fn evict(&mut self) {
+        // In a quiet cluster, the open block may not fill up for a long time.
+        if self.head.log.opened_ms.is_some_and(|opened_ms| self.is_too_old(opened_ms)) {
+            self.close_block();
+        }
         for _ in 0..MAX_EVICTIONS_PER_ENTRY {
             let Some(machine) = self.next_victim().map(str::to_owned) else { return };
             self.evict_segment(&machine);
         }
+    }
+
+    fn is_too_old(&self, time_ms: u64) -> bool {
+        time_ms.saturating_add(self.head.settings.feed_max_age_ms) < self.head.now_ms
     }
 
     /// Returns the machine that must lose its oldest segment, if any.
@@ -55,7 +63,7 @@ impl View {
         let (feed, settings) = (&self.head.feed, &self.head.settings);
         let oldest_ms = feed.oldest_ms?;
         let mut shares = feed.shares.iter().filter(|(_, share)| share.oldest_ms.is_some());
-        let victim = if oldest_ms.saturating_add(settings.feed_max_age_ms) < self.head.now_ms {
+        let victim = if self.is_too_old(oldest_ms) {
             shares.find(|(_, share)| share.oldest_ms == Some(oldest_ms))
         } else if feed.bytes > settings.feed_max_bytes {
             shares.max_by_key(|(_, share)| share.bytes)

@@ -35,7 +35,7 @@ fn commands() -> Vec<Command> {
         ..proposal(Trigger::State("Done".to_owned()))
     };
     let webhook = |change| Command::Webhook { name: "audit".into(), change };
-    let place = LogPosition { index: 3, sub: 1 };
+    let position = LogPosition { index: 3, sub: 1 };
     let filter = EventFilter {
         machine: Some("job".into()),
         id: Some("1".into()),
@@ -78,6 +78,11 @@ fn commands() -> Vec<Command> {
             context: Some("{}".into()),
         }]),
         Command::Delete { machine: "job".into(), id: "1".into(), force: true },
+        Command::Configure(quorate_machine::StorageChange {
+            quota_bytes: Some(0),
+            feed_max_age_ms: None,
+            feed_max_bytes: Some(9),
+        }),
         Command::Drop { machine: "job".into() },
         Command::Migrate { machine: "job".into(), after: Some("1 2 a".into()) },
         Command::AccessBy {
@@ -89,13 +94,13 @@ fn commands() -> Vec<Command> {
             },
         },
         webhook(WebhookChange::Remove),
-        webhook(WebhookChange::Report { generation: 4, place, error: Some("refused".into()) }),
+        webhook(WebhookChange::Report { generation: 4, position, error: Some("refused".into()) }),
         webhook(WebhookChange::Set {
             url: "http://a".into(),
             filter,
             is_paused: true,
             cluster: 7,
-            place: Some(place),
+            position: Some(position),
         }),
     ]
 }
@@ -205,7 +210,6 @@ fn replies() -> Vec<Reply> {
         Reason::MachineNotFound { machine: text("jop") },
         Reason::InstanceNotFound { machine: text("job"), id: text("7") },
         Reason::AlreadyExists { id: text("7") },
-        Reason::InstanceLimit { instances: 9, max_instances: 9 },
         Reason::UnknownEvent { event: event.clone() },
         Reason::NotHandled { state: state.clone(), event },
         Reason::NoPath { state: state.clone(), to: to.clone() },
@@ -220,7 +224,7 @@ fn replies() -> Vec<Reply> {
         Reason::Conflict { expected_state, expected_revision: None, state, revision },
         Reason::Malformed,
         Reason::TooLarge,
-        Reason::MemoryLimit { bytes: 10, max_bytes: 9 },
+        Reason::QuotaExceeded { used_bytes: 10, quota_bytes: 9 },
         Reason::StateLimit { state: text("Init"), max: 1, group: Some(text("7")) },
         Reason::MissingRole { event: text("start"), roles: vec![text("a"), text("b")] },
         Reason::GuardFalse { event: text("start"), guard: text("false") },
@@ -414,8 +418,8 @@ fn check_rejects_invalid_commands() {
 
 #[test]
 fn outcomes_have_the_json_that_every_interface_shows() {
-    let json = |place: usize| {
-        let outcome = match replies().swap_remove(place) {
+    let json = |position: usize| {
+        let outcome = match replies().swap_remove(position) {
             Reply::Committed(committed) => Outcome::Committed(committed),
             Reply::Ignored(ignored) => Outcome::Ignored(ignored),
             Reply::Rejected(rejected) => Outcome::Rejected(Rejection::from(rejected)),
@@ -424,7 +428,7 @@ fn outcomes_have_the_json_that_every_interface_shows() {
         serde_json::to_string(&outcome).unwrap()
     };
     let at = replies().len();
-    for (place, expected) in [
+    for (position, expected) in [
         (
             8,
             r#"{"outcome":"committed","event":"start","from":"Init","to":"Running","revision":300,"version":2,"index":1099511627776,"term":3}"#,
@@ -442,7 +446,7 @@ fn outcomes_have_the_json_that_every_interface_shows() {
             r#"{"outcome":"rejected","code":"already_exists","detail":"instance \"7\" already exists","index":1099511627776,"term":3}"#,
         ),
     ] {
-        assert_eq!(json(place), expected);
+        assert_eq!(json(position), expected);
     }
 }
 
@@ -458,20 +462,20 @@ proptest! {
     ) {
         let (commands, replies) = (commands(), replies());
         let mut bytes = Vec::new();
-        let place = which.index(commands.len() + replies.len());
-        match commands.get(place) {
+        let position = which.index(commands.len() + replies.len());
+        match commands.get(position) {
             Some(command) => command.encode(&mut bytes),
-            None => replies[place - commands.len()].encode(&mut bytes),
+            None => replies[position - commands.len()].encode(&mut bytes),
         }
         let at = at.index(bytes.len());
         // In Protocol Buffers, every nonzero number is `true`.
-        prop_assume!(cut || place >= commands.len() || bytes[at] != 1 || flip == 1);
+        prop_assume!(cut || position >= commands.len() || bytes[at] != 1 || flip == 1);
         if cut { bytes.truncate(at) } else { bytes[at] ^= flip }
         let bytes = Bytes::from(bytes);
-        if let Some(command) = commands.get(place) {
+        if let Some(command) = commands.get(position) {
             prop_assert_ne!(&Command::decode(&bytes), &Ok(command.clone()));
         } else {
-            prop_assert_ne!(&Reply::decode(&bytes), &Ok(replies[place - commands.len()].clone()));
+            prop_assert_ne!(&Reply::decode(&bytes), &Ok(replies[position - commands.len()].clone()));
         }
     }
 

@@ -65,13 +65,13 @@ fn documented_rejections_are_accurate() {
     assert_eq!(tried, 9, "the page lost its examples");
 }
 
-/// `docs/limits.md` must state the maximum numbers of instances and definitions.
+/// `docs/limits.md` must state the maximum number of definitions.
 #[test]
 fn documented_limits_are_accurate() {
     let page = include_str!("../../../../docs/limits.md");
     let limits = Limits::default();
-    assert_eq!((limits.max_instances, limits.max_definitions), (10_000_000, 10_000));
-    assert!(page.contains("10,000,000 instances") && page.contains("10,000 definitions"));
+    assert_eq!(limits.max_definitions, 10_000);
+    assert!(page.contains("10,000 definitions"));
 }
 
 #[test]

@@ -1,21 +1,28 @@
 //! Test helpers that apply commands to a `Registry` of declared machines. A test can write a
 //! command as one line of text, such as `create job/7`, and gets the reply as text.
 
+use std::path::Path;
+
 use bytes::Bytes;
 use quorate_api::proposal::Expect;
 use quorate_machine::{
     Command, DefineOutcome, Definition, Format, Limits, Migrated, ProposeCommand, Registry,
-    Rejected, Reply, Transacted, Trigger, parse,
+    Rejected, Reply, StorageChange, Transacted, Trigger, parse,
 };
 use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::request::RequestId;
-use quorate_replica::state_machine::{Codec, Context, StateMachine};
+use quorate_replica::state_machine::{Codec, Context, OnDisk, StateMachine};
+use quorate_store::MemoryStore;
+
+pub(crate) const EPOCH: u64 = 7;
 
 /// A test driver that applies commands to a registry. It also encodes and decodes every command and
-/// reply, to test their binary form.
+/// reply, to test their binary form, and takes frequent checkpoints, so that commands find their
+/// instances in memory as well as in the store.
 pub(crate) struct Driver {
     pub(crate) registry: Registry,
     pub(crate) index: u64,
+    pub(crate) epoch: u64,
     pub(crate) actor: Option<String>,
     pub(crate) request_id: Option<RequestId>,
     /// Extra time that a test adds to the clock, in milliseconds. The clock also advances by one
@@ -25,8 +32,11 @@ pub(crate) struct Driver {
 
 impl Driver {
     pub(crate) fn new(limits: Limits) -> Driver {
+        let mut registry = Registry::with_store(MemoryStore::new(), 0, limits);
+        registry.open(Path::new("")).unwrap();
         Driver {
-            registry: Registry::with_limits(limits),
+            registry,
+            epoch: EPOCH,
             index: 0,
             actor: None,
             request_id: None,
@@ -53,16 +63,26 @@ impl Driver {
         self.index - begin
     }
 
+    pub(crate) fn set_quota(&mut self, bytes: u64) {
+        let change = StorageChange { quota_bytes: Some(bytes), ..StorageChange::default() };
+        assert_eq!(summary(&self.apply(&Command::Configure(change))), "Done");
+    }
+
     /// The time of the last entry.
     pub(crate) fn now_ms(&self) -> u64 {
         1_000 * self.index + self.clock_offset_ms
     }
 
     fn next_entry(&mut self) -> Context {
+        let is_due = self.index.is_multiple_of(if self.index < 1_000 { 3 } else { 5_000 });
+        if let Some(storage) = self.registry.on_disk().filter(|_| is_due) {
+            storage.checkpoint(EntryId::new(1, self.index))().unwrap();
+        }
         self.index += 1;
         Context::new(EntryId { term: Term(1), index: Index(self.index) }, self.now_ms())
             .with_actor(self.actor.clone())
             .with_request_id(self.request_id.clone())
+            .with_epoch(self.epoch)
             .with_level(quorate_machine::MAX_FEATURE_LEVEL)
     }
 

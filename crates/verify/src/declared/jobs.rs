@@ -51,6 +51,13 @@ impl Observed {
     ) -> Observed {
         let job = |id: &str| {
             let found = registry.instance(MACHINE, id).ok()?;
+            if index.0.is_multiple_of(FEED_INTERVAL) {
+                let history = registry.history(MACHINE, id, None, usize::MAX).ok()?.records;
+                let is_transition = |kind: &_| !matches!(kind, HistoryKind::Rejected { .. });
+                let transitions = history.iter().filter(|record| is_transition(&record.kind));
+                // A job with an incomplete history counts as missing.
+                transitions.map(|record| record.revision).eq(1..=found.revision).then_some(())?;
+            }
             let owner = found.context["owner"].as_str()?.to_owned();
             Some(Job {
                 id: found.id,
@@ -64,11 +71,11 @@ impl Observed {
             })
         };
         let of_jobs = EventFilter { machine: Some(MACHINE.to_owned()), ..EventFilter::default() };
-        let all = |place| {
-            let entry = registry.feed_after(place, &of_jobs, usize::MAX).ok()?;
+        let all = |after| {
+            let entry = registry.feed_after(after, &of_jobs, usize::MAX).ok()?;
             Some(entry.events.iter().map(event_text).collect::<Vec<_>>())
         };
-        let start = registry.feed_start();
+        let start = registry.feed_start(&of_jobs).map(|start| start.log);
         let before =
             start.map(|start| start.max(LogPosition { index: index.0 - 1, sub: u32::MAX }));
         let feed = start.filter(|_| index.0.is_multiple_of(FEED_INTERVAL));
@@ -91,6 +98,8 @@ pub(super) struct Jobs {
     newest: u64,
     /// All jobs, sorted by id.
     jobs: Vec<Job>,
+    /// The ids of all jobs that ever existed, in the order in which they last entered a state.
+    queue: Vec<String>,
     /// The changes that the model expects from the current entry: one line for each change of a
     /// job.
     changes: Vec<String>,
@@ -162,7 +171,7 @@ impl Jobs {
     /// reader must be able to continue on any node.
     fn check_feed(&self, observed: &Observed) -> Result<(), Violation> {
         let Some((start, found)) = &observed.feed else { return Ok(()) };
-        let is_there = |(place, _): &&FeedLine| place > start && place.index <= observed.index.0;
+        let is_there = |(at, _): &&FeedLine| at > start && at.index <= observed.index.0;
         if self.feed.iter().filter(is_there).eq(found) {
             return Ok(());
         }
@@ -201,10 +210,11 @@ impl Jobs {
                 Ok("deleted".to_owned())
             }
             Command::Transact(steps) => {
-                let (before, changes) = (self.jobs.clone(), self.changes.len());
+                let (before, changes) =
+                    ((self.jobs.clone(), self.queue.clone()), self.changes.len());
                 for (place, step) in steps.iter().enumerate() {
                     if self.decide(step, now_ms).is_err() {
-                        self.jobs = before;
+                        (self.jobs, self.queue) = before;
                         self.changes.truncate(changes);
                         return Ok(format!("step {place} failed"));
                     }
@@ -217,6 +227,7 @@ impl Jobs {
             | Command::AccessBy { .. }
             | Command::Signed(_)
             | Command::Webhook { .. }
+            | Command::Configure(_)
             | Command::Drop { .. } => {
                 unreachable!("clients do not send this for jobs")
             }
@@ -238,6 +249,7 @@ impl Jobs {
         let job =
             Job { id, version, state, revision: 1, owner, tries: 0, deadline_ms: None, since_ms };
         self.changes.push(job.text());
+        job.requeue(&mut self.queue);
         self.jobs.push(job);
         self.jobs.sort_by(|a, b| a.id.cmp(&b.id));
         Ok("created".to_owned())
@@ -255,7 +267,7 @@ impl Jobs {
                 if !STATES.contains(&state.as_str()) && *state != first(job.version) {
                     return Err("no_transition");
                 }
-                job.enter(state, now_ms);
+                job.enter(state, now_ms, &mut self.queue);
                 self.changes.push(job.text());
                 state.clone()
             }
@@ -271,10 +283,8 @@ impl Jobs {
         self.time_out_all(now_ms);
         let fits =
             |job: &&Job| job.state == take.state && (take.condition.is_none() || job.tries == 0);
-        let waiting = self.jobs.iter().filter(fits).map(|job| (job.since_ms, job.id.clone()));
-        let mut oldest: Vec<_> = waiting.collect();
-        oldest.sort();
-        for (_, id) in oldest {
+        let oldest: Vec<_> = self.oldest_first().filter(fits).map(|job| job.id.clone()).collect();
+        for id in oldest {
             let place = self.place(&id)?;
             if self.fire(place, "start", "", now_ms).is_ok() {
                 return Ok(format!("took {id}"));
@@ -285,7 +295,7 @@ impl Jobs {
 
     fn migrate(&mut self, now_ms: u64) -> String {
         let (mut moved, newest) = (0, self.newest);
-        let ids: Vec<_> = self.jobs.iter().map(|job| (job.version, job.id.clone())).collect();
+        let ids: Vec<_> = self.oldest_first().map(|job| (job.version, job.id.clone())).collect();
         for (_, id) in ids.into_iter().filter(|(version, _)| *version < newest) {
             self.time_out(&id, now_ms);
             // The timeout may have deleted the job.
@@ -346,15 +356,20 @@ impl Jobs {
             // which it entered its state do not change.
             job.revision += 1;
         } else {
-            job.enter(to, now_ms);
+            job.enter(to, now_ms, &mut self.queue);
         }
         self.changes.push(job.text());
         Ok(to.to_owned())
     }
 
     fn time_out_all(&mut self, now_ms: u64) {
-        let ids: Vec<_> = self.jobs.iter().map(|job| job.id.clone()).collect();
-        ids.iter().for_each(|id| self.time_out(id, now_ms));
+        let mut jobs: Vec<_> = self.oldest_first().cloned().collect();
+        jobs.sort_by_key(|job| job.deadline_ms);
+        jobs.iter().for_each(|job| self.time_out(&job.id, now_ms));
+    }
+
+    fn oldest_first(&self) -> impl Iterator<Item = &Job> {
+        self.queue.iter().filter_map(|id| self.jobs.iter().find(|job| job.id == *id))
     }
 
     fn time_out(&mut self, id: &str, now_ms: u64) {
@@ -368,9 +383,9 @@ impl Jobs {
         }
         if job.tries < 2 {
             job.tries += 1;
-            job.enter(first(job.version), now_ms);
+            job.enter(first(job.version), now_ms, &mut self.queue);
         } else {
-            job.enter("Failed", now_ms);
+            job.enter("Failed", now_ms, &mut self.queue);
         }
         self.changes.push(job.text());
     }
@@ -397,7 +412,13 @@ impl Job {
         }
     }
 
-    fn enter(&mut self, state: &str, now_ms: u64) {
+    fn requeue(&self, queue: &mut Vec<String>) {
+        queue.retain(|id| *id != self.id);
+        queue.push(self.id.clone());
+    }
+
+    fn enter(&mut self, state: &str, now_ms: u64, queue: &mut Vec<String>) {
+        self.requeue(queue);
         state.clone_into(&mut self.state);
         self.revision += 1;
         (self.since_ms, self.deadline_ms) =
@@ -417,7 +438,7 @@ fn event_text(event: &FeedEvent) -> FeedLine {
         HistoryKind::Defined => "defined".to_owned(),
         HistoryKind::Rejected { .. } => unreachable!("the feed has no rejections"),
     };
-    (event.place(), format!("{} {state} r{}", event.id, record.revision))
+    (event.position.log, format!("{} {state} r{}", event.id, record.revision))
 }
 
 /// The whole event feed of a node is compared at each index that is a multiple of this number.

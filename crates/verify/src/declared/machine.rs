@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::io;
 
 use bytes::Bytes;
-use quorate_machine::{Command, Limits, Registry, Reply};
+use quorate_machine::{Command, Limits, Registry, Reply, StorageChange};
 use quorate_replica::state_machine::{Codec, Context, Snapshot, StateMachine};
 use quorate_sim::workload::extension::ExtensionMachine;
 
@@ -21,9 +21,8 @@ pub(super) struct ObservedRegistry {
 
 impl ObservedRegistry {
     pub(super) fn new() -> ObservedRegistry {
-        // The feed is so small that most runs evict events.
         let registry =
-            Registry::with_limits(Limits { max_feed_bytes: 20_000, ..Limits::default() });
+            Registry::with_limits(Limits { event_block_bytes: 400, ..Limits::default() });
         ObservedRegistry { registry, observed: RefCell::default() }
     }
 
@@ -40,6 +39,11 @@ impl ExtensionMachine for ObservedRegistry {
         let job = is_job(&command).then(|| command.clone());
         // The simulated upgrades are those of the ledger, and do not affect declared machines.
         let newest = context.clone().with_level(self.registry.max_feature_level());
+        if self.registry.feed_end().is_none() {
+            // The feed is so small that most runs evict events and sweep the event log.
+            let change = StorageChange { feed_max_bytes: Some(3_000), ..StorageChange::default() };
+            self.registry.apply(&newest, Command::Configure(change));
+        }
         let reply = self.registry.apply(&newest, command);
         let mut encoded = Vec::new();
         reply.encode(&mut encoded);

@@ -3,36 +3,9 @@
 use quorate_machine::{Command, Limits, TakeCommand};
 use quorate_replica::state_machine::StateMachine;
 
-use crate::apply::contexts::{MINUTE_MS, ORDER, create, delete, driver};
+use crate::apply::contexts::{MINUTE_MS, ORDER, create, driver};
 use crate::store::snapshot::snapshot_bytes;
 use crate::support::{Driver, summary};
-
-/// At the memory limit no new instance can be created, but existing instances can still finish.
-#[test]
-fn the_memory_limit_stops_creations() {
-    let mut driver = Driver::new(Limits { max_bytes: 20_000, ..Limits::default() });
-    driver.define(ORDER);
-    let created = (0..100)
-        .take_while(|id| {
-            create(&mut driver, &id.to_string(), r#"{"customer":"c1"}"#).starts_with("created")
-        })
-        .count();
-    assert!((20..60).contains(&created), "{created}");
-    assert!(
-        create(&mut driver, "more", r#"{"customer":"c1"}"#)
-            .starts_with("limit_reached: the cluster is full: instances and definitions use")
-    );
-    assert_eq!(
-        driver.define(&ORDER.replace("version = 1", "version = 2")),
-        "order 2: limit of 20000 bytes reached"
-    );
-    for id in 0..created {
-        assert!(driver.line(&format!("propose order/{id} cancel")).starts_with("New -cancel->"));
-        delete(&mut driver, &id.to_string(), false);
-    }
-    assert_eq!(driver.registry.instances(), 0);
-    assert!(create(&mut driver, "more", r#"{"customer":"c1"}"#).starts_with("created"));
-}
 
 /// A thousand instances with expensive guards must not block all other commands.
 #[test]
@@ -123,24 +96,6 @@ fn a_new_limit_counts_the_instances_of_older_versions() {
     );
 }
 
-/// The proposers of one machine must not be able to use up the capacity of all other machines.
-#[test]
-fn a_small_machine_can_use_the_reserve_when_another_has_filled_the_cluster() {
-    for limits in [
-        Limits { max_instances: 10_000, ..Limits::default() },
-        Limits { max_instances: 10_000, max_bytes: 1 << 20, ..Limits::default() },
-    ] {
-        let mut driver = Driver::new(limits);
-        driver.define(ORDER);
-        let full = (0..)
-            .map(|id| driver.line(&format!("create lifecycle/{id}")))
-            .find(|r| !r.starts_with("created"));
-        assert!(full.unwrap().starts_with("limit_reached"));
-        assert!(create(&mut driver, "1", r#"{"customer":"c1"}"#).starts_with("created"));
-        assert!(create(&mut driver, "2", r#"{"customer":"c1"}"#).starts_with("limit_reached"));
-    }
-}
-
 #[test]
 fn each_principal_gets_half_of_the_definitions_that_are_left() {
     let mut driver = Driver::new(Limits { max_definitions: 17, ..Limits::default() });
@@ -162,4 +117,14 @@ fn each_principal_gets_half_of_the_definitions_that_are_left() {
     assert_eq!(fill(&mut driver, "ann for cy", "c"), "c 1: share of 8 reached");
     driver.apply(&Command::Drop { machine: "a".to_owned() });
     assert_eq!(fill(&mut driver, "ann", "c"), "c 7: share of 6 reached");
+}
+
+#[test]
+fn definitions_have_a_total_size() {
+    let mut driver = Driver::new(Limits { max_definitions_bytes: 1_000, ..Limits::default() });
+    assert_eq!(driver.define(ORDER), "order 1: new");
+    let second = ORDER.replace("version = 1", "version = 2");
+    assert_eq!(driver.define(&second), "order 2: limit of 1000 bytes reached");
+    driver.apply(&Command::Drop { machine: "order".to_owned() });
+    assert_eq!(driver.define(&second), "order 2: new");
 }

@@ -7,7 +7,7 @@ use quorate_api::history::HistoryKind;
 use quorate_machine::{Command, Filter, Limits, Registry, Reply, TakeCommand};
 use quorate_replica::state_machine::StateMachine;
 
-use crate::store::snapshot::snapshot_bytes;
+use crate::store::snapshot::{contents, snapshot_bytes};
 use crate::support::{Driver, summary};
 
 /// The example machine `order` from docs/machines.md.
@@ -366,13 +366,13 @@ fn transactions_are_atomic() {
     fn transact(driver: &mut Driver, steps: Vec<Command>) -> String {
         summary(&driver.apply(&Command::Transact(steps)))
     }
-    let before = snapshot_bytes(&driver.registry);
+    let before = contents(&driver.registry);
     assert_eq!(
         transact(&mut driver, vec![create("1"), go("1 pack"), create("2"), go("2 pack")]),
         "step 3: limit_reached: state \"Packing\" has reached its limit of 1 instance for \"c1\" [Waiting r1]"
     );
     assert!(transact(&mut driver, vec![]).starts_with("payload_invalid"));
-    assert!(snapshot_bytes(&driver.registry) == before && driver.registry.wake_at_ms().is_none());
+    assert!(contents(&driver.registry) == before && driver.registry.wake_at_ms().is_none());
     assert_eq!(
         transact(
             &mut driver,
@@ -381,12 +381,12 @@ fn transactions_are_atomic() {
         "created shop/1 Waiting r1; Waiting -pack-> Packing r2; Packing -ship-> Shipped r3; created shop/2 Waiting r1; \
          Waiting -pack-> Packing r2"
     );
-    let (before, next_ms) = (snapshot_bytes(&driver.registry), driver.registry.wake_at_ms());
+    let (before, next_ms) = (contents(&driver.registry), driver.registry.wake_at_ms());
     assert!(
         transact(&mut driver, vec![go("2 ship"), create("3"), go("1 ship")])
             .starts_with("step 2: final")
     );
-    assert!(snapshot_bytes(&driver.registry) == before && driver.registry.wake_at_ms() == next_ms);
+    assert!(contents(&driver.registry) == before && driver.registry.wake_at_ms() == next_ms);
 }
 
 /// A simple reference model of one `order` instance, to compare with the registry.

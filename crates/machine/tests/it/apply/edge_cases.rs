@@ -115,8 +115,8 @@ fn a_waiting_take_sees_what_its_actor_could_take() {
     let mut driver = plan("{}");
     driver.actor = Some("ann".to_owned());
     let wanted = take("plan", "A", "mine", None);
-    assert!(!driver.registry.would_take(&wanted, Some("bob"), driver.now_ms()));
-    let seen = driver.registry.would_take(&wanted, Some("ann"), driver.now_ms());
+    assert!(!driver.registry.would_take(&wanted, Some("bob"), driver.now_ms()).unwrap());
+    let seen = driver.registry.would_take(&wanted, Some("ann"), driver.now_ms()).unwrap();
     let took = summary(&driver.apply(&Command::Take(wanted)));
     assert!(seen && took.starts_with("took 1"), "would_take: {seen}, but: {took}");
 }
@@ -147,7 +147,10 @@ fn take_over_budget_is_rejected_rather_than_empty() {
     }
     let condition = Some("99 in ctx.l".to_owned());
     let wanted = TakeCommand { condition, ..take("plan", "A", "look", None) };
-    assert!(driver.registry.would_take(&wanted, None, driver.now_ms()), "a waiting call must ask");
+    assert!(
+        driver.registry.would_take(&wanted, None, driver.now_ms()).unwrap(),
+        "a waiting call must ask"
+    );
     assert!(summary(&driver.apply(&Command::Take(wanted))).starts_with("cost_exceeded"));
 }
 

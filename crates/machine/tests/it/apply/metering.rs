@@ -220,12 +220,12 @@ fn spread(count: u64) -> Driver {
 }
 
 #[test]
-fn a_list_by_age_pays_for_each_state_that_it_merges() {
+fn a_list_by_age_merges_many_states() {
     let driver = spread(500);
     let filter = Filter { before_ms: Some(u64::MAX), ..Filter::default() };
-    let list = |after: Option<&str>| driver.registry.list("m", &filter, 1_000, after).unwrap();
+    let list = |after: Option<&str>| driver.registry.list("m", &filter, 200, after).unwrap();
     let (mut all, mut next) = list(None);
-    assert!((1..=200).contains(&all.len()), "{} instances", all.len());
+    assert!(all.iter().map(|row| row.id.parse::<u64>().unwrap()).eq(0..200));
     while let Some(after) = next {
         let page;
         (page, next) = list(Some(&after));

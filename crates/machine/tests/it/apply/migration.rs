@@ -122,7 +122,7 @@ fn a_machine_is_deleted_when_its_last_instance_is_gone() {
         (drop("order"), drop("order").as_str()),
         ("dropped".to_owned(), "machine_not_found: machine \"order\" not found")
     );
-    assert_eq!(driver.registry.bytes(), Registry::new().bytes());
+    assert_eq!(driver.registry.storage().used_bytes, Registry::new().storage().used_bytes);
     assert_eq!(driver.define(ORDER), "order 1: new");
 }
 

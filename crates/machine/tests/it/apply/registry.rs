@@ -26,12 +26,8 @@ fn small() -> Limits {
     Limits {
         max_principals: 3,
         max_definitions: 3,
-        max_instances: 4,
-        max_bytes: u64::MAX,
-        max_transitions_per_instance: 3,
         max_rejections_per_instance: 2,
-        max_history_bytes_per_instance: 20,
-        max_feed_bytes: 4_000,
+        ..Limits::default()
     }
 }
 
@@ -118,8 +114,7 @@ fn an_instance_stays_with_its_version_and_counts_show_every_state() {
            propose job/b start => Init -start-> Running r2
            propose job/a stop => unknown_event: unknown event "stop" [Old r2]
            create job/c => created job/c Init r1
-           create job/d => created job/d Init r1
-           create job/e => limit_reached: the cluster is full: 4 instances (limit 4)"#,
+           create job/d => created job/d Init r1"#,
     );
     let summary = |registry: &Registry| {
         let counts = registry.count("job").unwrap();
@@ -207,6 +202,13 @@ fn a_search_for_a_rare_state_stops_and_is_continued() {
     assert_eq!((rows.len(), rows[0].id.as_str(), next), (1, last.as_str(), None));
 }
 
+/// A second version of the built-in machine, with one more top-level line.
+fn lifecycle_with(line: &str) -> String {
+    let states = "[states.Init]\non.start = 'Running'\n[states.Running]\non.stop = 'Stopped'\n\
+                  [states.Stopped]\non.reset = 'Init'";
+    format!("format = 1\nmachine = 'lifecycle'\nversion = 2\ninitial = 'Init'\n{line}\n{states}")
+}
+
 /// A page of a history in one line: the records, the next revision, and the number of deleted
 /// rejections.
 fn history(registry: &Registry, from: Option<u64>, limit: usize) -> String {
@@ -232,7 +234,8 @@ fn history(registry: &Registry, from: Option<u64>, limit: usize) -> String {
 
 #[test]
 fn history_is_ordered_and_reports_evictions() {
-    let mut driver = Driver::new(Limits { max_history_bytes_per_instance: 1_000, ..small() });
+    let mut driver = Driver::new(small());
+    driver.define(&lifecycle_with("history = 3"));
     driver.line("create lifecycle/7");
     driver.line("propose lifecycle/7 stop");
     driver.line("propose lifecycle/7 start");
@@ -260,7 +263,7 @@ fn history_is_ordered_and_reports_evictions() {
 }
 
 #[test]
-fn history_keeps_metadata_within_its_byte_limit() {
+fn history_keeps_the_actor_and_the_data() {
     let mut driver = Driver::new(small());
     driver.line("create lifecycle/7");
     driver.actor = Some("ann".to_owned());
@@ -272,27 +275,33 @@ fn history_keeps_metadata_within_its_byte_limit() {
         r#""index":2,"term":1,"time_ms":2000,"actor":"ann","data":"{\"a\":1}"}"#
     );
     assert_eq!(json, expected);
-    // The history holds 10 bytes, and the next record adds 14. That exceeds the limit of 20 bytes,
-    // so the oldest records are deleted.
-    driver.line(r#"propose lifecycle/7 stop data={"a":12345}"#);
-    assert_eq!(history(&driver.registry, None, 10), "stop 3 > None, 0 forgotten");
-    driver.line("propose lifecycle/7 reset data={\"b\":\"longer-than-all-the-bytes\"}");
-    assert_eq!(
-        history(&driver.registry, None, 10),
-        "reset 4 > None, 0 forgotten",
-        "the newest move stays whatever its size"
-    );
 }
 
 #[test]
-fn the_byte_limit_of_a_history_evicts_the_oldest_record_of_either_kind() {
-    let mut driver = Driver::new(small());
+fn a_long_history_is_kept_and_read_from_any_revision() {
+    let mut driver = Driver::new(Limits { event_block_bytes: 500, ..Limits::default() });
     driver.line("create lifecycle/7");
-    // A rejection takes the bytes of its event's name, and a transition those of its data.
-    driver.line("propose lifecycle/7 stop");
-    driver.line(r#"propose lifecycle/7 start data={"a":1}"#);
-    driver.line(r#"propose lifecycle/7 stop data={"a":1234567}"#);
-    assert_eq!(history(&driver.registry, None, 10), "start 2 stop 3 > None, 1 forgotten");
+    for event in ["start", "stop", "reset"].repeat(400) {
+        driver.line(&format!("propose lifecycle/7 {event}"));
+    }
+    for from in [1, 31, 32, 33, 1_100, 1_184, 1_201] {
+        let page = driver.registry.history("lifecycle", "7", Some(from), 70).unwrap();
+        let end = 1_202.min(from + 70);
+        assert!(page.records.iter().map(|record| record.revision).eq(from..end), "from {from}");
+        assert_eq!(page.next, Some(end).filter(|end| *end < 1_202));
+    }
+}
+
+#[test]
+fn large_rejections_evict_older_ones_but_no_transitions() {
+    let limits = Limits { max_rejection_bytes_per_instance: 2_500, ..Limits::default() };
+    let mut driver = Driver::new(limits);
+    driver.line("create lifecycle/7");
+    for _ in 0..3 {
+        driver.line(&format!(r#"propose lifecycle/7 stop data={{"a":"{}"}}"#, "x".repeat(1_000)));
+    }
+    let kept = "created 1 (no_transition 1) (no_transition 1) > None, 1 forgotten";
+    assert_eq!(history(&driver.registry, None, 10), kept);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use quorate_replica::state_machine::StateMachine;
 use ring::signature::{Ed25519KeyPair, KeyPair};
 
 use crate::apply::contexts::ORDER;
-use crate::store::snapshot::snapshot_bytes;
+use crate::store::snapshot::{contents, snapshot_bytes};
 use crate::support::{Driver, summary};
 
 const INSTANCE: &str = "create lifecycle/7";
@@ -94,7 +94,7 @@ fn the_request_id_of_a_signed_proposal_never_changes() {
 #[test]
 fn tampered_proposals_have_no_effect() {
     let mut driver = cluster();
-    let before = snapshot_bytes(&driver.registry);
+    let before = contents(&driver.registry);
     let good = sign(&start(), 1);
     // Tamper with each field of the signed text in turn. The registry must reject every changed
     // proposal.
@@ -145,7 +145,7 @@ fn tampered_proposals_have_no_effect() {
         let summary = summary(&driver.apply(&Command::Signed(good.clone())));
         assert!(summary.contains("request id does not match"), "{summary}");
     }
-    assert!(snapshot_bytes(&driver.registry) == before, "no refused proposal is in the state");
+    assert!(contents(&driver.registry) == before, "no refused proposal is in the state");
     assert_eq!(apply(&mut driver, &good), "Init -start-> Running r2");
 }
 
@@ -230,7 +230,7 @@ fn the_signed_text_counts_towards_the_memory_limit() {
     let bytes_with = |key: &str| {
         let mut driver = cluster();
         apply(&mut driver, &sign(&SignedText { key: key.to_owned(), ..start() }, 1));
-        driver.registry.bytes()
+        driver.registry.storage().used_bytes
     };
     assert_eq!(bytes_with("k1234567890") - bytes_with("k"), 10);
 }

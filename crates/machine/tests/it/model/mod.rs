@@ -1,5 +1,6 @@
 //! Random and recorded inputs, checked against invariants or an independent implementation.
 
+mod event_log;
 mod fuzz;
 mod incidents;
 mod properties;

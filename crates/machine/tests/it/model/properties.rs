@@ -15,13 +15,7 @@ const STATES: &str = "[states.A]\non.go = \"B\"\non.stay = \"A\"\n[states.B]\non
                       [states.C]\ntype = \"final\"\n";
 
 fn limits() -> Limits {
-    Limits {
-        max_instances: 5,
-        max_transitions_per_instance: 4,
-        max_rejections_per_instance: 2,
-        max_history_bytes_per_instance: 64,
-        ..Limits::default()
-    }
+    Limits { max_rejections_per_instance: 2, event_block_bytes: 200, ..Limits::default() }
 }
 
 fn line(verb: u8, id: u8, rest: u8) -> String {
@@ -61,7 +55,8 @@ fn check(registry: &Registry) {
         for row in &rows {
             *states.get_mut(&row.state).unwrap() += 1;
             let page = registry.history(&name, &row.id, None, 100).unwrap();
-            assert!(page.records.len() <= 6, "at most four moves and two rejections are kept");
+            let most = if name == "job" { 4 } else { row.revision } + 2;
+            assert!(page.records.len() as u64 <= most, "the history exceeds its limits");
             let mut at = None;
             let mut revision = page.oldest_revision - 1;
             for record in page.records {
@@ -108,7 +103,7 @@ proptest! {
     ) {
         let (mut one, mut other) = (Driver::new(limits()), Driver::new(limits()));
         for driver in [&mut one, &mut other] {
-            driver.define(&format!("format = 1\nmachine = \"job\"\nversion = 1\ninitial = \"A\"\n{STATES}"));
+            driver.define(&format!("format = 1\nmachine = \"job\"\nversion = 1\nhistory = 4\ninitial = \"A\"\n{STATES}"));
         }
         let restart = restart.index(commands.len());
         for (place, (verb, id, rest)) in commands.into_iter().enumerate() {

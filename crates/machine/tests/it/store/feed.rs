@@ -1,11 +1,13 @@
 //! The feed contains every change exactly once and in log order, even after a restart.
 
-use quorate_api::feed::{EventFilter, LogPosition};
+use quorate_api::feed::{EventFilter, LogPosition, Position};
 use quorate_api::history::HistoryKind;
-use quorate_machine::{Command, FeedEvent, Limits, QueryError, Registry, Reply, WebhookChange};
+use quorate_machine::{
+    Command, FeedEvent, Limits, QueryError, Registry, Reply, StorageChange, WebhookChange,
+};
 use quorate_replica::state_machine::StateMachine;
 
-use crate::apply::contexts::{MINUTE_MS, create, driver};
+use crate::apply::contexts::{MINUTE_MS, ORDER, create, driver};
 use crate::store::snapshot::snapshot_bytes;
 use crate::support::{Driver, propose, summary};
 
@@ -22,7 +24,7 @@ fn text(event: &FeedEvent) -> String {
         HistoryKind::Rejected { .. } => panic!("the feed has no rejections"),
     };
     let record = event.record();
-    let LogPosition { index, sub } = event.place();
+    let LogPosition { index, sub } = event.position.log;
     assert_eq!(record.index, index);
     format!(
         "{index}.{sub} {}/{} {} r{}",
@@ -34,24 +36,32 @@ fn text(event: &FeedEvent) -> String {
 }
 
 /// All events after a position, read in pages.
-fn read(registry: &Registry, mut place: LogPosition, filter: &EventFilter) -> Vec<String> {
+fn read(registry: &Registry, mut position: LogPosition, filter: &EventFilter) -> Vec<String> {
     let mut all = Vec::new();
     loop {
-        let page = registry.feed_after(place, filter, 2).unwrap();
-        if page.through == place {
+        let page = registry.feed_after(position, filter, 2).unwrap();
+        if page.through.log == position {
             return all;
         }
-        place = page.through;
+        position = page.through.log;
         all.extend(page.events.iter().map(text));
     }
 }
 
-/// Returns the oldest position from which the event feed can still be read. Tries only the first
-/// position of each log entry.
 fn start(registry: &Registry) -> LogPosition {
-    let exists =
-        |place: &LogPosition| registry.feed_after(*place, &EventFilter::default(), 1).is_ok();
-    (0..).map(|index| LogPosition { index, sub: 0 }).find(exists).unwrap()
+    registry.feed_start(&EventFilter::default()).unwrap().log
+}
+
+fn of_machine(name: &str) -> EventFilter {
+    EventFilter { machine: Some(name.to_owned()), ..EventFilter::default() }
+}
+
+/// A driver whose feed keeps 2,000 bytes, in blocks of two or three events.
+fn small_feed() -> Driver {
+    let mut driver = Driver::new(Limits { event_block_bytes: 100, ..Limits::default() });
+    let change = StorageChange { feed_max_bytes: Some(2_000), ..StorageChange::default() };
+    driver.apply(&Command::Configure(change));
+    driver
 }
 
 #[test]
@@ -90,48 +100,101 @@ fn each_change_appears_once_and_in_order() {
     let one =
         EventFilter { id: Some("1".into()), state: Some("Paid".into()), ..EventFilter::default() };
     assert_eq!(read(&driver.registry, first, &one), [all[3], all[6]]);
-    for place in [LogPosition { index: 7, sub: 0 }, LogPosition { index: 7, sub: 1 }] {
-        let rest = read(&driver.registry, place, &EventFilter::default());
-        assert_eq!(rest, all[5 + place.sub as usize..], "after {place:?}");
+    for position in [LogPosition { index: 7, sub: 0 }, LogPosition { index: 7, sub: 1 }] {
+        let rest = read(&driver.registry, position, &EventFilter::default());
+        assert_eq!(rest, all[5 + position.sub as usize..], "after {position:?}");
     }
 }
 
 #[test]
-fn eviction_is_the_same_after_a_restore() {
-    let limits = Limits { max_feed_bytes: 4_000, ..Limits::default() };
-    let mut driver = Driver::new(limits.clone());
-    driver.line("create lifecycle/a");
-    for _ in 0..200 {
-        for event in ["start", "stop", "reset"] {
-            driver.line(&format!("propose lifecycle/a {event}"));
-        }
-        if driver.index.is_multiple_of(5) {
-            let mut restored = Registry::with_limits(limits.clone());
-            restored.restore(&mut &*snapshot_bytes(&driver.registry)).unwrap();
-            assert_eq!(snapshot_bytes(&restored), snapshot_bytes(&driver.registry));
-            driver.registry = restored;
-        }
-    }
-    let (first, everything) = (start(&driver.registry), EventFilter::default());
-    let events = read(&driver.registry, first, &everything);
-    assert!(
-        (10..20).contains(&events.len()) && events.last().unwrap().starts_with("601.0"),
-        "{events:?}"
-    );
-    for (behind, place) in [
-        (events.len(), first),
-        (3, LogPosition { index: 598, sub: 0 }),
-        (0, LogPosition { index: 601, sub: 0 }),
-    ] {
-        assert_eq!(driver.registry.feed_len_after(place), behind as u64, "after {place:?}");
-    }
-    let older = LogPosition { index: first.index - 1, sub: 0 };
-    assert_eq!(driver.registry.feed_after(older, &everything, 1), Err(QueryError::Gone));
+fn an_event_has_the_context_after_its_change() {
+    let mut driver = driver();
+    create(&mut driver, "1", r#"{"customer":"c1","amount":30}"#);
+    driver.line(r#"propose order/1 pay data={"amount":31}"#);
+    driver.apply(&Command::Delete { machine: "order".into(), id: "1".into(), force: true });
+    let registry = &driver.registry;
+    let page = registry.feed_after(start(registry), &EventFilter::default(), 9).unwrap();
+    let amount = |event: &FeedEvent| event.record().context?["amount"].as_i64();
+    let amounts: Vec<_> = page.events.iter().map(amount).collect();
+    assert_eq!(amounts, [None, Some(30), Some(31), None]);
 }
 
-fn webhook(url: &str, place: Option<LogPosition>) -> Command {
+#[test]
+fn the_traffic_of_one_machine_does_not_evict_the_events_of_another() {
+    let mut driver = small_feed();
+    driver.define(ORDER);
+    create(&mut driver, "1", r#"{"customer":"c1"}"#);
+    let first = start(&driver.registry);
+    for id in 0..200 {
+        driver.line(&format!("create lifecycle/{id}"));
+    }
+    assert!(driver.registry.storage().feed_bytes <= 2_000);
+    let paid = EventFilter { state: Some("Paid".into()), ..EventFilter::default() };
+    let registry = &driver.registry;
+    assert_eq!(read(registry, first, &of_machine("order")).len(), 2);
+    assert_eq!(read(registry, first, &paid).len(), 0, "only orders have this state");
+    for filter in [EventFilter::default(), of_machine("lifecycle")] {
+        assert_eq!(registry.feed_after(first, &filter, 1), Err(QueryError::Gone));
+    }
+}
+
+#[test]
+fn events_are_kept_for_seven_days() {
+    let mut driver = Driver::new(Limits { event_block_bytes: 1, ..Limits::default() });
+    driver.line("create lifecycle/a");
+    let first = start(&driver.registry);
+    driver.clock_offset_ms += 7 * 24 * 60 * MINUTE_MS - 1_000;
+    driver.line("create lifecycle/b");
+    assert_eq!(read(&driver.registry, first, &EventFilter::default()).len(), 2);
+    driver.line("create lifecycle/c");
+    let registry = &driver.registry;
+    assert_eq!(read(registry, start(registry), &EventFilter::default()).len(), 2);
+    assert_eq!(registry.feed_position_at(1_000, &EventFilter::default()), Err(QueryError::Gone));
+    assert_eq!(registry.history("lifecycle", "a", None, 9).unwrap().records.len(), 1);
+}
+
+#[test]
+fn a_position_of_an_undone_history_is_refused() {
+    let mut lost = Driver::new(Limits::default());
+    lost.line("create lifecycle/a");
+    let (copy, shared) = (snapshot_bytes(&lost.registry), lost.registry.feed_end().unwrap());
+    let undone = ["b", "c", "d", "e"].map(|id| {
+        lost.line(&format!("create lifecycle/{id}"));
+        lost.registry.feed_end().unwrap()
+    });
+
+    // The new leader's first entry takes index 2, and is not a command.
+    let mut restored = Driver { index: 2, epoch: 8, ..Driver::new(Limits::default()) };
+    restored.registry.restore(&mut &copy[..]).unwrap();
+    for id in ["x", "y"] {
+        restored.line(&format!("create lifecycle/{id}"));
+    }
+    let (registry, end) = (&restored.registry, restored.registry.feed_end().unwrap());
+    assert_eq!((registry.check_position(shared), registry.check_position(end)), (Ok(()), Ok(())));
+    let ahead = Position { log: undone[3].log, ..end };
+    let between = Position { log: undone[0].log, ..end };
+    for position in undone.into_iter().chain([ahead, between]) {
+        assert_eq!(registry.check_position(position), Err(QueryError::UnknownPosition));
+    }
+}
+
+#[test]
+fn deleted_machines_do_not_pile_up_in_the_feed() {
+    let limits = Limits { max_definitions: 3, event_block_bytes: 100, ..Limits::default() };
+    let mut driver = Driver::new(limits);
+    for number in 0..100 {
+        let machine = format!("m{number}");
+        let source = ORDER.replace(r#"machine = "order""#, &format!("machine = '{machine}'"));
+        assert!(driver.define(&source).ends_with("new"));
+        driver.apply(&Command::Drop { machine });
+    }
+    assert!(driver.registry.storage().feed_bytes < 1_000);
+    assert_eq!(driver.registry.feed_start(&of_machine("lifecycle")).unwrap().log.index, 1);
+}
+
+fn webhook(url: &str, position: Option<LogPosition>) -> Command {
     let (url, filter) = (url.to_owned(), EventFilter::default());
-    let change = WebhookChange::Set { url, filter, is_paused: false, cluster: 7, place };
+    let change = WebhookChange::Set { url, filter, is_paused: false, cluster: 7, position };
     Command::Webhook { name: "h".into(), change }
 }
 
@@ -145,7 +208,7 @@ fn a_report_counts_only_until_an_operator_changes_the_webhook() {
     let at = |driver: &Driver| {
         let webhooks = driver.registry.webhooks();
         let webhook = webhooks.get("h").unwrap();
-        (webhook.place, webhook.generation, webhook.error.clone())
+        (webhook.position, webhook.generation, webhook.error.clone())
     };
     assert_eq!(
         at(&driver),
@@ -153,10 +216,10 @@ fn a_report_counts_only_until_an_operator_changes_the_webhook() {
         "it gets what comes after it"
     );
     let report = |generation, index, error: Option<&str>| {
-        let (place, error) = (LogPosition { index, sub: 0 }, error.map(str::to_owned));
+        let (position, error) = (LogPosition { index, sub: 0 }, error.map(str::to_owned));
         Command::Webhook {
             name: "h".into(),
-            change: WebhookChange::Report { generation, place, error },
+            change: WebhookChange::Report { generation, position, error },
         }
     };
     driver.line("create lifecycle/d");
@@ -186,10 +249,10 @@ fn a_report_counts_only_until_an_operator_changes_the_webhook() {
     assert!(matches!(driver.apply(&remove), Reply::Table(_)));
 }
 
-/// Events that were rolled back do not count towards the memory limit of the feed.
+/// Events that were rolled back do not count towards the size of the feed.
 #[test]
 fn rolled_back_events_use_no_capacity() {
-    let mut driver = Driver::new(Limits { max_feed_bytes: 4_000, ..Limits::default() });
+    let mut driver = small_feed();
     driver.line("create lifecycle/a");
     let first = start(&driver.registry);
     for _ in 0..100 {
@@ -203,41 +266,21 @@ fn rolled_back_events_use_no_capacity() {
 /// evicted, even if later events of the same log entry remain.
 #[test]
 fn a_reader_within_an_entry_learns_that_its_next_event_is_gone() {
-    let mut driver = Driver::new(Limits { max_feed_bytes: 4_000, ..Limits::default() });
+    let mut driver = small_feed();
     driver.line("create lifecycle/a");
     let round = ["lifecycle/a start", "lifecycle/a stop", "lifecycle/a reset"];
     for _ in 0..20 {
         driver.apply(&Command::Transact(round.map(propose).to_vec()));
     }
-    // The feed is full, so each new event evicts the oldest event.
-    for step in round {
-        if driver.registry.feed_start().unwrap().sub != 1 {
-            driver.apply(&propose(step));
-        }
+    while start(&driver.registry).sub != 1 {
+        driver.line(&format!("create lifecycle/{}", driver.index));
+        assert!(driver.index < 100, "no block ends in the middle of an entry");
     }
-    let gone = driver.registry.feed_start().unwrap();
-    assert_eq!(gone.sub, 1);
+    let gone = start(&driver.registry);
     let after =
         |sub| driver.registry.feed_after(LogPosition { sub, ..gone }, &EventFilter::default(), 1);
     assert_eq!(after(0), Err(QueryError::Gone));
-    assert_eq!(after(1).unwrap().events[0].place(), LogPosition { sub: 2, ..gone });
-}
-
-/// A snapshot splits the feed into records of about 64 KiB. A feed that spans several records must
-/// be restored completely.
-#[test]
-fn a_feed_of_several_records_is_restored() {
-    let mut driver = Driver::new(Limits::default());
-    driver.line("create lifecycle/a");
-    let note = "x".repeat(1_000);
-    for event in ["start", "stop", "reset"].repeat(50) {
-        driver.line(&format!(r#"propose lifecycle/a {event} data={{"note":"{note}"}}"#));
-    }
-    let mut restored = Registry::new();
-    restored.restore(&mut &*snapshot_bytes(&driver.registry)).unwrap();
-    let [before, after] = [&driver.registry, &restored]
-        .map(|registry| read(registry, start(registry), &EventFilter::default()));
-    assert_eq!((before.len(), before), (151, after));
+    assert_eq!(after(1).unwrap().events[0].position.log, LogPosition { sub: 2, ..gone });
 }
 
 /// A webhook is removed, and a new webhook gets the same name. A late progress report for the old
@@ -251,13 +294,13 @@ fn a_report_about_a_removed_webhook_does_not_count_for_a_new_one_with_its_name()
     driver.apply(&webhook("http://one", None));
     let old = driver.registry.webhooks().get("h").unwrap().generation;
     driver.apply(&Command::Webhook { name: "h".into(), change: WebhookChange::Remove });
-    let place = LogPosition { index: 1, sub: 0 };
-    driver.apply(&webhook("http://two", Some(place)));
+    let position = LogPosition { index: 1, sub: 0 };
+    driver.apply(&webhook("http://two", Some(position)));
     let change = WebhookChange::Report {
         generation: old,
-        place: LogPosition { index: 3, sub: 0 },
+        position: LogPosition { index: 3, sub: 0 },
         error: None,
     };
     assert_eq!(summary(&driver.apply(&Command::Webhook { name: "h".into(), change })), "Unknown");
-    assert_eq!(driver.registry.webhooks().get("h").unwrap().place, place);
+    assert_eq!(driver.registry.webhooks().get("h").unwrap().position, position);
 }

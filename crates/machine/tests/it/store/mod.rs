@@ -1,5 +1,7 @@
-//! The feed, principals and snapshots.
+//! The event log, the quota, principals, snapshots, and failures of the store.
 
+mod failures;
 mod feed;
 mod principals;
+mod quota;
 pub(crate) mod snapshot;

@@ -6,7 +6,7 @@ use quorate_machine::{
 };
 use quorate_replica::state_machine::StateMachine;
 
-use crate::store::snapshot::snapshot_bytes;
+use crate::store::snapshot::{contents, snapshot_bytes};
 use crate::support::{Driver, summary};
 
 /// Adds a principal with one role. If `token` is 0, the principal uses a certificate instead of a
@@ -51,7 +51,7 @@ fn a_principal_stays_as_it_was_added_until_it_is_revoked() {
 fn a_snapshot_has_the_principals() {
     let mut driver = Driver::new(Limits::default());
     revoke(&mut driver, "nobody"); // The first command starts the feed.
-    let old = snapshot_bytes(&driver.registry);
+    let old = contents(&driver.registry);
     let mut restored = Registry::new();
     restored.restore(&mut &old[..]).unwrap();
     assert!(restored.principals().is_empty());
@@ -73,7 +73,7 @@ fn a_snapshot_has_the_principals() {
     for name in ["ann", "bob", "cat", "dan"] {
         assert_eq!(revoke(&mut driver, name), "Done");
     }
-    assert_eq!(snapshot_bytes(&driver.registry), old);
+    assert_eq!(contents(&driver.registry), old);
 }
 
 /// A change by the holder of the certificate `caller`; `None` stands for a node.

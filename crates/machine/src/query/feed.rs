@@ -16,6 +16,8 @@ use crate::store::machine::Machine;
 
 /// The most bytes of the event log that one call of [`View::feed_after`] looks at.
 const MAX_FEED_SCAN_BYTES: usize = 8 << 20;
+/// The memory of an event without its id, data and context.
+const EVENT_BYTES: usize = 400;
 
 /// One change to an instance or a machine. Cloning is cheap.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -27,6 +29,7 @@ pub struct FeedEvent {
     /// The id of the instance, or empty if the event is about the machine itself.
     pub id: Arc<str>,
     record: Arc<HistoryRecord<String>>,
+    bytes: usize,
 }
 
 /// One page of events from the feed.
@@ -50,6 +53,11 @@ impl FeedEvent {
             HistoryKind::Deleted { .. } | HistoryKind::Defined | HistoryKind::Rejected { .. } => "",
         };
         event::matches(filter, &self.machine, &self.id, to)
+    }
+
+    /// Returns the approximate memory that the event takes, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Returns the event as a history record.
@@ -143,6 +151,7 @@ impl View {
                         machine: event.machine.into(),
                         id: event.id.into(),
                         record: Arc::new(event.to_record()),
+                        bytes: EVENT_BYTES + event.id.len() + event.payload_bytes(),
                     });
                 }
                 true

@@ -178,11 +178,15 @@ impl Tree {
             schedule.is_space_short = false;
         });
         // A merge only acts on what earlier merges have found out about blob files. The cheapest
-        // one drops the dead files, and another major one rewrites those that are partly dead.
+        // one drops the dead files, and further major ones rewrite those that are partly dead.
         if self.latest().stale_blob_bytes > 0 {
             self.write(|| self.lsm.compact(Arc::new(PullDown(1, 1)), SeqNo::MAX))?;
         }
-        if self.latest().stale_blob_bytes > self.latest().blob_bytes / 3 {
+        let mut stale_bytes = u64::MAX;
+        while (self.latest().blob_bytes / 3 + 1..stale_bytes)
+            .contains(&self.latest().stale_blob_bytes)
+        {
+            stale_bytes = self.latest().stale_blob_bytes;
             self.compact_everything()?;
         }
         Ok(true)

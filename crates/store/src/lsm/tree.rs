@@ -62,7 +62,8 @@ impl Tree {
             .compression(CompressionType::Lz4)
             .separation_threshold(MIN_BLOB_BYTES)
             .staleness_threshold(1.0 / 3.0)
-            .age_cutoff(1.0);
+            // A merge rewrites only this share of the stale files, which limits its extra space.
+            .age_cutoff(0.25);
         // The tables of commits and of the first level are rewritten too soon to compress them.
         let compression = [CompressionType::None, CompressionType::None, CompressionType::Lz4];
         let lsm = Config::new(directory, seqno.clone(), SequenceNumberCounter::default())

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_store::{LsmStore, Reader, Slice, Store};
@@ -138,20 +139,20 @@ fn deleted_large_values_are_reclaimed_when_no_view_needs_them() {
     for is_deleted in [|n| n < 300, |n| n % 4 != 0] {
         let directory = tempfile::tempdir().unwrap();
         let (store, mut model) = (open(directory.path()), Model::new());
-        for batch in [0..300, 300..400] {
+        for batch in (0..400).step_by(20).map(|start| start..start + 20) {
             commit(&store, &mut model, batch.map(|n| (n, Some(noise(n, 8_000))))).unwrap();
         }
         let (view, old_model) = (store.view(), model.clone());
-        let old_tables = files(&directory.path().join("tables"));
+        let old_blobs = files(&directory.path().join("blobs"));
         commit(&store, &mut model, (0..400).filter(|&n| is_deleted(n)).map(|n| (n, None))).unwrap();
         wait_until("the tombstones are merged", || {
             let garbage = fs::read_to_string(directory.path().join("garbage")).unwrap();
             garbage.parse() == Ok(0)
         });
-        assert!(old_tables.keys().all(|path| path.exists()));
+        assert!(old_blobs.keys().all(|path| path.exists()));
         compare(&*view, &old_model).unwrap();
         drop(view);
-        wait_until("the space is free", || blob_bytes(directory.path()) < 900_000);
+        wait_until("the space is free", || blob_bytes(directory.path()) < 400 * 8_000 * 2 / 5);
         compare(&store, &model).unwrap();
         drop(store);
         compare(&open(directory.path()), &model).unwrap();
@@ -224,7 +225,7 @@ fn a_flipped_byte_is_detected_or_harmless() {
     assert!(!is_detected(directory.path(), &model));
 }
 
-/// lsm-tree 3.1.10 alone opens as empty without `current`, and panics in reads without `blobs`.
+/// lsm-tree 3.1.10 alone opens as empty without `current`, and opens without `blobs`.
 #[test]
 fn a_missing_or_truncated_file_is_detected() {
     let directory = fast_directory();
@@ -316,4 +317,55 @@ fn a_commit_on_a_full_disk_leaves_no_files_and_can_be_retried() {
         drop(store);
         compare(&open(directory.path()), &model).unwrap();
     }
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_compaction_on_a_full_disk_is_retried() {
+    let directory = tempfile::tempdir().unwrap();
+    let (store, mut model) = (open(directory.path()), Model::new());
+    commit(&store, &mut model, [(1, Some(noise(1, 10)))]).unwrap();
+    wait_until("the store is idle", || !directory.path().join("v1").exists());
+    let next_manifest = directory.path().join("v9");
+    std::os::unix::fs::symlink("/dev/full", &next_manifest).unwrap();
+    // These write the manifests v3 to v8, and make a merge due.
+    for round in 0..6 {
+        commit(&store, &mut model, [(1, Some(noise(round, 10)))]).unwrap();
+    }
+    wait_until("the tables are merged", || files(&directory.path().join("tables")).len() == 1);
+    assert!(!next_manifest.is_symlink());
+    compare(&store, &model).unwrap();
+    drop(store);
+    compare(&open(directory.path()), &model).unwrap();
+}
+
+#[test]
+#[ignore = "needs root to mount a tmpfs"]
+fn deleting_frees_a_disk_that_the_store_has_filled() {
+    struct Mount<'a>(&'a Path);
+    impl Drop for Mount<'_> {
+        fn drop(&mut self) {
+            let _ = Command::new("umount").arg(self.0).status();
+        }
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let arguments = ["-t", "tmpfs", "-o", "size=8m", "tmpfs"];
+    assert!(
+        Command::new("mount").args(arguments).arg(directory.path()).status().unwrap().success()
+    );
+    let mount = Mount(directory.path());
+    let (store, mut model) = (open(mount.0), Model::new());
+    let batch = |number: u32| (number * 40..(number + 1) * 40).map(|n| (n, Some(noise(n, 8_000))));
+    let is_full = |result: io::Result<()>| {
+        result.inspect_err(|error| assert_eq!(error.kind(), ErrorKind::StorageFull)).is_err()
+    };
+    let batches = (0..100).find(|&n| is_full(commit(&store, &mut model, batch(n)))).unwrap();
+    compare(&store, &model).unwrap();
+
+    commit(&store, &mut model, (0..batches * 20).map(|n| (n, None))).unwrap();
+    for number in batches..batches + batches / 3 {
+        wait_until("there is space", || !is_full(commit(&store, &mut model, batch(number))));
+    }
+    drop(store);
+    compare(&open(mount.0), &model).unwrap();
 }

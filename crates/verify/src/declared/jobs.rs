@@ -488,6 +488,7 @@ pub(super) fn is_job(command: &Command) -> bool {
         Command::Access(_)
         | Command::AccessBy { .. }
         | Command::Signed(_)
+        | Command::Configure(_)
         | Command::Webhook { .. } => {
             return false;
         }

@@ -162,6 +162,13 @@ pub struct Config {
     ///
     /// Defaults to 500,000. The trade-off is the same as for `min_snapshot_log_bytes`.
     pub min_snapshot_entries: u64,
+    /// How much memory the unsaved changes of an [`OnDisk`](crate::OnDisk) state machine may take
+    /// before the node starts a checkpoint, in bytes. At twice as much, commands wait for the
+    /// checkpoint. The two settings above trigger checkpoints too.
+    ///
+    /// Defaults to 48 MiB. A lower value saves memory and shortens restarts, but writes frequently
+    /// changed data more often.
+    pub max_unsaved_bytes: u64,
     /// The rate at which this node sends snapshots to all peers together, in bytes per second.
     ///
     /// Defaults to 64 MiB; the minimum is 1,000. A higher rate brings a new node up sooner, and
@@ -240,6 +247,7 @@ impl Default for Config {
             segment_bytes: 16 << 20,
             min_snapshot_log_bytes: 64 << 20,
             min_snapshot_entries: 500_000,
+            max_unsaved_bytes: 48 << 20,
             snapshot_send_bytes_per_second: 64 << 20,
             snapshot_chunk_bytes: 256 << 10,
             max_clock_skew: Duration::from_secs(1),
@@ -374,6 +382,7 @@ impl Config {
         )?;
         require("min_snapshot_log_bytes", self.min_snapshot_log_bytes > 0, "at least 1")?;
         require("min_snapshot_entries", self.min_snapshot_entries > 0, "at least 1")?;
+        require("max_unsaved_bytes", self.max_unsaved_bytes > 0, "at least 1")?;
         require(
             "snapshot_send_bytes_per_second",
             self.snapshot_send_bytes_per_second >= 1_000,

@@ -12,6 +12,8 @@ use quorate_replica::state_machine::DecodeError;
 use quorate_transport::LinkStatus;
 use quorate_wal::error::LogError;
 
+use crate::runtime::state_dir;
+
 /// A setting is out of range or contradicts another one.
 ///
 /// Returned by [`Config::validate`](crate::Config::validate), which has an example.
@@ -163,6 +165,11 @@ impl NodeError {
         NodeError::Storage(Arc::new(error))
     }
 
+    /// An error of the state machine's storage.
+    pub(crate) fn state(error: io::Error) -> NodeError {
+        NodeError::storage(state_dir::error(error))
+    }
+
     pub(crate) fn binary_too_old(error: impl Error + Send + Sync + 'static) -> NodeError {
         NodeError::BinaryTooOld(Arc::new(error))
     }
@@ -269,7 +276,7 @@ fn start_hint(error: &LogError) -> &'static str {
 
 /// A restart scans the whole log, so it also finds any further damage.
 fn storage_hint(error: &LogError) -> &'static str {
-    if matches!(error, LogError::Corrupt { .. }) {
+    if matches!(error, LogError::Corrupt { .. } | LogError::StateDamaged { .. }) {
         "; restart the node to fetch the lost data from its peers"
     } else {
         ""

@@ -48,6 +48,7 @@
 //!
 //! - [`NodeBuilder`] forms or joins a cluster of several nodes, and [`Config`] tunes it.
 //! - [`Node`] proposes, reads, changes the membership and takes backups.
+//! - [`OnDisk`] lets a state machine keep more state than fits in memory.
 //! - [`Proposal`] makes retries safe across client and node restarts.
 //! - [`recovery`] rebuilds a cluster from a backup or after the loss of a quorum.
 //! - `testing::TestCluster` runs a cluster inside a test, with partitions and restarts.

@@ -84,7 +84,7 @@ impl Entry {
         // for each field.
         let mut header = [0; ENTRY_HEADER_BYTES];
         header[0] = match &self.payload {
-            Payload::Noop => 0,
+            Payload::Noop { .. } => 0,
             Payload::Command(_) => 1,
             Payload::Membership(_) => 2,
         };
@@ -93,7 +93,7 @@ impl Entry {
         header[33..].copy_from_slice(&payload_len.to_le_bytes());
         out.extend_from_slice(&header);
         match &self.payload {
-            Payload::Noop => {}
+            Payload::Noop { epoch } => out.put_u64_le(*epoch),
             Payload::Command(command) => out.put_slice(command),
             Payload::Membership(membership) => membership.encode(out),
         }
@@ -111,7 +111,7 @@ impl Entry {
         let len = from.len_u32(1)?;
         let mut payload = from.bytes(len)?;
         let payload = match kind {
-            0 if payload.is_empty() => Payload::Noop,
+            0 if len == 8 => Payload::Noop { epoch: Reader(&mut payload).u64()? },
             0 => return Err(DecodeError::Invalid("no-op length")),
             1 => Payload::Command(payload),
             2 => {
@@ -129,7 +129,7 @@ impl Payload {
     /// The length of the encoded payload in bytes.
     pub(crate) fn encoded_len(&self) -> usize {
         match self {
-            Payload::Noop => 0,
+            Payload::Noop { .. } => 8,
             Payload::Command(command) => command.len(),
             Payload::Membership(membership) => membership.encoded_len(),
         }

@@ -65,6 +65,12 @@ pub struct Config {
     /// The secret key of this node's data directory, for [MACs](crate::mac). Default: 0, which is
     /// only suitable for tests.
     pub mac_key: u128,
+    /// A random number that is new at each process start. The epochs of this node's terms derive
+    /// from it. Default: 0, which is only suitable for tests.
+    pub epoch_seed: u64,
+    /// Whether this node's own snapshots are checkpoints, which cannot be sent to a peer. It then
+    /// offers only the snapshot named by `Input::SnapshotExported`. Default: false.
+    pub checkpoints: bool,
     /// Enables lease reads (thesis 6.4.1). With `None`, the default, every read needs a heartbeat
     /// round and this node makes no lease promises.
     pub lease: Option<LeaseConfig>,
@@ -125,6 +131,8 @@ impl Config {
             features: Level::FIRST,
             startup_grace_ticks: 0,
             mac_key: 0,
+            epoch_seed: 0,
+            checkpoints: false,
             lease: None,
         }
     }

@@ -82,6 +82,8 @@ pub struct Raft {
     /// The last entry that the newest durable snapshot covers. Invariant: between the base of the
     /// log and `commit`.
     pub(crate) snapshot: EntryId,
+    /// With `Config::checkpoints`: the last entry of the full snapshot that peers can fetch.
+    pub(crate) exported: Option<EntryId>,
     /// The received snapshot that the next write installs.
     pub(crate) install: Option<SnapshotMeta>,
     /// A received snapshot and the pending write that installs it. Kept until the write is durable,
@@ -89,6 +91,8 @@ pub struct Raft {
     pub(crate) installing: Option<(WriteNumber, SnapshotMeta)>,
     /// Set while the disk is full.
     pub(crate) pause: Option<Pause>,
+    /// Whether the state machine's storage is out of space.
+    pub(crate) state_full: bool,
     /// Whether the next write is the first since `Input::DiskFull`.
     pub(crate) after_disk_full: bool,
     /// The last write that carried term and vote.
@@ -179,10 +183,12 @@ impl Raft {
             hard_state_dirty,
             log: RaftLog::new(stored, config.max_window_bytes),
             snapshot,
+            exported: None,
             install: None,
             commit,
             installing: None,
             pause: None,
+            state_full: false,
             after_disk_full: false,
             hard_state_write: WriteNumber(0),
             submitted_vote: (hard_state.term, hard_state.vote),
@@ -245,6 +251,8 @@ impl Raft {
             Input::FetchedForRepair { peer, entries } => self.on_fetched_for_repair(peer, entries),
             Input::ReadingBack(reading) => self.on_reading_back(reading),
             Input::SnapshotTaken { last } => self.on_snapshot_taken(last),
+            Input::SnapshotExported(last) => self.on_snapshot_exported(last),
+            Input::StateFull(full) => self.on_state_full(full),
             Input::SnapshotReceived(meta) => self.on_snapshot_received(meta),
             Input::Compacted { base } => self.on_compacted(base),
             Input::Dropped { peer } => self.on_dropped(peer),
@@ -482,6 +490,7 @@ impl Raft {
                 // promise gives no lease.
                 let promise_us = if rollback_id == 0 { promise_us } else { 0 };
                 self.on_heartbeat_response(from, round, wall_ms, promise_us);
+                self.want_snapshot_for(from);
             }
             Message::VoteCatchUp { prev, entries } => {
                 self.on_vote_catch_up(from, term, prev, entries)

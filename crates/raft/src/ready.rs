@@ -92,6 +92,11 @@ pub enum Input {
         /// The last entry that the snapshot covers.
         last: EntryId,
     },
+    /// With `Config::checkpoints`: the last entry of the full snapshot that peers can fetch from
+    /// this node, or `None` if there is none any more.
+    SnapshotExported(Option<EntryId>),
+    /// Whether the state machine's storage is out of space. The node pauses as for a full log.
+    StateFull(bool),
     /// A snapshot from a peer has arrived completely and is on disk, but not installed yet. In the
     /// same turn, the core responds with [`Write::install`] or [`Ready::refused_snapshot`].
     SnapshotReceived(SnapshotMeta),
@@ -177,8 +182,8 @@ pub struct Ready {
     /// The last entry of a received snapshot that this node does not install, because the snapshot
     /// is not needed or not valid.
     pub refused_snapshot: Option<EntryId>,
-    /// Whether the caller should take a new snapshot soon: a peer has lost its snapshot, and this
-    /// node's snapshot is too old to replace it.
+    /// Whether the caller should take a new snapshot soon: a peer needs one, and this node has
+    /// none that is new enough.
     pub snapshot_wanted: bool,
     /// Events for logging and metrics. The caller may ignore them.
     pub events: Vec<RaftEvent>,

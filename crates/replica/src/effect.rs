@@ -55,18 +55,36 @@ pub enum Effect {
         /// The node's current term.
         term: Term,
     },
+    /// Take a checkpoint at once, even while earlier batches are held back. In the background, make
+    /// its file durable and then save the state machine's changes. Then feed
+    /// `Input::CheckpointTaken` or `Input::CheckpointFull`.
+    TakeCheckpoint {
+        /// The node's current term.
+        term: Term,
+    },
+    /// Call `Applier::on_checkpoint_finished` at once, and continue with the batches that were held
+    /// back.
+    CheckpointFinished {
+        /// False if the disk was full.
+        saved: bool,
+    },
+    /// Delete a full snapshot that a node with checkpoints has written for peers or a backup.
+    RemoveSnapshot {
+        /// The last entry of the snapshot.
+        last: EntryId,
+    },
     /// Remove whole log segments up to `through`, and old snapshots. Then feed `Input::Compacted`.
     Compact {
         /// The last index that may be removed.
         through: Index,
         /// The snapshots that must not be deleted, because peers are fetching them. The newest
-        /// snapshot is always kept.
+        /// snapshot is always kept. On a node with checkpoints: only the newest complete checkpoint.
         keep: Vec<EntryId>,
     },
     /// Restore the state machine from this snapshot, after all earlier batches are applied. Then
-    /// pass the `Input::Applied` from `Applier::restored` to the replica.
+    /// pass the `Input::Applied` from `Applier::restored` to the replica, or `Input::RestoreFull`.
     Restore {
-        /// The last entry of the snapshot.
+        /// The last entry of the snapshot. `EntryId::ZERO` means `Applier::clear`.
         last: EntryId,
     },
     /// Read a chunk of a snapshot for a peer, without blocking the runtime. Then feed

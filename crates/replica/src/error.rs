@@ -169,6 +169,10 @@ pub enum ReadError {
     /// This node was removed from the cluster. Try another node.
     #[error("this node was removed from the cluster: its state is stale")]
     Removed,
+    /// The storage of this node's [`OnDisk`](crate::state_machine::OnDisk) state machine is missing
+    /// or damaged, and no peer has replaced it yet. Try another node.
+    #[error("this node has lost its state, and waits for a copy from a peer")]
+    StateLost,
     /// A quorum did not confirm the leader in time.
     #[error("timed out waiting for a quorum")]
     TimedOut,

@@ -86,7 +86,7 @@ pub enum Input {
     },
     /// The applier has applied a batch. This is `ApplyResult::report`, unchanged.
     Applied {
-        /// The last index of the batch.
+        /// The last index of the batch, or of the part before the entries that were held back.
         through: Index,
         /// Outcomes that the replica must handle: of proposals that peers forwarded, and of the
         /// command that opens the node's own session.
@@ -108,13 +108,25 @@ pub enum Input {
         entries: Vec<Entry>,
     },
     /// A snapshot of this node is durable. At startup, the runtime also reports the snapshot that
-    /// it found on disk with this input.
+    /// it found on disk with this input, unless the node takes checkpoints.
     SnapshotTaken {
         /// Identifies the snapshot by its last entry, size and checksum.
         name: SnapshotId,
     },
     /// Writing a snapshot failed because the disk is full or the state machine returned an error.
     SnapshotFailed,
+    /// A checkpoint is complete. At startup, the runtime also reports the one that it resumed from.
+    CheckpointTaken {
+        /// Identifies the checkpoint's file.
+        name: SnapshotId,
+    },
+    /// A checkpoint failed because the disk is full.
+    CheckpointFull,
+    /// The state machine has many unsaved changes. This comes from `Applier::poll_checkpoint`.
+    CheckpointWanted,
+    /// Restoring or clearing a state machine on disk failed because the disk is full. This may also
+    /// be the first input after a start.
+    RestoreFull,
     /// Take a snapshot if the newest snapshot does not cover the index `through`.
     SnapshotWanted {
         /// The index that the snapshot must cover. `u64::MAX` if the newest snapshot is damaged:

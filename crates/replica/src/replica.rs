@@ -26,6 +26,8 @@ use crate::input::{Input, Now, Ticket};
 use crate::pending::{Origin, PendingRequests};
 use crate::propose::pending::Proposals;
 use crate::read::pending::Reads;
+use crate::snapshot::checkpoint::Checkpoints;
+use crate::snapshot::export::Exports;
 use crate::snapshot::policy::SnapshotPolicy;
 use crate::snapshot::transfer::{ChunkRequest, SnapshotFetcher, SnapshotServer};
 use crate::status::{ReplicaMetrics, ReplicaStatus};
@@ -55,6 +57,8 @@ pub struct Replica {
     pub(crate) reads: Reads,
     pub(crate) apply: ApplyQueue,
     pub(crate) snapshot_policy: SnapshotPolicy,
+    pub(crate) checkpoints: Checkpoints,
+    pub(crate) exports: Exports,
     /// The snapshot that this node fetches from a peer.
     pub(crate) fetcher: SnapshotFetcher,
     /// The tick at which this node last told the leader which snapshot it is fetching.
@@ -108,6 +112,12 @@ impl Replica {
             reason = "the lower half of the session is taken on purpose"
         )]
         let number = config.session as u64 >> 2;
+        let mut snapshot_policy = SnapshotPolicy::default();
+        if raft.takes_checkpoints() && raft.snapshot().index > Index(0) {
+            // Unless `Input::CheckpointTaken` follows, the state was restored and is not saved yet.
+            snapshot_policy.on_installed(raft.snapshot());
+            snapshot_policy.wanted = true;
+        }
         Replica {
             now: Now::default(),
             tick: 0,
@@ -118,7 +128,9 @@ impl Replica {
             waiters: VecDeque::new(),
             reads: Reads::default(),
             apply: ApplyQueue::new(raft.snapshot().index),
-            snapshot_policy: SnapshotPolicy::default(),
+            snapshot_policy,
+            checkpoints: Checkpoints::default(),
+            exports: Exports::default(),
             fetcher: SnapshotFetcher::default(),
             fetch_reported_tick: 0,
             snapshot_server: SnapshotServer::default(),
@@ -151,7 +163,9 @@ impl Replica {
     pub fn on_bootstrapped(&mut self, raft: Raft) {
         assert!(self.raft.last().index == Index(0), "a node is bootstrapped once");
         assert!(raft.snapshot().index == Index(0), "a new log has no snapshot");
+        let is_full = self.raft.is_paused();
         self.raft = raft;
+        self.raft.step(ready::Input::StateFull(is_full));
     }
 
     /// Starts a turn. The clocks are read once for all inputs of the turn.
@@ -206,13 +220,12 @@ impl Replica {
                 }
             }
             Input::SnapshotTaken { name } => self.on_snapshot_taken(name),
-            Input::SnapshotFailed => {
-                self.metrics.snapshots_failed += 1;
-                self.snapshot_policy.on_failed(self.tick + self.config.snapshot_retry_ticks);
-            }
-            Input::SnapshotWanted { through } => {
-                self.snapshot_policy.wanted |= self.raft.snapshot().index < through;
-            }
+            Input::SnapshotFailed => self.on_snapshot_failed(),
+            Input::SnapshotWanted { through } => self.on_snapshot_wanted(through),
+            Input::CheckpointTaken { name } => self.on_checkpoint_taken(name),
+            Input::CheckpointFull => self.on_checkpoint_full(),
+            Input::CheckpointWanted => self.on_checkpoint_wanted(),
+            Input::RestoreFull => self.on_restore_full(),
             Input::Compacted { base } => self.raft.step(ready::Input::Compacted { base }),
             Input::ChunkRead { to, last, found } => self.on_chunk_read(to, last, found),
             Input::ChunkStored { name, next, chunks, meta } => {
@@ -296,6 +309,7 @@ impl Replica {
             apply_through: self.apply.through,
             dispatched_through: self.apply.dispatched,
             applied_through: self.apply.applied,
+            snapshot_through: self.snapshot_through(),
             pending_len: self.proposals.len(),
             pending_bytes: self.proposals.bytes,
             forwarded_len: self.proposals.forwarded.len(),
@@ -392,6 +406,7 @@ impl Replica {
         self.expire_admin_requests();
         self.snapshot_server.on_tick(elapsed, &self.config, self.tick);
         self.fetcher.on_tick(&self.config, self.tick);
+        self.expire_exports();
         self.raise_level();
         self.wake_machine();
         self.resend_read_requests(false);
@@ -487,6 +502,7 @@ impl Replica {
             self.effects.reserve(ready.messages.len() + EFFECTS_SPARE_LEN);
         }
         for envelope in ready.messages {
+            self.exports.on_sent(&envelope.message, self.tick);
             self.send(envelope.to, PeerMessage::Raft(envelope));
         }
         if let Some(meta) = ready.write.as_ref().and_then(|write| write.install.as_ref()) {
@@ -501,7 +517,11 @@ impl Replica {
                 self.metrics.snapshot_fetches += 1;
             }
         }
-        self.snapshot_policy.wanted |= ready.snapshot_wanted;
+        if ready.snapshot_wanted && self.raft.takes_checkpoints() {
+            self.exports.want(Index(0));
+        } else {
+            self.snapshot_policy.wanted |= ready.snapshot_wanted;
+        }
         self.effects.extend(ready.write.map(Effect::Persist));
         for fetch in ready.fetches {
             self.effects.push(Effect::Fetch {
@@ -552,6 +572,10 @@ impl Replica {
 
     /// Dispatches committed entries to the applier, up to its in-flight limit.
     fn dispatch_committed(&mut self) {
+        if self.raft.takes_checkpoints() && self.apply.restoring.is_some() {
+            // The restore may fail on a full disk.
+            return;
+        }
         while let Some((from, through)) = self.apply.next(&self.config) {
             let max_bytes = self.config.max_apply_batch_bytes;
             match self.raft.entries(from, through, max_bytes) {
@@ -593,8 +617,13 @@ impl Replica {
         forwarded: Vec<(Ticket, ProposeResult)>,
         unknown_sessions: &[u128],
     ) {
-        let us = self.now.monotonic_us.saturating_sub(self.apply.on_applied(through));
-        self.metrics.apply_latency_us.observe(us);
+        if self.raft.takes_checkpoints() && self.apply.restoring == Some(through) {
+            self.on_restored(through);
+        }
+        if let Some(dispatched_us) = self.apply.on_applied(through) {
+            let us = self.now.monotonic_us.saturating_sub(dispatched_us);
+            self.metrics.apply_latency_us.observe(us);
+        }
         self.raft.step(ready::Input::Applied(through));
         for (ticket, outcome) in forwarded {
             self.complete(ticket.0, outcome, None);

@@ -149,15 +149,24 @@ pub trait StateMachine: Send + 'static {
 /// only when a peer or a backup needs the whole state.
 ///
 /// [`StateMachine::restore`] must first discard the last checkpoint, so that a crash during it
-/// leaves storage that opens as empty. The node takes a checkpoint afterwards.
+/// leaves storage that opens as empty. The node takes a checkpoint afterwards. The result of
+/// `snapshot` may run for minutes, during checkpoints and even during a `restore`, and must still
+/// write the state as it was captured.
 ///
-/// Errors are told apart by their kind. `StorageFull` pauses the node, which tries again later.
-/// `InvalidData` means that the storage is damaged, and the node replaces it from a peer. Any other
-/// error stops the node. In `apply` and `wake`, pass errors to [`storage_failed`].
+/// # Errors
+///
+/// - `StorageFull` from a checkpoint, `restore` or `clear` pauses the node, which repeats the call
+///   later.
+/// - `InvalidData` means that the storage is damaged. The node stops, unless it came from `open`,
+///   and replaces the storage from a peer when it starts. Without a peer it refuses to serve.
+/// - Any other error stops the node.
+///
+/// In `apply`, `wake` and reads, pass errors to [`storage_failed`].
 pub trait OnDisk {
     /// Opens or creates the storage in `directory`, and returns the `last` of its newest
-    /// checkpoint, or [`EntryId::ZERO`] if it is empty. The node has locked the directory, and
-    /// calls this before any other method.
+    /// checkpoint, or [`EntryId::ZERO`] if it is empty. `directory` is `state` in the node's data
+    /// directory, and may not exist yet. The node calls this before it uses the state. It must not
+    /// take longer for a larger state.
     ///
     /// # Errors
     ///
@@ -172,13 +181,16 @@ pub trait OnDisk {
     fn clear(&mut self) -> io::Result<()>;
 
     /// Captures the changes that are not saved yet, including those of failed checkpoints. Another
-    /// thread calls the result while `apply` continues. `last` is the last applied entry.
+    /// thread calls the result while `apply` continues. `last` names the checkpoint; store it as it
+    /// is. Its index is that of the last applied entry. Its term is mixed with the
+    /// [epoch](Context::epoch), so that the node never mistakes storage from elsewhere for its own.
     ///
     /// One checkpoint runs at a time, and never during `restore` or `clear`.
     fn checkpoint(&mut self, last: EntryId) -> Checkpoint;
 
     /// Returns the memory that changes take until a checkpoint has saved them, in bytes. The node
-    /// uses it to schedule checkpoints, and stops applying entries while it is too large.
+    /// uses it to schedule checkpoints, and stops applying entries while it is too large. It is
+    /// called after every entry, and must drop as soon as a [`Checkpoint`] has succeeded.
     fn unsaved_bytes(&self) -> u64;
 }
 

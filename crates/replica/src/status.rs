@@ -17,6 +17,8 @@ pub struct ReplicaStatus {
     pub dispatched_through: Index,
     /// Entries up to this index were applied.
     pub applied_through: Index,
+    /// The newest full snapshot, which a backup can read, covers the entries up to this index.
+    pub snapshot_through: Index,
     /// Pending local proposals.
     pub pending_len: usize,
     /// The command bytes in pending local proposals.
@@ -79,6 +81,10 @@ pub struct ReplicaMetrics {
     pub snapshots_taken: u64,
     /// Snapshots that could not be written.
     pub snapshots_failed: u64,
+    /// Checkpoints that this node has completed.
+    pub checkpoints_taken: u64,
+    /// Checkpoints that failed because the disk was full.
+    pub checkpoints_failed: u64,
     /// Snapshots of peers that this node has installed.
     pub snapshots_installed: u64,
     /// Snapshots of peers that this node began to fetch.

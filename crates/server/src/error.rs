@@ -149,7 +149,7 @@ impl From<ProposeError> for ApiError {
 impl From<ReadError> for ApiError {
     fn from(error: ReadError) -> Self {
         let mapping = match &error {
-            ReadError::NoLeader { .. } | ReadError::TimedOut => NO_LEADER,
+            ReadError::NoLeader { .. } | ReadError::TimedOut | ReadError::StateLost => NO_LEADER,
             ReadError::Overloaded => OVERLOADED,
             ReadError::DiskFull => DISK_FULL,
             ReadError::Removed => REMOVED,

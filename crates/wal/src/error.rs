@@ -55,6 +55,12 @@ pub enum LogError {
         /// A description of the damage.
         reason: String,
     },
+    /// The storage of a state machine on disk is damaged.
+    #[error("the state machine's storage is damaged: {source}")]
+    StateDamaged {
+        /// The error of the state machine.
+        source: io::Error,
+    },
     /// The file was written by a newer version of Quorate.
     #[error(
         "{file} has format version {found}, but this binary supports at most {max}; use a newer version"

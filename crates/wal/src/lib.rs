@@ -53,8 +53,10 @@ pub use log::{Log, WriteRequest};
 pub use meta::data_dir::DataDir;
 pub use meta::identity::{self, Identity, NodeRecord, Owner, PeerIdentity, owner_of};
 pub use meta::tombstone::Tombstone;
-pub use recovery::open::LogOptions;
-pub use snapshot::file::{MAX_CHUNK_BYTES, SnapshotFile, SnapshotOptions, SnapshotReader};
+pub use recovery::open::{LogOptions, StateStorage};
+pub use snapshot::file::{
+    MAX_CHUNK_BYTES, SnapshotFile, SnapshotOptions, SnapshotReader, remove_export,
+};
 pub use snapshot::incoming::{self, IncomingSnapshot};
 pub use snapshot::writer::SnapshotWriter;
 pub use tools::bootstrap::{BootstrapPlan, bootstrap_from_backup, bootstrap_from_log};

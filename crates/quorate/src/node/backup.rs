@@ -51,7 +51,9 @@ impl<S: StateMachine> Node<S> {
     /// Takes a backup while the cluster keeps serving requests.
     ///
     /// The backup includes every write that was acknowledged, on any node, before this call. If the
-    /// latest snapshot is too old for that, the node takes a new one first.
+    /// latest snapshot is too old for that, the node takes a new one first. An
+    /// [`OnDisk`](crate::OnDisk) state machine has none at hand, so this call waits until its whole
+    /// state has been written to the data directory.
     /// [`recovery::restore`](crate::recovery::restore) creates a new cluster from the file.
     ///
     /// # Errors
@@ -89,7 +91,8 @@ impl<S: StateMachine> Node<S> {
             self.cluster_id().expect("a node that has served a read belongs to a cluster");
         let options = SnapshotOptions { cluster, ..source.options };
         let (disk, inbox) = (source.disk.clone(), self.inner.inbox.clone());
-        let opened = tokio::task::spawn_blocking(move || open_latest(&disk, &options)).await;
+        let opened =
+            tokio::task::spawn_blocking(move || open_latest(&disk, &options, through)).await;
         match opened.unwrap_or_else(|panic| Err(panic.into())) {
             Ok(file) => Ok(Backup { file, next_chunk: 0, inbox, _permit: permit }),
             Err(error) => {
@@ -106,10 +109,10 @@ impl<S: StateMachine> Node<S> {
         let request = Event::Input(Input::SnapshotWanted { through });
         self.inner.inbox.send(request).await.map_err(|_| ReadError::Stopped)?;
         let finished = published.wait_for(|now| {
-            now.status.snapshot_index >= through.0 || now.replica.snapshots_failed > failures
+            now.snapshot_through >= through.0 || now.replica.snapshots_failed > failures
         });
-        let snapshot_index = finished.await.map_err(|_| ReadError::Stopped)?.status.snapshot_index;
-        if snapshot_index >= through.0 { Ok(()) } else { Err(BackupError::SnapshotFailed) }
+        let covered = finished.await.map_err(|_| ReadError::Stopped)?.snapshot_through;
+        if covered >= through.0 { Ok(()) } else { Err(BackupError::SnapshotFailed) }
     }
 }
 
@@ -150,11 +153,15 @@ impl fmt::Debug for Backup {
     }
 }
 
-fn open_latest(disk: &RealDisk, options: &SnapshotOptions) -> io::Result<SnapshotFile<RealDisk>> {
+fn open_latest(
+    disk: &RealDisk,
+    options: &SnapshotOptions,
+    through: Index,
+) -> io::Result<SnapshotFile<RealDisk>> {
     for _ in 0..MAX_OPEN_ATTEMPTS {
         match SnapshotFile::newest(disk, options) {
-            Ok(Some(file)) => return Ok(file),
-            Ok(None) => break,
+            Ok(Some(file)) if file.meta().last.index >= through => return Ok(file),
+            Ok(_) => break,
             // Replaced between listing the directory and opening the file.
             Err(LogError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(io::Error::other(error)),

@@ -14,11 +14,22 @@ use quorate_wal::{BootstrapPlan, Owner, Tombstone};
 use super::{Recovered, RecoveryError};
 use crate::config::Config;
 use crate::net::identity::{random_u128, token_hash};
+use crate::runtime::state_dir::STATE_DIR;
 
 const STAGING_SUFFIX: &str = ".unfinished";
 /// Everything that an interrupted attempt can have left in the staging directory.
-const STAGED_FILES: [&str; 9] =
-    ["LOCK", "LOG", "NODE", "PEERS", "wal", "snapshot", "LOG.tmp", "NODE.tmp", "PEERS.tmp"];
+const STAGED_FILES: [&str; 10] = [
+    "LOCK",
+    "LOG",
+    "NODE",
+    "PEERS",
+    "wal",
+    "snapshot",
+    STATE_DIR,
+    "LOG.tmp",
+    "NODE.tmp",
+    "PEERS.tmp",
+];
 
 /// The last entry that the new cluster inherits from the old one.
 #[derive(Copy, Clone)]

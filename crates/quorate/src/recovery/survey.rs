@@ -10,12 +10,13 @@ use quorate_raft::level::Level;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term};
 use quorate_wal::{
-    DataDir, Log, LogError, LogOptions, Overlay, Owner, RealDisk, Tombstone, bootstrap_from_log,
-    owner_of,
+    DataDir, Log, LogError, LogOptions, Overlay, Owner, RealDisk, StateStorage, Tombstone,
+    bootstrap_from_log, owner_of,
 };
 
 use super::new_cluster::{Destination, LastEntry, invalid, sole_voter};
 use super::{Recovered, RecoveryError, RecoveryRefusal};
+use crate::runtime::state_dir::StateDir;
 
 /// The data directories of the nodes that survived the loss of a quorum. They stay locked until
 /// this value is dropped.
@@ -74,13 +75,15 @@ pub struct NodeData {
     log: Log<Overlay<RealDisk>>,
     stored: Stored,
     disk: RealDisk,
+    state_dir: StateDir,
 }
 
 /// Data that a directory has lost.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Damage {
-    /// The snapshot that the log builds on is unreadable.
+    /// The snapshot that the log builds on is unreadable, or the storage of an
+    /// [`OnDisk`](crate::OnDisk) state machine is missing or known to be damaged.
     Snapshot {
         /// The last entry that it covered.
         last: EntryId,
@@ -181,6 +184,7 @@ impl Survey {
         );
         let (tombstone, plan) = destination.plan(best.node, best.last, membership)?;
         RealDisk::open(&destination.staging)
+            .and_then(|disk| best.state_dir.copy_to(&destination.staging).map(|()| disk))
             .and_then(|disk| bootstrap_from_log(&best.log, &best.stored, &disk, &plan))
             .map_err(|source| RecoveryError::Data {
                 directory: destination.staging.clone(),
@@ -276,16 +280,19 @@ impl NodeData {
             owner_of(&disk)?.ok_or_else(|| missing("not a data directory"))?;
         let dir = DataDir::open(Overlay::new(disk.clone()))?;
         let tombstone = Tombstone::read(&disk)?;
+        let state_dir = StateDir(directory.to_owned());
+        let storage =
+            if state_dir.seems_intact() { StateStorage::Unknown } else { StateStorage::InMemory };
         let (log, stored) = Log::open(
             dir,
-            LogOptions { allow_damage: true, max_level, ..LogOptions::new(cluster, None) },
+            LogOptions { allow_damage: true, max_level, storage, ..LogOptions::new(cluster, None) },
         )?;
         let membership = stored
             .memberships
             .last()
             .map_or_else(Arc::default, |(_, membership)| Arc::clone(membership));
         let last = last_entry(&log, &stored)?;
-        Ok(NodeData { cluster, node, membership, tombstone, last, log, stored, disk })
+        Ok(NodeData { cluster, node, membership, tombstone, last, log, stored, disk, state_dir })
     }
 }
 

@@ -17,7 +17,7 @@ use super::event::Event;
 use super::start::Assembled;
 use super::storage::{Storage, open_log};
 use super::supervisor::Supervisor;
-use super::workers::applier::{ApplierJob, serve_read};
+use super::workers::applier::{ApplierJob, restore_failed, serve_read};
 use crate::error::{NodeError, StartError};
 
 /// How long a node waits before it forms a new cluster. It may have founded one before it lost its
@@ -42,7 +42,14 @@ impl<S: StateMachine> Assembled<S> {
         let (log, stored, identity) = record
             .bootstrap(&dir, &cluster)
             .and_then(|()| {
-                open_log(dir, owner, record.incarnation, &self.event_loop.config, max_level)
+                open_log(
+                    dir,
+                    owner,
+                    record.incarnation,
+                    &self.event_loop.config,
+                    max_level,
+                    self.state,
+                )
             })
             .map_err(|source| {
                 NodeError::bootstrap(StartError::Data { directory: self.data_dir.clone(), source })
@@ -75,16 +82,24 @@ impl<S: StateMachine> Assembled<S> {
             bootstrap.decision().await
         };
         let stale_reads = async {
-            while let Some(ApplierJob::Read { read, time_ms }) =
-                self.workers.queues.applier.recv().await
-            {
-                serve_read(&self.applier, read, time_ms);
+            while let Some(job) = self.workers.queues.applier.recv().await {
+                if let ApplierJob::ReadStale(read) = job {
+                    serve_read(&self.applier, read, 0)?;
+                } else if let ApplierJob::Restore { last } = job {
+                    // The disk was full when the node cleared its state at the start.
+                    let input = match self.applier.clear() {
+                        Ok(()) => self.applier.restored(),
+                        Err(error) => restore_failed(last, error, self.state)?,
+                    };
+                    let _ = self.workers.inbox.send(Event::Input(input)).await;
+                }
             }
+            Err(NodeError::Stopped)
         };
         tokio::select! {
             record = decision => Ok(record),
             result = self.event_loop.run() => result.and(Err(NodeError::Stopped)),
-            () = stale_reads => unreachable!("a replica without a log only requests reads"),
+            result = stale_reads => result,
         }
     }
 }

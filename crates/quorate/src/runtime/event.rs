@@ -1,6 +1,7 @@
 //! The events that the event loop receives in its inbox.
 
 use std::any::Any;
+use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use quorate_replica::effect::ProposalResponse;
 use quorate_replica::error::ReadError;
 use quorate_replica::input::Input;
 use quorate_replica::request::CommandEnvelope;
+use quorate_replica::state_machine::StorageFailure;
 use quorate_replica::wire::PeerMessage;
 use quorate_transport::InboxPermit;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
@@ -80,7 +82,7 @@ pub(crate) struct ProposeRequest {
 /// A read closure and the channel for its result, with the type of the state machine erased.
 pub(crate) struct ReadRequest(Box<ReadFn>);
 
-type ReadFn = dyn FnOnce(Result<(&dyn Any, AppliedPosition), ReadError>) + Send;
+type ReadFn = dyn FnOnce(Result<(&dyn Any, AppliedPosition), ReadError>) -> io::Result<()> + Send;
 
 pub(crate) type ReadReceiver<T> = oneshot::Receiver<Result<std::thread::Result<T>, ReadError>>;
 
@@ -108,17 +110,27 @@ impl ReadRequest {
                 // A panic in the caller's closure must not take down the applier.
                 catch_unwind(AssertUnwindSafe(|| f(state, position)))
             });
+            let result = match result {
+                Ok(Err(panic)) => match panic.downcast::<StorageFailure>() {
+                    // Dropping the sender tells the caller that the node has stopped.
+                    Ok(failure) => return Err(failure.0),
+                    Err(panic) => Ok(Err(panic)),
+                },
+                result => result,
+            };
             let _ = sender.send(result);
+            Ok(())
         };
         (ReadRequest(Box::new(job)), receiver)
     }
 
-    pub(crate) fn run(self, state: &dyn Any, position: AppliedPosition) {
-        (self.0)(Ok((state, position)));
+    /// Fails if the closure calls `storage_failed`.
+    pub(crate) fn run(self, state: &dyn Any, position: AppliedPosition) -> io::Result<()> {
+        (self.0)(Ok((state, position)))
     }
 
     pub(crate) fn fail(self, error: ReadError) {
-        (self.0)(Err(error));
+        let _ = (self.0)(Err(error));
     }
 }
 

@@ -20,6 +20,7 @@ use quorate_replica::effect::{Effect, ProposalResponse};
 use quorate_replica::error::{ProposeError, ReadError};
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::replica::Replica;
+use quorate_replica::status::ReplicaStatus;
 use quorate_replica::wire::PeerMessage;
 use quorate_tls::Tls;
 use quorate_transport::{ListenerHandle, SharedBootstrap};
@@ -162,7 +163,7 @@ impl EventLoop {
             }
             Event::ReadStale(read, last_contact) => {
                 let _ = last_contact.send(self.last_contact());
-                self.queue_read(read, 0)?;
+                self.queue_read(read, ApplierJob::ReadStale)?;
             }
             Event::Admin { request, reply } => {
                 let ticket = self.admin_requests.insert(reply);
@@ -265,7 +266,7 @@ impl EventLoop {
             }
             Effect::Read { ticket, time_ms, .. } => {
                 let read = self.take_read(ticket);
-                self.queue_read(read, time_ms)?;
+                self.queue_read(read, |read| ApplierJob::Read { read, time_ms })?;
             }
             Effect::Compact { through, keep } => {
                 self.jobs.log(LogJob::Compact { through, keep })?
@@ -273,6 +274,13 @@ impl EventLoop {
             Effect::TakeSnapshot { term } => {
                 self.jobs.applier(ApplierJob::TakeSnapshot { term })?
             }
+            Effect::TakeCheckpoint { term } => {
+                self.jobs.applier(ApplierJob::TakeCheckpoint { term })?
+            }
+            Effect::CheckpointFinished { saved } => {
+                self.jobs.applier(ApplierJob::CheckpointFinished { saved })?
+            }
+            Effect::RemoveSnapshot { last } => self.jobs.chunks(ChunkJob::Remove { last })?,
             Effect::Restore { last } => self.jobs.applier(ApplierJob::Restore { last })?,
             Effect::ReadChunk { to, last, chunk } => {
                 self.jobs.chunks(ChunkJob::Read { to, last, chunk })?
@@ -357,9 +365,13 @@ impl EventLoop {
     }
 
     /// Queues a read behind the batches that the applier already has.
-    fn queue_read(&self, read: ReadRequest, time_ms: u64) -> Result<(), NodeError> {
+    fn queue_read(
+        &self,
+        read: ReadRequest,
+        job: impl FnOnce(ReadRequest) -> ApplierJob,
+    ) -> Result<(), NodeError> {
         match self.jobs.applier.try_reserve() {
-            Ok(permit) => permit.send(ApplierJob::Read { read, time_ms }),
+            Ok(permit) => permit.send(job(read)),
             Err(TrySendError::Full(())) => read.fail(ReadError::Overloaded),
             Err(TrySendError::Closed(())) => {
                 return Err(NodeError::Exited { component: "applier" });
@@ -439,10 +451,14 @@ impl EventLoop {
 
     fn publish(&mut self, now: Instant) {
         self.published_at = now;
-        let replica = self.replica.status().metrics;
+        let ReplicaStatus { metrics: replica, snapshot_through, .. } = self.replica.status();
         self.fsyncs.advance(now, || self.counters.fsync.snapshot());
         self.commits.advance(now, || replica.commit_latency_us.clone());
-        self.publisher.send_replace(Arc::new(Published { status: self.status(), replica }));
+        self.publisher.send_replace(Arc::new(Published {
+            status: self.status(),
+            replica,
+            snapshot_through: snapshot_through.0,
+        }));
     }
 
     fn status(&self) -> NodeStatus {

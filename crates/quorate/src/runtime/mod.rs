@@ -11,6 +11,7 @@ mod event_loop;
 pub(crate) mod inbox_budget;
 mod logging;
 pub(crate) mod start;
+pub(crate) mod state_dir;
 mod storage;
 mod supervisor;
 mod tickets;

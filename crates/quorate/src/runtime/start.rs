@@ -12,13 +12,12 @@ use quorate_raft::raft::Raft;
 use quorate_raft::types::{ClusterId, GroupId, NodeId};
 use quorate_replica::apply::Applier;
 use quorate_replica::config::ReplicaConfig;
-use quorate_replica::input::Input;
 use quorate_replica::replica::Replica;
 use quorate_replica::session::{KEY_DELAY_MS, SessionLimits};
 use quorate_replica::state_machine::StateMachine;
 use quorate_replica::wire::MAX_ENVELOPE_BYTES;
 use quorate_transport::SharedBootstrap;
-use quorate_wal::SnapshotOptions;
+use quorate_wal::{SnapshotOptions, StateStorage};
 use tokio::runtime::{self, Handle};
 use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -26,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 use super::clock::Clock;
 use super::event_loop::EventLoop;
 use super::inbox_budget::InboxBudget;
+use super::state_dir::StateDir;
 use super::storage::{self, Forming, Opened, Storage};
 use super::supervisor::{Shutdown, Supervisor};
 use super::tickets::Tickets;
@@ -53,6 +53,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 pub(super) struct Assembled<S: StateMachine> {
     pub(super) data_dir: PathBuf,
     pub(super) storage: Storage,
+    pub(super) state: StateStorage,
     pub(super) event_loop: EventLoop,
     pub(super) applier: Applier<S>,
     pub(super) workers: WorkerContext,
@@ -174,8 +175,11 @@ async fn assemble<S: StateMachine>(
 
     let supported = Level::supported_with(machine.max_feature_level());
     let identities = Arc::new(IdentityStore::new());
-    let Opened { disk, storage, stored, bootstrap, incarnation } = storage::open(
+    let mut applier = Applier::new(machine, supported, SessionLimits::default());
+    applier.skip(skipped_entries);
+    let Opened { disk, storage, state, stored, bootstrap, incarnation } = storage::open(
         &options,
+        &mut applier,
         members.keys().copied().collect(),
         forming,
         supported,
@@ -192,17 +196,16 @@ async fn assemble<S: StateMachine>(
         chunk_bytes: config.snapshot_chunk_bytes,
         max_level: supported,
     };
-    let mut applier = Applier::new(machine, supported, SessionLimits::default());
-    applier.skip(skipped_entries);
-    let snapshot = storage::restore_latest(&mut applier, &disk, &snapshot_options)
+    let loaded = storage::load_state(&mut applier, &disk, &snapshot_options, state, &stored)
         .map_err(|source| StartError::Data { directory: options.data_dir.clone(), source })?;
 
     let features = config.cap_level(supported);
     let (raft_config, replica_config) =
         replica_config(id, &config, members.clone(), features, incarnation)?;
+    let raft_config = RaftConfig { checkpoints: state != StateStorage::InMemory, ..raft_config };
     let mut replica = Replica::new(replica_config, Raft::new(raft_config.clone(), stored));
-    if let Some(name) = snapshot {
-        replica.step(Input::SnapshotTaken { name });
+    if let Some(input) = loaded {
+        replica.step(input);
     }
 
     let info = NodeInfo {
@@ -218,8 +221,11 @@ async fn assemble<S: StateMachine>(
         bootstrapping: bootstrap.cluster().is_none(),
         ..NodeStatus::new(&info, &replica)
     };
-    let (publisher, published) =
-        watch::channel(Arc::new(Published { status, replica: replica.status().metrics }));
+    let (publisher, published) = watch::channel(Arc::new(Published {
+        status,
+        replica: replica.status().metrics,
+        snapshot_through: 0,
+    }));
     let (exit_sender, exit) = watch::channel(None);
     let inner = Inner {
         inbox: inbox.clone(),
@@ -229,6 +235,7 @@ async fn assemble<S: StateMachine>(
         published,
         exit,
         stop: CancellationToken::new(),
+        failure: Arc::default(),
         counters: Arc::new(Counters::default()),
         bootstrap: Arc::clone(&bootstrap),
         backups: BackupSource::new(disk.clone(), snapshot_options),
@@ -237,8 +244,12 @@ async fn assemble<S: StateMachine>(
 
     let clock = Clock::start(config.tick);
     let (jobs, queues) = workers::queues();
+    let state_dir = StateDir(options.data_dir.clone());
     let workers = WorkerContext {
         disk,
+        state,
+        state_dir: state_dir.clone(),
+        stop: inner.stop.clone(),
         snapshot_options,
         peers: Arc::clone(&peers),
         inbox,
@@ -279,11 +290,19 @@ async fn assemble<S: StateMachine>(
         rejected_by_quorum: false,
     };
     event_loop.update_links(&event_loop.replica.raft().membership());
-    let shutdown =
-        Shutdown { node: id, tasks, stop_network, stop: inner.stop.clone(), exit: exit_sender };
+    let shutdown = Shutdown {
+        node: id,
+        tasks,
+        stop_network,
+        stop: inner.stop.clone(),
+        failure: Arc::clone(&inner.failure),
+        state_dir,
+        exit: exit_sender,
+    };
     let assembled = Assembled {
         data_dir: options.data_dir,
         storage,
+        state,
         event_loop,
         applier,
         workers,
@@ -318,6 +337,7 @@ fn replica_config(
         max_window_bytes: config.max_window_bytes,
         features,
         mac_key,
+        epoch_seed: seed,
         startup_grace_ticks: config.ticks(config.election_timeout),
         max_clock_skew_ms: u64::try_from(config.max_clock_skew.as_millis()).unwrap_or(u64::MAX),
         lease: config.lease(),

@@ -1,20 +1,22 @@
 //! Opens a node's data directory at startup.
 
 use std::collections::BTreeSet;
+use std::io;
 
 use quorate_raft::bootstrap::{Bootstrap, BootstrapConfig};
 use quorate_raft::entry::HardState;
 use quorate_raft::level::Level;
-use quorate_raft::snapshot::SnapshotId;
 use quorate_raft::stored::Stored;
-use quorate_raft::types::NodeId;
+use quorate_raft::types::{EntryId, NodeId};
 use quorate_replica::apply::Applier;
+use quorate_replica::input::Input;
 use quorate_replica::state_machine::StateMachine;
 use quorate_wal::{
     DataDir, Identity, Log, LogError, LogOptions, NodeRecord, Owner, RealDisk, SnapshotFile,
-    SnapshotOptions,
+    SnapshotOptions, StateStorage,
 };
 
+use super::state_dir::{self, StateDir};
 use crate::builder::NodeOptions;
 use crate::config::Config;
 use crate::error::{StartError, classify_restore_error};
@@ -39,15 +41,17 @@ pub(super) enum Forming {
 pub(super) struct Opened {
     pub(super) disk: RealDisk,
     pub(super) storage: Storage,
+    pub(super) state: StateStorage,
     pub(super) stored: Stored,
     pub(super) bootstrap: Bootstrap,
     pub(super) incarnation: u128,
 }
 
-/// Opens the data directory, and its log if the cluster is known. This blocks the node's own
-/// thread, on which nothing else is running yet.
-pub(super) fn open(
+/// Opens the data directory, the state machine's storage, and the log if the cluster is known. This
+/// blocks the node's own thread, on which nothing else is running yet.
+pub(super) fn open<S: StateMachine>(
     options: &NodeOptions,
+    applier: &mut Applier<S>,
     members: BTreeSet<NodeId>,
     forming: Forming,
     max_level: Level,
@@ -60,6 +64,8 @@ pub(super) fn open(
         let disk = RealDisk::open(&options.data_dir)?;
         let dir = DataDir::open(disk.clone())?;
         let record = NodeRecord::open_or_create(&dir, node, new_incarnation)?;
+        let state =
+            StateDir(options.data_dir.clone()).open(applier, options.config.max_unsaved_bytes)?;
         let cluster = match (options.join, &record.cluster) {
             (Some(cluster), _) => cluster,
             (None, Some(cluster)) if cluster.id.has_token(token) => cluster.id,
@@ -74,18 +80,31 @@ pub(super) fn open(
                 let Some(cluster) = bootstrap.decision() else {
                     let stored = Stored::from_entries(HardState::default(), Vec::new());
                     let storage = Storage::Empty(dir, record);
-                    return Ok(Opened { disk, storage, stored, bootstrap, incarnation });
+                    return Ok(Opened { disk, storage, state, stored, bootstrap, incarnation });
                 };
                 record.bootstrap(&dir, cluster)?;
                 cluster.id
             }
         };
-        let (log, stored, identity) =
-            open_log(dir, Owner { cluster, node }, new_incarnation, &options.config, max_level)?;
+        let (log, stored, identity) = open_log(
+            dir,
+            Owner { cluster, node },
+            new_incarnation,
+            &options.config,
+            max_level,
+            state,
+        )?;
         let (bootstrap, incarnation) =
             (Bootstrap::member(identity.cluster().clone()), identity.incarnation());
         identities.attach(identity, stored.hard_state.rolled_back);
-        Ok(Opened { disk, storage: Storage::Open(Box::new(log)), stored, bootstrap, incarnation })
+        Ok(Opened {
+            disk,
+            storage: Storage::Open(Box::new(log)),
+            state,
+            stored,
+            bootstrap,
+            incarnation,
+        })
     };
     open().map_err(|source| StartError::Data { directory: options.data_dir.clone(), source })
 }
@@ -97,6 +116,7 @@ pub(super) fn open_log(
     new_incarnation: u128,
     config: &Config,
     max_level: Level,
+    storage: StateStorage,
 ) -> Result<(Log<RealDisk>, Stored, Identity<RealDisk>), LogError> {
     let (identity, _) = Identity::open_or_create(&dir, owner, new_incarnation)?;
     let options = LogOptions {
@@ -104,6 +124,7 @@ pub(super) fn open_log(
         max_window_bytes: config.max_window_bytes,
         allow_damage: true,
         max_level,
+        storage,
         ..identity.log_options()
     };
     let (log, stored) = Log::open(dir, options)?;
@@ -113,16 +134,53 @@ pub(super) fn open_log(
     Ok((log, stored, identity))
 }
 
-/// Restores the latest snapshot, if there is one.
-pub(super) fn restore_latest<S: StateMachine>(
+/// Brings the state machine to the state with which the log continues. Returns the first input for
+/// the replica.
+pub(super) fn load_state<S: StateMachine>(
     applier: &mut Applier<S>,
     disk: &RealDisk,
     options: &SnapshotOptions,
-) -> Result<Option<SnapshotId>, LogError> {
-    let Some(file) = SnapshotFile::newest(disk, options)? else { return Ok(None) };
-    let (name, meta) = (file.name(), file.meta().clone());
-    applier
-        .restore(&meta, &mut file.into_reader())
-        .map_err(|error| classify_restore_error(meta.last, &error))?;
-    Ok(Some(name))
+    state: StateStorage,
+    stored: &Stored,
+) -> Result<Option<Input>, LogError> {
+    if stored.snapshot_lost.is_some() {
+        return Ok(None);
+    }
+    let last = stored.snapshot.as_ref().map_or(EntryId::ZERO, |meta| meta.last);
+    let StateStorage::OnDisk(id) = state else {
+        let Some(file) = SnapshotFile::open(disk, options, last)? else { return Ok(None) };
+        let (name, meta) = (file.name(), file.meta().clone());
+        let restored = applier.restore(&meta, &mut file.into_reader());
+        restored.map_err(|error| classify_restore_error(last, &error))?;
+        return Ok(Some(Input::SnapshotTaken { name }));
+    };
+    if stored.snapshot.as_ref().is_some_and(|meta| meta.checkpoint_id() == id)
+        && let Some(file) = SnapshotFile::open_checkpoint(disk, options, last)?
+    {
+        let (name, meta) = (file.name(), file.meta().clone());
+        let resumed = applier.resume(&meta, &mut file.into_reader());
+        resumed.map_err(|error| classify_restore_error(last, &error))?;
+        return Ok(Some(Input::CheckpointTaken { name }));
+    }
+    let restored = if let Some(file) = SnapshotFile::open(disk, options, last)? {
+        tracing::info!(%last, "restoring the state from a snapshot");
+        applier.restore(&file.meta().clone(), &mut file.into_reader())
+    } else {
+        applier.clear()
+    };
+    match restored {
+        Ok(()) => Ok(None),
+        Err(error) if state_dir::is_full(&error) => Ok(Some(Input::RestoreFull)),
+        Err(error) => Err(restore_error(last, error)),
+    }
+}
+
+/// Finds the cause of a failure to restore or clear a state machine on disk.
+pub(super) fn restore_error(last: EntryId, error: io::Error) -> LogError {
+    // Nothing is read from the storage, so these two kinds are about the snapshot.
+    let kinds = [io::ErrorKind::InvalidData, io::ErrorKind::Unsupported];
+    if last != EntryId::ZERO && kinds.contains(&error.kind()) {
+        return classify_restore_error(last, &error);
+    }
+    state_dir::error(error)
 }

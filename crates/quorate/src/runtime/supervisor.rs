@@ -3,15 +3,18 @@
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, OnceLock};
 
 use quorate_raft::types::NodeId;
-use quorate_replica::state_machine::StateMachine;
+use quorate_replica::state_machine::{StateMachine, StorageFailure};
+use quorate_wal::LogError;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::event_loop::EventLoop;
+use super::state_dir::StateDir;
 use super::workers::Workers;
 use crate::error::{NodeError, StartError};
 
@@ -25,12 +28,22 @@ pub(super) struct Shutdown {
     pub(super) stop_network: CancellationToken,
     /// Stops the event loop.
     pub(super) stop: CancellationToken,
+    /// The error passed to `Node::stop_with_storage_error`.
+    pub(super) failure: Arc<OnceLock<NodeError>>,
+    pub(super) state_dir: StateDir,
     pub(super) exit: watch::Sender<Option<Result<(), NodeError>>>,
 }
 
 impl Shutdown {
     /// Closes all connections, and publishes why the node stopped.
     pub(super) async fn finish(self, cause: NodeError) {
+        let cause = self.failure.get().cloned().unwrap_or(cause);
+        if let NodeError::Storage(error) = &cause
+            && matches!(**error, LogError::StateDamaged { .. })
+            && let Err(error) = self.state_dir.mark_damaged()
+        {
+            tracing::error!(%error, "cannot mark the state as damaged: delete its directory before a restart");
+        }
         self.stop_network.cancel();
         self.tasks.close();
         self.tasks.wait().await;
@@ -59,13 +72,15 @@ impl Supervisor {
         workers: Workers<S>,
         shutdown: Shutdown,
     ) -> Result<Supervisor, StartError> {
-        let Workers { log, reader, preallocator, applier, snapshots, chunks } = workers;
+        let Workers { log, reader, preallocator, applier, snapshots, checkpoints, chunks } =
+            workers;
         let mut supervisor = Supervisor { components: JoinSet::new(), shutdown };
         supervisor.spawn("log", move || log.run())?;
         supervisor.spawn("log reader", move || reader.run())?;
         supervisor.spawn("prealloc", move || preallocator.run())?;
         supervisor.spawn("applier", move || applier.run())?;
         supervisor.spawn("snapshots", move || snapshots.run())?;
+        supervisor.spawn("checkpoints", move || checkpoints.run())?;
         supervisor.spawn("chunks", move || chunks.run())?;
         supervisor.components.spawn(async move { event_loop.run().await });
         Ok(supervisor)
@@ -80,7 +95,7 @@ impl Supervisor {
             self.shutdown.stop.cancel();
             // Only the event loop can panic here, because workers catch their own panics.
             let result = joined.unwrap_or_else(|error| match error.try_into_panic() {
-                Ok(panic) => Err(panicked("event loop", panic.as_ref())),
+                Ok(panic) => Err(panicked("event loop", panic)),
                 Err(_) => Err(NodeError::Exited { component: "event loop" }),
             });
             errors.extend(result.err());
@@ -99,8 +114,7 @@ impl Supervisor {
         let (sender, result) = oneshot::channel();
         let body = move || {
             let result = catch_unwind(AssertUnwindSafe(run));
-            let _ = sender
-                .send(result.unwrap_or_else(|panic| Err(panicked(component, panic.as_ref()))));
+            let _ = sender.send(result.unwrap_or_else(|panic| Err(panicked(component, panic))));
         };
         std::thread::Builder::new()
             .name(format!("{} {component}", self.shutdown.node))
@@ -130,7 +144,11 @@ fn root_cause(errors: Vec<NodeError>) -> NodeError {
     errors.into_iter().min_by_key(rank).unwrap_or(NodeError::Stopped)
 }
 
-fn panicked(component: &'static str, panic: &(dyn Any + Send)) -> NodeError {
+fn panicked(component: &'static str, panic: Box<dyn Any + Send>) -> NodeError {
+    let panic = match panic.downcast::<StorageFailure>() {
+        Ok(failure) => return NodeError::state(failure.0),
+        Err(panic) => panic,
+    };
     let message = panic
         .downcast_ref::<&str>()
         .map(ToString::to_string)

@@ -177,6 +177,8 @@ impl Latency {
 pub(crate) struct Published {
     pub(crate) status: NodeStatus,
     pub(crate) replica: ReplicaMetrics,
+    /// The last index of the newest full snapshot.
+    pub(crate) snapshot_through: u64,
 }
 
 /// The parts of the status that are fixed at startup.

@@ -22,6 +22,10 @@ pub struct Metrics {
     /// How long each call to [`StateMachine::snapshot`](crate::StateMachine::snapshot) held up
     /// commands.
     pub snapshot_pause: Histogram,
+    /// The duration of each checkpoint of an [`OnDisk`](crate::OnDisk) state machine.
+    pub checkpoint: Histogram,
+    /// How long commands waited for a checkpoint, each time that too many changes were unsaved.
+    pub checkpoint_wait: Histogram,
     /// The number of bytes written to the log.
     pub log_written_bytes: u64,
     /// The number of proposals and reads that failed because a queue was full.
@@ -37,6 +41,8 @@ pub struct Metrics {
 pub(crate) struct Counters {
     pub(crate) fsync: AtomicHistogram,
     pub(crate) snapshot_pause: AtomicHistogram,
+    pub(crate) checkpoint: AtomicHistogram,
+    pub(crate) checkpoint_wait: AtomicHistogram,
     pub(crate) log_written_bytes: Counter,
     pub(crate) overloaded: Counter,
     pub(crate) divergences: Counter,
@@ -49,6 +55,8 @@ impl Counters {
         Metrics {
             fsync: self.fsync.snapshot(),
             snapshot_pause: self.snapshot_pause.snapshot(),
+            checkpoint: self.checkpoint.snapshot(),
+            checkpoint_wait: self.checkpoint_wait.snapshot(),
             log_written_bytes: self.log_written_bytes.get(),
             overloaded: self.overloaded.get(),
             divergences: self.divergences.get(),

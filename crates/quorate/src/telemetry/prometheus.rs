@@ -238,7 +238,7 @@ fn snapshots(
 ) -> fmt::Result {
     out.gauge(
         "quorate_snapshot_index",
-        "Index of the last entry in the latest snapshot",
+        "Index of the last entry in the latest snapshot or checkpoint",
         status.snapshot_index,
     )?;
     out.gauge(
@@ -251,7 +251,23 @@ fn snapshots(
         "Time for which taking a snapshot held up commands",
         &metrics.snapshot_pause,
     )?;
-    out.counter("quorate_snapshots_taken", "Snapshots written", replica.snapshots_taken)?;
+    out.histogram(
+        "quorate_checkpoint_duration",
+        "Time to save the state machine's changes to its storage",
+        &metrics.checkpoint,
+    )?;
+    out.histogram(
+        "quorate_checkpoint_wait",
+        "Time for which commands waited for a checkpoint because too many changes were unsaved",
+        &metrics.checkpoint_wait,
+    )?;
+    out.counter("quorate_checkpoints_taken", "Checkpoints completed", replica.checkpoints_taken)?;
+    out.counter(
+        "quorate_checkpoints_failed",
+        "Checkpoints that found the disk full",
+        replica.checkpoints_failed,
+    )?;
+    out.counter("quorate_snapshots_taken", "Full snapshots written", replica.snapshots_taken)?;
     out.counter(
         "quorate_snapshots_failed",
         "Snapshots that could not be written",

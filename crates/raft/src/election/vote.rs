@@ -312,6 +312,11 @@ impl Raft {
         if granted { self.send_after_sync(to, response) } else { self.send(to, response) }
     }
 
+    /// A no-op with the epoch of this leader's term.
+    pub(crate) fn noop(&self) -> Payload {
+        Payload::Noop { epoch: self.config.epoch_seed.wrapping_add(self.hard_state.term.0) }
+    }
+
     /// Becomes leader and appends a no-op. Committing it also commits the entries of earlier terms
     /// (thesis 3.6.2) and enables reads (thesis 6.4). `clocks` are the wall clocks that the voters
     /// reported.
@@ -330,7 +335,7 @@ impl Raft {
         clocks.into_iter().for_each(|(voter, wall_ms)| self.record_peer_clock(voter, 0, wall_ms));
         self.health.skipped_elections = 0;
         self.out.events.push(RaftEvent::BecameLeader(self.hard_state.term));
-        let noop = self.append_as_leader(Payload::Noop, self.wall_ms);
+        let noop = self.append_as_leader(self.noop(), self.wall_ms);
         assert!(noop.term == self.hard_state.term, "a leader's first entry has its term");
     }
 }

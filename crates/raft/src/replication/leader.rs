@@ -301,7 +301,9 @@ impl Raft {
                     (ProgressState::Snapshot { .. }, _) => {
                         progress.state = ProgressState::Snapshot { offered: true };
                         progress.sent_round = round;
-                        self.send(to, Message::SnapshotOffer { last: self.snapshot });
+                        if let Some(last) = self.snapshot_to_offer() {
+                            self.send(to, Message::SnapshotOffer { last });
+                        }
                     }
                     // If the entries are no longer in memory, the leader sends an empty probe. It
                     // reads entries from disk only after it has found where the peer's log matches

@@ -89,6 +89,42 @@ impl Raft {
         }
     }
 
+    pub(crate) fn on_snapshot_exported(&mut self, last: Option<EntryId>) {
+        assert!(
+            last.is_none_or(|last| last.index <= self.applied),
+            "a snapshot covers only applied entries"
+        );
+        self.exported = last;
+        // A peer for which this one is too old will ask again.
+        self.out.snapshot_wanted &= last.is_none();
+    }
+
+    /// The snapshot that a peer can fetch and then continue with this node's log.
+    pub(crate) fn snapshot_to_offer(&self) -> Option<EntryId> {
+        if self.config.checkpoints {
+            self.exported.filter(|last| last.index >= self.log.base.index)
+        } else {
+            Some(self.snapshot)
+        }
+    }
+
+    /// Asks the caller for a snapshot if `peer`, which has just responded, needs one. That is too
+    /// expensive to do for a peer that is down.
+    pub(crate) fn want_snapshot_for(&mut self, peer: NodeId) {
+        let needs_one = self.role.peer_mut(peer).is_some_and(|peer| peer.needs_snapshot());
+        self.out.snapshot_wanted |= needs_one && self.snapshot_to_offer().is_none();
+    }
+
+    /// The election timeout in ticks.
+    pub fn election_timeout_ticks(&self) -> u64 {
+        self.config.election_timeout_ticks
+    }
+
+    /// Whether this node takes checkpoints (`Config::checkpoints`).
+    pub fn takes_checkpoints(&self) -> bool {
+        self.config.checkpoints
+    }
+
     /// The log no longer holds the entries up to `base`. Peers that need them get the snapshot.
     pub(crate) fn on_compacted(&mut self, base: EntryId) {
         if base.index <= self.log.base.index {

@@ -6,6 +6,9 @@
 //!
 //! Unwritten entries stay in memory and are retried with exponential backoff. Once a write
 //! succeeds, the node continues as if its disk had merely been slow.
+//!
+//! A node also pauses while its state machine has no space for a checkpoint. The caller retries
+//! those.
 
 use crate::event::RaftEvent;
 use crate::membership::change::AdminRefusal;
@@ -33,7 +36,19 @@ impl Raft {
     /// Whether this node's disk is full. Such a node accepts no new entries. If it is the leader,
     /// it gives up leadership.
     pub fn is_paused(&self) -> bool {
-        self.pause.is_some()
+        self.pause.is_some() || self.state_full
+    }
+
+    /// Pauses or resumes, because the state machine's storage ran out of space or has some again.
+    pub(crate) fn on_state_full(&mut self, full: bool) {
+        let was_paused = self.is_paused();
+        self.state_full = full;
+        if self.is_paused() && !was_paused {
+            self.out.events.push(RaftEvent::WritesPaused);
+            self.step_down_for_full_disk();
+        } else if was_paused && !self.is_paused() {
+            self.out.events.push(RaftEvent::WritesResumed);
+        }
     }
 
     /// Pauses, because write `from` and all later ones were refused.
@@ -150,7 +165,9 @@ impl Raft {
 
     fn resume(&mut self) {
         self.pause = None;
-        self.out.events.push(RaftEvent::WritesResumed);
+        if !self.state_full {
+            self.out.events.push(RaftEvent::WritesResumed);
+        }
     }
 
     /// While the disk is full, lowers outgoing acknowledgements to the last entry that is on disk

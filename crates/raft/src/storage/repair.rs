@@ -239,16 +239,17 @@ impl Raft {
             && !self.log.damage.contains(id.index)
     }
 
-    /// Responds to a repair request without entries, offering the snapshot if it would help. If the
-    /// peer has lost its snapshot and this node's is too old to replace it, asks the caller for a
-    /// new one.
+    /// Responds to a repair request without entries, offering the snapshot if it would help. If only
+    /// a new snapshot would help, asks the caller for one.
     fn offer_snapshot(&mut self, from: NodeId, wanted: &[EntryId], lost_base: Option<EntryId>) {
-        let (base, snapshot) = (self.log.base, self.snapshot);
-        let is_covered =
-            wanted.iter().any(|id| id.index <= base.index && id.index <= snapshot.index);
+        let snapshot = self.snapshot_to_offer().unwrap_or(EntryId::ZERO);
+        let is_compacted = |by: EntryId| {
+            wanted.iter().any(|id| id.index <= self.log.base.index && id.index <= by.index)
+        };
+        let is_covered = is_compacted(snapshot);
         let gives_state = lost_base.is_some_and(|lost_base| lost_base.index <= snapshot.index);
-        self.out.snapshot_wanted |=
-            !gives_state && lost_base.is_some_and(|lost_base| lost_base.index <= self.applied);
+        self.out.snapshot_wanted |= !is_covered && is_compacted(self.snapshot)
+            || !gives_state && lost_base.is_some_and(|lost_base| lost_base.index <= self.applied);
         let snapshot = if is_covered || gives_state { snapshot } else { EntryId::ZERO };
         self.send(from, Message::RepairResponse { entries: Vec::new(), snapshot });
     }

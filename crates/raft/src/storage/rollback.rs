@@ -38,7 +38,7 @@ use std::collections::BTreeSet;
 use crate::event::RaftEvent;
 use crate::raft::Raft;
 use crate::role::RoleState;
-use crate::types::entry::{HardState, Payload};
+use crate::types::entry::HardState;
 use crate::types::mac::mac;
 use crate::types::message::Rollback;
 use crate::types::{EntryId, NodeId, Term};
@@ -222,7 +222,7 @@ impl Raft {
             .filter_map(|peer| peer.rollback)
             .any(|rollback| rollback.rejoin_at.index > last);
         if is_needed && leader.transfer.is_none() && !self.is_append_blocked() {
-            self.append_as_leader(Payload::Noop, self.wall_ms);
+            self.append_as_leader(self.noop(), self.wall_ms);
         }
     }
 }

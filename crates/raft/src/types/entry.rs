@@ -28,7 +28,11 @@ pub struct Entry {
 pub enum Payload {
     /// The first entry of each leader. It commits the entries of earlier terms (thesis 3.6.2) and
     /// allows reads (6.4).
-    Noop,
+    Noop {
+        /// A random number that names the leader's term. Unlike the term, it does not repeat after
+        /// all nodes have been restored from old copies of their disks.
+        epoch: u64,
+    },
     /// A command for the state machine. The network, the log and the state machine share one
     /// buffer.
     Command(Bytes),

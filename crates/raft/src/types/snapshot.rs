@@ -8,7 +8,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::codec::{DecodeError, Reader, put_id};
 use crate::types::entry::Membership;
 use crate::types::level::Level;
-use crate::types::{EntryId, Index, Term};
+use crate::types::{EntryId, Index, MAX_NUMBER, Term};
 
 pub use crate::types::level::LevelTooNew;
 
@@ -32,6 +32,8 @@ pub struct SnapshotMeta {
     /// The cluster uptime in the last covered entry, in milliseconds. Entries after the snapshot
     /// must not have a lower uptime.
     pub uptime_ms: u64,
+    /// The epoch in the newest no-op that the snapshot covers, or 0.
+    pub epoch: u64,
     /// The index of the newest membership entry that the snapshot covers. Invariant: at most the
     /// index of the snapshot's last entry.
     pub membership_index: Index,
@@ -56,19 +58,28 @@ pub struct SnapshotId {
 }
 
 impl SnapshotMeta {
+    /// The name under which a state machine on disk stores this state: `last`, with the epoch mixed
+    /// into its term. Another cluster, or another history of this one, may reach the same term and
+    /// index, but not the same name.
+    pub fn checkpoint_id(&self) -> EntryId {
+        let term = (self.epoch.rotate_left(32) ^ self.last.term.0) % MAX_NUMBER;
+        EntryId { term: Term(term), index: self.last.index }
+    }
+
     /// The number of bytes that `encode` writes.
     pub fn encoded_len(&self) -> usize {
         META_FIXED_BYTES + self.membership.encoded_len()
     }
 
     /// Appends the binary form: last term u64, last index u64, term u64, timestamp_ms u64,
-    /// uptime_ms u64, membership index u64, feature level (engine u16, state machine u16),
-    /// membership.
+    /// uptime_ms u64, membership index u64, epoch u64, feature level (engine u16, state machine
+    /// u16), membership.
     pub fn encode(&self, out: &mut BytesMut) {
         put_id(out, self.last);
         for number in [self.term.0, self.timestamp_ms, self.uptime_ms, self.membership_index.0] {
             out.put_u64_le(number);
         }
+        out.put_u64_le(self.epoch);
         out.put_slice(&self.level.to_bytes());
         self.membership.encode(out);
     }
@@ -81,8 +92,8 @@ impl SnapshotMeta {
         let mut from = Reader(bytes);
         let (last, term, timestamp_ms, uptime_ms) =
             (from.id()?, from.term()?, from.u64()?, from.u64()?);
-        let (membership_index, level) =
-            (from.index()?, Level::from_bytes(from.u32()?.to_le_bytes()));
+        let (membership_index, epoch, level) =
+            (from.index()?, from.u64()?, Level::from_bytes(from.u32()?.to_le_bytes()));
         let membership = Arc::new(Membership::decode(from.0)?);
         from.end()?;
         if membership_index > last.index || last.index == Index(0) {
@@ -99,6 +110,7 @@ impl SnapshotMeta {
             term,
             timestamp_ms,
             uptime_ms,
+            epoch,
             membership_index,
             membership,
             level,
@@ -106,4 +118,4 @@ impl SnapshotMeta {
     }
 }
 
-const META_FIXED_BYTES: usize = 16 + 8 + 8 + 8 + 8 + 4;
+const META_FIXED_BYTES: usize = 16 + 8 + 8 + 8 + 8 + 8 + 4;

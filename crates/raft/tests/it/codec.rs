@@ -34,7 +34,7 @@ fn envelopes() -> Vec<Envelope> {
         payload,
     };
     let entries = vec![
-        entry(6, Payload::Noop),
+        entry(6, Payload::Noop { epoch: 1 }),
         entry(7, Payload::Command(Bytes::from_static(b"command"))),
         entry(8, Payload::Command(Bytes::new())),
         entry(9, Payload::Membership(Arc::new(membership()))),
@@ -71,7 +71,10 @@ fn envelopes() -> Vec<Envelope> {
             mac: 0,
         },
         Message::TimeoutNow { round: 1 },
-        Message::VoteCatchUp { prev: EntryId::new(3, 5), entries: vec![entry(6, Payload::Noop)] },
+        Message::VoteCatchUp {
+            prev: EntryId::new(3, 5),
+            entries: vec![entry(6, Payload::Noop { epoch: 1 })],
+        },
         Message::RepairRequest { wanted: vec![last, EntryId::new(4, 6)], lost_snapshot: None },
         Message::RepairRequest { wanted: vec![], lost_snapshot: Some(last) },
         Message::RepairResponse { entries, snapshot: EntryId::ZERO },

@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, io};
 
@@ -20,7 +21,9 @@ use crate::input::{Input, Ticket};
 use crate::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use crate::session::codec as session_codec;
 use crate::session::table::{CachedReply, SessionLimits, Sessions};
-use crate::state_machine::{Codec, Context, DecodeError, Snapshot, StateMachine};
+use crate::state_machine::{
+    Checkpoint, Codec, Context, DecodeError, OnDisk, Snapshot, StateMachine, StorageFailure,
+};
 use crate::trace::Trace;
 use crate::wire::fixed::Writer;
 use crate::wire::group;
@@ -36,6 +39,8 @@ pub struct Applier<S: StateMachine> {
     timestamp_ms: u64,
     /// The cluster uptime in the last applied entry.
     uptime_ms: u64,
+    /// The epoch in the last no-op.
+    epoch: u64,
     state_hash: u64,
     /// The newest committed membership and the index of its entry.
     membership: Option<(Index, Arc<Membership>)>,
@@ -50,6 +55,41 @@ pub struct Applier<S: StateMachine> {
     reply: Vec<u8>,
     /// Entries that an operator wants skipped.
     skipped: Vec<SkippedEntry>,
+    /// Set once a state machine on disk is opened.
+    storage: Option<Storage>,
+}
+
+/// What the applier knows about the storage of a state machine on disk.
+struct Storage {
+    /// A checkpoint is due at this many unsaved bytes, and entries are held back at twice as many.
+    max_unsaved_bytes: u64,
+    /// Whether the machine's state is that after `applied`. After opening, it may hold anything.
+    is_valid: bool,
+    /// The last index of the newest complete checkpoint.
+    saved: Index,
+    /// The last index of the checkpoint that is running.
+    saving: Option<Index>,
+    /// Whether the replica has been asked for a checkpoint.
+    requested: bool,
+    /// Whether the last checkpoint failed on a full disk.
+    is_full: bool,
+}
+
+/// A captured checkpoint. Make its file durable first, and then call `save`: storage that has no
+/// matching file is useless.
+pub struct PendingCheckpoint {
+    /// The metadata of the file.
+    pub meta: SnapshotMeta,
+    /// Writes the contents of the file.
+    pub write: Snapshot,
+    /// Saves the state machine's changes.
+    pub save: Checkpoint,
+}
+
+impl fmt::Debug for PendingCheckpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PendingCheckpoint").field("meta", &self.meta).finish_non_exhaustive()
+    }
 }
 
 impl<S: StateMachine> fmt::Debug for Applier<S> {
@@ -71,6 +111,9 @@ pub struct ApplyResult {
     /// Set if an entry raised the feature level above what this binary supports. Later entries were
     /// not applied and their waiters got no response. The node must stop.
     pub too_new: Option<LevelTooNew>,
+    /// The end of the batch, if it was held back. Apply it before any other batch, once
+    /// [`Applier::is_held`] is false.
+    pub rest: Option<ApplyBatch>,
 }
 
 /// A response for a local caller.
@@ -104,6 +147,7 @@ impl<S: StateMachine> Applier<S> {
             applied: EntryId::ZERO,
             timestamp_ms: 0,
             uptime_ms: 0,
+            epoch: 0,
             state_hash: 0,
             membership: None,
             level: Level::FIRST,
@@ -111,6 +155,7 @@ impl<S: StateMachine> Applier<S> {
             checksums: Vec::new(),
             reply: Vec::new(),
             skipped: Vec::new(),
+            storage: None,
         }
     }
 
@@ -120,7 +165,8 @@ impl<S: StateMachine> Applier<S> {
         self.skipped = entries;
     }
 
-    /// Applies a batch and produces one response for each of its waiters.
+    /// Applies a batch and produces one response for each of its waiters. Stops early, but after at
+    /// least one entry, if a state machine on disk has too many unsaved changes.
     ///
     /// # Panics
     ///
@@ -131,10 +177,10 @@ impl<S: StateMachine> Applier<S> {
         let mut responses = Vec::with_capacity(waiting.len());
         let mut forwarded = Vec::new();
         let mut unknown_sessions = Vec::new();
-        for entry in &batch.entries {
-            if self.too_new().is_some() {
-                break;
-            }
+        let mut entries = batch.entries.into_iter();
+        let before = self.applied;
+        while self.too_new().is_none() && (self.applied == before || !self.is_held()) {
+            let Some(entry) = &entries.next() else { break };
             let applied = self.apply_entry(entry);
             let Some(waiter) = waiting.next_if(|waiter| waiter.index == entry.id.index) else {
                 continue;
@@ -151,6 +197,10 @@ impl<S: StateMachine> Applier<S> {
             responses.push(LocalResponse { ticket: waiter.ticket, outcome, trace: waiter.trace });
         }
         let too_new = self.too_new();
+        let rest = (entries.len() > 0 && too_new.is_none()).then(|| ApplyBatch {
+            entries: entries.collect(),
+            waiters: waiting.by_ref().collect(),
+        });
         assert!(
             waiting.next().is_none() || too_new.is_some(),
             "all callers of a batch wait for its entries, in order"
@@ -159,7 +209,7 @@ impl<S: StateMachine> Applier<S> {
         let (level, wake_at_ms) = (self.level, self.machine.wake_at_ms());
         let report =
             Input::Applied { through, forwarded, unknown_sessions, checksums, level, wake_at_ms };
-        ApplyResult { responses, report, too_new }
+        ApplyResult { responses, report, too_new, rest }
     }
 
     /// The feature level after the last entry.
@@ -211,7 +261,10 @@ impl<S: StateMachine> Applier<S> {
         self.applied = entry.id;
         (self.timestamp_ms, self.uptime_ms) = (entry.timestamp_ms, entry.uptime_ms);
         let applied = match &entry.payload {
-            Payload::Noop => None,
+            Payload::Noop { epoch } => {
+                self.epoch = *epoch;
+                None
+            }
             Payload::Membership(membership) => {
                 self.membership = Some((entry.id.index, Arc::clone(membership)));
                 None
@@ -356,6 +409,7 @@ impl<S: StateMachine> Applier<S> {
         if is_due {
             let context = self.context(None, None);
             if let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.machine.wake(&context))) {
+                let panic = unless_storage_failed(panic);
                 let (what, id) = (panic_message(panic.as_ref()), self.applied);
                 resume_unwind(Box::new(format!(
                     "{what}\n`wake` panicked at entry {id}. Every node will stop at this entry, even after a restart. Restart all nodes with a fixed binary"
@@ -385,6 +439,7 @@ impl<S: StateMachine> Applier<S> {
             CachedReply::Reply(self.reply.as_slice().into())
         }));
         applied.unwrap_or_else(|panic| {
+            let panic = unless_storage_failed(panic);
             let name = SkippedEntry::new(id, body);
             resume_unwind(Box::new(format!(
                 "{}\n`apply` panicked at entry {id}. Every node will stop at this entry, even after a restart. Restart all nodes with a binary that can apply this \
@@ -395,8 +450,8 @@ impl<S: StateMachine> Applier<S> {
     }
 
     fn context(&self, actor: Option<String>, request_id: Option<RequestId>) -> Context {
-        let level = self.level.machine;
-        Context { actor, request_id, level, ..Context::new(self.applied, self.timestamp_ms) }
+        let (level, epoch) = (self.level.machine, self.epoch);
+        Context { actor, request_id, level, epoch, ..Context::new(self.applied, self.timestamp_ms) }
     }
 
     /// Captures the state machine and the session table, for another thread to write while applying
@@ -406,6 +461,13 @@ impl<S: StateMachine> Applier<S> {
     ///
     /// Panics if no entry has been applied, since the membership is then unknown.
     pub fn snapshot(&self, term: Term) -> (SnapshotMeta, Snapshot) {
+        let (meta, own) = self.capture(term);
+        let machine = self.machine.snapshot(self.level.machine);
+        (meta, Box::new(move |out| own(out).and_then(|()| machine(out))))
+    }
+
+    /// Captures everything but the state machine.
+    fn capture(&self, term: Term) -> (SnapshotMeta, Snapshot) {
         assert!(
             term >= self.applied.term,
             "applied entries are not of a later term than the node's"
@@ -417,17 +479,17 @@ impl<S: StateMachine> Applier<S> {
             term,
             timestamp_ms: self.timestamp_ms,
             uptime_ms: self.uptime_ms,
+            epoch: self.epoch,
             membership_index,
             membership,
             level: self.level,
         };
-        let (state_hash, machine) = (self.state_hash, self.machine.snapshot(self.level.machine));
+        let state_hash = self.state_hash;
         let sessions = self.sessions.clone();
         let write = move |out: &mut dyn io::Write| {
             session_codec::write_number(out, FORMAT_VERSION)?;
             session_codec::write_number(out, state_hash)?;
-            session_codec::write(&sessions, out)?;
-            machine(out)
+            session_codec::write(&sessions, out)
         };
         (meta, Box::new(write))
     }
@@ -438,11 +500,21 @@ impl<S: StateMachine> Applier<S> {
     /// # Errors
     ///
     /// Fails if `source` cannot be read, exceeds the session limits, or has trailing bytes. The
-    /// applier must not be used afterwards.
+    /// applier must not be used afterwards, except to try again.
     ///
     /// The kind `Unsupported` means that the snapshot is intact but needs a newer binary. A feature
     /// level that is too new ([`LevelTooNew`]) is detected before anything is read.
     pub fn restore(&mut self, meta: &SnapshotMeta, source: &mut dyn io::Read) -> io::Result<()> {
+        self.load(meta, source, S::restore)
+    }
+
+    fn load(
+        &mut self,
+        meta: &SnapshotMeta,
+        source: &mut dyn io::Read,
+        restore: impl FnOnce(&mut S, &mut dyn io::Read) -> io::Result<()>,
+    ) -> io::Result<()> {
+        self.set_valid(false);
         assert!(meta.last.index > self.applied.index, "a snapshot never replaces a newer state");
         LevelTooNew::check(meta.level, self.supported)
             .map_err(|too_new| io::Error::new(io::ErrorKind::Unsupported, too_new))?;
@@ -460,19 +532,21 @@ impl<S: StateMachine> Applier<S> {
         self.level = meta.level;
         self.state_hash = session_codec::read_number(source)?;
         self.sessions = session_codec::read(self.sessions.limits.clone(), source)?;
-        self.machine.restore(source)?;
+        restore(&mut self.machine, source)?;
         if source.read(&mut [0])? > 0 {
             let what = "the state machine left a part of its snapshot unread";
             return Err(io::Error::new(io::ErrorKind::InvalidData, what));
         }
-        self.applied = meta.last;
+        (self.applied, self.epoch) = (meta.last, meta.epoch);
         (self.timestamp_ms, self.uptime_ms) = (meta.timestamp_ms, meta.uptime_ms);
         self.membership = Some((meta.membership_index, Arc::clone(&meta.membership)));
         self.checksums.clear();
+        self.set_valid(true);
         Ok(())
     }
 
-    /// Returns the report for the replica after a [`restore`](Self::restore).
+    /// Returns the report for the replica after a [`restore`](Self::restore) or a
+    /// [`clear`](Self::clear).
     pub fn restored(&self) -> Input {
         let through = self.applied.index;
         let (forwarded, unknown_sessions, checksums) = (Vec::new(), Vec::new(), Vec::new());
@@ -486,6 +560,131 @@ impl<S: StateMachine> Applier<S> {
             wake_at_ms,
         }
     }
+}
+
+/// # State machines on disk
+impl<S: StateMachine> Applier<S> {
+    /// Opens the state machine's storage and returns the [`SnapshotMeta::checkpoint_id`] that it
+    /// holds, or `None` if the state is in memory. One of [`resume`](Self::resume),
+    /// [`restore`](Self::restore) and [`clear`](Self::clear) must succeed before the state is used.
+    ///
+    /// # Errors
+    ///
+    /// As [`OnDisk::open`].
+    pub fn open(
+        &mut self,
+        directory: &Path,
+        max_unsaved_bytes: u64,
+    ) -> io::Result<Option<EntryId>> {
+        let Some(machine) = self.machine.on_disk() else { return Ok(None) };
+        let id = machine.open(directory)?;
+        self.storage = Some(Storage {
+            max_unsaved_bytes,
+            is_valid: false,
+            saved: id.index,
+            saving: None,
+            requested: false,
+            is_full: false,
+        });
+        Ok(Some(id))
+    }
+
+    /// Reads the file of the checkpoint that the opened storage holds.
+    ///
+    /// # Errors
+    ///
+    /// As [`restore`](Self::restore).
+    pub fn resume(&mut self, meta: &SnapshotMeta, source: &mut dyn io::Read) -> io::Result<()> {
+        self.load(meta, source, |_, _| Ok(()))?;
+        self.on_disk().1.saved = meta.last.index;
+        Ok(())
+    }
+
+    /// Empties the opened storage, so that the log can be applied from its first entry.
+    ///
+    /// # Errors
+    ///
+    /// As [`OnDisk::clear`].
+    pub fn clear(&mut self) -> io::Result<()> {
+        assert!(self.applied == EntryId::ZERO, "the state is cleared before any entry is applied");
+        self.on_disk().0.clear()?;
+        self.set_valid(true);
+        Ok(())
+    }
+
+    /// Whether the state may be read. False while the storage holds a state that does not belong to
+    /// the log, or a part of a snapshot.
+    pub fn is_valid(&self) -> bool {
+        self.storage.as_ref().is_none_or(|storage| storage.is_valid)
+    }
+
+    /// Whether the last checkpoint failed on a full disk.
+    pub fn is_full(&self) -> bool {
+        self.storage.as_ref().is_some_and(|storage| storage.is_full)
+    }
+
+    /// Whether further entries should wait until a checkpoint has finished.
+    pub fn is_held(&mut self) -> bool {
+        self.has_unsaved(2)
+    }
+
+    /// Returns the input that asks the replica for a checkpoint, once, when one is due. Call it
+    /// after each batch and each finished checkpoint.
+    pub fn poll_checkpoint(&mut self) -> Option<Input> {
+        let is_due = self.has_unsaved(1);
+        let storage = self.storage.as_mut()?;
+        (is_due && storage.saving.is_none() && !std::mem::replace(&mut storage.requested, true))
+            .then_some(Input::CheckpointWanted)
+    }
+
+    /// Captures a checkpoint, for another thread to write while applying continues.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the state is in memory or not valid, or if a checkpoint is running.
+    pub fn checkpoint(&mut self, term: Term) -> PendingCheckpoint {
+        let (meta, write) = self.capture(term);
+        let (machine, storage) = self.on_disk();
+        assert!(storage.is_valid, "only a valid state is saved");
+        assert!(storage.saving.is_none(), "one checkpoint runs at a time");
+        (storage.saving, storage.requested) = (Some(meta.last.index), false);
+        PendingCheckpoint { save: machine.checkpoint(meta.checkpoint_id()), meta, write }
+    }
+
+    /// Records the end of the running checkpoint. `saved` is false if the disk was full.
+    pub fn on_checkpoint_finished(&mut self, saved: bool) {
+        let (_, storage) = self.on_disk();
+        let index = storage.saving.take().expect("a checkpoint was running");
+        storage.is_full = !saved;
+        if saved {
+            storage.saved = index;
+        }
+    }
+
+    /// Whether the unsaved changes have reached `times` the limit, and a checkpoint would save some.
+    fn has_unsaved(&mut self, times: u64) -> bool {
+        let (Some(storage), Some(machine)) = (&self.storage, self.machine.on_disk()) else {
+            return false;
+        };
+        storage.is_valid
+            && self.applied.index > storage.saved
+            && machine.unsaved_bytes() >= storage.max_unsaved_bytes.saturating_mul(times)
+    }
+
+    fn set_valid(&mut self, is_valid: bool) {
+        if let Some(storage) = &mut self.storage {
+            (storage.is_valid, storage.saved, storage.is_full) = (is_valid, Index(0), false);
+        }
+    }
+
+    fn on_disk(&mut self) -> (&mut dyn OnDisk, &mut Storage) {
+        self.machine.on_disk().zip(self.storage.as_mut()).expect("the storage has been opened")
+    }
+}
+
+/// Passes on a failure of this node's storage: it is no fault of the entry.
+fn unless_storage_failed(panic: Box<dyn Any + Send>) -> Box<dyn Any + Send> {
+    if panic.is::<StorageFailure>() { resume_unwind(panic) } else { panic }
 }
 
 fn panic_message(panic: &(dyn Any + Send)) -> &str {

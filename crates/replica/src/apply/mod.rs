@@ -12,6 +12,6 @@ pub(crate) mod queue;
 pub(crate) mod skip;
 pub(crate) mod timer;
 
-pub use applier::{Applier, ApplyResult, LocalResponse};
+pub use applier::{Applier, ApplyResult, LocalResponse, PendingCheckpoint};
 pub use divergence::{CHECKSUM_INTERVAL, Divergence, StateChecksum};
 pub use skip::{ParseSkippedEntryError, SkippedEntry};

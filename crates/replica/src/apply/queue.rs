@@ -25,8 +25,8 @@ pub(crate) struct ApplyQueue {
     /// The last index of the snapshot being installed. Once that is durable, the applier restores
     /// it instead of applying entries up to it.
     pub(crate) installing: Option<Index>,
-    /// The last index of the last snapshot that was given to the applier.
-    restoring: Index,
+    /// The last index of the snapshot that the applier is restoring.
+    pub(crate) restoring: Option<Index>,
 }
 
 impl ApplyQueue {
@@ -37,7 +37,7 @@ impl ApplyQueue {
 
     /// While this is true, fetching another snapshot could replace the file in use.
     pub(crate) fn is_installing_snapshot(&self) -> bool {
-        self.installing.is_some() || self.restoring > self.applied
+        self.installing.is_some() || self.restoring.is_some()
     }
 
     /// Records that a snapshot up to index `last` is being installed. The snapshot replaces the
@@ -55,10 +55,14 @@ impl ApplyQueue {
     pub(crate) fn take_restore(&mut self, now_us: u64) -> Option<Index> {
         let last = self.installing.filter(|last| self.through >= *last)?;
         self.installing = None;
-        self.dispatched = last;
-        self.restoring = last;
-        self.inflight.push_back((last, now_us));
+        self.on_restoring(last, now_us);
         Some(last)
+    }
+
+    pub(crate) fn on_restoring(&mut self, last: Index, now_us: u64) {
+        self.dispatched = last;
+        self.restoring = Some(last);
+        self.inflight.push_back((last, now_us));
     }
 
     /// Raft allows entries up to `through` to be applied.
@@ -110,16 +114,19 @@ impl ApplyQueue {
         self.inflight.push_back((last, now_us));
     }
 
-    /// Completes the oldest batch and returns its dispatch time in microseconds.
-    pub(crate) fn on_applied(&mut self, through: Index) -> u64 {
-        let (last, dispatched_us) =
-            self.inflight.pop_front().expect("only a dispatched batch is applied");
-        assert!(last == through, "batches are applied whole and in order");
+    /// Records progress in the oldest batch. If that is complete, returns its dispatch time in
+    /// microseconds.
+    pub(crate) fn on_applied(&mut self, through: Index) -> Option<u64> {
+        let (last, _) = *self.inflight.front().expect("only a dispatched batch is applied");
+        let restored = self.restoring.take_if(|restoring| *restoring == through).is_some();
         assert!(
-            through > self.applied && through <= self.dispatched,
-            "applied lies between the last batch and the newest"
+            (through > self.applied || restored) && through <= last,
+            "batches are applied in order"
         );
         self.applied = through;
-        dispatched_us
+        if through < last {
+            return None;
+        }
+        self.inflight.pop_front().map(|(_, dispatched_us)| dispatched_us)
     }
 }

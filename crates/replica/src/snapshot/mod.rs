@@ -3,7 +3,10 @@
 //!
 //! - `policy`: when to take a snapshot and how far to compact the log.
 //! - `transfer`: both ends of a chunked transfer.
+//! - `checkpoint`, `export`: what takes the place of snapshots if the state is on disk (ADR 46).
 
+pub(crate) mod checkpoint;
+pub(crate) mod export;
 pub(crate) mod policy;
 pub(crate) mod transfer;
 
@@ -20,11 +23,42 @@ use crate::wire::PeerMessage;
 impl Replica {
     /// A snapshot of this node is durable, or was found at its start.
     pub(crate) fn on_snapshot_taken(&mut self, name: SnapshotId) {
-        self.raft.step(ready::Input::SnapshotTaken { last: name.last });
-        self.snapshot_policy.on_taken(name);
         self.metrics.snapshots_taken += 1;
         self.metrics.snapshot_bytes = name.bytes;
+        if self.raft.takes_checkpoints() {
+            return self.on_exported(name.last);
+        }
+        self.raft.step(ready::Input::SnapshotTaken { last: name.last });
+        self.snapshot_policy.on_taken(name);
         self.compact_log();
+    }
+
+    pub(crate) fn on_snapshot_failed(&mut self) {
+        self.metrics.snapshots_failed += 1;
+        let not_before = self.tick + self.config.snapshot_retry_ticks;
+        if self.raft.takes_checkpoints() {
+            self.exports.on_failed(not_before);
+        } else {
+            self.snapshot_policy.on_failed(not_before);
+        }
+    }
+
+    /// A backup needs a full snapshot that covers `through`.
+    pub(crate) fn on_snapshot_wanted(&mut self, through: Index) {
+        if self.raft.takes_checkpoints() {
+            self.on_export_wanted(through);
+        } else {
+            self.snapshot_policy.wanted |= self.raft.snapshot().index < through;
+        }
+    }
+
+    /// The last index of the newest full snapshot.
+    pub(crate) fn snapshot_through(&self) -> Index {
+        if self.raft.takes_checkpoints() {
+            self.exports.newest().map_or(Index(0), |last| last.index)
+        } else {
+            self.raft.snapshot().index
+        }
     }
 
     /// Compacts the log, but keeps the entries that peers are likely to need.
@@ -32,6 +66,9 @@ impl Replica {
         if self.apply.installing.is_some() {
             // If the installation fails on a full disk, the node still needs its entries.
             return;
+        }
+        if self.raft.takes_checkpoints() {
+            return self.compact_to_checkpoint();
         }
         let keep = self.snapshot_server.pinned();
         // If the disk is full, compact even the entries that a slow peer still needs. That peer can
@@ -49,6 +86,10 @@ impl Replica {
 
     /// Takes a snapshot of all dispatched batches, if one is due.
     pub(crate) fn take_snapshot(&mut self) {
+        if self.raft.takes_checkpoints() {
+            self.take_checkpoint();
+            return self.start_export();
+        }
         if self.apply.installing.is_none() && self.snapshot_policy.is_due(&self.config, self.tick) {
             self.snapshot_policy.on_started();
             self.effects.push(Effect::TakeSnapshot { term: self.raft.term() });
@@ -86,7 +127,11 @@ impl Replica {
     /// Sends a snapshot chunk to the peer that requested it. If the chunk is missing or damaged,
     /// sends `SnapshotGone` instead.
     pub(crate) fn on_chunk_read(&mut self, to: NodeId, last: EntryId, found: Chunk) {
-        self.snapshot_policy.wanted |= found == Chunk::Damaged;
+        if !self.raft.takes_checkpoints() {
+            self.snapshot_policy.wanted |= found == Chunk::Damaged;
+        } else if !matches!(found, Chunk::Found { .. }) {
+            self.remove_export(last);
+        }
         if let Chunk::Found { name, chunk, bytes } = found {
             self.snapshot_server.on_read(bytes.len());
             self.metrics.snapshot_bytes_sent += bytes.len() as u64;
@@ -136,6 +181,13 @@ impl Replica {
     /// Tells the applier to restore the state from a received snapshot, once its installation is
     /// durable.
     pub(crate) fn restore(&mut self) {
+        if self.raft.takes_checkpoints() {
+            self.retry_restore();
+            // Batches that are held back need further checkpoints, and none may overlap a restore.
+            if self.snapshot_policy.in_progress || !self.apply.inflight.is_empty() {
+                return;
+            }
+        }
         let Some(last) = self.apply.take_restore(self.now.monotonic_us) else { return };
         assert!(
             self.raft.snapshot().index == last,

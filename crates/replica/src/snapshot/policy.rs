@@ -3,6 +3,8 @@
 //! A snapshot is due when the log since the last one is as long as that snapshot. So writing
 //! snapshots costs about as much as writing the log, for a state of any size, and after a restart
 //! the node applies at most about as many bytes of log as it reads from the snapshot.
+//!
+//! For a state machine on disk, the same rules schedule checkpoints, by the size of their file.
 
 use std::collections::VecDeque;
 
@@ -17,7 +19,7 @@ use crate::config::ReplicaConfig;
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotPolicy {
     /// A snapshot is being written. The next one waits for its end.
-    in_progress: bool,
+    pub(crate) in_progress: bool,
     /// No snapshot is taken before this tick, because the last attempt failed.
     not_before: u64,
     /// Forces a snapshot even if the log has grown little: for example, the newest snapshot is
@@ -96,6 +98,33 @@ impl SnapshotPolicy {
         self.history.push_back((last, self.dispatched_bytes));
     }
 
+    /// The last entry of the newest snapshot, taken or installed.
+    pub(crate) fn newest(&self) -> Option<EntryId> {
+        self.history.back().map(|(last, _)| *last)
+    }
+
+    /// Returns the newest checkpoint that is at least `intervals` times the configured distance
+    /// behind the latest. Unsaved changes can trigger checkpoints far more often than that.
+    ///
+    /// If none is that old, returns the oldest, or frequent restarts would let the log grow for ever.
+    pub(crate) fn behind(&self, config: &ReplicaConfig, intervals: u64) -> Index {
+        let mut earlier = self.history.iter().rev();
+        let Some((newest, newest_bytes)) = earlier.next() else { return Index(0) };
+        let oldest = earlier.clone().next_back();
+        let found = earlier.find(|(last, bytes)| {
+            (newest_bytes - bytes) / intervals >= config.min_snapshot_log_bytes
+                || (newest.index.0 - last.index.0) / intervals >= config.min_snapshot_entries
+        });
+        found.or(oldest).map_or(Index(0), |(last, _)| last.index)
+    }
+
+    /// Whether the log after `index` is short enough to be kept for a peer.
+    pub(crate) fn may_pin(&self, config: &ReplicaConfig, index: Index) -> bool {
+        let before = self.history.iter().rev().find(|(last, _)| last.index <= index);
+        self.dispatched_bytes - before.map_or(0, |(_, bytes)| *bytes)
+            <= config.max_snapshot_pin_log_bytes
+    }
+
     /// Returns the index up to which the log may be compacted.
     ///
     /// Of the entries between the last two snapshots, the leader keeps those that its slowest peer
@@ -127,4 +156,4 @@ impl SnapshotPolicy {
 
 /// The number of recent snapshots that `SnapshotPolicy` tracks. If a peer fetches an older
 /// snapshot, log compaction keeps no entries for that peer.
-const MAX_HISTORY_LEN: usize = 64;
+const MAX_HISTORY_LEN: usize = 4_096;

@@ -250,6 +250,11 @@ impl SnapshotServer {
         !self.requests.is_empty() && self.credit_bytes <= 0
     }
 
+    /// The peers that fetch a snapshot, each with its last entry.
+    pub(crate) fn pins(&self) -> Vec<(NodeId, EntryId)> {
+        self.pins.iter().map(|(peer, (last, _))| (*peer, *last)).collect()
+    }
+
     /// The snapshots that peers fetch.
     pub(crate) fn pinned(&self) -> Vec<EntryId> {
         self.pins.values().map(|(last, _)| *last).collect()

@@ -137,6 +137,7 @@ fn meta(last: EntryId) -> SnapshotMeta {
         term: last.term,
         timestamp_ms: 5,
         uptime_ms: 0,
+        epoch: 0,
         membership_index: Index(1),
         membership,
         level: Level::FIRST,

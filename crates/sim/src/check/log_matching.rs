@@ -594,7 +594,7 @@ fn goes_back(from: HardState, to: HardState) -> bool {
 fn fingerprint(entry: &Entry) -> u64 {
     let start = hash_word(HASH_START, entry.timestamp_ms);
     match &entry.payload {
-        Payload::Noop => hash_word(start, 1),
+        Payload::Noop { epoch } => hash_word(hash_word(start, 1), *epoch),
         Payload::Command(bytes) => hash_content(hash_word(start, 2), bytes),
         Payload::Membership(membership) => {
             let mut bytes = BytesMut::new();

@@ -127,7 +127,7 @@ impl Members {
 fn memberships(log: &[Entry]) -> impl Iterator<Item = (EntryId, Arc<Membership>)> + '_ {
     log.iter().filter_map(|entry| match &entry.payload {
         Payload::Membership(membership) => Some((entry.id, Arc::clone(membership))),
-        Payload::Noop | Payload::Command(_) => None,
+        Payload::Noop { .. } | Payload::Command(_) => None,
     })
 }
 

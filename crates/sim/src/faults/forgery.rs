@@ -157,7 +157,7 @@ fn forged_append(rng: &mut Rng, last: EntryId) -> Message {
         id: EntryId::new(term, index),
         timestamp_ms,
         uptime_ms: timestamp_ms,
-        payload: Payload::Noop,
+        payload: Payload::Noop { epoch: 1 },
     };
     let (term, next) = (last.term.0, last.index.0 + 1);
     let entries = match rng.below(3) {

@@ -26,6 +26,7 @@ pub(crate) fn core_config(pid: ProcessId, incarnation: u128, profile: &Profile) 
         features: levels::max_level(pid, profile),
         priority: profile.priority(pid.node),
         mac_key: incarnation,
+        epoch_seed: hash_word(hash_word(!HASH_START, pid.node.get()), pid.number),
         startup_grace_ticks: if pid.number > 1 { limits.election_timeout_ticks } else { 0 },
         ..Config::new(pid.node)
     };

@@ -110,7 +110,7 @@ const ENTRIES_SHOWN: usize = 4;
 
 fn describe_entry(entry: &Entry) -> String {
     match &entry.payload {
-        Payload::Noop => format!("{} noop", entry.id),
+        Payload::Noop { .. } => format!("{} noop", entry.id),
         Payload::Command(command) => format!("{} {}", entry.id, String::from_utf8_lossy(command)),
         Payload::Membership(_) => format!("{} membership", entry.id),
     }

@@ -23,6 +23,7 @@ impl Cluster {
             term: running.raft.term(),
             timestamp_ms,
             uptime_ms,
+            epoch: 0,
             membership_index,
             membership,
             level: Level::FIRST,

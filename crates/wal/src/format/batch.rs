@@ -195,7 +195,7 @@ impl Encoder {
             }
         }
         let kind = match &entry.payload {
-            Payload::Noop => RecordKind::Noop,
+            Payload::Noop { .. } => RecordKind::Noop,
             Payload::Command(_) => RecordKind::Command,
             Payload::Membership(_) => RecordKind::Membership,
         };
@@ -206,7 +206,7 @@ impl Encoder {
     /// list it.
     pub(crate) fn repaired(&mut self, entry: &Entry) {
         let kind = match &entry.payload {
-            Payload::Noop => RecordKind::RepairedNoop,
+            Payload::Noop { .. } => RecordKind::RepairedNoop,
             Payload::Command(_) => RecordKind::RepairedCommand,
             Payload::Membership(_) => RecordKind::RepairedMembership,
         };
@@ -224,7 +224,7 @@ impl Encoder {
         };
         self.entry_offsets.push(self.base + self.out.len() as u64);
         record::push(&mut self.out, self.seed, self.base, header, |out| match &entry.payload {
-            Payload::Noop => {}
+            Payload::Noop { epoch } => out.put_u64_le(*epoch),
             Payload::Command(command) => out.put_slice(command),
             Payload::Membership(membership) => membership.encode(out),
         });

@@ -15,15 +15,19 @@ use crate::format::segment::{Position, SegmentSummary, segment_name};
 use crate::log::Log;
 use crate::log::index::LogIndex;
 use crate::meta::manifest::Manifest;
-use crate::recovery::open::{LogOptions, LogReset, reset_log};
+use crate::recovery::open::{LogOptions, LogReset, StateStorage, reset_log};
 use crate::recovery::snapshot_selection;
 use crate::snapshot;
-use crate::snapshot::file::file_name;
+use crate::snapshot::file::{Origin, file_name};
 use crate::snapshot::incoming;
 
 impl<D: Disk> Log<D> {
     /// Deletes the segments that contain only entries up to `through`, and all snapshots except the
     /// newest and those in `keep`.
+    ///
+    /// With [`StateStorage::OnDisk`], `keep` must name one complete checkpoint instead; the newest
+    /// file may belong to a checkpoint that is still running. The older checkpoints and the received
+    /// snapshots that it covers are deleted.
     ///
     /// Returns the new [`base`](Log::base). Only whole segments are deleted, so it may be lower
     /// than `through`.
@@ -43,15 +47,27 @@ impl<D: Disk> Log<D> {
     }
 
     fn compact_with(&mut self, through: Index, keep: &[EntryId]) -> Result<EntryId, LogError> {
-        let mut snapshots = snapshot::list(self.dir.disk())?;
-        let newest = snapshots.pop().map(|(last, _)| last);
-        assert!(
-            newest.is_some_and(|newest| newest.index >= through),
-            "a snapshot covers the compacted entries"
-        );
+        let snapshots = snapshot::list(self.dir.disk())?;
+        let on_disk = matches!(self.options.storage, StateStorage::OnDisk(_));
+        let newest = if on_disk {
+            keep.first().copied()
+        } else {
+            snapshots
+                .iter()
+                .rfind(|(_, origin)| *origin != Origin::Checkpoint)
+                .map(|(last, _)| *last)
+        };
+        let newest = newest.filter(|newest| newest.index >= through);
+        let newest = newest.expect("a snapshot covers the compacted entries");
         // Snapshots are removed first: on a full disk that makes space for `LOG`.
         for (last, origin) in snapshots {
-            if Some(last) != newest && !keep.contains(&last) {
+            let is_obsolete = match origin {
+                _ if !on_disk => last != newest && !keep.contains(&last),
+                Origin::Checkpoint => last.index < newest.index,
+                Origin::Received => last.index <= newest.index,
+                Origin::Taken => false,
+            };
+            if is_obsolete {
                 let name = file_name(last, origin);
                 let removed = self.dir.disk().remove(&name);
                 removed.map_err(|error| LogError::io("cannot remove", &name, error))?;
@@ -68,9 +84,7 @@ impl<D: Disk> Log<D> {
             }
             self.index.compact(base);
         }
-        if let Some(newest) = newest {
-            snapshot_selection::remove_quarantined(self.dir.disk(), newest)?;
-        }
+        snapshot_selection::remove_quarantined(self.dir.disk(), newest)?;
         assert!(
             self.index.base().index <= self.index.last().index,
             "the last entry is not before the base"
@@ -124,12 +138,18 @@ impl<D: Disk> Log<D> {
             assert!(self.base() == meta.last, "the log continues after the snapshot");
             return Ok(true);
         }
-        let reset = LogReset {
-            base: meta.last,
-            segment: self.end.segment + 1,
-            batch: self.next_batch,
-            hard_state,
-        };
+        self.restart_after(meta.last, hard_state)?;
+        Ok(false)
+    }
+
+    /// Removes all entries, and begins an empty log after `base` in a new segment.
+    pub(crate) fn restart_after(
+        &mut self,
+        base: EntryId,
+        hard_state: HardState,
+    ) -> Result<(), LogError> {
+        let reset =
+            LogReset { base, segment: self.end.segment + 1, batch: self.next_batch, hard_state };
         let begun = reset_log(self.dir.disk(), &self.options, reset);
         if matches!(begun, Err(LogError::Full { .. })) {
             // Remove the new segment of the failed install. That is safe, because `LOG` does not
@@ -157,7 +177,7 @@ impl<D: Disk> Log<D> {
             lowest: None,
         });
         self.written_bytes += SECTOR as u64;
-        assert!(self.last() == meta.last, "there is no gap between snapshot and log");
-        Ok(false)
+        assert!(self.last() == base, "there is no gap between snapshot and log");
+        Ok(())
     }
 }

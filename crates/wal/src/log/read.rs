@@ -197,9 +197,9 @@ impl Collected {
 /// entry. The bytes of a command are not copied.
 pub(crate) fn entry_of(header: &RecordHeader, mut body: Bytes) -> Result<Option<Entry>, String> {
     let payload = match header.kind {
-        RecordKind::Noop | RecordKind::RepairedNoop if body.is_empty() => Payload::Noop,
         RecordKind::Noop | RecordKind::RepairedNoop => {
-            return Err("no-op entry has a body".to_owned());
+            let epoch = body[..].try_into().map_err(|_| "no-op entry has no epoch".to_owned())?;
+            Payload::Noop { epoch: u64::from_le_bytes(epoch) }
         }
         RecordKind::Command | RecordKind::RepairedCommand => Payload::Command(body),
         RecordKind::Membership | RecordKind::RepairedMembership => {
@@ -223,7 +223,7 @@ pub(crate) fn entry_of(header: &RecordHeader, mut body: Bytes) -> Result<Option<
 pub(crate) fn entry_bytes(payload: &Payload) -> usize {
     ENTRY_OVERHEAD_BYTES
         + match payload {
-            Payload::Noop => 0,
+            Payload::Noop { .. } => 8,
             Payload::Command(command) => command.len(),
             Payload::Membership(membership) => membership.encoded_len(),
         }

@@ -56,6 +56,20 @@ pub struct LogOptions {
     /// The highest feature level that this binary supports. A log whose snapshot has a higher level
     /// is refused before anything on the disk changes.
     pub max_level: Level,
+    /// Decides which checkpoint the node can start from. Default: [`StateStorage::Unknown`].
+    pub storage: StateStorage,
+}
+
+/// Where the state machine keeps its state (ADR 46).
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum StateStorage {
+    /// In memory, so only a full snapshot can restore it.
+    InMemory,
+    /// In storage that has opened at this [`SnapshotMeta::checkpoint_id`], or at
+    /// [`EntryId::ZERO`] if it is empty.
+    OnDisk(EntryId),
+    /// The caller has no state machine to ask, and assumes that the newest checkpoint is complete.
+    Unknown,
 }
 
 impl LogOptions {
@@ -70,6 +84,7 @@ impl LogOptions {
             rolled_back: false,
             allow_damage: false,
             max_level: Level::MAX,
+            storage: StateStorage::Unknown,
         }
     }
 }
@@ -134,8 +149,9 @@ pub(crate) fn open<D: Disk + Clone>(
         closed.check(&recovered.shutdown_record(recovery))?;
     }
     let snapshots = SnapshotOptions { cluster, group, chunk_bytes: 1, max_level };
+    let index = &recovered.replay.index;
     let mut selection =
-        SnapshotSelection::find(disk, &snapshots, &recovered.replay.index, allow_damage)?;
+        SnapshotSelection::find(disk, &snapshots, index, options.storage, allow_damage)?;
     if closed.is_some() && selection.unfinished {
         let reason = "the log lacks the last entry of the newest snapshot, but the node was shut down cleanly";
         return Err(LogError::corrupt(SEGMENT_DIR, 0, reason));
@@ -145,6 +161,9 @@ pub(crate) fn open<D: Disk + Clone>(
         durable_prefix.persist(disk, through)?;
     }
     selection.quarantine(disk)?;
+    if let StateStorage::OnDisk(_) = options.storage {
+        selection.remove_exports(disk)?;
+    }
     if selection.snapshot.is_some() {
         // Sync the snapshot directory, because its last sync may have failed or been interrupted.
         // The file name of the chosen snapshot must be durable before older snapshots are removed.

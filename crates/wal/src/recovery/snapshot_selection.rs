@@ -8,6 +8,7 @@ use crate::disk::Disk;
 use crate::error::{LogError, Warning};
 use crate::format::segment::SEGMENT_DIR;
 use crate::log::index::LogIndex;
+use crate::recovery::open::StateStorage;
 use crate::snapshot;
 use crate::snapshot::file::{Origin, SNAPSHOT_DIR, SnapshotFile, SnapshotOptions, file_name};
 
@@ -16,6 +17,7 @@ use crate::snapshot::file::{Origin, SNAPSHOT_DIR, SnapshotFile, SnapshotOptions,
 pub(crate) struct SnapshotSelection {
     /// The newest intact snapshot that leaves no gap before the log.
     pub(crate) snapshot: Option<SnapshotMeta>,
+    origin: Option<Origin>,
     /// Whether the snapshot came from a peer and a crash interrupted its install.
     pub(crate) unfinished: bool,
     /// The last entry that a lost snapshot is known to have covered. `None` unless the log is
@@ -29,11 +31,12 @@ pub(crate) struct SnapshotSelection {
 impl SnapshotSelection {
     /// Finds the newest intact snapshot that leaves no gap before the log. Changes nothing. With
     /// `allow_damage`, damaged snapshots are skipped, and it is not an error if no snapshot is
-    /// left.
+    /// left. A checkpoint counts only if it matches `storage`.
     pub(crate) fn find<D: Disk + Clone>(
         disk: &D,
         options: &SnapshotOptions,
         index: &LogIndex,
+        storage: StateStorage,
         allow_damage: bool,
     ) -> Result<SnapshotSelection, LogError> {
         let mut selection = SnapshotSelection::default();
@@ -42,9 +45,27 @@ impl SnapshotSelection {
             check_taken(last, index)?;
             covered = newer(covered, last);
         }
-        for (last, origin) in snapshot::list(disk)?.into_iter().rev() {
-            if origin == Origin::Taken {
+        let mut files = snapshot::list(disk)?;
+        let has_checkpoints = files.iter().any(|(_, origin)| *origin == Origin::Checkpoint);
+        if has_checkpoints && storage != StateStorage::InMemory {
+            // A snapshot that was written for a peer is the last resort: it takes long to read.
+            files.sort_by_key(|(_, origin)| *origin != Origin::Taken);
+        }
+        for (last, origin) in files.into_iter().rev() {
+            if origin != Origin::Received {
                 check_taken(last, index)?;
+            }
+            // Other checkpoints are left alone. The storage may merely not be mounted.
+            if origin == Origin::Checkpoint {
+                covered = newer(covered, last);
+                let may_match = match storage {
+                    StateStorage::InMemory => false,
+                    StateStorage::OnDisk(id) => id.index == last.index,
+                    StateStorage::Unknown => true,
+                };
+                if !may_match || last.index < base.index {
+                    continue;
+                }
             }
             let meta = match verify(disk, options, last, origin) {
                 Ok(meta) => meta,
@@ -58,6 +79,11 @@ impl SnapshotSelection {
                 }
                 Err(error) => return Err(error),
             };
+            if origin == Origin::Checkpoint
+                && matches!(storage, StateStorage::OnDisk(id) if id != meta.checkpoint_id())
+            {
+                continue;
+            }
             if last.index < base.index {
                 let reason =
                     format!("the snapshot ends with {last}, but the log begins after {base}");
@@ -79,13 +105,16 @@ impl SnapshotSelection {
                     format!("the log does not contain {last}, the last entry of this snapshot"); // Case D18 in docs/log-format.md.
                 return Err(LogError::corrupt(&file_name(last, origin), 0, reason));
             }
-            selection.snapshot = Some(meta);
+            (selection.snapshot, selection.origin) = (Some(meta), Some(origin));
             return Ok(selection);
         }
         if base.index > Index(0) {
-            let reason = format!(
-                "the log begins after {base}, and the snapshot of the earlier entries is missing or damaged"
-            );
+            let what = if has_checkpoints {
+                "the state machine's storage is missing or damaged, or belongs to another log"
+            } else {
+                "the snapshot of the earlier entries is missing or damaged"
+            };
+            let reason = format!("the log begins after {base}, and {what}");
             if !allow_damage {
                 return Err(LogError::corrupt(SNAPSHOT_DIR, 0, reason)); // Rule R6 in docs/log-format.md.
             }
@@ -93,6 +122,23 @@ impl SnapshotSelection {
             selection.lost = Some(covered);
         }
         Ok(selection)
+    }
+
+    /// For a state machine on disk: removes the full snapshots that were written for peers and
+    /// backups. If the node starts from one, it is renamed instead, and kept like a received one
+    /// until a checkpoint covers it.
+    pub(crate) fn remove_exports<D: Disk>(&self, disk: &D) -> Result<(), LogError> {
+        let failed = |error| LogError::io("cannot clean up", SNAPSHOT_DIR, error);
+        if let (Some(meta), Some(Origin::Taken)) = (&self.snapshot, self.origin) {
+            let [from, to] = [Origin::Taken, Origin::Received].map(|of| file_name(meta.last, of));
+            disk.rename(&from, &to).map_err(failed)?;
+        }
+        for (last, origin) in snapshot::list(disk)? {
+            if origin == Origin::Taken {
+                disk.remove(&file_name(last, origin)).map_err(failed)?;
+            }
+        }
+        snapshot::writer::remove_unfinished(disk, Origin::Taken).map_err(failed)
     }
 
     /// Renames unusable snapshots so that they are not read again. They are kept for investigation
@@ -158,7 +204,7 @@ fn newer(one: EntryId, other: EntryId) -> EntryId {
 
 /// The last entry of each unusable snapshot (file `*.quarantined`) that this node took itself.
 fn quarantined_local<D: Disk>(disk: &D) -> Result<Vec<EntryId>, LogError> {
-    let taken = |(last, origin)| (origin == Origin::Taken).then_some(last);
+    let taken = |(last, origin)| (origin != Origin::Received).then_some(last);
     Ok(list_quarantined(disk)?.into_iter().filter_map(taken).collect())
 }
 

@@ -49,6 +49,19 @@ pub(crate) enum Origin {
     /// The snapshot came from a peer. Until the snapshot is installed, the log may lack entries
     /// that the snapshot covers.
     Received,
+    /// This node's state machine keeps its state on disk. The file holds only the rest, and is valid
+    /// only together with storage that opens at its [`SnapshotMeta::checkpoint_id`].
+    Checkpoint,
+}
+
+impl Origin {
+    pub(crate) fn suffix(self) -> &'static str {
+        match self {
+            Origin::Taken => ".taken",
+            Origin::Received => ".received",
+            Origin::Checkpoint => ".checkpoint",
+        }
+    }
 }
 
 /// A header that was read and checked.
@@ -72,7 +85,7 @@ pub struct SnapshotFile<D: Disk> {
 }
 
 impl<D: Disk + Clone> SnapshotFile<D> {
-    /// Opens the newest snapshot in the directory, if there is one.
+    /// Opens the newest snapshot in the directory, if there is one. Checkpoints do not count.
     ///
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::ClusterMismatch`] or [`LogError::NewerFormat`] if the
@@ -81,7 +94,7 @@ impl<D: Disk + Clone> SnapshotFile<D> {
         disk: &D,
         options: &SnapshotOptions,
     ) -> Result<Option<SnapshotFile<D>>, LogError> {
-        let Some((last, origin)) = list(disk)?.pop() else { return Ok(None) };
+        let Some((last, origin)) = list_full(disk)?.pop() else { return Ok(None) };
         SnapshotFile::open_as(disk, options, last, origin).map(Some)
     }
 
@@ -94,8 +107,21 @@ impl<D: Disk + Clone> SnapshotFile<D> {
         options: &SnapshotOptions,
         last: EntryId,
     ) -> Result<Option<SnapshotFile<D>>, LogError> {
-        let found = list(disk)?.into_iter().rev().find(|(id, _)| *id == last);
+        let found = list_full(disk)?.into_iter().rev().find(|(id, _)| *id == last);
         found.map(|(_, origin)| SnapshotFile::open_as(disk, options, last, origin)).transpose()
+    }
+
+    /// Opens the checkpoint that ends with this entry, if there is one.
+    ///
+    /// # Errors
+    /// As [`SnapshotFile::newest`].
+    pub fn open_checkpoint(
+        disk: &D,
+        options: &SnapshotOptions,
+        last: EntryId,
+    ) -> Result<Option<SnapshotFile<D>>, LogError> {
+        let exists = list(disk)?.contains(&(last, Origin::Checkpoint));
+        exists.then(|| SnapshotFile::open_as(disk, options, last, Origin::Checkpoint)).transpose()
     }
 
     /// Opens a backup: a snapshot file outside of a data directory. It may belong to any cluster.
@@ -429,8 +455,8 @@ pub(crate) fn extend_checksum(check: u32, chunk: &[u8]) -> u32 {
     crc32c::crc32c_append(check, &chunk[..CHUNK_HEADER_BYTES])
 }
 
-/// Lists the snapshots on the disk, the newest last. If two end with the same entry, the snapshot
-/// that was received from a peer comes last.
+/// Lists the snapshots on the disk, the newest last. Those that end with the same entry are in
+/// the order of [`Origin`].
 pub(crate) fn list<D: Disk>(disk: &D) -> Result<Vec<(EntryId, Origin)>, LogError> {
     let names = disk
         .list(SNAPSHOT_DIR)
@@ -441,21 +467,38 @@ pub(crate) fn list<D: Disk>(disk: &D) -> Result<Vec<(EntryId, Origin)>, LogError
     Ok(found)
 }
 
+/// As [`list`], but without checkpoints.
+pub(crate) fn list_full<D: Disk>(disk: &D) -> Result<Vec<(EntryId, Origin)>, LogError> {
+    let mut found = list(disk)?;
+    found.retain(|(_, origin)| *origin != Origin::Checkpoint);
+    Ok(found)
+}
+
+/// Removes the full snapshot that this node took at `last`, if it exists. Only for a node that
+/// takes checkpoints, because its log does not depend on such a snapshot.
+///
+/// # Errors
+/// [`LogError::Io`].
+pub fn remove_export<D: Disk>(disk: &D, last: EntryId) -> Result<(), LogError> {
+    let name = file_name(last, Origin::Taken);
+    match disk.remove(&name) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(LogError::io("cannot remove", &name, error))
+        }
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
 /// The name of a snapshot's file.
 pub(crate) fn file_name(last: EntryId, origin: Origin) -> String {
-    let suffix = match origin {
-        Origin::Taken => TAKEN,
-        Origin::Received => RECEIVED,
-    };
+    let suffix = origin.suffix();
     format!("{SNAPSHOT_DIR}/{:016x}-{:016x}{suffix}", last.index.0, last.term.0)
 }
 
 pub(crate) fn parse_name(name: &str) -> Option<(EntryId, Origin)> {
-    let (digits, origin) = match (name.strip_suffix(TAKEN), name.strip_suffix(RECEIVED)) {
-        (Some(digits), _) => (digits, Origin::Taken),
-        (None, Some(digits)) => (digits, Origin::Received),
-        (None, None) => return None,
-    };
+    let (digits, origin) = [Origin::Taken, Origin::Received, Origin::Checkpoint]
+        .into_iter()
+        .find_map(|origin| Some((name.strip_suffix(origin.suffix())?, origin)))?;
     let (index, term) = digits.split_once('-')?;
     let number = |digits: &str| u64::from_str_radix(digits, 16).ok();
     let id = EntryId::new(number(term)?, number(index)?);
@@ -479,6 +522,4 @@ const HEADER_FIXED_BYTES: usize = 56;
 /// The offset of the cluster id in the header.
 const CLUSTER_AT: usize = 16;
 const ENDS_EARLY: &str = "file ends within its header";
-const TAKEN: &str = ".taken";
-const RECEIVED: &str = ".received";
 const MAGIC: &[u8; 8] = b"QRTESNP\n";

@@ -27,6 +27,7 @@ pub struct SnapshotWriter<D: Disk> {
     chunk: Vec<u8>,
     /// How many chunks of snapshot data have been written to the file.
     chunks: u64,
+    origin: Origin,
     tmp_name: String,
 }
 
@@ -44,6 +45,27 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
         options: SnapshotOptions,
         meta: SnapshotMeta,
     ) -> Result<SnapshotWriter<D>, LogError> {
+        SnapshotWriter::begin_as(disk, options, meta, Origin::Taken)
+    }
+
+    /// As [`begin`](Self::begin), but for a checkpoint. One of each can be written at a time.
+    ///
+    /// # Errors
+    /// As [`begin`](Self::begin).
+    pub fn begin_checkpoint(
+        disk: D,
+        options: SnapshotOptions,
+        meta: SnapshotMeta,
+    ) -> Result<SnapshotWriter<D>, LogError> {
+        SnapshotWriter::begin_as(disk, options, meta, Origin::Checkpoint)
+    }
+
+    pub(crate) fn begin_as(
+        disk: D,
+        options: SnapshotOptions,
+        meta: SnapshotMeta,
+        origin: Origin,
+    ) -> Result<SnapshotWriter<D>, LogError> {
         assert!(
             (1..=MAX_CHUNK_BYTES).contains(&options.chunk_bytes),
             "a chunk fits into one frame"
@@ -52,13 +74,9 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
             meta.membership_index <= meta.last.index,
             "a snapshot covers the membership that it carries"
         );
-        let tmp_name = format!("{}{TMP_SUFFIX}", file_name(meta.last, Origin::Taken));
+        let tmp_name = format!("{}{TMP_SUFFIX}", file_name(meta.last, origin));
         let failed = |error| failed(&tmp_name, error);
-        for name in disk.list(SNAPSHOT_DIR).map_err(failed)? {
-            if name.ends_with(TMP_SUFFIX) {
-                disk.remove(&format!("{SNAPSHOT_DIR}/{name}")).map_err(failed)?;
-            }
-        }
+        remove_unfinished(&disk, origin).map_err(failed)?;
         let file = disk.create(&tmp_name).map_err(failed)?;
         let header = Header {
             header_len: header_len(&meta),
@@ -69,7 +87,7 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
         };
         let mut chunk = Vec::with_capacity(CHUNK_HEADER_BYTES + options.chunk_bytes);
         chunk.resize(CHUNK_HEADER_BYTES, 0);
-        Ok(SnapshotWriter { disk, file, options, header, chunk, chunks: 0, tmp_name })
+        Ok(SnapshotWriter { disk, file, options, header, chunk, chunks: 0, origin, tmp_name })
     }
 
     /// Makes the snapshot durable under its final name.
@@ -112,7 +130,7 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
         let header = self.header.encode(&self.options);
         self.disk.write_at(&self.file, &header, 0).map_err(failed)?;
         self.disk.sync(&self.file).map_err(failed)?;
-        let name = file_name(self.header.meta.last, Origin::Taken);
+        let name = file_name(self.header.meta.last, self.origin);
         self.disk.rename(&self.tmp_name, &name).map_err(failed)?;
         self.disk.sync_dir(SNAPSHOT_DIR).map_err(failed)?;
         Ok(self.header.name())
@@ -157,6 +175,16 @@ impl<D: Disk + Clone> io::Write for SnapshotWriter<D> {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// Removes the temporary files of snapshots of this origin.
+pub(crate) fn remove_unfinished<D: Disk>(disk: &D, origin: Origin) -> io::Result<()> {
+    for name in disk.list(SNAPSHOT_DIR)? {
+        if name.strip_suffix(TMP_SUFFIX).is_some_and(|name| name.ends_with(origin.suffix())) {
+            disk.remove(&format!("{SNAPSHOT_DIR}/{name}"))?;
+        }
+    }
+    Ok(())
 }
 
 fn failed(name: &str, error: io::Error) -> LogError {

@@ -25,9 +25,9 @@ use crate::log::{Log, WriteRequest};
 use crate::meta::data_dir::DataDir;
 use crate::meta::identity::{self, Owner};
 use crate::recovery::open::LogOptions;
-use crate::snapshot::file::{SnapshotFile, SnapshotOptions};
-use crate::snapshot::incoming;
+use crate::snapshot::file::{Origin, SnapshotFile, SnapshotOptions};
 use crate::snapshot::writer::SnapshotWriter;
+use crate::snapshot::{self, incoming};
 
 /// Describes the cluster that [`bootstrap_from_log`] or [`bootstrap_from_backup`] creates.
 #[derive(Clone, Debug)]
@@ -52,6 +52,8 @@ pub struct BootstrapPlan {
 /// appends the membership entry `plan.entry`, and makes the result durable. `stored` must be the
 /// value that `Log::open` returned together with `source`.
 ///
+/// Checkpoints are copied too. The caller must copy the state machine's storage.
+///
 /// # Errors
 /// [`LogError::Full`] if the disk has no space. [`LogError::Corrupt`] if damage in `source` is
 /// found while copying. After any error the target directory is unusable.
@@ -73,9 +75,28 @@ pub fn bootstrap_from_log<S: Disk + Clone, T: Disk + Clone>(
         "the source log must be intact"
     );
     let mut new = NewLog::create(target, plan)?;
-    if let Some(meta) = &stored.snapshot {
-        let cluster = source.options.cluster;
-        let options = SnapshotOptions { cluster, ..plan.snapshot_options() };
+    let options = SnapshotOptions { cluster: source.options.cluster, ..plan.snapshot_options() };
+    let files = snapshot::list(source.disk())?;
+    let has_checkpoints = files.iter().any(|(_, origin)| *origin == Origin::Checkpoint);
+    if has_checkpoints {
+        // Only the state machine knows which checkpoint is complete, so keep all that it may need.
+        if source.base() != EntryId::ZERO {
+            new.log.restart_after(source.base(), plan.hard_state)?;
+        }
+        let selected = stored.snapshot.as_ref().map(|meta| meta.last);
+        for (last, origin) in files {
+            let is_selected = Some(last) == selected;
+            if last.index < source.base().index || origin == Origin::Taken && !is_selected {
+                continue;
+            }
+            let file = SnapshotFile::open_as(source.disk(), &options, last, origin);
+            let copied = file.and_then(|file| new.copy(&file.meta().clone(), file, origin));
+            match copied {
+                Err(LogError::Corrupt { .. }) if !is_selected => {}
+                copied => drop(copied?),
+            }
+        }
+    } else if let Some(meta) = &stored.snapshot {
         let file = SnapshotFile::open(source.disk(), &options, meta.last)?;
         let file =
             file.expect("the log was opened with this snapshot, and the directory is locked");
@@ -151,7 +172,9 @@ impl<'a, T: Disk + Clone> NewLog<'a, T> {
     fn members(&self) -> &'a Arc<Membership> {
         match &self.plan.entry.payload {
             Payload::Membership(members) => members,
-            Payload::Noop | Payload::Command(_) => panic!("the plan's entry must be a membership"),
+            Payload::Noop { .. } | Payload::Command(_) => {
+                panic!("the plan's entry must be a membership")
+            }
         }
     }
 
@@ -166,12 +189,24 @@ impl<'a, T: Disk + Clone> NewLog<'a, T> {
         file: SnapshotFile<S>,
         meta: &SnapshotMeta,
     ) -> Result<(), LogError> {
-        let hard_state = self.plan.hard_state;
+        let meta = &self.copy(meta, file, Origin::Taken)?;
+        incoming::stage_as_incoming(self.target, meta)?;
+        let hard_state = Some(self.plan.hard_state);
+        self.write(WriteRequest { hard_state, install: Some(meta), ..EMPTY })
+    }
+
+    /// Copies a snapshot or a checkpoint, and returns the metadata of the copy.
+    fn copy<S: Disk + Clone>(
+        &self,
+        meta: &SnapshotMeta,
+        file: SnapshotFile<S>,
+        origin: Origin,
+    ) -> Result<SnapshotMeta, LogError> {
         // The term in the copied snapshot must not exceed the term in which the new cluster begins.
-        let term = meta.term.min(hard_state.term);
-        let meta = &SnapshotMeta { term, membership: Arc::clone(self.members()), ..meta.clone() };
-        let options = self.plan.snapshot_options();
-        let mut writer = SnapshotWriter::begin(self.target.clone(), options, meta.clone())?;
+        let term = meta.term.min(self.plan.hard_state.term);
+        let meta = SnapshotMeta { term, membership: Arc::clone(self.members()), ..meta.clone() };
+        let (target, options) = (self.target.clone(), self.plan.snapshot_options());
+        let mut writer = SnapshotWriter::begin_as(target, options, meta.clone(), origin)?;
         let copied = io::copy(&mut file.into_reader(), &mut writer);
         copied.map_err(|error| {
             let damage = error.downcast::<LogError>();
@@ -179,8 +214,7 @@ impl<'a, T: Disk + Clone> NewLog<'a, T> {
                 .unwrap_or_else(|error| LogError::io_or_full("cannot copy", "the snapshot", error))
         })?;
         writer.finish()?;
-        incoming::stage_as_incoming(self.target, meta)?;
-        self.write(WriteRequest { hard_state: Some(hard_state), install: Some(meta), ..EMPTY })
+        Ok(meta)
     }
 
     /// Appends the entry with the new members. Writes `NODE` last, so that no node starts on an

@@ -15,6 +15,7 @@ use crate::format::segment::{Position, SEGMENT_DIR, SegmentHeader, segment_name,
 use crate::meta::closed::{CLOSED_FILE, ShutdownRecord};
 use crate::meta::identity::{self, NODE_FILE, Owner, PEERS_FILE};
 use crate::meta::manifest::{MANIFEST_FILE, Manifest};
+use crate::recovery::open::StateStorage;
 use crate::recovery::open::list_segments;
 use crate::recovery::replay::{RecoveryOptions, read_whole, replay_segments};
 use crate::recovery::scan::{Batch, BatchFault, BrokenBatch, Item, Scanned, SegmentBytes};
@@ -289,7 +290,13 @@ impl Inspection<'_> {
         let index = &recovered.replay.index;
         let snapshots = SnapshotOptions { cluster, group, chunk_bytes: 1, max_level: Level::MAX };
         let selection = self
-            .report_error(SnapshotSelection::find(disk, &snapshots, index, true))?
+            .report_error(SnapshotSelection::find(
+                disk,
+                &snapshots,
+                index,
+                StateStorage::Unknown,
+                true,
+            ))?
             .unwrap_or_default();
         for note in recovered.replay.warnings.iter().chain(&selection.warnings) {
             self.report(&note.file, note.offset, FindingState::Repairable, note.reason.clone());
@@ -334,8 +341,13 @@ impl Inspection<'_> {
             let (bytes, chunks) = (found.name().bytes, found.chunks() - 1);
             let level = found.meta().level;
             self.totals.level = self.totals.level.pointwise_max(level);
+            let kind = if origin == snapshot::file::Origin::Checkpoint {
+                "checkpoint"
+            } else {
+                "snapshot"
+            };
             let what = format!(
-                "snapshot up to entry {last}: {bytes} bytes, {chunks} chunks, feature level {level}"
+                "{kind} up to entry {last}: {bytes} bytes, {chunks} chunks, feature level {level}"
             );
             self.report(&name, 0, FindingState::Good, what);
         }

@@ -137,7 +137,7 @@ fn new_log_has_the_old_entries_and_then_the_new_membership() {
             // membership change and refuse the log. Known bug Q25.
             match &copied.payload {
                 Payload::Membership(named) => assert_eq!(named, members),
-                Payload::Noop | Payload::Command(_) => assert_eq!(copied, held),
+                Payload::Noop { .. } | Payload::Command(_) => assert_eq!(copied, held),
             }
         }
         if snapshot {

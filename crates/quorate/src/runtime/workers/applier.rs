@@ -1,23 +1,28 @@
 //! The thread that owns the state machine: it applies committed entries and runs reads.
 
 use std::any::Any;
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
 use quorate_raft::types::{EntryId, Term};
-use quorate_replica::apply::Applier;
+use quorate_replica::apply::{Applier, PendingCheckpoint};
 use quorate_replica::effect::{ApplyBatch, ProposalResponse};
-use quorate_replica::input::Ticket;
+use quorate_replica::error::ReadError;
+use quorate_replica::input::{Input, Ticket};
 use quorate_replica::state_machine::StateMachine;
-use quorate_wal::{LogError, RealDisk, SnapshotFile, SnapshotOptions};
+use quorate_wal::{LogError, RealDisk, SnapshotFile, SnapshotOptions, StateStorage};
 use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
 
-use super::enqueue;
 use super::snapshot::SnapshotJob;
+use super::{Cancellable, enqueue};
 use crate::error::{NodeError, classify_restore_error};
 use crate::runtime::clock::Clock;
 use crate::runtime::event::{AppliedPosition, Event, ReadRequest, report};
+use crate::runtime::state_dir;
+use crate::runtime::storage::restore_error;
 use crate::telemetry::metrics::Counters;
 
 /// The replica queues only a few batches at a time, so most of this capacity is for reads.
@@ -29,8 +34,14 @@ type Callers = Vec<(Ticket, oneshot::Sender<ProposalResponse>)>;
 pub(crate) enum ApplierJob {
     /// Apply committed entries, and respond to the callers.
     Apply { batch: ApplyBatch, callers: Callers },
-    /// Run a read. `time_ms` is the leader's time for a linearizable read, and 0 for a stale one.
+    /// Run a linearizable read. `time_ms` is the leader's time.
     Read { read: ReadRequest, time_ms: u64 },
+    /// Run a read of whatever has been applied.
+    ReadStale(ReadRequest),
+    /// Capture the unsaved changes for the checkpoint thread.
+    TakeCheckpoint { term: Term },
+    /// The checkpoint thread has finished. `saved` is false if the disk was full.
+    CheckpointFinished { saved: bool },
     /// Capture the state for the snapshot thread.
     TakeSnapshot { term: Term },
     /// Replace the state with the snapshot that ends at `last`.
@@ -45,7 +56,13 @@ pub(crate) struct ApplierWorker<S: StateMachine> {
     pub(super) disk: RealDisk,
     pub(super) options: SnapshotOptions,
     pub(super) snapshots: mpsc::Sender<SnapshotJob>,
+    pub(super) checkpoints: mpsc::Sender<PendingCheckpoint>,
+    pub(super) state: StateStorage,
+    pub(super) stop: CancellationToken,
     pub(super) counters: Arc<Counters>,
+    /// A batch that waits for a checkpoint, and the jobs that must follow it.
+    pub(super) backlog: VecDeque<ApplierJob>,
+    pub(super) held_since: Option<Instant>,
 }
 
 impl<S: StateMachine> ApplierWorker<S> {
@@ -53,19 +70,75 @@ impl<S: StateMachine> ApplierWorker<S> {
     pub(crate) fn run(mut self) -> Result<(), NodeError> {
         while let Some(job) = self.jobs.blocking_recv() {
             match job {
-                ApplierJob::Apply { batch, callers } => self.apply(batch, callers)?,
-                ApplierJob::Read { read, time_ms } => serve_read(&self.applier, read, time_ms),
-                ApplierJob::TakeSnapshot { term } => self.take_snapshot(term)?,
-                ApplierJob::Restore { last } => self.restore(last)?,
+                ApplierJob::ReadStale(_)
+                | ApplierJob::TakeCheckpoint { .. }
+                | ApplierJob::CheckpointFinished { .. } => self.execute(job)?,
+                ApplierJob::Read { read, .. } if self.is_stuck() => read.fail(ReadError::DiskFull),
+                ApplierJob::Apply { .. }
+                | ApplierJob::Read { .. }
+                | ApplierJob::TakeSnapshot { .. }
+                | ApplierJob::Restore { .. } => self.backlog.push_back(job),
+            }
+            while let Some(job) = self.next_in_backlog() {
+                self.execute(job)?;
             }
         }
         Ok(())
     }
 
-    fn apply(&mut self, batch: ApplyBatch, callers: Callers) -> Result<(), NodeError> {
+    /// Whether the backlog waits for a checkpoint that has no space.
+    fn is_stuck(&self) -> bool {
+        !self.backlog.is_empty() && self.applier.is_full()
+    }
+
+    fn next_in_backlog(&mut self) -> Option<ApplierJob> {
+        let has_caller = |job: &ApplierJob| {
+            matches!(job, ApplierJob::Read { .. })
+                || matches!(job, ApplierJob::Apply { callers, .. } if !callers.is_empty())
+        };
+        let is_held = matches!(self.backlog.front()?, ApplierJob::Apply { .. })
+            && self.applier.is_held()
+            // Callers must not wait until there is space. A paused node takes no new ones.
+            && !(self.is_stuck() && self.backlog.iter().any(has_caller));
+        if is_held {
+            self.held_since.get_or_insert_with(Instant::now);
+            return None;
+        }
+        if let Some(since) = self.held_since.take() {
+            self.counters.checkpoint_wait.observe(since.elapsed());
+        }
+        self.backlog.pop_front()
+    }
+
+    fn execute(&mut self, job: ApplierJob) -> Result<(), NodeError> {
+        match job {
+            ApplierJob::Apply { batch, callers } => self.apply(batch, callers)?,
+            ApplierJob::Read { read, time_ms } => return serve_read(&self.applier, read, time_ms),
+            ApplierJob::ReadStale(read) => return serve_read(&self.applier, read, 0),
+            ApplierJob::TakeSnapshot { term } => self.take_snapshot(term)?,
+            ApplierJob::TakeCheckpoint { term } => {
+                let start = Instant::now();
+                let checkpoint = self.applier.checkpoint(term);
+                self.counters.snapshot_pause.observe(start.elapsed());
+                enqueue("checkpoints", &self.checkpoints, checkpoint)?;
+            }
+            ApplierJob::CheckpointFinished { saved } => self.applier.on_checkpoint_finished(saved),
+            ApplierJob::Restore { last } => self.restore(last)?,
+        }
+        if let Some(input) = self.applier.poll_checkpoint() {
+            report(&self.inbox, input);
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, batch: ApplyBatch, mut callers: Callers) -> Result<(), NodeError> {
         let applied = self.applier.apply(batch);
         if let Some(error) = applied.too_new {
             return Err(NodeError::binary_too_old(error));
+        }
+        if let Some(batch) = applied.rest {
+            let callers = callers.split_off(applied.responses.len());
+            self.backlog.push_front(ApplierJob::Apply { batch, callers });
         }
         let now_us = self.clock.monotonic_us();
         assert_eq!(applied.responses.len(), callers.len(), "each local caller gets one response");
@@ -88,31 +161,64 @@ impl<S: StateMachine> ApplierWorker<S> {
         enqueue("snapshots", &self.snapshots, SnapshotJob { meta, write })
     }
 
-    /// Replaces the state with a snapshot that was fetched from a peer.
+    /// Replaces the state with a snapshot that was fetched from a peer. After a start on a full
+    /// disk, it may also be a local one, or none.
     fn restore(&mut self, last: EntryId) -> Result<(), NodeError> {
-        let file =
-            SnapshotFile::open(&self.disk, &self.options, last).map_err(NodeError::storage)?;
-        let file = file.expect("an installed snapshot exists until a newer one is taken");
-        let meta = file.meta().clone();
-        self.applier.restore(&meta, &mut file.into_reader()).map_err(|error| {
-            if error.kind() == io::ErrorKind::Unsupported {
-                return NodeError::binary_too_old(error);
+        let restored = if last == EntryId::ZERO {
+            self.applier.clear()
+        } else {
+            let file =
+                SnapshotFile::open(&self.disk, &self.options, last).map_err(NodeError::storage)?;
+            let file = file.expect("an installed snapshot exists until a newer one is taken");
+            let meta = file.meta().clone();
+            let mut source = io::BufReader::new(Cancellable(file.into_reader(), &self.stop));
+            self.applier.restore(&meta, &mut source)
+        };
+        let input = match restored {
+            Ok(()) => {
+                tracing::info!(%last, "restored a snapshot from a peer");
+                self.counters.set_state_checksum(self.applier.applied(), self.applier.state_hash());
+                self.applier.restored()
             }
-            let error = classify_restore_error(last, &error);
-            if matches!(error, LogError::StateUnreadable { .. }) {
-                return NodeError::Restore(Arc::new(error));
-            }
-            NodeError::storage(error)
-        })?;
-        tracing::info!(%last, "restored a snapshot from a peer");
-        self.counters.set_state_checksum(self.applier.applied(), self.applier.state_hash());
-        report(&self.inbox, self.applier.restored());
+            Err(_) if self.stop.is_cancelled() => return Err(NodeError::Stopped),
+            Err(error) => restore_failed(last, error, self.state)?,
+        };
+        report(&self.inbox, input);
         Ok(())
     }
 }
 
-pub(crate) fn serve_read<S: StateMachine>(applier: &Applier<S>, read: ReadRequest, time_ms: u64) {
+/// Returns the input for the replica if a restore can be repeated, or else why the node must stop.
+pub(crate) fn restore_failed(
+    last: EntryId,
+    error: io::Error,
+    state: StateStorage,
+) -> Result<Input, NodeError> {
+    let error = if error.kind() == io::ErrorKind::Unsupported {
+        return Err(NodeError::binary_too_old(error));
+    } else if state == StateStorage::InMemory {
+        classify_restore_error(last, &error)
+    } else if state_dir::is_full(&error) {
+        return Ok(Input::RestoreFull);
+    } else {
+        restore_error(last, error)
+    };
+    if matches!(error, LogError::StateUnreadable { .. }) {
+        return Err(NodeError::Restore(Arc::new(error)));
+    }
+    Err(NodeError::storage(error))
+}
+
+pub(crate) fn serve_read<S: StateMachine>(
+    applier: &Applier<S>,
+    read: ReadRequest,
+    time_ms: u64,
+) -> Result<(), NodeError> {
+    if !applier.is_valid() {
+        read.fail(ReadError::StateLost);
+        return Ok(());
+    }
     let position =
         AppliedPosition { applied: applier.applied(), timestamp_ms: applier.read_time_ms(time_ms) };
-    read.run(applier.state() as &dyn Any, position);
+    read.run(applier.state() as &dyn Any, position).map_err(NodeError::state)
 }

@@ -5,18 +5,22 @@ pub(crate) mod applier;
 pub(super) mod log;
 pub(super) mod snapshot;
 
+use std::collections::VecDeque;
+use std::io;
 use std::sync::Arc;
 
 use quorate_replica::apply::Applier;
 use quorate_replica::state_machine::StateMachine;
-use quorate_wal::{Log, RealDisk, SnapshotOptions};
+use quorate_wal::{Log, RealDisk, SnapshotOptions, StateStorage};
 use tokio::sync::mpsc::{self, error::TrySendError};
+use tokio_util::sync::CancellationToken;
 
 use self::applier::{ApplierJob, ApplierWorker, MAX_APPLIER_QUEUE_LEN};
 use self::log::{LogJob, LogWorker, Preallocator, ReaderWorker};
-use self::snapshot::{ChunkJob, ChunkWorker, SnapshotWorker};
+use self::snapshot::{CheckpointWorker, ChunkJob, ChunkWorker, SnapshotWorker};
 use super::clock::Clock;
 use super::event::Event;
+use super::state_dir::StateDir;
 use crate::error::NodeError;
 use crate::net::peers::Peers;
 use crate::telemetry::metrics::Counters;
@@ -74,9 +78,41 @@ fn enqueue<T>(component: &'static str, queue: &mpsc::Sender<T>, job: T) -> Resul
     })
 }
 
+/// A snapshot stream that fails once the node is stopping, which should not take minutes.
+struct Cancellable<'a, T>(T, &'a CancellationToken);
+
+impl<T> Cancellable<'_, T> {
+    fn check(&mut self) -> io::Result<&mut T> {
+        if self.1.is_cancelled() {
+            Err(io::Error::other(NodeError::Stopped))
+        } else {
+            Ok(&mut self.0)
+        }
+    }
+}
+
+impl<T: io::Read> io::Read for Cancellable<'_, T> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.check()?.read(buffer)
+    }
+}
+
+impl<T: io::Write> io::Write for Cancellable<'_, T> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.check()?.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
 /// What the workers need besides the log and the applier.
 pub(super) struct WorkerContext {
     pub(super) disk: RealDisk,
+    pub(super) state: StateStorage,
+    pub(super) state_dir: StateDir,
+    pub(super) stop: CancellationToken,
     pub(super) snapshot_options: SnapshotOptions,
     pub(super) peers: Arc<Peers>,
     pub(super) inbox: mpsc::Sender<Event>,
@@ -92,6 +128,7 @@ pub(super) struct Workers<S: StateMachine> {
     pub(super) preallocator: Preallocator,
     pub(super) applier: ApplierWorker<S>,
     pub(super) snapshots: SnapshotWorker,
+    pub(super) checkpoints: CheckpointWorker,
     pub(super) chunks: ChunkWorker,
 }
 
@@ -103,6 +140,9 @@ impl WorkerContext {
     ) -> Workers<S> {
         let WorkerContext {
             disk,
+            state,
+            state_dir,
+            stop,
             snapshot_options: options,
             peers,
             inbox,
@@ -111,7 +151,8 @@ impl WorkerContext {
             queues,
         } = self;
         let (reader_jobs, reader_queue) = mpsc::channel(MAX_READER_QUEUE_LEN);
-        // Only one snapshot and one preallocation are in progress at a time.
+        // Only one snapshot, checkpoint and preallocation are in progress at a time.
+        let (checkpoint_jobs, checkpoint_queue) = mpsc::channel(1);
         let (snapshot_jobs, snapshot_queue) = mpsc::channel(1);
         let (preallocate, preallocate_queue) = mpsc::channel(1);
         let (segments, preallocated) = mpsc::channel(1);
@@ -136,12 +177,27 @@ impl WorkerContext {
                 clock,
                 disk: disk.clone(),
                 options,
+                state,
+                stop: stop.clone(),
                 snapshots: snapshot_jobs,
+                checkpoints: checkpoint_jobs,
+                counters: Arc::clone(&counters),
+                backlog: VecDeque::new(),
+                held_since: None,
+            },
+            checkpoints: CheckpointWorker {
+                disk: disk.clone(),
+                options,
+                state_dir,
+                jobs: checkpoint_queue,
+                inbox: inbox.clone(),
                 counters,
             },
             snapshots: SnapshotWorker {
                 disk: disk.clone(),
                 options,
+                state,
+                stop,
                 jobs: snapshot_queue,
                 inbox: inbox.clone(),
             },

@@ -1,21 +1,29 @@
-//! The two snapshot threads. One writes this node's snapshots; the other reads and stores the
-//! chunks of transfers. They are separate because writing a large snapshot takes minutes, and a
-//! transfer must not wait for that.
+//! The three snapshot threads. One writes this node's full snapshots, one its checkpoints, and one
+//! reads and stores the chunks of transfers. They are separate because writing a large snapshot
+//! takes minutes, and neither a checkpoint nor a transfer must wait for that.
 
-use std::io;
+use std::io::{self, BufWriter, Write};
+use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_raft::snapshot::{SnapshotId, SnapshotMeta};
 use quorate_raft::types::{EntryId, NodeId};
+use quorate_replica::apply::PendingCheckpoint;
 use quorate_replica::input::{Chunk, Input};
 use quorate_replica::state_machine::Snapshot;
 use quorate_wal::{
-    IncomingSnapshot, LogError, RealDisk, SnapshotFile, SnapshotOptions, SnapshotWriter, incoming,
+    IncomingSnapshot, LogError, RealDisk, SnapshotFile, SnapshotOptions, SnapshotWriter,
+    StateStorage, incoming, remove_export,
 };
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 
+use super::Cancellable;
 use crate::error::NodeError;
 use crate::runtime::event::{Event, report};
+use crate::runtime::state_dir::{self, StateDir};
+use crate::telemetry::metrics::Counters;
 
 pub(super) struct SnapshotJob {
     pub(super) meta: SnapshotMeta,
@@ -29,12 +37,16 @@ pub(crate) enum ChunkJob {
     Store { chunk: u64, bytes: Bytes },
     /// Delete the partially received snapshot.
     Discard,
+    /// Delete a snapshot that was written for peers or a backup.
+    Remove { last: EntryId },
 }
 
 /// Writes snapshots of this node's state.
 pub(crate) struct SnapshotWorker {
     pub(super) disk: RealDisk,
     pub(super) options: SnapshotOptions,
+    pub(super) state: StateStorage,
+    pub(super) stop: CancellationToken,
     pub(super) jobs: mpsc::Receiver<SnapshotJob>,
     pub(super) inbox: mpsc::Sender<Event>,
 }
@@ -80,12 +92,79 @@ impl SnapshotWorker {
     fn write(&self, meta: SnapshotMeta, write: Snapshot) -> Result<SnapshotId, WriteError> {
         let mut writer = SnapshotWriter::begin(self.disk.clone(), self.options, meta)?;
         // The error may come from the disk or from the state machine.
-        if let Err(error) = write(&mut writer) {
-            let error = WriteError::Retry(writer.failure(error));
+        let written = if self.state == StateStorage::InMemory {
+            write(&mut writer)
+        } else {
+            let mut out = BufWriter::new(Cancellable(&mut writer, &self.stop));
+            write(&mut out).and_then(|()| out.flush())
+        };
+        if let Err(error) = written {
+            let is_harmless = self.state == StateStorage::InMemory
+                || state_dir::is_full(&error)
+                || self.stop.is_cancelled();
+            let error = if is_harmless {
+                WriteError::Retry(writer.failure(error))
+            } else {
+                WriteError::Fatal(state_dir::error(error))
+            };
             writer.discard()?;
             return Err(error);
         }
         Ok(writer.finish()?)
+    }
+}
+
+/// Saves the checkpoints of a state machine on disk.
+pub(crate) struct CheckpointWorker {
+    pub(super) disk: RealDisk,
+    pub(super) options: SnapshotOptions,
+    pub(super) state_dir: StateDir,
+    pub(super) jobs: mpsc::Receiver<PendingCheckpoint>,
+    pub(super) inbox: mpsc::Sender<Event>,
+    pub(super) counters: Arc<Counters>,
+}
+
+impl CheckpointWorker {
+    /// Runs until the applier has exited.
+    pub(crate) fn run(mut self) -> Result<(), NodeError> {
+        while let Some(checkpoint) = self.jobs.blocking_recv() {
+            let (last, start) = (checkpoint.meta.last, Instant::now());
+            match self.save(checkpoint) {
+                Ok(name) => {
+                    self.counters.checkpoint.observe(start.elapsed());
+                    tracing::debug!(%last, duration = ?start.elapsed(), "saved a checkpoint");
+                    report(&self.inbox, Input::CheckpointTaken { name });
+                    if let Err(error) = self.state_dir.remove_damaged() {
+                        tracing::warn!(%error, "cannot delete the damaged state");
+                    }
+                }
+                Err(error @ LogError::Full { .. }) => {
+                    tracing::debug!(%last, %error, "no disk space for a checkpoint");
+                    report(&self.inbox, Input::CheckpointFull);
+                }
+                Err(error) => return Err(NodeError::storage(error)),
+            }
+        }
+        Ok(())
+    }
+
+    fn save(&self, checkpoint: PendingCheckpoint) -> Result<SnapshotId, LogError> {
+        let PendingCheckpoint { meta, write, save } = checkpoint;
+        let mut writer = SnapshotWriter::begin_checkpoint(self.disk.clone(), self.options, meta)?;
+        if let Err(error) = write(&mut writer) {
+            let error = writer.failure(error);
+            writer.discard()?;
+            return Err(error);
+        }
+        let name = writer.finish()?;
+        // The file stays even if this fails, because the changes may be durable all the same.
+        match save() {
+            Ok(()) => Ok(name),
+            Err(error) if state_dir::is_full(&error) => {
+                Err(LogError::Full { file: state_dir::STATE_DIR.to_owned(), bytes: 0 })
+            }
+            Err(error) => Err(state_dir::error(error)),
+        }
     }
 }
 
@@ -108,6 +187,10 @@ impl ChunkWorker {
                 }
                 ChunkJob::Store { chunk, bytes } => {
                     self.store(chunk, &bytes).or_else(|error| self.on_store_error(error))?
+                }
+                ChunkJob::Remove { last } => {
+                    remove_export(&self.disk, last).map_err(NodeError::storage)?;
+                    continue;
                 }
                 ChunkJob::Discard => {
                     self.incoming = None;

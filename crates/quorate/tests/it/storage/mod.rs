@@ -2,6 +2,7 @@
 
 mod backups;
 mod damage;
+mod on_disk;
 mod recovery;
 mod rollback;
 mod snapshots;

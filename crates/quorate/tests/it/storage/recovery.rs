@@ -56,7 +56,7 @@ async fn survivors(dir: &Path) -> (Vec<PathBuf>, Config) {
     (vec![copied(n(1)), copied(n(2))], cluster.config().clone())
 }
 
-fn copy(from: &Path, to: &Path) {
+pub(super) fn copy(from: &Path, to: &Path) {
     fs::create_dir(to).expect("a new directory");
     for entry in fs::read_dir(from).expect("a directory").map(|entry| entry.expect("an entry")) {
         let (from, to) = (entry.path(), to.join(entry.file_name()));

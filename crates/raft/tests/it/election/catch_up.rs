@@ -109,7 +109,7 @@ fn s3_5_catch_up_must_extend_the_log() {
         id: EntryId::new(term, index),
         timestamp_ms: 0,
         uptime_ms: 0,
-        payload: Payload::Noop,
+        payload: Payload::Noop { epoch: 1 },
     };
     let vote_catch_up =
         |prev, entries: &[Entry]| Message::VoteCatchUp { prev, entries: entries.to_vec() };

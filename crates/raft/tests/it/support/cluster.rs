@@ -54,6 +54,7 @@ pub(crate) fn snapshot_of_three(last: EntryId) -> SnapshotMeta {
         term: last.term,
         timestamp_ms: 0,
         uptime_ms: 0,
+        epoch: 0,
         membership_index: Index(1),
         membership: Membership::from_voters([1, 2, 3].map(id)).into(),
         level: Level { engine: 1, machine: 1 },

@@ -451,7 +451,7 @@ fn s3_6_2_entry_of_the_current_term_commits_earlier_ones() {
     cluster.ask(2, 1, 3, Message::VoteResponse { granted: false, wall_ms: 0 });
     cluster.elect(1);
     assert_eq!(cluster.raft(1).commit_index(), Index(4));
-    assert_eq!(cluster.node(1).disk.entries[3].payload, Payload::Noop);
+    assert_eq!(cluster.node(1).disk.entries[3].payload, Payload::Noop { epoch: 4 });
     cluster.heal();
     cluster.step(5, Input::Campaign);
     cluster.settle();

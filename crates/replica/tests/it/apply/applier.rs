@@ -101,7 +101,7 @@ fn commands_are_applied_in_order_and_everything_else_is_skipped() {
     let batch = ApplyBatch {
         entries: vec![
             bootstrap,
-            entry(1, 2, 10, Payload::Noop),
+            entry(1, 2, 10, Payload::Noop { epoch: 1 }),
             add(1, 3, 11, 5),
             add(2, 4, 11, 7),
         ],
@@ -200,7 +200,7 @@ fn a_batch_out_of_order_stops_the_node() {
         (
             "a waiter for a no-op",
             ApplyBatch {
-                entries: vec![entry(1, 2, 100, Payload::Noop)],
+                entries: vec![entry(1, 2, 100, Payload::Noop { epoch: 1 })],
                 waiters: vec![waiting(2, 2, false)],
             },
         ),
@@ -226,7 +226,7 @@ fn the_state_hash_covers_replies_and_indices() {
         applier.apply(ApplyBatch { entries, waiters: vec![] });
         applier.state_hash()
     };
-    let noop = || entry(1, 1, 0, Payload::Noop);
+    let noop = || entry(1, 1, 0, Payload::Noop { epoch: 1 });
     let base = hash(vec![noop(), add(1, 2, 0, 5), add(1, 3, 0, 6)]);
     assert_eq!(base, hash(vec![noop(), add(1, 2, 0, 5), add(1, 3, 0, 6)]));
     assert_ne!(

@@ -128,7 +128,12 @@ fn a_leader_that_returns_replaces_its_lost_wake_entry() {
     );
 
     let (id, times_ms) = (EntryId::new(2, held.index.0 + 1), due_ms + 100);
-    let entry = Entry { id, timestamp_ms: times_ms, uptime_ms: times_ms, payload: Payload::Noop };
+    let entry = Entry {
+        id,
+        timestamp_ms: times_ms,
+        uptime_ms: times_ms,
+        payload: Payload::Noop { epoch: 1 },
+    };
     let append = Message::AppendRequest { prev: held, entries: vec![entry], commit: held.index };
     driver.turn(vec![raft(PEER, 2, append)]);
     assert_eq!(driver.replica.raft().last().index.0, held.index.0 + 1);

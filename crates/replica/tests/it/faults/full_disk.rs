@@ -42,8 +42,12 @@ impl Node {
     /// Sends the test node one entry from the leader (node 2). The test node then requests a disk
     /// write for the entry. Returns the `WriteNumber` of that write.
     fn take_entry(&mut self) -> WriteNumber {
-        let entry =
-            Entry { id: EntryId::new(1, 2), timestamp_ms: 1, uptime_ms: 0, payload: Payload::Noop };
+        let entry = Entry {
+            id: EntryId::new(1, 2),
+            timestamp_ms: 1,
+            uptime_ms: 0,
+            payload: Payload::Noop { epoch: 1 },
+        };
         let append = Message::AppendRequest {
             prev: EntryId::new(0, 1),
             entries: vec![entry],

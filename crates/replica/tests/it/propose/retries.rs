@@ -152,7 +152,8 @@ fn a_proposal_whose_entry_was_replaced_ends_as_unknown() {
     // cut off.
     driver.turn(vec![propose(1, key(), 5, false), propose(2, None, 6, false)]);
     let id = EntryId::new(2, prev.index.0 + 1);
-    let entry = Entry { id, timestamp_ms: 1_000, uptime_ms: 1_000, payload: Payload::Noop };
+    let entry =
+        Entry { id, timestamp_ms: 1_000, uptime_ms: 1_000, payload: Payload::Noop { epoch: 1 } };
     let append = Message::AppendRequest { prev, entries: vec![entry], commit: prev.index };
     // An election starts in the same turn, so the node knows no leader and cannot send the
     // proposals again.
@@ -371,7 +372,7 @@ fn a_leader_that_cannot_read_back_unapplied_entries_transfers_leadership() {
         id: EntryId::new(1, index),
         timestamp_ms: 0,
         uptime_ms: 0,
-        payload: Payload::Noop,
+        payload: Payload::Noop { epoch: 1 },
     };
     let hard_state = HardState { term: Term(1), vote: None, rolled_back: false };
     let mut stored = Stored::from_entries(hard_state, vec![bootstrap, noop(2), noop(3)]);

@@ -488,6 +488,9 @@ impl Cluster {
             }
             Effect::TakeSnapshot { .. }
             | Effect::Compact { .. }
+            | Effect::TakeCheckpoint { .. }
+            | Effect::CheckpointFinished { .. }
+            | Effect::RemoveSnapshot { .. }
             | Effect::Restore { .. }
             | Effect::ReadChunk { .. }
             | Effect::StoreChunk { .. }

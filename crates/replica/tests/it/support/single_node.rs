@@ -174,6 +174,9 @@ impl SingleNode {
                     }
                     effect @ (Effect::TakeSnapshot { .. }
                     | Effect::Compact { .. }
+                    | Effect::TakeCheckpoint { .. }
+                    | Effect::CheckpointFinished { .. }
+                    | Effect::RemoveSnapshot { .. }
                     | Effect::Restore { .. }
                     | Effect::ReadChunk { .. }
                     | Effect::StoreChunk { .. }

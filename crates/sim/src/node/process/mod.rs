@@ -498,6 +498,9 @@ impl Process {
                 env.log_node(node, || format!("stops: {by} knows a newer process"));
                 self.is_superseded = true;
             }
+            Effect::TakeCheckpoint { .. }
+            | Effect::CheckpointFinished { .. }
+            | Effect::RemoveSnapshot { .. } => unreachable!("simulated machines are in memory"),
             Effect::Traced(_) => {}
             Effect::RaftEvent(event) => self.on_event(env, &event)?,
         }

@@ -10,7 +10,7 @@ use quorate_raft::types::{Index, Term};
 pub(crate) fn newest(log: &[Entry]) -> Option<(Index, &Arc<Membership>)> {
     log.iter().rev().find_map(|entry| match &entry.payload {
         Payload::Membership(membership) => Some((entry.id.index, membership)),
-        Payload::Noop | Payload::Command(_) => None,
+        Payload::Noop { .. } | Payload::Command(_) => None,
     })
 }
 

@@ -31,6 +31,7 @@ impl Snapshot {
             term,
             timestamp_ms: last.timestamp_ms,
             uptime_ms: last.uptime_ms,
+            epoch: 0,
             membership_index,
             membership: Arc::clone(membership),
             level: Level::FIRST,

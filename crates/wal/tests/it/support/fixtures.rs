@@ -146,6 +146,7 @@ pub(crate) fn covers(last: EntryId) -> SnapshotMeta {
         term: last.term,
         timestamp_ms,
         uptime_ms: last.term.0 * 500 + last.index.0,
+        epoch: 0,
         membership_index: Index(1),
         membership: Arc::new(members()),
         level: Level::FIRST,

@@ -1,0 +1,437 @@
+//! State machines on disk in a running node: checkpoints, snapshots on demand, and every way in
+//! which the storage can fail.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quorate::recovery::{RestoreOptions, Survey, restore};
+use quorate::testing::TestCluster;
+use quorate::{
+    Checkpoint, Context, EntryId, Node, NodeError, NodeId, OnDisk, Proposal, ReadError, RequestId,
+    Snapshot, StateMachine, storage_failed,
+};
+
+use super::recovery::copy;
+use crate::support::{bounded, failure, n, shutdown};
+
+/// What each command adds to the unsaved changes.
+const CHANGE_BYTES: u64 = 1_000;
+const MAX_UNSAVED_BYTES: u64 = 20 * CHANGE_BYTES;
+
+/// Lets a test watch and disturb the machine of one node.
+#[derive(Default)]
+struct Probe {
+    /// The error of every write to the storage.
+    write_error: Mutex<Option<ErrorKind>>,
+    /// Checkpoints wait for this lock, and so do full snapshots for the next.
+    checkpoint_gate: tokio::sync::Mutex<()>,
+    snapshot_gate: tokio::sync::Mutex<()>,
+    applied: AtomicU64,
+    restores: AtomicU64,
+    max_unsaved_bytes: AtomicU64,
+}
+
+impl Probe {
+    fn fail_writes(&self, error: Option<ErrorKind>) {
+        *self.write_error.lock().expect("no test panics with it") = error;
+    }
+
+    fn write(&self) -> io::Result<()> {
+        self.write_error.lock().expect("no test panics with it").map_or(Ok(()), |e| Err(e.into()))
+    }
+}
+
+/// Counts commands in a file, and replies with the epoch.
+#[derive(Default)]
+struct Count {
+    count: u64,
+    saved: Arc<AtomicU64>,
+    file: PathBuf,
+    probe: Arc<Probe>,
+    /// Makes the command `fail` find the storage damaged.
+    is_damaged: bool,
+}
+
+impl Count {
+    fn with(probe: &Arc<Probe>) -> Count {
+        Count { probe: Arc::clone(probe), ..Count::default() }
+    }
+}
+
+impl StateMachine for Count {
+    type Command = String;
+    type Reply = u64;
+
+    fn apply(&mut self, context: &Context, command: String) -> u64 {
+        if self.is_damaged && command == "fail" {
+            storage_failed(io::Error::new(ErrorKind::InvalidData, "bad checksum"));
+        }
+        self.count += 1;
+        self.probe.applied.fetch_add(1, SeqCst);
+        self.probe.max_unsaved_bytes.fetch_max(self.unsaved_bytes(), SeqCst);
+        context.epoch
+    }
+
+    fn snapshot(&self, _level: u16) -> Snapshot {
+        let (count, probe) = (self.count, Arc::clone(&self.probe));
+        Box::new(move |out| {
+            drop(probe.snapshot_gate.blocking_lock());
+            write!(out, "{count}")
+        })
+    }
+
+    fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()> {
+        self.probe.restores.fetch_add(1, SeqCst);
+        self.clear()?;
+        self.count = io::read_to_string(source)?.parse().map_err(io::Error::other)?;
+        self.saved.store(self.count, SeqCst);
+        Ok(())
+    }
+
+    fn on_disk(&mut self) -> Option<&mut dyn OnDisk> {
+        Some(self)
+    }
+}
+
+impl OnDisk for Count {
+    fn open(&mut self, directory: &Path) -> io::Result<EntryId> {
+        fs::create_dir_all(directory)?;
+        self.file = directory.join("count");
+        let text = fs::read_to_string(&self.file).unwrap_or_else(|_| "0 0 0".to_owned());
+        let numbers: Vec<u64> = text.split(' ').flat_map(str::parse).collect();
+        let [term, index, count] = numbers[..] else { return Err(ErrorKind::InvalidData.into()) };
+        self.count = count;
+        self.saved.store(count, SeqCst);
+        Ok(EntryId::new(term, index))
+    }
+
+    fn clear(&mut self) -> io::Result<()> {
+        self.probe.write()?;
+        self.count = 0;
+        self.saved.store(0, SeqCst);
+        fs::write(&self.file, "0 0 0")
+    }
+
+    fn checkpoint(&mut self, last: EntryId) -> Checkpoint {
+        let (count, file) = (self.count, self.file.clone());
+        let (saved, probe) = (Arc::clone(&self.saved), Arc::clone(&self.probe));
+        Box::new(move || {
+            drop(probe.checkpoint_gate.blocking_lock());
+            probe.write()?;
+            fs::write(file, format!("{} {} {count}", last.term.0, last.index.0))?;
+            saved.store(count, SeqCst);
+            Ok(())
+        })
+    }
+
+    fn unsaved_bytes(&self) -> u64 {
+        (self.count - self.saved.load(SeqCst)) * CHANGE_BYTES
+    }
+}
+
+fn new_cluster(size: u64) -> TestCluster<Count> {
+    let mut cluster = TestCluster::new(size, Count::default).expect("the cluster is set up");
+    let config = cluster.config_mut();
+    config.max_command_bytes = 1024;
+    config.segment_bytes = 128 << 10;
+    config.min_snapshot_log_bytes = 32 << 10;
+    config.max_unsaved_bytes = MAX_UNSAVED_BYTES;
+    cluster
+}
+
+async fn start(cluster: &TestCluster<Count>, id: NodeId, machine: Count) -> Node<Count> {
+    let builder = cluster.builder(id).expect("a free port");
+    bounded(builder.start(machine)).await.expect("the node starts")
+}
+
+/// Starts all nodes, and returns them with their probes, the leader first.
+async fn start_all(cluster: &TestCluster<Count>) -> Vec<(Node<Count>, Arc<Probe>)> {
+    let mut nodes = Vec::new();
+    for id in cluster.ids() {
+        let probe = Arc::default();
+        nodes.push((start(cluster, id, Count::with(&probe)).await, probe));
+    }
+    bounded(nodes[0].0.ready()).await.expect("the node runs");
+    let leader = nodes[0].0.status().leader;
+    nodes.sort_by_key(|(node, _)| Some(node.id()) != leader);
+    nodes
+}
+
+async fn propose(node: &Node<Count>, count: u64) {
+    let pending: Vec<_> =
+        (0..count).map(|_| node.submit(Proposal::new("x".repeat(1000)))).collect();
+    for pending in pending {
+        bounded(pending.expect("the node accepts it")).await.expect("a quorum is running");
+    }
+}
+
+/// Proposes until all `nodes` have compacted the entry `index`. Returns the number of commands.
+async fn propose_until_compacted(nodes: &[&Node<Count>], index: u64) -> u64 {
+    let mut proposed = 0;
+    while nodes.iter().any(|node| node.status().base_index < index) {
+        propose(nodes[0], 100).await;
+        proposed += 100;
+        assert!(proposed < 20_000, "the log is never compacted");
+    }
+    proposed
+}
+
+async fn count(node: &Node<Count>) -> u64 {
+    bounded(node.read(|machine| machine.count)).await.expect("a quorum is running")
+}
+
+async fn until(condition: impl Fn() -> bool) {
+    bounded(async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    })
+    .await;
+}
+
+fn has_file(data_dir: &Path, extension: &str) -> bool {
+    let files = fs::read_dir(data_dir.join("snapshot")).expect("the directory exists");
+    files.flatten().any(|file| file.path().extension().is_some_and(|found| found == extension))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restart_applies_only_the_entries_after_the_checkpoint() {
+    let cluster = new_cluster(1);
+    let node = start(&cluster, n(1), Count::default()).await;
+    let keyed = || Proposal::new("once".to_owned()).with_request_id(RequestId::Key("key".into()));
+    bounded(node.submit(keyed()).expect("it is valid")).await.expect("the node runs");
+    let total = 1 + propose_until_compacted(&[&node], 200).await;
+    shutdown(&node).await;
+    assert!(
+        has_file(&cluster.data_dir(n(1)), "checkpoint")
+            && !has_file(&cluster.data_dir(n(1)), "taken")
+    );
+
+    let probe = Arc::default();
+    let node = start(&cluster, n(1), Count::with(&probe)).await;
+    bounded(node.submit(keyed()).expect("it is valid")).await.expect("the node runs");
+    assert_eq!(count(&node).await, total, "the checkpoint has the idempotency keys too");
+    assert!(probe.applied.load(SeqCst) <= 2 * MAX_UNSAVED_BYTES / CHANGE_BYTES);
+    assert_eq!(probe.restores.load(SeqCst), 0);
+    shutdown(&node).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_wait_while_too_many_changes_are_unsaved() {
+    let cluster = new_cluster(1);
+    let (node, probe) = start_all(&cluster).await.remove(0);
+    let gate = probe.checkpoint_gate.lock().await;
+    let release = async {
+        let waiting = node.wait(|status| status.commit_index >= 200 && status.applied_index >= 40);
+        bounded(waiting).await.expect("the node runs");
+        let applied = bounded(node.read_stale(|machine| machine.count)).await;
+        assert_eq!(applied.expect("stale reads do not wait").value, 40);
+        drop(gate);
+    };
+    tokio::join!(propose(&node, 200), release);
+    assert_eq!(count(&node).await, 200);
+    assert_eq!(probe.max_unsaved_bytes.load(SeqCst), 2 * MAX_UNSAVED_BYTES);
+    assert!(node.metrics().checkpoint_wait.count() > 0);
+    shutdown(&node).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lagging_node_gets_a_snapshot_that_is_written_on_demand_under_load() {
+    let cluster = new_cluster(3);
+    let mut nodes = start_all(&cluster).await;
+    let (late, _) = nodes.pop().expect("three nodes");
+    let running = [&nodes[0].0, &nodes[1].0];
+    assert_eq!(count(&late).await, 0);
+    shutdown(&late).await;
+    let mut total = propose_until_compacted(&running, 100).await;
+    assert!(running.iter().all(|node| !has_file(&cluster.data_dir(node.id()), "taken")));
+
+    let gates = (nodes[0].1.snapshot_gate.lock().await, nodes[1].1.snapshot_gate.lock().await);
+    let probe = Arc::default();
+    let late = start(&cluster, late.id(), Count::with(&probe)).await;
+    until(|| running.iter().any(|node| has_file(&cluster.data_dir(node.id()), "tmp"))).await;
+    // Far more than the log that is normally kept. This also needs checkpoints to go on.
+    propose(running[0], 1_000).await;
+    total += 1_000;
+    drop(gates);
+    assert_eq!(count(&late).await, total);
+    assert_eq!(probe.restores.load(SeqCst), 1, "the log after the snapshot was kept");
+    until(|| !has_file(&cluster.data_dir(late.id()), "received")).await;
+    for node in running.into_iter().chain([&late]) {
+        shutdown(node).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_storage_pauses_the_node_until_there_is_space() {
+    let cluster = new_cluster(3);
+    let nodes = start_all(&cluster).await;
+    let ((full, probe), (other, _)) = (&nodes[0], &nodes[1]);
+    probe.fail_writes(Some(ErrorKind::StorageFull));
+    propose(other, 100).await;
+    bounded(full.wait(|status| status.disk_full && !status.is_leader())).await.expect("it runs");
+    propose(other, 10).await;
+    probe.fail_writes(None);
+    bounded(full.wait(|status| !status.disk_full)).await.expect("the node runs");
+    assert_eq!(count(full).await, 110);
+    for (node, _) in &nodes {
+        shutdown(node).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_starts_with_full_storage_waits_for_space() {
+    let cluster = new_cluster(1);
+    let probe = Arc::new(Probe::default());
+    probe.fail_writes(Some(ErrorKind::StorageFull));
+    let node = start(&cluster, n(1), Count::with(&probe)).await;
+    bounded(node.wait(|status| status.disk_full && !status.bootstrapping)).await.expect("it runs");
+    probe.fail_writes(None);
+    bounded(node.ready()).await.expect("the node runs");
+    propose(&node, 3).await;
+    assert_eq!(count(&node).await, 3);
+    shutdown(&node).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_checkpoint_stops_the_node_and_loses_nothing() {
+    let cluster = new_cluster(1);
+    let (node, probe) = start_all(&cluster).await.remove(0);
+    let total = propose_until_compacted(&[&node], 100).await;
+    probe.fail_writes(Some(ErrorKind::PermissionDenied));
+    let mut acknowledged = 0;
+    while bounded(node.propose("x".to_owned())).await.is_ok() {
+        acknowledged += 1;
+    }
+    assert!(matches!(failure(&node).await, NodeError::Storage(_)));
+
+    let node = start(&cluster, n(1), Count::default()).await;
+    assert!((0..=1).contains(&(count(&node).await - total - acknowledged)));
+    shutdown(&node).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_storage_stops_the_node_and_is_replaced_from_a_peer() {
+    let cluster = new_cluster(3);
+    let mut nodes = start_all(&cluster).await;
+    let (victim, _) = nodes.pop().expect("three nodes");
+    let (id, other) = (victim.id(), &nodes[0].0);
+    let total = propose_until_compacted(&[other, &victim], 100).await;
+    shutdown(&victim).await;
+    let victim = start(&cluster, id, Count { is_damaged: true, ..Count::default() }).await;
+    bounded(other.propose("fail".to_owned())).await.expect("the other nodes apply it");
+    let error = failure(&victim).await;
+    assert!(matches!(error, NodeError::Storage(_)), "{error}");
+    assert!(error.to_string().contains("storage is damaged: bad checksum"), "{error}");
+
+    let probe = Arc::default();
+    let victim = start(&cluster, id, Count::with(&probe)).await;
+    assert_eq!(count(&victim).await, total + 1);
+    assert_eq!(probe.restores.load(SeqCst), 1);
+    until(|| !cluster.data_dir(id).join("state.damaged").exists()).await;
+    for node in [&victim, other, &nodes[1].0] {
+        shutdown(node).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn storage_errors_in_reads_stop_the_node() {
+    let cluster = new_cluster(1);
+    let node = start(&cluster, n(1), Count::default()).await;
+    let read = node.read(|_| -> u64 { storage_failed(ErrorKind::TimedOut.into()) });
+    assert_eq!(bounded(read).await, Err(ReadError::Stopped));
+    assert!(matches!(failure(&node).await, NodeError::Storage(_)));
+
+    let node = start(&cluster, n(1), Count::default()).await;
+    assert!(!cluster.data_dir(n(1)).join("state.damaged").exists(), "only damage replaces it");
+    propose(&node, 3).await;
+    node.stop_with_storage_error(ErrorKind::InvalidData.into());
+    assert!(matches!(failure(&node).await, NodeError::Storage(_)));
+
+    let node = start(&cluster, n(1), Count::default()).await;
+    assert!(cluster.data_dir(n(1)).join("state.damaged").exists());
+    assert_eq!(count(&node).await, 3, "the log still has every entry");
+    shutdown(&node).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn single_node_refuses_to_serve_foreign_or_damaged_storage() {
+    let cluster = new_cluster(1);
+    let node = start(&cluster, n(1), Count::default()).await;
+    let total = propose_until_compacted(&[&node], 100).await;
+    shutdown(&node).await;
+    let file = cluster.data_dir(n(1)).join("state/count");
+    let own = fs::read_to_string(&file).expect("there is a checkpoint");
+    let index = own.split(' ').nth(1).expect("three numbers");
+
+    // The second has the real term and index of the checkpoint, as another history may.
+    for foreign in ["garbage".to_owned(), format!("{} {index} 7", node.status().term)] {
+        fs::write(&file, foreign).expect("it is writable");
+        let node = start(&cluster, n(1), Count::default()).await;
+        assert!(node.status().snapshot_lost);
+        let read = bounded(node.read_stale(|machine| machine.count)).await;
+        assert_eq!(read.map(|read| read.value), Err(ReadError::StateLost));
+        shutdown(&node).await;
+    }
+    fs::write(&file, own).expect("it is writable");
+    let node = start(&cluster, n(1), Count::default()).await;
+    assert_eq!(count(&node).await, total, "refusing has destroyed nothing");
+    shutdown(&node).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_and_lost_quorum_recovery_keep_the_state() {
+    let cluster = new_cluster(3);
+    let nodes = start_all(&cluster).await;
+    let survivor = &nodes[0].0;
+    let total = propose_until_compacted(&[survivor], 100).await;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let backup = bounded(survivor.backup()).await.expect("a quorum is running");
+    let bytes = backup.collect::<Result<Vec<_>, _>>().expect("it is intact").concat();
+    fs::write(dir.path().join("backup"), bytes).expect("it is writable");
+    propose(survivor, 30).await;
+    assert_eq!(count(survivor).await, total + 30);
+    for (node, _) in &nodes {
+        shutdown(node).await;
+    }
+
+    let options = RestoreOptions::default();
+    let restored = restore(dir.path().join("backup"), dir.path().join("restored"), &options);
+    let survey = Survey::open([cluster.data_dir(survivor.id())], 1);
+    let old = survivor.cluster_id().expect("the cluster has formed");
+    let recovered = survey.recover(dir.path().join("recovered"), old);
+    for (new, expected, restores) in [(restored, total, 1), (recovered, total + 30, 0)] {
+        let (new, probe) = (new.expect("a new cluster"), Arc::default());
+        for _ in 0..2 {
+            let builder = Node::builder(&new.directory).id(new.node).cluster_token(&new.token);
+            let node = builder.start(Count::with(&probe)).await.expect("the node starts");
+            assert_eq!(count(&node).await, expected);
+            until(|| !has_file(&new.directory, "received")).await;
+            shutdown(&node).await;
+        }
+        assert_eq!(probe.restores.load(SeqCst), restores);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn epoch_differs_after_a_restart_from_a_cold_copy() {
+    let cluster = new_cluster(1);
+    let (directory, copied) = (cluster.data_dir(n(1)), cluster.data_dir(n(2)));
+    let run = async || {
+        let node = start(&cluster, n(1), Count::default()).await;
+        let epoch = bounded(node.propose("x".to_owned())).await.expect("the node runs");
+        shutdown(&node).await;
+        epoch
+    };
+    let first = run().await;
+    copy(&directory, &copied);
+    let second = run().await;
+    fs::remove_dir_all(&directory).expect("it is writable");
+    copy(&copied, &directory);
+    let third = run().await;
+    assert!(first != second && second != third && first != third, "{first} {second} {third}");
+}

@@ -1,0 +1,130 @@
+//! Full snapshots of a state machine that keeps its state on disk (ADR 46). One is written only when
+//! a peer or a backup needs it, and deleted once it is unused. Checkpoints go on meanwhile.
+
+use quorate_raft::message::Message;
+use quorate_raft::ready;
+use quorate_raft::types::{EntryId, Index};
+
+use crate::effect::Effect;
+use crate::replica::Replica;
+
+#[derive(Debug, Default)]
+pub(crate) struct Exports {
+    /// The index that the next snapshot must cover.
+    wanted: Option<Index>,
+    /// No snapshot is started before this tick, because the last attempt failed.
+    not_before: u64,
+    /// The [`Export::pin`] of the snapshot that is being written.
+    writing: Option<Index>,
+    /// Oldest first. Only the newest is offered, but peers may still be fetching the others.
+    ready: Vec<Export>,
+}
+
+#[derive(Debug)]
+struct Export {
+    last: EntryId,
+    /// The log after this index is kept. It is somewhat before `last`, because a peer that asks all
+    /// nodes for a snapshot may fetch another node's.
+    pin: Index,
+    /// When the snapshot was last offered or asked for.
+    used_tick: u64,
+}
+
+impl Exports {
+    pub(crate) fn want(&mut self, through: Index) {
+        self.wanted = self.wanted.max(Some(through));
+    }
+
+    /// Whoever still needs a snapshot asks again.
+    pub(crate) fn on_failed(&mut self, not_before: u64) {
+        (self.wanted, self.writing, self.not_before) = (None, None, not_before);
+    }
+
+    /// Keeps a snapshot for as long as it is being offered.
+    pub(crate) fn on_sent(&mut self, message: &Message, tick: u64) {
+        if let Some(export) = self.ready.last_mut()
+            && let Message::SnapshotOffer { last } | Message::RepairResponse { snapshot: last, .. } =
+                message
+            && *last == export.last
+        {
+            export.used_tick = tick;
+        }
+    }
+
+    pub(crate) fn newest(&self) -> Option<EntryId> {
+        self.ready.last().map(|export| export.last)
+    }
+
+    /// The indexes after which the log must be kept.
+    pub(crate) fn pins(&self) -> impl Iterator<Item = Index> {
+        self.ready.iter().map(|export| export.pin).chain(self.writing)
+    }
+}
+
+impl Replica {
+    pub(crate) fn on_export_wanted(&mut self, through: Index) {
+        match self.exports.ready.last_mut() {
+            Some(export) if export.last.index >= through => export.used_tick = self.tick,
+            // A backup has found the snapshot damaged.
+            Some(&mut Export { last, .. }) if through == Index(u64::MAX) => {
+                self.remove_export(last)
+            }
+            None if through == Index(u64::MAX) => {}
+            Some(_) | None => self.exports.want(through),
+        }
+    }
+
+    pub(crate) fn start_export(&mut self) {
+        let exports = &mut self.exports;
+        if exports.wanted.is_some()
+            && exports.writing.is_none()
+            && exports.not_before <= self.tick
+            && !self.apply.is_installing_snapshot()
+        {
+            exports.writing = Some(self.snapshot_policy.behind(&self.config, 1));
+            self.effects.push(Effect::TakeSnapshot { term: self.raft.term() });
+        }
+    }
+
+    pub(crate) fn on_exported(&mut self, last: EntryId) {
+        let exports = &mut self.exports;
+        let pin = exports.writing.take().expect("a snapshot was being written");
+        exports.wanted.take_if(|through| *through <= last.index);
+        exports.ready.retain(|export| export.last != last);
+        exports.ready.push(Export { last, pin, used_tick: self.tick });
+        self.raft.step(ready::Input::SnapshotExported(Some(last)));
+    }
+
+    /// Deletes a snapshot that nobody has asked for lately, unless a peer is fetching it.
+    pub(crate) fn expire_exports(&mut self) {
+        let idle_ticks = self.raft.election_timeout_ticks().saturating_mul(IDLE_TIMEOUTS);
+        let is_fetched = |last: EntryId| {
+            let peers = self.raft.status().peers;
+            self.snapshot_server.pins().into_iter().any(|(node, pinned)| {
+                let has_it =
+                    peers.iter().any(|peer| peer.node == node && peer.matched >= last.index);
+                pinned == last && !has_it
+            })
+        };
+        let unused =
+            self.exports.ready.iter().find(|export| {
+                self.tick - export.used_tick >= idle_ticks && !is_fetched(export.last)
+            });
+        if let Some(&Export { last, .. }) = unused {
+            self.remove_export(last);
+            self.compact_log();
+        }
+    }
+
+    pub(crate) fn remove_export(&mut self, last: EntryId) {
+        if let Some(at) = self.exports.ready.iter().position(|export| export.last == last) {
+            self.exports.ready.remove(at);
+            self.raft.step(ready::Input::SnapshotExported(self.exports.newest()));
+            self.effects.push(Effect::RemoveSnapshot { last });
+        }
+    }
+}
+
+/// An unused snapshot is deleted after this many election timeouts. A peer that has lost its state
+/// may pause for eight before it asks again.
+const IDLE_TIMEOUTS: u64 = 16;

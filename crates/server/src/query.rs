@@ -40,7 +40,7 @@ pub(crate) async fn local_view(node: &Node<Registry>) -> Result<View> {
         match node.read_stale(Registry::view).await {
             Ok(read) => return Ok(read.value),
             Err(ReadError::Overloaded) => tokio::time::sleep(OVERLOAD_BACKOFF).await,
-            Err(_) => return Err(ApiError::stopping()),
+            Err(error) => return Err(error.into()),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The routes for instances.
 
-use crate::support::{Cluster, get, post, send};
+use crate::support::{Cluster, get, post, put_toml, send};
 use serde_json::{Value, json};
 
 const INSTANCES: &str = "/v1/machines/lifecycle/instances";
@@ -116,8 +116,10 @@ async fn a_count_lists_every_state_zeros_included() {
     let cluster = Cluster::one().await;
     cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
     cluster.post(INSTANCES, r#"{"id":"b"}"#).await;
-    cluster.post(&format!("{INSTANCES}/b/proposals"), r#"{"event":"start"}"#).await;
-    let (status, count) = cluster.get("/v1/machines/lifecycle/count").await;
+    let (_, last) = cluster.post(&format!("{INSTANCES}/b/proposals"), r#"{"event":"start"}"#).await;
+    let (status, mut count) = cluster.get("/v1/machines/lifecycle/count").await;
+    let position = count.as_object_mut().unwrap().remove("position").unwrap();
+    assert!(position.as_str().unwrap().ends_with(&format!("-{}.0", last["index"])), "{position}");
     assert_eq!(status, 200);
     assert_eq!(
         count,
@@ -163,22 +165,19 @@ async fn history_lists_transitions_and_rejections_with_their_actors() {
 #[tokio::test]
 async fn evicted_history_is_reported_as_compacted() {
     let cluster = Cluster::one().await;
-    cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
-    let proposals = format!("{INSTANCES}/a/proposals");
-    // The registry keeps the newest 1,000 transitions of an instance.
-    for round in 0..400 {
-        for event in ["start", "stop", "reset"] {
-            let (status, outcome) =
-                cluster.post(&proposals, &json!({ "event": event }).to_string()).await;
-            assert_eq!(status, 200, "round {round}: {outcome}");
-        }
+    let door =
+        "format=1\nmachine='door'\nversion=1\ninitial='A'\nhistory=3\n[states.A]\non.x='A'\n";
+    cluster.check(put_toml("/v1/machines/door", door)).await;
+    cluster.post("/v1/machines/door/instances", r#"{"id":"a"}"#).await;
+    let instance = "/v1/machines/door/instances/a";
+    for _ in 0..9 {
+        assert_eq!(cluster.post(&format!("{instance}/proposals"), r#"{"event":"x"}"#).await.0, 200);
     }
-    let (status, problem) = cluster.get(&format!("{INSTANCES}/a/history?from=1")).await;
+    let (status, problem) = cluster.get(&format!("{instance}/history?from=7")).await;
     assert_eq!((status, problem["code"].as_str()), (410, Some("compacted")), "{problem}");
     assert!(problem["hint"].as_str().unwrap().contains("from="), "{problem}");
-    let (status, page) = cluster.get(&format!("{INSTANCES}/a/history")).await;
-    assert_eq!(status, 200);
-    assert!(page["oldest_revision"].as_u64().unwrap() > 1, "{}", page["oldest_revision"]);
+    let (status, page) = cluster.get(&format!("{instance}/history")).await;
+    assert_eq!((status, &page["oldest_revision"]), (200, &json!(8)), "{page}");
 }
 
 #[tokio::test]

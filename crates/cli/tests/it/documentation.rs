@@ -98,14 +98,20 @@ fn masked(text: &str) -> String {
     lines.join("\n")
 }
 
-/// Replaces the timestamps and log indices in a chunk of JSON by `#`.
+/// Replaces the timestamps, log indices, sizes and positions in a chunk of JSON by `#`.
 fn without_numbers_of_json(word: &str) -> String {
     let mut word = word.to_owned();
-    for name in ["\"created_ms\":", "\"since_ms\":", "\"changed_ms\":", "\"index\":"] {
+    for name in [
+        "\"created_ms\":",
+        "\"since_ms\":",
+        "\"changed_ms\":",
+        "\"index\":",
+        "\"used_bytes\":",
+        "\"feed_bytes\":",
+        "\"position\":",
+    ] {
         if let Some(start) = word.find(name).map(|at| at + name.len()) {
-            let end = word[start..]
-                .find(|c: char| !c.is_ascii_digit())
-                .map_or(word.len(), |len| start + len);
+            let end = word[start..].find([',', '}']).map_or(word.len(), |len| start + len);
             word.replace_range(start..end, "#");
         }
     }

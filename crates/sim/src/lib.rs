@@ -25,6 +25,7 @@ pub mod runner;
 pub mod workload;
 pub mod world;
 
+pub use quorate_store::MemoryStore;
 pub use rng::Rng;
 pub use runner::simulation::{Failure, Simulation};
 pub use world::Report;

@@ -5,6 +5,7 @@
 
 pub mod corruption;
 mod inode;
+mod stores;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -15,6 +16,7 @@ use std::rc::{Rc, Weak};
 use quorate_wal::disk::Disk;
 
 use crate::disk::inode::{Change, CrashEffect, Inode, SECTOR, sectors};
+pub(crate) use crate::disk::stores::Stores;
 use crate::rng::Rng;
 
 /// A handle of a simulated disk. Clones refer to the same disk.
@@ -79,6 +81,8 @@ struct State {
     due: Vec<(Fault, u64)>,
     rates: BTreeMap<Fault, u64>,
     counts: BTreeMap<Fault, u64>,
+    /// The state directory, once a state machine on disk has used it.
+    stores: Option<Stores>,
 }
 
 /// The creation, renaming or removal of a file in one directory.
@@ -106,6 +110,7 @@ impl SimDisk {
             due: Vec::new(),
             rates: BTreeMap::new(),
             counts: BTreeMap::new(),
+            stores: None,
         })))
     }
 
@@ -115,6 +120,7 @@ impl SimDisk {
     pub fn fork(&self, rng: Rng) -> SimDisk {
         let mut state = self.0.borrow().clone();
         state.rng = rng;
+        state.stores = state.stores.as_ref().map(Stores::deep_copy);
         state.locks.clear();
         SimDisk(Rc::new(RefCell::new(state)))
     }

@@ -39,6 +39,9 @@ impl FaultInjector {
             env.after(down_us, Event::Restart(*node));
         }
         let Some(mut copies) = ReplicaCounts::count(env, members) else { return false };
+        if env.profile.limits.on_disk && self.rng.chance(250) {
+            return self.replace_state(env, members, &victims);
+        }
         if self.rng.chance(250) {
             return self.corrupt_snapshot(env, members, &victims);
         }
@@ -90,6 +93,26 @@ impl FaultInjector {
             member.record_damage(DiskState::Repairing);
         }
         found.damaged.len()
+    }
+
+    /// Empties the state directory of one node in `victims`, as damage does, or replaces it by a copy
+    /// of any node's. Returns true if there was one.
+    fn replace_state(
+        &mut self,
+        env: &mut Env,
+        members: &mut BTreeMap<NodeId, SimNode>,
+        victims: &[NodeId],
+    ) -> bool {
+        let source = self.rng.pick(&env.nodes).filter(|_| self.rng.chance(500));
+        let stores = source.and_then(|node| members.get(node)?.disk().stores()).unwrap_or_default();
+        let member = self.rng.pick(victims).and_then(|node| members.get_mut(node));
+        let Some(member) = member.filter(|member| member.disk().stores().is_some()) else {
+            return false;
+        };
+        member.disk().set_stores(stores.deep_copy());
+        member.record_damage(DiskState::Repairing);
+        env.count("state: lost or replaced");
+        true
     }
 
     /// Flips a bit in the newest snapshot of one node in `victims`. Returns true if a snapshot was

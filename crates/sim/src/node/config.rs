@@ -6,7 +6,7 @@ use quorate_replica::config::ReplicaConfig;
 
 use crate::node::clock::TICK_US;
 use crate::node::levels;
-use crate::rng::{HASH_START, hash_word};
+use crate::rng::{HASH_START, Rng, hash_word};
 use crate::runner::profile::{Leases, Profile};
 use crate::world::event::ProcessId;
 
@@ -38,6 +38,19 @@ pub(crate) fn core_config(pid: ProcessId, incarnation: u128, profile: &Profile) 
     };
     config.validate().expect("a profile draws limits that fit together");
     config
+}
+
+/// The size of the state machine's cache and its limit of unsaved bytes, for one start of a node.
+pub(crate) fn storage_config(pid: ProcessId, profile: &Profile) -> (u64, u64) {
+    let mut rng =
+        Rng::new(hash_word(hash_word(profile.limits.storage_seed, pid.node.get()), pid.number));
+    let mut pick = |sizes: &[u64]| *rng.pick(sizes).expect("the list is not empty");
+    let cache_bytes = pick(&[0, 2 << 10, 32 << 10, 1 << 30]);
+    // In a calm run, no node may fall behind.
+    (
+        cache_bytes,
+        if profile.calm { 1 << 30 } else { pick(&[2 << 10, 16 << 10, 128 << 10, 1 << 30]) },
+    )
 }
 
 /// The replica's settings for one start of a node.

@@ -619,6 +619,9 @@ impl SimNode {
             | Work::FetchRead { .. }
             | Work::SnapshotWrite
             | Work::SnapshotFinish
+            | Work::CheckpointWrite
+            | Work::CheckpointSave
+            | Work::RemoveSnapshot { .. }
             | Work::Compact { .. }
             | Work::ReadChunk { .. }
             | Work::StoreChunk => paused.max(stalled),
@@ -637,6 +640,9 @@ impl SimNode {
             Work::Apply => running.apply_next(env)?,
             Work::SnapshotWrite => running.snapshot_write(env),
             Work::SnapshotFinish => running.snapshot_finish(env),
+            Work::CheckpointWrite => running.checkpoint_write(env),
+            Work::CheckpointSave => running.checkpoint_save(env),
+            Work::RemoveSnapshot { last } => running.remove_snapshot(env, last),
             Work::Compact { through, keep } => running.compact(env, through, &keep),
             Work::ReadChunk { to, last, chunk } => running.read_chunk(env, to, last, chunk),
             Work::StoreChunk => running.store_next(env),
@@ -736,6 +742,9 @@ impl SimNode {
             }
             Ok((_, stored, _)) if stored.damaged.len() > damaged => {
                 format!("{:?} damaged, and the log knows of {damaged}", stored.damaged)
+            }
+            Ok((_, stored, _)) if stored.snapshot_lost.is_some() && !running.is_damaged() => {
+                format!("no state up to {}", stored.base)
             }
             Ok(_) => return Ok(()),
             Err(error) => error.to_string(),

@@ -4,7 +4,9 @@ use quorate_raft::entry::{Entry, Membership};
 use quorate_raft::level::Level;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{ClusterId, EntryId, GroupId, Index, NodeId, StartId};
-use quorate_wal::{DataDir, Identity, Log, LogError, LogOptions, Owner, SnapshotOptions, owner_of};
+use quorate_wal::{
+    DataDir, Identity, Log, LogError, LogOptions, Owner, SnapshotOptions, StateStorage, owner_of,
+};
 
 use crate::disk::SimDisk;
 use crate::rng::Rng;
@@ -30,6 +32,7 @@ pub(crate) fn open_directory(
     incarnation: u128,
     limits: &Limits,
     max_level: Level,
+    storage: StateStorage,
 ) -> Result<Opened, LogError> {
     let dir = DataDir::open(disk.clone())?;
     let (identity, _) = Identity::open_or_create(&dir, wanted, incarnation)?;
@@ -39,6 +42,7 @@ pub(crate) fn open_directory(
         max_window_bytes,
         allow_damage: true,
         max_level,
+        storage,
         ..identity.log_options()
     };
     let (log, stored) = Log::open(dir, options)?;
@@ -63,7 +67,9 @@ pub fn open(
     segment_bytes: u64,
 ) -> Result<(Log<SimDisk>, Stored, Vec<Entry>), LogError> {
     let cluster = owner_of(disk)?.map_or(CLUSTER, |owner| owner.cluster);
-    let options = LogOptions { cluster, ..options(voters, max_window_bytes, segment_bytes) };
+    let storage = disk.state_storage();
+    let options =
+        LogOptions { cluster, storage, ..options(voters, max_window_bytes, segment_bytes) };
     let (log, stored) = Log::open(DataDir::open(disk.clone())?, options)?;
     let entries = held(&log, disk, &stored)?;
     Ok((log, stored, entries))

@@ -50,7 +50,17 @@ const DISK_FAULTS: [(Fault, &str); 9] = [
 
 /// The names of coverage counters. Each counts one consequence of faults, and must be hit at least
 /// once over many runs.
-const CONSEQUENCES: [&str; 83] = [
+const CONSEQUENCES: [&str; 93] = [
+    "checkpoint taken",
+    "checkpoint: apply held back",
+    "checkpoint: no space",
+    "checkpoint: power lost before the store committed",
+    "checkpoint: power lost after the store committed",
+    "start from a checkpoint",
+    "state: lost or replaced",
+    "state: no space to restore",
+    "state: read failed",
+    "state: unused snapshot deleted",
     "two processes of one node",
     "older of two processes stopped",
     "disk rolled back",

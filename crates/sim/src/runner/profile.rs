@@ -78,6 +78,10 @@ pub struct Limits {
     /// A snapshot is also due after this many entries, if their size is at least a quarter of the
     /// last snapshot's size.
     pub min_snapshot_entries: u64,
+    /// Whether the state machines keep their state on disk and take checkpoints.
+    pub on_disk: bool,
+    /// The seed from which each start of a node draws its cache size and its limit of unsaved bytes.
+    pub storage_seed: u64,
     /// The size of the chunks in which a snapshot is transferred, in bytes.
     pub chunk_bytes: usize,
     /// The mean pause of a client between two operations, or two bursts of them, in microseconds.
@@ -151,6 +155,8 @@ impl Profile {
             max_operations: u64::MAX,
             limits: Limits {
                 leases,
+                on_disk: Rng::stream(seed, "on disk").chance(500),
+                storage_seed: seed,
                 tables: draw_tables(&mut Rng::stream(seed, "tables")),
                 max_turn_delay_us: rarely(
                     &mut Rng::stream(seed, "turns"),
@@ -202,8 +208,9 @@ impl Profile {
     /// for a while or wrongly suspect the leader.
     fn calmed(self, rng: &mut Rng) -> Profile {
         let leases = Leases { without: 0, ..self.limits.leases };
+        let on_disk = self.limits.on_disk;
         let mut limits =
-            Limits { leases, client_pause_us: STANDARD_PAUSE_US, ..Limits::ordinary() };
+            Limits { leases, on_disk, client_pause_us: STANDARD_PAUSE_US, ..Limits::ordinary() };
         if rng.chance(750) {
             // Disable snapshots, so that a returning follower catches up from log entries.
             limits.min_snapshot_log_bytes = 1 << 40;
@@ -288,8 +295,9 @@ type Drawn = (&'static str, fn(&Profile) -> bool);
 
 /// Named conditions on the random settings of a run, such as "cluster of 3". The coverage check
 /// requires that each condition holds in at least one run.
-pub const DRAWN: [Drawn; 43] = [
+pub const DRAWN: [Drawn; 44] = [
     ("calm", |profile| profile.calm),
+    ("state on disk", |profile| profile.limits.on_disk),
     ("cluster of 1", |profile| profile.nodes == 1),
     ("cluster of 2", |profile| profile.nodes == 2),
     ("cluster of 3", |profile| profile.nodes == 3),
@@ -362,6 +370,8 @@ impl Limits {
             max_reads_len: 1 << 16,
             min_snapshot_log_bytes: 16 << 10,
             min_snapshot_entries: SNAPSHOT_ENTRIES,
+            on_disk: false,
+            storage_seed: 0,
             chunk_bytes: 4 << 10,
             client_pause_us: 30_000,
             client_burst_len: 1,
@@ -394,6 +404,8 @@ impl Limits {
             min_snapshot_log_bytes: *snapshots
                 .pick(&SNAPSHOTS_BYTES)
                 .expect("the list is not empty"),
+            on_disk: false,
+            storage_seed: 0,
             chunk_bytes: small_or(snapshots, MIN_CHUNK_BYTES, 4 << 10),
             client_pause_us: client_burst_len * CLIENT_PAUSE_US,
             client_burst_len,

@@ -2,12 +2,15 @@
 //! workload. Every node runs the user's state machine. `workload::user_machine` erases its types,
 //! and `check::user_machine` has the checks.
 
-use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use bytes::Bytes;
-use quorate_replica::state_machine::{BoxError, Codec, Context, MIN_FEATURE_LEVEL, StateMachine};
+use quorate_replica::state_machine::{
+    BoxError, Codec, Context, MIN_FEATURE_LEVEL, OnDisk, StateMachine,
+};
+use quorate_store::MemoryStore;
 
 use crate::rng::Rng;
 use crate::runner::outcome::{RunOutcome, run_to_end};
@@ -54,7 +57,8 @@ use crate::world::{Report, World};
 /// map order or the system clock, are not simulated. They are detected when they affect a reply or
 /// the state, and the failure may differ when the seed is repeated.
 pub struct Simulation<S: StateMachine> {
-    machine: Arc<dyn Fn() -> S + Send + Sync>,
+    machine: Arc<dyn Fn(MemoryStore, u64) -> S + Send + Sync>,
+    is_on_disk: bool,
     command: Arc<Generate<S::Command>>,
     state: Option<Arc<Inspect<S, String>>>,
     invariant: Option<Arc<Inspect<S, Result<(), BoxError>>>>,
@@ -97,8 +101,22 @@ where
         machine: impl Fn() -> S + Send + Sync + 'static,
         command: impl Fn(&mut Rng) -> S::Command + Send + Sync + 'static,
     ) -> Simulation<S> {
+        Simulation { is_on_disk: false, ..Simulation::on_disk(move |_, _| machine(), command) }
+    }
+
+    /// As [`new`](Self::new), for a state machine that implements [`OnDisk`].
+    ///
+    /// `machine` gets a node's store and the size of its cache in bytes, each time that the node
+    /// starts. Cache sizes and the intervals between checkpoints differ between nodes, and are mostly
+    /// tiny. Nodes crash between all steps of a checkpoint, and their stores fill up, fail and get
+    /// lost.
+    pub fn on_disk(
+        machine: impl Fn(MemoryStore, u64) -> S + Send + Sync + 'static,
+        command: impl Fn(&mut Rng) -> S::Command + Send + Sync + 'static,
+    ) -> Simulation<S> {
         Simulation {
             machine: Arc::new(machine),
+            is_on_disk: true,
             command: Arc::new(command),
             state: None,
             invariant: None,
@@ -206,7 +224,8 @@ where
 
     /// Runs one seed. Returns its result and its trace.
     pub fn replay(&self, seed: u64, mode: TraceMode) -> (RunOutcome, Trace) {
-        let profile = Profile::draw(seed).lasting(self.seconds * SECOND_US);
+        let mut profile = Profile::draw(seed).lasting(self.seconds * SECOND_US);
+        profile.limits.on_disk = self.is_on_disk;
         let mut world =
             World::with_profile(seed, profile, mode).with_user_machine(seed, &self.factory());
         let outcome = run_to_end(&mut world);
@@ -243,20 +262,13 @@ where
     fn factory(&self) -> UserFactory {
         let (fresh, command) = (self.machine.clone(), self.command.clone());
         let (state, invariant) = (self.state.clone(), self.invariant.clone());
-        let machine = move |snapshot: Option<&[u8]>| {
-            let mut machine = fresh();
-            if let Some(mut snapshot) = snapshot {
-                machine.restore(&mut snapshot)?;
-            }
+        let machine = move |store, cache_bytes| -> Box<dyn Machine> {
             let (state, invariant) = (state.clone(), invariant.clone());
-            let wake_at_ms = machine.wake_at_ms();
-            let machine: Machine = Box::new(move |context, command| {
-                apply(&mut machine, context, command, state.as_deref(), invariant.as_deref())
-            });
-            Ok((machine, wake_at_ms))
+            Box::new(Checked { machine: fresh(store, cache_bytes), state, invariant })
         };
         UserFactory {
             machine: Arc::new(machine),
+            is_on_disk: self.is_on_disk,
             command: Arc::new(move |rng| encoded(&command(rng))),
             show_command: debug_text::<S::Command>,
             show_reply: debug_text::<S::Reply>,
@@ -291,6 +303,37 @@ impl fmt::Display for Failure {
         }
         writeln!(f, "replay with a full trace: {}", command_to_repeat(seed))?;
         write!(f, "failing seed {seed}")
+    }
+}
+
+/// A user's state machine with its checks.
+struct Checked<S> {
+    machine: S,
+    state: Option<Arc<Inspect<S, String>>>,
+    invariant: Option<Arc<Inspect<S, Result<(), BoxError>>>>,
+}
+
+impl<S: StateMachine> Machine for Checked<S> {
+    fn apply(&mut self, context: &Context, command: Option<&Bytes>) -> ApplyResult {
+        apply(&mut self.machine, context, command, self.state.as_deref(), self.invariant.as_deref())
+    }
+
+    fn wake_at_ms(&self) -> Option<u64> {
+        self.machine.wake_at_ms()
+    }
+
+    fn snapshot(&self) -> io::Result<Bytes> {
+        let mut snapshot = Vec::new();
+        self.machine.snapshot(MIN_FEATURE_LEVEL)(&mut snapshot)?;
+        Ok(snapshot.into())
+    }
+
+    fn restore(&mut self, mut snapshot: &[u8]) -> io::Result<()> {
+        self.machine.restore(&mut snapshot)
+    }
+
+    fn on_disk(&mut self) -> Option<&mut dyn OnDisk> {
+        self.machine.on_disk()
     }
 }
 

@@ -2,13 +2,17 @@
 //! state machine.
 
 use std::io::{self, Read};
+use std::path::Path;
 
 use bytes::Bytes;
-use quorate_raft::types::NodeId;
-use quorate_replica::state_machine::{Codec, Context, DecodeError, Snapshot, StateMachine};
+use quorate_raft::types::{EntryId, NodeId};
+use quorate_replica::state_machine::{
+    Checkpoint, Codec, Context, DecodeError, OnDisk, Snapshot, StateMachine,
+};
 
+use crate::disk::SimDisk;
 use crate::workload::extension::Extension;
-use crate::workload::ledger::{Append, Appended, Ledger};
+use crate::workload::ledger::{Append, Appended, Ledger, LedgerStorage};
 use crate::workload::user_machine::{UserFactory, UserMachine};
 
 /// The built-in test state machine (`Ledger`), combined with the user's state machine if there is
@@ -16,6 +20,11 @@ use crate::workload::user_machine::{UserFactory, UserMachine};
 pub(crate) struct CombinedMachine {
     ledger: Ledger,
     user: Option<UserMachine>,
+    /// Set if the state is on disk.
+    storage: Option<LedgerStorage>,
+    /// The unsaved bytes of the extension or the user's state machine cannot be asked for through a
+    /// shared reference, so `on_disk` notes them here.
+    guest_unsaved_bytes: u64,
 }
 
 /// A pair of commands or a pair of replies: one of the built-in state machine (`builtin`), and
@@ -44,7 +53,48 @@ impl CombinedMachine {
         extension: Option<&dyn Extension>,
     ) -> CombinedMachine {
         let user = factory.map(|factory| UserMachine::new(factory.clone(), node.to_string()));
-        CombinedMachine { ledger: Ledger::new(extension.map(Extension::new_machine)), user }
+        let ledger = Ledger::new(extension.map(Extension::new_machine));
+        CombinedMachine { ledger, user, storage: None, guest_unsaved_bytes: 0 }
+    }
+
+    /// A state machine in the state directory of `disk`, or `None` if the extension cannot run there.
+    pub(crate) fn new_on_disk(
+        node: NodeId,
+        factory: Option<&UserFactory>,
+        extension: Option<&dyn Extension>,
+        disk: &SimDisk,
+        cache_bytes: u64,
+    ) -> Option<CombinedMachine> {
+        assert!(factory.is_none() || extension.is_none(), "one guest uses the store");
+        let stores = disk.stores().unwrap_or_default();
+        let extension = match extension {
+            Some(extension) => {
+                Some(extension.new_machine_on_disk(stores.guest.clone(), cache_bytes)?)
+            }
+            None => None,
+        };
+        let user = factory.map(|factory| {
+            UserMachine::on_store(factory.clone(), node.to_string(), &stores.guest, cache_bytes)
+        });
+        let storage = Some(LedgerStorage::new(stores.ledger.clone()));
+        disk.set_stores(stores);
+        Some(CombinedMachine {
+            ledger: Ledger::new(extension),
+            user,
+            storage,
+            guest_unsaved_bytes: 0,
+        })
+    }
+
+    fn guest(&mut self) -> Option<&mut dyn OnDisk> {
+        match &mut self.user {
+            Some(user) => Some(user.storage()),
+            None => self.ledger.extension_on_disk(),
+        }
+    }
+
+    fn storage(&mut self) -> (&mut LedgerStorage, &mut Ledger) {
+        (self.storage.as_mut().expect("the state is on disk"), &mut self.ledger)
     }
 
     pub(crate) fn ledger(&self) -> &Ledger {
@@ -99,6 +149,9 @@ impl StateMachine for CombinedMachine {
     }
 
     fn restore(&mut self, source: &mut dyn Read) -> io::Result<()> {
+        if let Some(storage) = &mut self.storage {
+            storage.clear(&mut self.ledger)?;
+        }
         let mut word = [0; 8];
         source.read_exact(&mut word)?;
         let len = u64::from_le_bytes(word);
@@ -108,6 +161,42 @@ impl StateMachine for CombinedMachine {
             user.restore((len > 0).then(|| bytes.into()))?;
         }
         self.ledger.restore(source)
+    }
+
+    fn on_disk(&mut self) -> Option<&mut dyn OnDisk> {
+        self.storage.as_ref()?;
+        self.guest_unsaved_bytes = self.guest().map_or(0, |guest| guest.unsaved_bytes());
+        Some(self)
+    }
+}
+
+impl OnDisk for CombinedMachine {
+    /// If the guest has lost its last checkpoint, the node finds its storage empty.
+    fn open(&mut self, directory: &Path) -> io::Result<EntryId> {
+        let (storage, ledger) = self.storage();
+        let id = storage.open(directory, ledger)?;
+        let guest_id = self.guest().map_or(Ok(id), |guest| guest.open(directory))?;
+        self.user.as_mut().map_or(Ok(()), UserMachine::reload)?;
+        Ok(if guest_id == id { id } else { EntryId::ZERO })
+    }
+
+    fn clear(&mut self) -> io::Result<()> {
+        let (storage, ledger) = self.storage();
+        storage.clear(ledger)?;
+        self.guest().map_or(Ok(()), OnDisk::clear)?;
+        self.user.as_mut().map_or(Ok(()), UserMachine::reload)
+    }
+
+    fn checkpoint(&mut self, last: EntryId) -> Checkpoint {
+        let guest = self.guest().map(|guest| guest.checkpoint(last));
+        let (storage, ledger) = self.storage();
+        let ledger = storage.checkpoint(last, ledger);
+        Box::new(|| guest.map_or(Ok(()), |save| save()).and_then(|()| ledger()))
+    }
+
+    fn unsaved_bytes(&self) -> u64 {
+        let ledger = self.storage.as_ref().map_or(0, |storage| storage.unsaved_bytes(&self.ledger));
+        ledger + self.guest_unsaved_bytes
     }
 }
 

@@ -8,7 +8,8 @@ use std::any::Any;
 use std::{fmt, io};
 
 use bytes::Bytes;
-use quorate_replica::state_machine::{Context, Snapshot};
+use quorate_replica::state_machine::{Context, OnDisk, Snapshot};
+use quorate_store::MemoryStore;
 
 use crate::check::Violation;
 use crate::check::linearizable::history::History;
@@ -19,8 +20,18 @@ use crate::workload::request::ClientId;
 
 /// The client side and the checks of an additional workload. There is one instance per run.
 pub trait Extension: fmt::Debug {
-    /// Creates the state machine of one node.
+    /// Creates the state machine of one node, with its state in memory.
     fn new_machine(&self) -> Box<dyn ExtensionMachine>;
+
+    /// Creates a state machine that keeps its state in `store`. Its snapshots must equal those of
+    /// the one in memory. With `None`, all runs are in memory.
+    fn new_machine_on_disk(
+        &self,
+        _store: MemoryStore,
+        _cache_bytes: u64,
+    ) -> Option<Box<dyn ExtensionMachine>> {
+        None
+    }
 
     /// The functions that format commands and replies for the trace.
     fn formats(&self) -> Formats;
@@ -88,6 +99,11 @@ pub trait ExtensionMachine: Any + Send + fmt::Debug {
     /// # Errors
     /// If the snapshot cannot be read or is invalid.
     fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()>;
+
+    /// The storage of a machine from [`Extension::new_machine_on_disk`].
+    fn on_disk(&mut self) -> Option<&mut dyn OnDisk> {
+        None
+    }
 }
 
 /// How the trace shows the commands and replies of an [`Extension`].

@@ -4,10 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::path::Path;
 
 use bytes::Bytes;
 use quorate_raft::types::{EntryId, Index};
-use quorate_replica::state_machine::{Codec, Context, DecodeError, Snapshot, StateMachine};
+use quorate_replica::state_machine::{
+    Checkpoint, Codec, Context, DecodeError, OnDisk, Snapshot, StateMachine,
+};
+use quorate_store::{MemoryStore, Slice, Store, Table};
 
 use crate::rng::{HASH_START, hash_bytes, hash_word};
 use crate::workload::extension::{ExtensionMachine, Formats};
@@ -26,6 +30,69 @@ pub struct Ledger {
     /// The log index and the hash of the state after each applied command, for the comparison
     /// between nodes.
     fingerprints: Vec<(Index, u64)>,
+}
+
+/// Saves a [`Ledger`] without its extension. The ledger itself stays in memory, where the checks can
+/// look at it, and is read back at a start.
+#[derive(Debug)]
+pub(crate) struct LedgerStorage {
+    store: MemoryStore,
+    /// Holds `HEAD_KEY`, and the values that each checkpoint has added to each list.
+    table: Table,
+    /// How many values of each list are in the table.
+    lens: BTreeMap<u32, usize>,
+    /// The length of `Ledger::fingerprints` at the last checkpoint.
+    changes: usize,
+}
+
+impl LedgerStorage {
+    pub(crate) fn new(store: MemoryStore) -> LedgerStorage {
+        let table = Table::new(store.clone(), 0);
+        LedgerStorage { store, table, lens: BTreeMap::new(), changes: 0 }
+    }
+
+    pub(crate) fn open(&mut self, directory: &Path, ledger: &mut Ledger) -> io::Result<EntryId> {
+        let id = self.table.open(directory)?;
+        if let Some(head) = self.table.get(HEAD_KEY)? {
+            ledger.read_head(&mut &head[..])?;
+        }
+        for entry in self.table.range(b"v", b"w") {
+            let (key, values) = entry?;
+            let list = ledger.lists.entry(client(&mut &key[1..])?).or_default();
+            list.extend(values.as_chunks().0.iter().copied().map(u64::from_le_bytes));
+        }
+        self.lens = ledger.lists.iter().map(|(client, list)| (*client, list.len())).collect();
+        Ok(id)
+    }
+
+    pub(crate) fn clear(&mut self, ledger: &mut Ledger) -> io::Result<()> {
+        *ledger = Ledger::new(ledger.extension.take());
+        (self.lens, self.changes) = (BTreeMap::new(), 0);
+        self.table.clear()?;
+        // Unlike the model, a real store needs space for this.
+        self.store.commit(&mut std::iter::empty())
+    }
+
+    pub(crate) fn checkpoint(&mut self, last: EntryId, ledger: &Ledger) -> Checkpoint {
+        self.table.put(HEAD_KEY.into(), ledger.head().into());
+        for (client, list) in &ledger.lists {
+            let from = self.lens.insert(*client, list.len()).unwrap_or(0);
+            if from < list.len() {
+                let (client, position) =
+                    (u64::from(*client).to_le_bytes(), (from as u64).to_be_bytes());
+                let values: Vec<u8> = list[from..].iter().flat_map(|v| v.to_le_bytes()).collect();
+                self.table
+                    .put(Slice::from([&b"v"[..], &client, &position].concat()), values.into());
+            }
+        }
+        self.changes = ledger.fingerprints.len();
+        self.table.checkpoint(last)
+    }
+
+    pub(crate) fn unsaved_bytes(&self, ledger: &Ledger) -> u64 {
+        self.table.unsaved_bytes()
+            + (ledger.fingerprints.len() - self.changes) as u64 * CHANGE_BYTES
+    }
 }
 
 /// A command that appends a value to a client's list. It may also carry a command for the
@@ -72,6 +139,27 @@ impl Ledger {
     /// The state of the extension, if the run has one.
     pub fn extension(&self) -> Option<&dyn ExtensionMachine> {
         self.extension.as_deref()
+    }
+
+    pub(crate) fn extension_on_disk(&mut self) -> Option<&mut dyn OnDisk> {
+        self.extension.as_mut()?.on_disk()
+    }
+
+    /// Encodes everything but the lists and the extension.
+    fn head(&self) -> Vec<u8> {
+        let fixed =
+            [self.last.term.0, self.last.index.0, self.fingerprint, self.timers.len() as u64];
+        let timers = self.timers.iter().flat_map(|(due_ms, value)| [*due_ms, *value]);
+        fixed.into_iter().chain(timers).flat_map(u64::to_le_bytes).collect()
+    }
+
+    fn read_head(&mut self, source: &mut dyn io::Read) -> io::Result<()> {
+        self.last = EntryId::new(word(source)?, word(source)?);
+        self.fingerprint = word(source)?;
+        for _ in 0..word(source)? {
+            self.timers.insert((word(source)?, word(source)?));
+        }
+        Ok(())
     }
 
     /// When the earliest timer is due, in milliseconds since 1970.
@@ -131,6 +219,7 @@ impl StateMachine for Ledger {
             // Hash the feature level too: a node that applied a command at a different level than
             // its peers then gets a different state.
             u64::from(context.level),
+            context.epoch,
         ];
         self.fingerprint = words.into_iter().fold(self.fingerprint, hash_word);
         let list = self.lists.entry(command.client).or_default();
@@ -179,17 +268,9 @@ impl StateMachine for Ledger {
     fn snapshot(&self, level: u16) -> Snapshot {
         let (lists, extension) =
             (self.lists.clone(), self.extension().map(|machine| machine.snapshot(level)));
-        let timers = self.timers.clone();
-        let (last, fingerprint) = (self.last, self.fingerprint);
+        let head = self.head();
         Box::new(move |out| {
-            for word in [last.term.0, last.index.0, fingerprint] {
-                out.write_all(&word.to_le_bytes())?;
-            }
-            out.write_all(&(timers.len() as u64).to_le_bytes())?;
-            for (due_ms, value) in &timers {
-                out.write_all(&due_ms.to_le_bytes())?;
-                out.write_all(&value.to_le_bytes())?;
-            }
+            out.write_all(&head)?;
             let values: usize = lists.values().map(Vec::len).sum();
             out.write_all(&(values as u64).to_le_bytes())?;
             let mut block = Vec::with_capacity(16 * VALUES_AT_ONCE);
@@ -207,11 +288,7 @@ impl StateMachine for Ledger {
 
     fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()> {
         *self = Ledger::new(self.extension.take());
-        self.last = EntryId::new(word(source)?, word(source)?);
-        self.fingerprint = word(source)?;
-        for _ in 0..word(source)? {
-            self.timers.insert((word(source)?, word(source)?));
-        }
+        self.read_head(source)?;
         let mut left = word(source)?;
         let mut block = [0; 16 * VALUES_AT_ONCE];
         while left > 0 {
@@ -321,6 +398,9 @@ fn words<const N: usize>(bytes: &Bytes) -> Result<([u64; N], Bytes), DecodeError
 /// The simulator's state machine sets a timer for some client commands: on average, for one command
 /// in this many.
 const TIMER_EVERY: u64 = 8;
+const HEAD_KEY: &[u8] = b"head";
+/// What each command and timer counts as unsaved.
+const CHANGE_BYTES: u64 = 100;
 /// How many list values are written to or read from a snapshot at a time.
 const VALUES_AT_ONCE: usize = 64;
 

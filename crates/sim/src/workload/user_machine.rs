@@ -4,10 +4,12 @@
 use std::fmt;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_replica::state_machine::Context;
+use quorate_replica::state_machine::{Context, OnDisk};
+use quorate_store::MemoryStore;
 
 use crate::rng::{HASH_START, Rng, hash_bytes};
 use crate::world::format;
@@ -18,6 +20,8 @@ use crate::world::format;
 pub(crate) struct UserFactory {
     /// Creates an instance of the user's state machine.
     pub(crate) machine: Arc<MakeMachine>,
+    /// Whether the state machine uses the store that it is given.
+    pub(crate) is_on_disk: bool,
     /// Generates a random, encoded command for the user's state machine.
     pub(crate) command: Arc<dyn Fn(&mut Rng) -> Bytes + Send + Sync>,
     /// Formats an encoded command as text.
@@ -27,20 +31,34 @@ pub(crate) struct UserFactory {
 }
 
 impl UserFactory {
+    /// A state machine in its initial state, with a store of its own if it needs one.
+    fn fresh(&self) -> Box<dyn Machine> {
+        let mut machine = (self.machine)(MemoryStore::new(), 0);
+        if let Some(storage) = machine.on_disk().filter(|_| self.is_on_disk) {
+            storage.open(Path::new("state")).expect("an empty store opens");
+        }
+        machine
+    }
+
     /// Formats a command as text. Returns `"wake()"` if `command` is `None`.
     pub(crate) fn show(&self, command: Option<&Bytes>) -> String {
         command.map_or_else(|| "wake()".to_owned(), self.show_command)
     }
 }
 
-/// Makes a fresh state machine, or restores one from a snapshot. Also returns the time of its next
-/// timer.
-pub(crate) type MakeMachine =
-    dyn Fn(Option<&[u8]>) -> io::Result<(Machine, Option<u64>)> + Send + Sync;
+/// Makes a state machine. One that keeps its state on disk gets its store and the size of its cache
+/// in bytes, and is not opened yet.
+pub(crate) type MakeMachine = dyn Fn(MemoryStore, u64) -> Box<dyn Machine> + Send + Sync;
 
-/// A user's state machine, as a function that applies an encoded command. If the command is `None`,
-/// the function calls the state machine's `wake` instead.
-pub(crate) type Machine = Box<dyn FnMut(&Context, Option<&Bytes>) -> ApplyResult + Send>;
+/// A user's state machine, with encoded commands and replies.
+pub(crate) trait Machine: Send {
+    /// Applies a command, or calls `wake` for `None`.
+    fn apply(&mut self, context: &Context, command: Option<&Bytes>) -> ApplyResult;
+    fn wake_at_ms(&self) -> Option<u64>;
+    fn snapshot(&self) -> io::Result<Bytes>;
+    fn restore(&mut self, snapshot: &[u8]) -> io::Result<()>;
+    fn on_disk(&mut self) -> Option<&mut dyn OnDisk>;
+}
 
 /// The result of applying one command to the user's state machine.
 #[derive(Default)]
@@ -71,7 +89,9 @@ pub(crate) struct UserMachine {
     factory: UserFactory,
     /// Where the state machine runs, for example a node's name. Used in panic messages.
     place: String,
-    machine: Machine,
+    machine: Box<dyn Machine>,
+    /// Whether the machine uses a node's store.
+    is_on_node: bool,
     /// The time of the next timer of the state machine.
     pub(crate) wake_at_ms: Option<u64>,
     /// The snapshot of the user's state machine after the last applied command; `None` before the
@@ -119,9 +139,34 @@ impl CommandGenerator {
 impl UserMachine {
     /// Creates the user's state machine in its initial state.
     pub(crate) fn new(factory: UserFactory, place: String) -> UserMachine {
-        let (machine, wake_at_ms) =
-            (factory.machine)(None).expect("only a snapshot can fail to be read");
-        UserMachine { factory, place, machine, wake_at_ms, snapshot: None, record: Vec::new() }
+        let machine = factory.fresh();
+        let wake_at_ms = machine.wake_at_ms();
+        let (snapshot, record) = (None, Vec::new());
+        UserMachine { factory, place, machine, is_on_node: false, wake_at_ms, snapshot, record }
+    }
+
+    /// Creates a state machine on a node's store. It must be opened before it is used.
+    pub(crate) fn on_store(
+        factory: UserFactory,
+        place: String,
+        store: &MemoryStore,
+        cache_bytes: u64,
+    ) -> UserMachine {
+        let machine = (factory.machine)(store.clone(), cache_bytes);
+        let (wake_at_ms, snapshot, record) = (None, None, Vec::new());
+        UserMachine { factory, place, machine, is_on_node: true, wake_at_ms, snapshot, record }
+    }
+
+    /// The storage of a machine from [`on_store`](Self::on_store).
+    pub(crate) fn storage(&mut self) -> &mut dyn OnDisk {
+        self.machine.on_disk().expect("`Simulation::on_disk` needs `StateMachine::on_disk`")
+    }
+
+    /// Takes note of a state that was opened or cleared.
+    pub(crate) fn reload(&mut self) -> io::Result<()> {
+        self.snapshot = Some(self.machine.snapshot()?);
+        self.wake_at_ms = self.machine.wake_at_ms();
+        Ok(())
     }
 
     /// Applies a command and returns the reply. With `None` it calls `wake`, which has no reply.
@@ -130,7 +175,7 @@ impl UserMachine {
     /// If the state machine panics. The node, the entry and the command are added to the panic
     /// message.
     pub(crate) fn apply(&mut self, context: &Context, command: Option<&Bytes>) -> Option<Bytes> {
-        let result = catch_unwind(AssertUnwindSafe(|| (self.machine)(context, command)));
+        let result = catch_unwind(AssertUnwindSafe(|| self.machine.apply(context, command)));
         let ApplyResult { reply, wake_at_ms, snapshot, state, broken } =
             result.unwrap_or_else(|panic| {
                 let shown = self.factory.show(command);
@@ -174,8 +219,13 @@ impl UserMachine {
     /// # Errors
     /// When the state machine cannot read the snapshot.
     pub(crate) fn restore(&mut self, snapshot: Option<Bytes>) -> io::Result<()> {
-        (self.machine, self.wake_at_ms) = (self.factory.machine)(snapshot.as_deref())?;
-        self.snapshot = snapshot;
+        if !self.is_on_node {
+            self.machine = self.factory.fresh();
+        }
+        if let Some(snapshot) = &snapshot {
+            self.machine.restore(snapshot)?;
+        }
+        (self.snapshot, self.wake_at_ms) = (snapshot, self.machine.wake_at_ms());
         Ok(())
     }
 }

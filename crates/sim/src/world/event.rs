@@ -136,6 +136,15 @@ pub enum Work {
     SnapshotWrite,
     /// A snapshot that was written becomes durable.
     SnapshotFinish,
+    /// The file of a checkpoint is written and becomes durable.
+    CheckpointWrite,
+    /// The state machine's store commits the changes of a checkpoint.
+    CheckpointSave,
+    /// A full snapshot that no peer needs any more is deleted.
+    RemoveSnapshot {
+        /// The last entry that the snapshot covers.
+        last: EntryId,
+    },
     /// The log drops entries that a snapshot covers.
     Compact {
         /// The index of the last entry that the compaction may delete from the log.

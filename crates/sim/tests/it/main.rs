@@ -4,6 +4,7 @@ mod calm;
 mod disk;
 mod linearizability;
 mod network;
+mod on_disk;
 mod rng;
 mod seeds;
 mod user_machine;

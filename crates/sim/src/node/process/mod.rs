@@ -3,31 +3,34 @@
 //! writes, syncs and applies are separate events with their own delays, so a crash can happen
 //! between any two.
 
+mod checkpoints;
 mod handshake;
 mod log_worker;
 mod rollback;
 mod snapshots;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::path::Path;
 
 use bytes::Bytes;
+use quorate_raft::config::Config;
 use quorate_raft::message::Message;
 use quorate_raft::raft::Raft;
 use quorate_raft::ready::{RaftEvent, Write};
-use quorate_raft::snapshot::SnapshotMeta;
+use quorate_raft::snapshot::{SnapshotId, SnapshotMeta};
 use quorate_raft::status::Role;
 use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term, WriteNumber};
 use quorate_replica::admin::AdminRequest;
-use quorate_replica::apply::Applier;
-use quorate_replica::apply::Divergence;
+use quorate_replica::apply::{Applier, Divergence, PendingCheckpoint};
 use quorate_replica::effect::{ApplyBatch, Effect, FetchPurpose};
 use quorate_replica::input::{Input, Now, Ticket};
 use quorate_replica::replica::Replica;
-use quorate_replica::state_machine::Snapshot;
+use quorate_replica::state_machine::{Checkpoint, Snapshot};
 use quorate_replica::wire;
 use quorate_replica::wire::PeerMessage;
 use quorate_wal::{
-    Identity, IncomingSnapshot, Log, LogError, Owner, PreallocatedSegment, ReadPlan, SnapshotWriter,
+    Identity, IncomingSnapshot, Log, LogError, Owner, PreallocatedSegment, ReadPlan,
+    SnapshotWriter, StateStorage,
 };
 
 use self::rollback::RollbackMonitor;
@@ -108,6 +111,10 @@ pub(crate) struct SnapshotWork {
     pub(crate) taken: Option<(SnapshotMeta, Snapshot)>,
     /// A snapshot that is written and not durable yet.
     pub(crate) written: Option<SnapshotWriter<SimDisk>>,
+    /// A checkpoint that was taken and is not written yet.
+    pub(crate) checkpoint: Option<PendingCheckpoint>,
+    /// A checkpoint whose file is durable, and whose changes are not saved yet.
+    pub(crate) unsaved: Option<(SnapshotId, Checkpoint)>,
     /// The received snapshot chunks that wait to be stored, in order. `None` is a request to
     /// discard the chunks stored so far.
     pub(crate) to_store: VecDeque<Option<(u64, Bytes)>>,
@@ -149,6 +156,8 @@ enum ToApply {
     Batch(ApplyBatch),
     Read { ticket: Ticket },
     TakeSnapshot { term: Term },
+    TakeCheckpoint { term: Term },
+    CheckpointFinished { saved: bool },
     Restore { last: EntryId },
 }
 
@@ -166,8 +175,21 @@ impl Process {
         let node = pid.node;
         let limits = &env.profile.limits;
         let max_level = levels::max_level(pid, &env.profile);
-        let opened =
-            storage::open_directory(&disk, Owner { cluster, node }, incarnation, limits, max_level);
+        let factory = env.user_check.as_ref().map(UserMachineCheck::factory);
+        let extension = env.extension.as_deref();
+        let (cache_bytes, max_unsaved_bytes) = config::storage_config(pid, &env.profile);
+        let machine = limits
+            .on_disk
+            .then(|| CombinedMachine::new_on_disk(node, factory, extension, &disk, cache_bytes))
+            .flatten()
+            .unwrap_or_else(|| CombinedMachine::new(node, factory, extension));
+        let mut applier = Applier::new(machine, max_level, limits.tables.clone());
+        let id = applier.open(Path::new("state"), max_unsaved_bytes).map_err(|error| {
+            StartError::Violation(Violation::safety("an intact store opens", error.to_string()))
+        })?;
+        let state = id.map_or(StateStorage::InMemory, StateStorage::OnDisk);
+        let owner = Owner { cluster, node };
+        let opened = storage::open_directory(&disk, owner, incarnation, limits, max_level, state);
         let opened = opened.map_err(|error| {
             if matches!(error, LogError::LevelTooNew(_)) {
                 StartError::Level
@@ -184,20 +206,16 @@ impl Process {
         let voted = stored.hard_state.vote.map(|vote| (stored.hard_state.term, vote));
         let mut timer = Timer::start(pid, clock, env.now_us);
         timer.set_deadline(env, 1);
-        let factory = env.user_check.as_ref().map(UserMachineCheck::factory);
-        let raft =
-            Raft::new(config::core_config(pid, identity.incarnation(), &env.profile), stored);
+        let resumes = stored.snapshot.as_ref().is_some_and(|meta| Some(meta.checkpoint_id()) == id);
+        let core = config::core_config(pid, identity.incarnation(), &env.profile);
+        let raft = Raft::new(Config { checkpoints: id.is_some(), ..core }, stored);
         let mut running = Process {
             pid,
             replica: Replica::new(config::replica_config(pid, &env.profile), raft),
             log,
             disk,
             identity,
-            applier: Applier::new(
-                CombinedMachine::new(node, factory, env.extension.as_deref()),
-                max_level,
-                env.profile.limits.tables.clone(),
-            ),
+            applier,
             inbox: VecDeque::new(),
             turn_is_due: false,
             timer,
@@ -222,7 +240,7 @@ impl Process {
             rollback: RollbackMonitor::default(),
             voted,
         };
-        running.start_from_snapshot(env)?;
+        running.load_state(env, resumes)?;
         running.connect(env);
         Ok(running)
     }
@@ -498,9 +516,16 @@ impl Process {
                 env.log_node(node, || format!("stops: {by} knows a newer process"));
                 self.is_superseded = true;
             }
-            Effect::TakeCheckpoint { .. }
-            | Effect::CheckpointFinished { .. }
-            | Effect::RemoveSnapshot { .. } => unreachable!("simulated machines are in memory"),
+            Effect::TakeCheckpoint { term } => {
+                self.hand_to_applier(env, ToApply::TakeCheckpoint { term })
+            }
+            Effect::CheckpointFinished { saved } => {
+                self.hand_to_applier(env, ToApply::CheckpointFinished { saved })
+            }
+            Effect::RemoveSnapshot { last } => {
+                let delay = env.delays.between(10, 2_000);
+                env.after(delay, Event::Work(self.pid, Work::RemoveSnapshot { last }));
+            }
             Effect::Traced(_) => {}
             Effect::RaftEvent(event) => self.on_event(env, &event)?,
         }
@@ -604,7 +629,7 @@ impl Process {
     pub(crate) fn apply_next(&mut self, env: &mut Env) -> Result<Stopped, Violation> {
         self.applier_is_busy = false;
         let mut stopped = Stopped::No;
-        match self.to_apply.pop_front() {
+        match self.next_to_apply().and_then(|at| self.to_apply.remove(at)) {
             Some(ToApply::Batch(batch)) => stopped = self.apply(env, batch)?,
             Some(ToApply::Read { ticket }) => {
                 let saw = self.state().last().index;
@@ -615,18 +640,54 @@ impl Process {
                 self.respond(env, ticket, ResponseKind::Read { saw, list_len: len });
             }
             Some(ToApply::TakeSnapshot { term }) => self.take_snapshot(env, term)?,
+            Some(ToApply::TakeCheckpoint { term }) => self.take_checkpoint(env, term)?,
+            Some(ToApply::CheckpointFinished { saved }) => {
+                self.applier.on_checkpoint_finished(saved)
+            }
             Some(ToApply::Restore { last }) => stopped = self.restore(env, last)?,
             None => {}
         }
-        self.wake_applier(env);
+        if stopped == Stopped::No {
+            if let Some(input) = self.applier.poll_checkpoint() {
+                self.enqueue(env, input);
+            }
+            self.wake_applier(env);
+        }
         Ok(stopped)
+    }
+
+    /// The position of the applier's next task. Only checkpoints overtake a batch that is held back.
+    fn next_to_apply(&mut self) -> Option<usize> {
+        let has_caller = |task: &ToApply| {
+            matches!(task, ToApply::Read { .. })
+                || matches!(task, ToApply::Batch(batch) if batch.waiters.iter().any(|w| !w.forwarded))
+        };
+        let is_held = matches!(self.to_apply.front()?, ToApply::Batch(_))
+            && self.applier.is_held()
+            && !(self.applier.is_full() && self.to_apply.iter().any(has_caller));
+        self.to_apply.iter().position(|task| {
+            !is_held
+                || matches!(
+                    task,
+                    ToApply::TakeCheckpoint { .. } | ToApply::CheckpointFinished { .. }
+                )
+        })
     }
 
     fn apply(&mut self, env: &mut Env, batch: ApplyBatch) -> Result<Stopped, Violation> {
         let node = self.pid.node;
-        env.checks.on_apply(node, &batch.entries)?;
         let level = self.applier.level();
-        let applied = self.applier.apply(batch);
+        let (applied, read_failed) = if self.raft().takes_checkpoints() {
+            let Some(result) = self.apply_on_disk(env, batch)? else { return Ok(Stopped::Disk) };
+            result
+        } else {
+            env.checks.on_apply(node, &batch.entries)?;
+            (self.applier.apply(batch), false)
+        };
+        if let Some(rest) = applied.rest {
+            env.count("checkpoint: apply held back");
+            self.to_apply.push_front(ToApply::Batch(rest));
+        }
         if levels::count(env, node, self.applier.level() != level, applied.too_new) {
             return Ok(Stopped::Level);
         }
@@ -637,6 +698,10 @@ impl Process {
             env.checks.on_state(node, *index, *fingerprint)?;
         }
         self.fingerprints_seen = state.fingerprints_len();
+        if read_failed {
+            // The replies were right, but what the extension has looked up for its checks is not.
+            return Ok(Stopped::Disk);
+        }
         if let (Some(extension), Some(machine)) = (&mut env.extension, state.extension()) {
             extension.on_applied(machine)?;
         }
@@ -737,7 +802,7 @@ impl Process {
     }
 
     fn wake_applier(&mut self, env: &mut Env) {
-        if !self.applier_is_busy && !self.to_apply.is_empty() {
+        if !self.applier_is_busy && self.next_to_apply().is_some() {
             self.applier_is_busy = true;
             let delay = env.delays.between(1, 100);
             env.after(delay, Event::Work(self.pid, Work::Apply));

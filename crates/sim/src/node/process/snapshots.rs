@@ -6,9 +6,9 @@
 use std::io;
 
 use bytes::Bytes;
-use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::input::{Chunk, Input};
+use quorate_replica::state_machine::Snapshot;
 use quorate_wal::{
     IncomingSnapshot, LogError, SnapshotFile, SnapshotOptions, SnapshotReader, SnapshotWriter,
     incoming,
@@ -17,6 +17,7 @@ use quorate_wal::{
 use crate::check::Violation;
 use crate::disk::SimDisk;
 use crate::node::levels;
+use crate::node::process::checkpoints::{is_unlucky, store_error};
 use crate::node::process::{Process, StartError, Stopped};
 use crate::node::storage;
 use crate::world::env::Env;
@@ -25,7 +26,7 @@ use crate::world::event::{Event, Work};
 impl Process {
     /// The node's snapshot settings: the chunk size, and the highest feature level that its binary
     /// can read.
-    fn snapshot_options(&self, env: &Env) -> SnapshotOptions {
+    pub(super) fn snapshot_options(&self, env: &Env) -> SnapshotOptions {
         storage::snapshot_options(
             self.cluster().id,
             &env.profile.limits,
@@ -33,29 +34,88 @@ impl Process {
         )
     }
 
-    /// Restores the applier from the newest snapshot, if there is one.
-    pub(crate) fn start_from_snapshot(&mut self, env: &mut Env) -> Result<(), StartError> {
-        let options = self.snapshot_options(env);
-        let Some(found) = SnapshotFile::newest(&self.disk, &options).map_err(StartError::Disk)?
-        else {
+    /// Brings the applier to the state with which the log continues. `resumes`: the store holds
+    /// that state.
+    pub(crate) fn load_state(&mut self, env: &mut Env, resumes: bool) -> Result<(), StartError> {
+        let (last, on_disk) = (self.raft().snapshot(), self.raft().takes_checkpoints());
+        if self.raft().status().snapshot_lost || last == EntryId::ZERO && !on_disk {
             return Ok(());
-        };
-        let (name, meta) = (found.name(), found.meta().clone());
-        let mut source = Source { reader: found.into_reader(), failed: false };
-        if let Err(error) = self.applier.restore(&meta, &mut source) {
-            return Err(match source.refusal(self.pid.node, &meta, &error) {
-                Some(violation) => StartError::Violation(violation),
-                None => StartError::Disk(unreadable(error)),
-            });
         }
-        let line = env
-            .checks
-            .on_restore(self.pid.node, meta.last)
-            .and_then(|()| self.compare_restored(env, STARTED));
-        line.map_err(StartError::Violation)?;
-        env.count("start from a snapshot");
-        self.enqueue(env, Input::SnapshotTaken { name });
+        let options = self.snapshot_options(env);
+        let mut found = None;
+        if resumes {
+            found = SnapshotFile::open_checkpoint(&self.disk, &options, last)
+                .map_err(StartError::Disk)?;
+        }
+        let resumes = found.is_some();
+        if !resumes {
+            found = SnapshotFile::open(&self.disk, &options, last).map_err(StartError::Disk)?;
+        }
+        let name = found.as_ref().map(SnapshotFile::name);
+        if !self.load(env, found, resumes, STARTED)? {
+            return Ok(());
+        }
+        match name {
+            Some(name) if resumes => {
+                env.count("start from a checkpoint");
+                self.enqueue(env, Input::CheckpointTaken { name });
+            }
+            Some(name) => {
+                env.count("start from a snapshot");
+                if !on_disk {
+                    self.enqueue(env, Input::SnapshotTaken { name });
+                }
+            }
+            None => {}
+        }
         Ok(())
+    }
+
+    /// Resumes from a checkpoint, restores a snapshot, or clears the state if there is no file.
+    /// Returns false if the replica must try again because the store is full.
+    fn load(
+        &mut self,
+        env: &mut Env,
+        file: Option<SnapshotFile<SimDisk>>,
+        resumes: bool,
+        when: &'static str,
+    ) -> Result<bool, StartError> {
+        let last = file.as_ref().map_or(EntryId::ZERO, |file| file.meta().last);
+        let mut source = file.map(|file| {
+            (file.meta().clone(), Source { reader: file.into_reader(), failed: false })
+        });
+        let loaded = match &mut source {
+            Some((meta, source)) if resumes => self.applier.resume(meta, source),
+            Some((meta, source)) => {
+                self.write_store(env, |node| node.applier.restore(meta, source))
+            }
+            None => self.write_store(env, |node| node.applier.clear()),
+        };
+        let on_disk = self.raft().takes_checkpoints();
+        match loaded {
+            Ok(()) if last == EntryId::ZERO => Ok(true),
+            Ok(()) => {
+                let checked = env.checks.on_restore(self.pid.node, last);
+                let checked = checked.and_then(|()| self.compare_restored(env, when));
+                checked.map(|()| true).map_err(StartError::Violation)
+            }
+            Err(error) if source.is_some_and(|(_, source)| source.failed) => {
+                Err(StartError::Disk(unreadable(error)))
+            }
+            Err(error) if on_disk && error.kind() == io::ErrorKind::StorageFull => {
+                env.count("state: no space to restore");
+                self.enqueue(env, Input::RestoreFull);
+                Ok(false)
+            }
+            Err(error) if on_disk && error.kind() == io::ErrorKind::Other => {
+                Err(StartError::Disk(store_error(error)))
+            }
+            Err(error) => {
+                let node = self.pid.node;
+                let what = format!("{node} cannot restore the snapshot up to {last}: {error}");
+                Err(StartError::Violation(Violation::safety("a snapshot can be restored", what)))
+            }
+        }
     }
 
     /// Compares the state with that of the other nodes after the same entries.
@@ -82,7 +142,9 @@ impl Process {
         }
         env.log(self.pid.node, || format!("takes a snapshot up to {}", meta.last));
         self.snapshots.taken = Some((meta, write));
-        let delay = env.delays.between(10, 5_000);
+        // A state on disk may be large: checkpoints and restores overtake its snapshot.
+        let max_us = if self.raft().takes_checkpoints() { 500_000 } else { 5_000 };
+        let delay = env.delays.between(10, max_us);
         env.after(delay, Event::Work(self.pid, Work::SnapshotWrite));
         Ok(())
     }
@@ -91,17 +153,8 @@ impl Process {
     pub(crate) fn snapshot_write(&mut self, env: &mut Env) -> Stopped {
         let (meta, write) = self.snapshots.taken.take().expect("a snapshot was taken");
         let options = self.snapshot_options(env);
-        let written =
-            SnapshotWriter::begin(self.disk.clone(), options, meta).and_then(|mut writer| {
-                match write(&mut writer) {
-                    Ok(()) => Ok(writer),
-                    Err(error) => {
-                        let error = writer.failure(error);
-                        writer.discard()?;
-                        Err(error)
-                    }
-                }
-            });
+        let written = SnapshotWriter::begin(self.disk.clone(), options, meta)
+            .and_then(|writer| fill(writer, write));
         match written {
             Ok(writer) => {
                 self.snapshots.written = Some(writer);
@@ -116,7 +169,7 @@ impl Process {
     /// The snapshot becomes durable.
     pub(crate) fn snapshot_finish(&mut self, env: &mut Env) -> Stopped {
         let writer = self.snapshots.written.take().expect("a snapshot was written");
-        if env.is_faulty() && env.delays.chance(env.profile.faults.crash_before_sync_per_mille) {
+        if is_unlucky(env) {
             env.count("power lost before a snapshot was durable");
             return Stopped::Power;
         }
@@ -165,23 +218,25 @@ impl Process {
     pub(crate) fn restore(&mut self, env: &mut Env, last: EntryId) -> Result<Stopped, Violation> {
         let options = self.snapshot_options(env);
         let found = match SnapshotFile::open(&self.disk, &options, last) {
-            Ok(found) => {
-                found.expect("a snapshot that was installed is there until a newer one is taken")
-            }
+            Ok(found) => found,
             Err(error) => return Ok(self.stops(env, &error)),
         };
-        let meta = found.meta().clone();
-        let mut source = Source { reader: found.into_reader(), failed: false };
-        if let Err(error) = self.applier.restore(&meta, &mut source) {
-            return match source.refusal(self.pid.node, &meta, &error) {
-                Some(violation) => Err(violation),
-                None => Ok(self.stops(env, &unreadable(error))),
-            };
+        assert!(
+            found.is_some() || last == EntryId::ZERO,
+            "a snapshot that was installed is there until a newer one is taken"
+        );
+        match self.load(env, found, false, INSTALLED) {
+            Ok(true) => {}
+            Ok(false) => return Ok(Stopped::No),
+            Err(StartError::Violation(violation)) => return Err(violation),
+            Err(StartError::Disk(error)) => return Ok(self.stops(env, &error)),
+            Err(StartError::Level) => return Ok(Stopped::Level),
         }
         env.count("snapshot installed");
         env.log(self.pid.node, || format!("restores the snapshot up to {last}"));
-        env.checks.on_restore(self.pid.node, last)?;
-        self.compare_restored(env, INSTALLED)?;
+        if self.raft().takes_checkpoints() && is_unlucky(env) {
+            return Ok(Stopped::Power);
+        }
         self.enqueue(env, self.applier.restored());
         Ok(Stopped::No)
     }
@@ -294,10 +349,21 @@ impl Process {
     }
 
     /// The disk failed: the node stops.
-    fn stops(&self, env: &mut Env, error: &LogError) -> Stopped {
+    pub(super) fn stops(&self, env: &mut Env, error: &LogError) -> Stopped {
         env.log(self.pid.node, || format!("stops: {error}"));
         Stopped::Disk
     }
+}
+
+/// Writes the contents of a snapshot or a checkpoint.
+pub(super) fn fill(
+    mut writer: SnapshotWriter<SimDisk>,
+    write: Snapshot,
+) -> Result<SnapshotWriter<SimDisk>, LogError> {
+    let Err(error) = write(&mut writer) else { return Ok(writer) };
+    let error = writer.failure(error);
+    writer.discard()?;
+    Err(error)
 }
 
 /// Labels for failure messages: the occasion on which a node's whole state was compared.
@@ -312,14 +378,6 @@ const COMPARED_EVERY: u64 = 16;
 struct Source {
     reader: SnapshotReader<SimDisk>,
     failed: bool,
-}
-
-impl Source {
-    /// The violation to report after a failed restore; `None` if a disk error caused the failure.
-    fn refusal(&self, node: NodeId, meta: &SnapshotMeta, error: &io::Error) -> Option<Violation> {
-        let what = format!("{node} cannot restore the snapshot up to {}: {error}", meta.last);
-        (!self.failed).then(|| Violation::safety("a snapshot can be restored", what))
-    }
 }
 
 impl io::Read for Source {

@@ -1,0 +1,134 @@
+//! A simulated node whose state is on disk. Taking a checkpoint, writing its file and committing its
+//! changes are separate events, and the power may fail after each.
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
+use quorate_raft::types::{EntryId, Term};
+use quorate_replica::apply::{ApplyResult, PendingCheckpoint};
+use quorate_replica::effect::ApplyBatch;
+use quorate_replica::input::Input;
+use quorate_wal::{LogError, SnapshotWriter, remove_export};
+
+use crate::check::Violation;
+use crate::node::process::{Process, Stopped};
+use crate::world::env::Env;
+use crate::world::event::{Event, Work};
+
+impl Process {
+    /// Applies as much of a batch as the applier takes. Also returns whether reads from the store
+    /// were failing meanwhile; `None` if that stopped the state machine.
+    pub(super) fn apply_on_disk(
+        &mut self,
+        env: &mut Env,
+        batch: ApplyBatch,
+    ) -> Result<Option<(ApplyResult, bool)>, Violation> {
+        // The checks of a user's state machine read all of it after each command.
+        let fails = env.extension.is_some() && self.disk.store_read_fails();
+        let store = self.disk.stores().expect("the state is on disk").guest;
+        let mut entries = batch.entries.clone();
+        store.fail_reads(fails.then_some(io::ErrorKind::Other));
+        let applied = catch_unwind(AssertUnwindSafe(|| self.applier.apply(batch)));
+        store.fail_reads(None);
+        let applied = match applied {
+            Ok(applied) => applied,
+            Err(_) if fails => {
+                env.count("state: read failed");
+                return Ok(None);
+            }
+            Err(panic) => resume_unwind(panic),
+        };
+        entries.retain(|entry| entry.id.index <= self.applier.applied().index);
+        env.checks.on_apply(self.pid.node, &entries)?;
+        Ok(Some((applied, fails)))
+    }
+
+    pub(super) fn take_checkpoint(&mut self, env: &mut Env, term: Term) -> Result<(), Violation> {
+        let checkpoint = self.applier.checkpoint(term);
+        env.checks.on_snapshot(self.pid.node, &checkpoint.meta)?;
+        env.log(self.pid.node, || format!("takes a checkpoint up to {}", checkpoint.meta.last));
+        self.snapshots.checkpoint = Some(checkpoint);
+        let delay = env.delays.between(10, 5_000) + env.sync_mean_us(self.pid.node);
+        env.after(delay, Event::Work(self.pid, Work::CheckpointWrite));
+        Ok(())
+    }
+
+    pub(crate) fn checkpoint_write(&mut self, env: &mut Env) -> Stopped {
+        let PendingCheckpoint { meta, write, save } =
+            self.snapshots.checkpoint.take().expect("a checkpoint was taken");
+        let options = self.snapshot_options(env);
+        let written = SnapshotWriter::begin_checkpoint(self.disk.clone(), options, meta)
+            .and_then(|writer| super::snapshots::fill(writer, write));
+        if written.is_ok() && is_unlucky(env) {
+            env.count("power lost before a snapshot was durable");
+            return Stopped::Power;
+        }
+        match written.and_then(SnapshotWriter::finish) {
+            Ok(name) => {
+                self.snapshots.unsaved = Some((name, save));
+                let delay = env.delays.between(10, 20_000);
+                env.after(delay, Event::Work(self.pid, Work::CheckpointSave));
+                Stopped::No
+            }
+            Err(LogError::Full { .. }) => self.checkpoint_full(env),
+            Err(error) => self.stops(env, &error),
+        }
+    }
+
+    pub(crate) fn checkpoint_save(&mut self, env: &mut Env) -> Stopped {
+        let (name, save) = self.snapshots.unsaved.take().expect("a checkpoint was written");
+        if is_unlucky(env) {
+            env.count("checkpoint: power lost before the store committed");
+            return Stopped::Power;
+        }
+        match self.write_store(env, |_| save()) {
+            Ok(()) if is_unlucky(env) => {
+                env.count("checkpoint: power lost after the store committed");
+                Stopped::Power
+            }
+            Ok(()) => {
+                env.count("checkpoint taken");
+                env.log(self.pid.node, || format!("saves the checkpoint up to {}", name.last));
+                self.enqueue(env, Input::CheckpointTaken { name });
+                Stopped::No
+            }
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => self.checkpoint_full(env),
+            Err(error) => self.stops(env, &store_error(error)),
+        }
+    }
+
+    fn checkpoint_full(&mut self, env: &mut Env) -> Stopped {
+        env.count("checkpoint: no space");
+        env.log(self.pid.node, || "has no space for a checkpoint".into());
+        self.enqueue(env, Input::CheckpointFull);
+        Stopped::No
+    }
+
+    /// Runs `write`, during which the state machine's store, if it has one, may be full or fail.
+    pub(super) fn write_store<T>(
+        &mut self,
+        env: &mut Env,
+        write: impl FnOnce(&mut Process) -> T,
+    ) -> T {
+        let Some(stores) = self.disk.stores() else { return write(self) };
+        // The store may also be the only one to run out of space.
+        let error = self.disk.store_write_error();
+        let error = error.or_else(|| is_unlucky(env).then_some(io::ErrorKind::StorageFull));
+        stores.with_fault(error, || write(self))
+    }
+
+    pub(crate) fn remove_snapshot(&mut self, env: &mut Env, last: EntryId) -> Stopped {
+        env.count("state: unused snapshot deleted");
+        remove_export(&self.disk, last)
+            .map_or_else(|error| self.stops(env, &error), |()| Stopped::No)
+    }
+}
+
+/// Whether to inject a fault between two steps.
+pub(super) fn is_unlucky(env: &mut Env) -> bool {
+    env.is_faulty() && env.delays.chance(env.profile.faults.crash_before_sync_per_mille)
+}
+
+pub(super) fn store_error(source: io::Error) -> LogError {
+    LogError::Io { action: "cannot read or write", file: "state".to_owned(), source }
+}

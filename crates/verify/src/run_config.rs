@@ -25,6 +25,9 @@ pub struct RunConfig {
     /// Use the standard profile: five nodes, 200 responses and one fault per second
     #[arg(long)]
     pub standard: bool,
+    /// Keep the state on disk, which half of the seeds do anyway
+    #[arg(long)]
+    pub on_disk: bool,
     /// Number of initial nodes
     #[arg(long, value_parser = value_parser!(u64).range(1..=5))]
     pub nodes: Option<u64>,
@@ -63,6 +66,7 @@ impl RunConfig {
                 knob.reset(&mut profile);
             }
         }
+        profile.limits.on_disk |= self.on_disk;
         profile.nodes = self.nodes.unwrap_or(profile.nodes);
         profile.clients = self.clients.unwrap_or(profile.clients);
         profile.faulty_us = self.until_us.unwrap_or(profile.faulty_us);
@@ -105,6 +109,9 @@ impl fmt::Display for RunConfig {
         write!(f, "--seed {}", self.seed)?;
         if self.standard {
             f.write_str(" --standard")?;
+        }
+        if self.on_disk {
+            f.write_str(" --on-disk")?;
         }
         let options = [
             ("nodes", self.nodes.map(|nodes| nodes.to_string())),

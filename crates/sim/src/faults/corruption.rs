@@ -39,7 +39,7 @@ impl FaultInjector {
             env.after(down_us, Event::Restart(*node));
         }
         let Some(mut copies) = ReplicaCounts::count(env, members) else { return false };
-        if env.profile.limits.on_disk && self.rng.chance(250) {
+        if env.profile.limits.on_disk && self.rng.chance(500) {
             return self.replace_state(env, members, &victims);
         }
         if self.rng.chance(250) {

@@ -50,7 +50,7 @@ const DISK_FAULTS: [(Fault, &str); 9] = [
 
 /// The names of coverage counters. Each counts one consequence of faults, and must be hit at least
 /// once over many runs.
-const CONSEQUENCES: [&str; 93] = [
+const CONSEQUENCES: [&str; 94] = [
     "checkpoint taken",
     "checkpoint: apply held back",
     "checkpoint: no space",
@@ -60,6 +60,7 @@ const CONSEQUENCES: [&str; 93] = [
     "state: lost or replaced",
     "state: no space to restore",
     "state: read failed",
+    "state: snapshot installed",
     "state: unused snapshot deleted",
     "two processes of one node",
     "older of two processes stopped",

@@ -189,8 +189,18 @@ impl Profile {
         if rng.chance(CALM_PER_MILLE) {
             drawn.calmed(&mut rng)
         } else {
-            drawn.with_outages(&mut rng)
+            drawn.with_outages(&mut rng).with_short_log(&mut Rng::stream(seed, "short log"))
         }
+    }
+
+    /// A node with its state on disk keeps more of its log for peers. So in most such runs, makes
+    /// the log short enough that they still need snapshots.
+    fn with_short_log(mut self, rng: &mut Rng) -> Profile {
+        if self.limits.on_disk && rng.chance(600) {
+            self.limits.segment_bytes = SEGMENTS_BYTES[0];
+            self.limits.min_snapshot_log_bytes = self.limits.min_snapshot_log_bytes.min(256);
+        }
+        self
     }
 
     /// Enables long node outages and false hints of a dead leader, each in half of the runs. A

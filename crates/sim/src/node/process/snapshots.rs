@@ -232,9 +232,10 @@ impl Process {
             Err(StartError::Disk(error)) => return Ok(self.stops(env, &error)),
             Err(StartError::Level) => return Ok(Stopped::Level),
         }
-        env.count("snapshot installed");
+        let on_disk = self.raft().takes_checkpoints();
+        env.count(if on_disk { "state: snapshot installed" } else { "snapshot installed" });
         env.log(self.pid.node, || format!("restores the snapshot up to {last}"));
-        if self.raft().takes_checkpoints() && is_unlucky(env) {
+        if on_disk && is_unlucky(env) {
             return Ok(Stopped::Power);
         }
         self.enqueue(env, self.applier.restored());

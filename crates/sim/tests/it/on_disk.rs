@@ -20,7 +20,9 @@ impl StateMachine for Tally {
     fn apply(&mut self, _: &Context, number: u64) -> u64 {
         let key = format!("n{number}");
         let value = self.table.get(key.as_bytes()).unwrap_or_else(|error| storage_failed(error));
-        let count = value.map_or(0, |value| u64::from_le_bytes(value[..].try_into().unwrap())) + 1;
+        let count = value
+            .map_or(0, |value| u64::from_le_bytes(value[..].try_into().expect("eight bytes")))
+            + 1;
         self.table.put(key.into(), count.to_le_bytes()[..].into());
         self.unsaved = self.unsaved.map(|commands| commands + 1);
         count

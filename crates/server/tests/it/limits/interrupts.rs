@@ -67,7 +67,10 @@ async fn write_much(client: &H2) {
             201
         );
         for event in ["start", "stop", "reset"].iter().cycle().take(9) {
-            let body = json!({ "event": event, "data": { "x": "x".repeat(60_000) } }).to_string();
+            // Random, because backups are compressed.
+            let mut noise = vec![0; 30_000];
+            getrandom::fill(&mut noise).unwrap();
+            let body = json!({ "event": event, "data": { "x": hex::encode(noise) } }).to_string();
             assert_eq!(
                 client.post(&format!("{INSTANCES}/{id}/proposals"), &body).status().await,
                 200
@@ -180,7 +183,7 @@ async fn a_stalled_reader_gets_nothing_new_after_its_revocation() {
     }
 }
 
-/// Lines for one instance wait for each other, and advance only as the client reads their
+/// The groups of lines for one instance wait for each other, and advance only as the client reads their
 /// responses.
 #[tokio::test]
 async fn a_stalled_batch_applies_no_queued_line_after_its_revocation() {

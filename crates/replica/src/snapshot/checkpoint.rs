@@ -86,7 +86,9 @@ impl Replica {
             return;
         };
         // A node with a full disk does not lead, so no peer needs its entries.
-        let needed = if self.raft.is_paused() { newest.index } else { self.needed_by_peers() };
+        let is_alone = self.raft.membership().members().len() == 1;
+        let needed =
+            if self.raft.is_paused() || is_alone { newest.index } else { self.needed_by_peers() };
         self.effects
             .push(Effect::Compact { through: needed.min(newest.index), keep: vec![newest] });
     }

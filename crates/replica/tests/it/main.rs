@@ -9,6 +9,7 @@
 
 mod admin;
 mod apply;
+mod checkpoints;
 mod faults;
 mod propose;
 mod reads;

@@ -69,13 +69,17 @@ impl SingleNode {
     }
 
     pub(crate) fn of(stored: Stored, change: impl FnOnce(&mut ReplicaConfig)) -> SingleNode {
+        SingleNode::with_raft(Raft::new(Config::new(ME), stored), change)
+    }
+
+    fn with_raft(raft: Raft, change: impl FnOnce(&mut ReplicaConfig)) -> SingleNode {
         let mut config = ReplicaConfig::new(77, 1);
         config.proposal_timeout_ticks = 1_000;
         config.read_timeout_ticks = 1_000;
         config.forward_retry_ticks = 100;
         change(&mut config);
         SingleNode {
-            replica: Replica::new(config, Raft::new(Config::new(ME), stored)),
+            replica: Replica::new(config, raft),
             applier: Applier::new(Tally::default(), Level::FIRST, SessionLimits::default()),
             now_us: 0,
             batches: Vec::new(),
@@ -109,7 +113,20 @@ impl SingleNode {
 
     /// The leader of `voters` voters in term 1. Its own session is open.
     pub(crate) fn leader_of(voters: u64, change: impl FnOnce(&mut ReplicaConfig)) -> SingleNode {
-        let mut driver = SingleNode::new(voters, change);
+        SingleNode::elect(SingleNode::new(voters, change), voters)
+    }
+
+    /// As `leader_of`, but the node takes checkpoints.
+    pub(crate) fn checkpointing_leader_of(
+        voters: u64,
+        change: impl FnOnce(&mut ReplicaConfig),
+    ) -> SingleNode {
+        let stored = Stored::bootstrap(Membership::from_voters((1..=voters).map(NodeId::new)));
+        let raft = Raft::new(Config { checkpoints: true, ..Config::new(ME) }, stored);
+        SingleNode::elect(SingleNode::with_raft(raft, change), voters)
+    }
+
+    fn elect(mut driver: SingleNode, voters: u64) -> SingleNode {
         driver.turn(vec![Input::Campaign]);
         let vote =
             |peer| raft(NodeId::new(peer), 1, Message::VoteResponse { granted: true, wall_ms: 0 });

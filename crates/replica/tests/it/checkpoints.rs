@@ -1,0 +1,118 @@
+//! A leader that takes checkpoints: how much log it keeps for a peer, and when it writes and deletes
+//! a full snapshot.
+
+use quorate_raft::message::Message;
+use quorate_raft::snapshot::SnapshotId;
+use quorate_raft::types::{EntryId, Index, NodeId};
+use quorate_replica::effect::Effect;
+use quorate_replica::input::Input;
+use quorate_replica::wire::PeerMessage;
+
+use crate::support::single_node::{PEER, SingleNode, heartbeat_response, propose, raft};
+
+const LATE: NodeId = NodeId::new(3);
+/// The entries between two checkpoints.
+const INTERVAL: u64 = 5;
+const PIN_TICKS: u64 = 1_000;
+
+/// The leader of three voters, of which `LATE` has stopped acknowledging entries.
+struct Leader {
+    node: SingleNode,
+    base: u64,
+    /// The effects for full snapshots.
+    snapshots: Vec<Effect>,
+}
+
+impl Leader {
+    fn new() -> Leader {
+        let node = SingleNode::checkpointing_leader_of(3, |config| {
+            config.min_snapshot_entries = INTERVAL;
+            config.snapshot_pin_ticks = PIN_TICKS;
+        });
+        let mut leader = Leader { node, base: 0, snapshots: Vec::new() };
+        leader.run(INTERVAL, true);
+        leader.node.acknowledge_all(3);
+        leader.node.turn(vec![Input::Dropped { peer: LATE }]);
+        leader
+    }
+
+    fn last(&self) -> SnapshotId {
+        SnapshotId { last: self.node.applier.applied(), bytes: 1, checksum: 0 }
+    }
+
+    /// Commits `count` entries, 100 ticks apart, and completes each checkpoint and compaction.
+    fn run(&mut self, count: u64, late_is_up: bool) {
+        for _ in 0..count {
+            let node = &mut self.node;
+            node.turn(vec![propose(node.replica.raft().last().index.0, None, 1, false)]);
+            let matched = node.replica.raft().last().index;
+            node.turn(vec![raft(PEER, 1, Message::AppendResponse { matched })]);
+            node.apply();
+            node.tick(100);
+            let up = [PEER].into_iter().chain(late_is_up.then_some(LATE));
+            node.turn(up.map(|peer| raft(peer, 1, heartbeat_response(0, 0))).collect());
+            while let Some(effect) = self.node.snapshots.pop() {
+                match effect {
+                    Effect::TakeCheckpoint { .. } => {
+                        self.node.turn(vec![Input::CheckpointTaken { name: self.last() }]);
+                    }
+                    Effect::Compact { through, .. } if through.0 > self.base.max(1) => {
+                        self.base = through.0;
+                        self.node.turn(vec![Input::Compacted { base: EntryId::new(1, through.0) }]);
+                    }
+                    Effect::TakeSnapshot { .. } | Effect::RemoveSnapshot { .. } => {
+                        self.snapshots.push(effect);
+                    }
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    fn kept(&self) -> u64 {
+        self.last().last.index.0 - self.base
+    }
+}
+
+#[test]
+fn peer_that_is_down_gets_a_bounded_log_and_no_snapshot() {
+    let mut leader = Leader::new();
+    let matched = leader.last().last.index.0;
+    leader.run(7 * INTERVAL, false);
+    assert_eq!(leader.base, matched, "a restart needs no snapshot");
+    leader.run(3 * INTERVAL, false);
+    assert!(leader.base > matched);
+    assert!(leader.snapshots.is_empty(), "{:?}", leader.snapshots);
+}
+
+#[test]
+fn log_is_kept_until_the_peer_has_restored_the_snapshot_and_caught_up() {
+    let mut leader = Leader::new();
+    leader.run(20 * INTERVAL, false);
+    leader.run(1, true);
+    let name = leader.last();
+    // Writing it takes long, and one is enough.
+    leader.run(20 * INTERVAL, true);
+    assert!(
+        matches!(leader.snapshots[..], [Effect::TakeSnapshot { .. }]),
+        "{:?}",
+        leader.snapshots
+    );
+    leader.snapshots.clear();
+    let message = PeerMessage::SnapshotChunkRequest { last: name.last, chunk: 0 };
+    leader.node.turn(vec![Input::SnapshotTaken { name }, Input::Received { from: LATE, message }]);
+
+    // The peer acknowledges the install, and then takes no entries while it restores the state.
+    let matched = name.last.index;
+    leader.node.turn(vec![raft(LATE, 1, Message::AppendResponse { matched })]);
+    leader.run(40 * INTERVAL, true);
+    assert_eq!(Index(leader.base), matched);
+    assert!(
+        matches!(leader.snapshots[..], [Effect::RemoveSnapshot { last }] if last == name.last),
+        "{:?}",
+        leader.snapshots
+    );
+
+    leader.run(2 * PIN_TICKS / 100 + INTERVAL, false);
+    assert!(leader.kept() < 10 * INTERVAL, "it has died: {}", leader.kept());
+}

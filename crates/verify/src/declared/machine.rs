@@ -6,7 +6,8 @@ use std::io;
 
 use bytes::Bytes;
 use quorate_machine::{Command, Limits, Registry, Reply, StorageChange};
-use quorate_replica::state_machine::{Codec, Context, Snapshot, StateMachine};
+use quorate_replica::state_machine::{Codec, Context, OnDisk, Snapshot, StateMachine};
+use quorate_sim::MemoryStore;
 use quorate_sim::workload::extension::ExtensionMachine;
 
 use super::jobs::{Observed, is_job};
@@ -21,8 +22,11 @@ pub(super) struct ObservedRegistry {
 
 impl ObservedRegistry {
     pub(super) fn new() -> ObservedRegistry {
-        let registry =
-            Registry::with_limits(Limits { event_block_bytes: 400, ..Limits::default() });
+        ObservedRegistry { registry: Registry::with_limits(limits()), observed: RefCell::default() }
+    }
+
+    pub(super) fn with_store(store: MemoryStore, cache_bytes: u64) -> ObservedRegistry {
+        let registry = Registry::with_store(store, cache_bytes, limits());
         ObservedRegistry { registry, observed: RefCell::default() }
     }
 
@@ -31,6 +35,10 @@ impl ObservedRegistry {
             Observed::new(context.entry.index, context.timestamp_ms, command, &self.registry);
         self.observed.get_mut().push(observed);
     }
+}
+
+fn limits() -> Limits {
+    Limits { event_block_bytes: 400, ..Limits::default() }
 }
 
 impl ExtensionMachine for ObservedRegistry {
@@ -70,7 +78,11 @@ impl ExtensionMachine for ObservedRegistry {
     }
 
     fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()> {
-        *self = ObservedRegistry::new();
+        self.observed.get_mut().clear();
         self.registry.restore(source)
+    }
+
+    fn on_disk(&mut self) -> Option<&mut dyn OnDisk> {
+        self.registry.on_disk()
     }
 }

@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_machine::{Command, Reply, Trigger};
 use quorate_replica::state_machine::Codec;
+use quorate_sim::MemoryStore;
 use quorate_sim::check::Violation;
 use quorate_sim::check::linearizable::history::{History, Kind, Object, Output};
 use quorate_sim::rng::Rng;
@@ -69,6 +70,14 @@ struct ClientState {
 impl Extension for DeclaredMachines {
     fn new_machine(&self) -> Box<dyn ExtensionMachine> {
         Box::new(ObservedRegistry::new())
+    }
+
+    fn new_machine_on_disk(
+        &self,
+        store: MemoryStore,
+        cache_bytes: u64,
+    ) -> Option<Box<dyn ExtensionMachine>> {
+        Some(Box::new(ObservedRegistry::with_store(store, cache_bytes)))
     }
 
     fn formats(&self) -> Formats {

@@ -9,6 +9,10 @@ use crate::commands::{bugs, damage, explore, linearizability, partitions, run, s
 
 mod commands;
 
+/// A simulation spends much of its time allocating.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const EXIT_CODES: &str = "\
 Exit codes:
    0  all checks passed

@@ -328,6 +328,14 @@ impl Cluster {
         self.processes[node].is_some()
     }
 
+    /// Whether a running node has exited on its own, so that [`wait_exit`](Self::wait_exit) returns
+    /// at once.
+    pub fn has_exited(&mut self, node: usize) -> Result<bool> {
+        let child = self.processes[node].as_mut();
+        let child = child.with_context(|| format!("node {} is not running", node + 1))?;
+        Ok(child.try_wait()?.is_some())
+    }
+
     /// Waits until a node exits on its own. Returns its exit status and log.
     pub fn wait_exit(&mut self, node: usize) -> Result<(ExitStatus, String)> {
         let start = Instant::now();

@@ -10,3 +10,4 @@ mod packet_loss;
 mod rollback;
 pub(crate) mod single_node;
 mod slow_link;
+mod storage;

@@ -55,6 +55,12 @@ pub fn check_name(text: &str) -> Result<(), NameError> {
 /// Fails if `text` is blank, is longer than 256 bytes, contains a control character, or is `.` or
 /// `..`.
 pub fn check_id(text: &str) -> Result<(), NameError> {
+    // Every node checks every command, and most ids are plain ASCII.
+    if (3..=MAX_ID_BYTES).contains(&text.len())
+        && text.bytes().fold(true, |all, byte| all & byte.is_ascii_graphic())
+    {
+        return Ok(());
+    }
     let is_invisible = |c: char| {
         c.is_whitespace() || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
     };

@@ -40,6 +40,7 @@ const SIGNATURE: u8 = 11;
 /// Fits the longest key, that of an instance.
 const MAX_KEY_BYTES: usize = 16 + quorate_definition::MAX_ID_BYTES;
 
+#[inline(always)]
 fn join(kind: u8, parts: &[&[u8]]) -> Slice {
     let (mut key, mut len) = ([kind; MAX_KEY_BYTES], 1);
     for part in parts {

@@ -150,7 +150,34 @@ impl View {
 /// Appends a record to `out`, in the [postcard](https://postcard.jamesmunns.com/wire-format)
 /// format. Records are stored without tags, so changing one needs a new `checkpoint::FORMAT`.
 pub(crate) fn encode(record: &impl Serialize, out: &mut Vec<u8>) {
-    postcard::to_io(record, out).expect("a Vec grows as needed");
+    postcard::serialize_with_flavor(record, Append(out)).expect("a Vec grows as needed");
+}
+
+/// Writes the short varints, which most fields are, without a call to `memcpy` for each.
+struct Append<'a>(&'a mut Vec<u8>);
+
+impl postcard::ser_flavors::Flavor for Append<'_> {
+    type Output = ();
+
+    #[inline]
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.0.push(byte);
+        Ok(())
+    }
+
+    #[inline]
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        if bytes.len() <= size_of::<u64>() {
+            bytes.iter().for_each(|byte| self.0.push(*byte));
+        } else {
+            self.0.extend_from_slice(bytes);
+        }
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
+    }
 }
 
 pub(crate) fn to_slice(record: &impl Serialize) -> Slice {

@@ -365,7 +365,7 @@ impl<S: StateMachine> Applier<S> {
     /// Applies the commands of a group in order. Each inherits the fields of `shared`.
     fn apply_group(&mut self, body: &Bytes, shared: &CommandEnvelope) -> CachedReply {
         let Ok(commands) = group::decode_commands(body) else { return CachedReply::Malformed };
-        let mut results = Writer(BytesMut::new());
+        let mut results = Writer(BytesMut::with_capacity(body.len()));
         for (request_id, body) in commands {
             let result =
                 self.apply_envelope(CommandEnvelope { request_id, body, ..shared.clone() });

@@ -3,8 +3,9 @@
 //! Both of its maps are copy-on-write: a clone copies one pointer per shard or chunk, and a write
 //! copies the shard or chunk that it changes only if a clone still exists.
 
-use std::cmp::{Ordering, Reverse};
-use std::collections::{BinaryHeap, VecDeque};
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+use std::hint::black_box;
 use std::sync::Arc;
 
 use hashbrown::{HashTable, hash_table};
@@ -36,6 +37,12 @@ impl Entry {
 
     pub(super) fn into_change(self) -> (Slice, Option<Slice>) {
         (self.key, (!self.is_tombstone).then_some(self.value))
+    }
+
+    /// Pulls the key and the value into the CPU cache. The misses of a loop over many entries
+    /// overlap, whereas those of cloning or dropping them, which is atomic, come one by one.
+    fn prefetch(&self) {
+        black_box([self.key.first().copied(), self.value.first().copied()]);
     }
 
     /// Returns what the layer holds after this change replaces `old`.
@@ -142,27 +149,54 @@ impl Hashed {
         }
     }
 
-    /// Iterates in key order over the entries that `filter` accepts.
-    pub(super) fn sorted<F: Fn(&[u8]) -> bool>(
-        &self,
-        filter: F,
-    ) -> impl Iterator<Item = Entry> + use<F> {
-        // Most readers want one page, for which a heap is cheaper than sorting everything.
-        const MAX_POPS: usize = 2048;
-        let entries = self.shards.iter().flatten().flat_map(|shard| shard.iter());
-        let entries = entries.filter(|entry| filter(&entry.key));
-        let mut heap: BinaryHeap<_> =
-            entries.map(|entry| Reverse(Sorted::new(entry.clone()))).collect();
-        let (mut pops, mut rest) = (0, Vec::new());
-        std::iter::from_fn(move || {
-            pops += 1;
-            if pops == MAX_POPS {
-                rest = std::mem::take(&mut heap).into_vec();
-                rest.sort_unstable();
-            }
-            heap.pop().or_else(|| rest.pop()).map(|sorted| sorted.0.entry)
-        })
+    fn at(&self, &(_, shard, bucket): &Place) -> &Entry {
+        let entry = self.shards[shard].as_ref().and_then(|shard| shard.get_bucket(bucket));
+        entry.expect("a shared layer does not change")
     }
+}
+
+impl Drop for Hashed {
+    fn drop(&mut self) {
+        for shard in self.shards.drain(..).flatten().filter_map(Arc::into_inner) {
+            shard.iter().for_each(Entry::prefetch);
+        }
+    }
+}
+
+/// The head of a hashed entry's key, its shard and its bucket.
+type Place = (Head, usize, usize);
+
+/// Iterates in key order over the hashed entries of `layer` that `filter` accepts.
+pub(super) fn hashed_sorted<F: Fn(&[u8]) -> bool>(
+    layer: Arc<Layer>,
+    filter: F,
+) -> impl Iterator<Item = Entry> + use<F> {
+    // Most readers want one page, and selecting it is cheaper than sorting everything.
+    const PAGE_LEN: usize = 1024;
+    const PREFETCH_LEN: usize = 32;
+    let mut places: Vec<Place> = Vec::new();
+    for (number, shard) in layer.hashed.shards.iter().enumerate() {
+        let Some(shard) = shard else { continue };
+        places.extend(shard.iter_buckets().filter_map(|bucket| {
+            let key = &*shard.get_bucket(bucket)?.key;
+            filter(key).then(|| (head(key), number, bucket))
+        }));
+    }
+    (0..places.len()).map(move |at| {
+        let hashed = &layer.hashed;
+        let order = |a: &Place, b: &Place| {
+            a.0.cmp(&b.0).then_with(|| hashed.at(a).key.cmp(&hashed.at(b).key))
+        };
+        if at == 0 && places.len() > PAGE_LEN {
+            places.select_nth_unstable_by(PAGE_LEN, order).0.sort_unstable_by(order);
+        } else if at == 0 || at == PAGE_LEN {
+            places[at..].sort_unstable_by(order);
+        }
+        if at % PREFETCH_LEN == 0 {
+            places[at..].iter().take(PREFETCH_LEN).for_each(|place| hashed.at(place).prefetch());
+        }
+        hashed.at(&places[at]).clone()
+    })
 }
 
 /// The first 16 bytes of a key as numbers, which decide most comparisons.
@@ -170,10 +204,15 @@ type Head = (u64, u64);
 
 #[expect(clippy::cast_possible_truncation, reason = "takes the two halves")]
 fn head(key: &[u8]) -> Head {
-    let mut bytes = [0; 16];
-    let len = key.len().min(bytes.len());
-    bytes[..len].copy_from_slice(&key[..len]);
-    let number = u128::from_be_bytes(bytes);
+    // Two overlapping reads are faster than a copy of variable length.
+    let number = match (key.first_chunk(), key.first_chunk(), key.last_chunk()) {
+        (Some(all), ..) => u128::from_be_bytes(*all),
+        (None, Some(first), Some(last)) => {
+            u128::from(u64::from_be_bytes(*first)) << 64
+                | u128::from(u64::from_be_bytes(*last)) << (8 * (16 - key.len()))
+        }
+        _ => (0..16).rev().zip(key).map(|(place, byte)| u128::from(*byte) << (8 * place)).sum(),
+    };
     ((number >> 64) as u64, number as u64)
 }
 
@@ -193,26 +232,6 @@ impl Sorted {
         self.head.cmp(&head).then_with(|| (*self.entry.key).cmp(key))
     }
 }
-
-impl Ord for Sorted {
-    fn cmp(&self, other: &Sorted) -> Ordering {
-        self.head.cmp(&other.head).then_with(|| self.entry.key.cmp(&other.entry.key))
-    }
-}
-
-impl PartialOrd for Sorted {
-    fn partial_cmp(&self, other: &Sorted) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for Sorted {
-    fn eq(&self, other: &Sorted) -> bool {
-        self.entry.key == other.entry.key
-    }
-}
-
-impl Eq for Sorted {}
 
 /// The other entries, in sorted chunks.
 #[derive(Clone, Default)]
@@ -309,4 +328,17 @@ pub(super) fn ordered_from(layer: Arc<Layer>, from: &[u8]) -> impl Iterator<Item
             (chunk, at) = (chunk + 1, 0);
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_head_is_the_start_of_the_key_padded_with_zeros() {
+        let key: Vec<u8> = (0xe0..0xf4).collect();
+        for len in 0..=key.len() {
+            let (high, low) = super::head(&key[..len]);
+            let expected = [&key[..len], &[0; 16]].concat();
+            assert_eq!([high.to_be_bytes(), low.to_be_bytes()].concat(), expected[..16], "{len}");
+        }
+    }
 }

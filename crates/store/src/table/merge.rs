@@ -4,7 +4,7 @@ use std::io;
 use std::iter::Peekable;
 use std::sync::Arc;
 
-use super::layer::{Entry, Layer, ordered_from};
+use super::layer::{Entry, Layer, hashed_sorted, ordered_from};
 use crate::{Entries, Slice};
 
 /// The newest change to each key, in key order.
@@ -36,7 +36,7 @@ impl Merged {
                 let (from, to) = (from.to_vec(), to.map(<[u8]>::to_vec));
                 let is_inside =
                     move |key: &[u8]| *from <= *key && to.as_deref().is_none_or(|to| key < to);
-                add(Box::new(layer.hashed.sorted(is_inside)));
+                add(Box::new(hashed_sorted(Arc::clone(layer), is_inside)));
             }
         }
         Merged { sources, to: to.map(Slice::new) }

@@ -158,7 +158,8 @@ pub struct Config {
     /// whole state more often.
     pub min_snapshot_log_bytes: u64,
     /// A second snapshot trigger, for small commands: the log has grown by this many entries, and
-    /// by at least a quarter of the size of the last snapshot.
+    /// by at least a quarter of the size of the last snapshot. Each command of a group counts
+    /// as an entry.
     ///
     /// Defaults to 500,000. The trade-off is the same as for `min_snapshot_log_bytes`.
     pub min_snapshot_entries: u64,

@@ -53,7 +53,7 @@ pub struct ReplicaConfig {
     /// instead.
     pub min_snapshot_log_bytes: u64,
     /// A snapshot is due after this many new entries, provided that their total size is at least a
-    /// quarter of the last snapshot's size.
+    /// quarter of the last snapshot's size. Each command of a group counts as an entry.
     pub min_snapshot_entries: u64,
     /// The most chunks requested but not yet stored while fetching a snapshot.
     pub snapshot_window_len: u64,

@@ -13,6 +13,7 @@ use quorate_raft::snapshot::SnapshotId;
 use quorate_raft::types::{EntryId, Index};
 
 use crate::config::ReplicaConfig;
+use crate::wire::group::count_commands;
 
 /// Decides when to take a snapshot and how far to compact the log. Tracks the recent snapshots and
 /// the growth of the log since the newest one.
@@ -31,6 +32,7 @@ pub(crate) struct SnapshotPolicy {
     dispatched_bytes: u64,
     /// `dispatched_bytes` when the newest snapshot was taken.
     taken_bytes: u64,
+    /// The entries since then. A group counts once for each command, like the time to replay it.
     entries: u64,
     /// The last entry and `dispatched_bytes` of each recent snapshot, oldest first.
     history: VecDeque<(EntryId, u64)>,
@@ -38,7 +40,7 @@ pub(crate) struct SnapshotPolicy {
 
 impl SnapshotPolicy {
     pub(crate) fn on_dispatched(&mut self, entries: &[Entry]) {
-        self.entries += entries.len() as u64;
+        self.entries += entries.iter().map(|entry| count_commands(entry) as u64).sum::<u64>();
         self.dispatched_bytes +=
             entries.iter().map(|entry| entry.encoded_len() as u64).sum::<u64>();
     }

@@ -4,10 +4,11 @@
 //! reply is a sequence of results, one for each command. Neither starts with a count.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quorate_raft::entry::{Entry, Payload};
 
 use crate::effect::ProposeResult;
 use crate::error::{CommandError, ProposeError};
-use crate::request::RequestId;
+use crate::request::{CommandEnvelope, CommandKind, RequestId};
 use crate::state_machine::DecodeError;
 use crate::wire::MAX_KEY_BYTES;
 use crate::wire::fixed::{Reader, Wire, Writer};
@@ -40,6 +41,16 @@ pub(crate) fn decode_commands(
     body: &Bytes,
 ) -> Result<Vec<(Option<RequestId>, Bytes)>, DecodeError> {
     decode_all(body)
+}
+
+/// The number of commands in an entry: those of its group, or else one.
+pub(crate) fn count_commands(entry: &Entry) -> usize {
+    let group = match &entry.payload {
+        Payload::Command(bytes) if bytes.get(1) == Some(&(CommandKind::Group as u8)) => bytes,
+        Payload::Command(_) | Payload::Noop { .. } | Payload::Membership(_) => return 1,
+    };
+    let commands = CommandEnvelope::decode(group).and_then(|group| decode_commands(&group.body));
+    commands.map_or(1, |commands| commands.len().max(1))
 }
 
 /// Appends the result of one command to the reply of its group.

@@ -5,9 +5,12 @@ use quorate_raft::message::Message;
 use quorate_raft::snapshot::SnapshotId;
 use quorate_raft::types::{EntryId, Index, NodeId};
 use quorate_replica::effect::Effect;
-use quorate_replica::input::Input;
+use quorate_replica::input::{Input, Ticket};
+use quorate_replica::request::{CommandEnvelope, CommandKind};
 use quorate_replica::wire::PeerMessage;
+use quorate_replica::wire::group::encode_command;
 
+use crate::apply::applier::envelope;
 use crate::support::single_node::{PEER, SingleNode, heartbeat_response, propose, raft};
 
 const LATE: NodeId = NodeId::new(3);
@@ -115,4 +118,24 @@ fn log_is_kept_until_the_peer_has_restored_the_snapshot_and_caught_up() {
 
     leader.run(2 * PIN_TICKS / 100 + INTERVAL, false);
     assert!(leader.kept() < 10 * INTERVAL, "it has died: {}", leader.kept());
+}
+
+/// Checkpoints bound the time of a replay, which depends on the commands and not on the entries.
+#[test]
+fn each_command_of_a_group_counts_towards_the_next_checkpoint() {
+    let is_due_after = |commands| {
+        let mut node = SingleNode::checkpointing_leader_of(3, |config| {
+            config.min_snapshot_entries = 50;
+        });
+        let line = encode_command(None, &envelope(None, 1).body).unwrap();
+        let body = line.repeat(commands).into();
+        let command = CommandEnvelope { kind: CommandKind::Group, body, ..Default::default() };
+        let ticket = Ticket(1);
+        node.turn(vec![Input::Propose { ticket, command, explain: false, timeout_ticks: None }]);
+        node.acknowledge_all(3);
+        node.apply();
+        node.snapshots.iter().any(|effect| matches!(effect, Effect::TakeCheckpoint { .. }))
+    };
+    assert!(!is_due_after(40));
+    assert!(is_due_after(50));
 }

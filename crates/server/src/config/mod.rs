@@ -85,6 +85,9 @@ pub struct ServerConfig {
     origins: BTreeMap<String, Origin>,
 }
 
+/// A restart replays the commands since the last checkpoint, and this many take about a second.
+const CHECKPOINT_COMMANDS: u64 = 250_000;
+
 impl ServerConfig {
     /// Returns the settings of the underlying [`quorate::Node`].
     pub fn node_config(&self) -> quorate::Config {
@@ -98,6 +101,7 @@ impl ServerConfig {
         config.max_uncommitted_bytes = limits.max_uncommitted_bytes;
         config.max_window_bytes = limits.max_window_bytes;
         config.max_unsaved_bytes = storage.max_unsaved_bytes;
+        config.min_snapshot_entries = CHECKPOINT_COMMANDS;
         config.segment_bytes = limits.segment_bytes;
         config.min_snapshot_log_bytes = limits.min_snapshot_log_bytes;
         config.snapshot_send_bytes_per_second = limits.snapshot_send_bytes_per_second;

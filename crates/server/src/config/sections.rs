@@ -160,7 +160,9 @@ impl Default for StorageSettings {
     fn default() -> Self {
         Self {
             cache_size: 128 << 20,
-            max_unsaved_bytes: quorate::Config::default().max_unsaved_bytes,
+            // With half as much, a checkpoint would come before 100,000 busy instances have each
+            // changed once, and would write every change.
+            max_unsaved_bytes: 96 << 20,
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::command::reply::Reply;
 use crate::registry::Registry;
 use crate::store::event::{Details, Signature};
 use crate::store::instance::{Cause, Loaded, StateChange};
-use crate::store::quota::Work;
+use crate::store::quota::{MAX_DATA_BYTES_OVER_QUOTA, Work};
 
 /// The event name that is reported for a forced transition. No declared event can have this name.
 const FORCED: &str = "(force)";
@@ -114,7 +114,8 @@ impl Registry {
         meter: &Meter,
     ) -> Result<Committed, Reason> {
         let definition = &loaded.definition;
-        if event.is_some() && !definition.is_final(change.to) {
+        let finishes = event.is_none() || definition.is_final(change.to);
+        if !finishes || details.data_bytes() > MAX_DATA_BYTES_OVER_QUOTA {
             self.head.check_quota(definition.name(), Work::Existing)?;
         }
         let committed = Committed {

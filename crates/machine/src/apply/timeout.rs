@@ -6,7 +6,8 @@ use quorate_replica::state_machine::Context;
 use crate::apply::fire::{EvalContext, Occupancy, time_out};
 use crate::registry::Registry;
 use crate::store::event::Details;
-use crate::store::instance::{Cause, Loaded};
+use crate::store::instance::{Cause, Deadline, Loaded};
+use crate::store::quota::{MIN_TIMEOUT_MS_OVER_QUOTA, Work};
 
 /// Bounds how long timeouts can delay other commands.
 const MAX_TIMEOUTS_PER_ENTRY: usize = 1_000;
@@ -30,10 +31,16 @@ impl Registry {
         meter.start_instance();
         let eval =
             EvalContext::of(&loaded, context, None, Occupancy { machine, view: self }, meter);
-        let Some(change) = time_out(&loaded.definition, &eval) else {
+        let Some(mut change) = time_out(&loaded.definition, &eval) else {
             self.delete_instance(context, loaded, Details::default(), meter);
             return None;
         };
+        if let Deadline::New(Some(at_ms)) = &mut change.deadline
+            && !loaded.definition.is_final(change.to)
+            && self.head.check_quota(loaded.definition.name(), Work::Existing).is_err()
+        {
+            *at_ms = context.timestamp_ms.saturating_add(MIN_TIMEOUT_MS_OVER_QUOTA).max(*at_ms);
+        }
         let step = (Cause::Timeout, change);
         self.write_transition(context, &mut loaded, step, Details::default(), meter);
         Some(loaded)

@@ -106,6 +106,11 @@ impl<'a> Details<'a> {
         let request_id = context.request_id.as_ref().map(format_request_id);
         Details { actor: context.actor.as_deref(), request_id, data, signed: None }
     }
+
+    /// The size of the proposal's data, or of its signed text.
+    pub(crate) fn data_bytes(&self) -> usize {
+        self.data.or(self.signed.map(|signed| signed.text)).map_or(0, str::len)
+    }
 }
 
 impl<'a> Event<'a> {
@@ -152,8 +157,7 @@ impl<'a> Event<'a> {
 
     /// The size of the parts that callers choose, in bytes.
     pub(crate) fn payload_bytes(&self) -> usize {
-        let signed = self.details.signed.map(|signed| signed.text);
-        [self.context, self.details.data, signed].into_iter().flatten().map(str::len).sum()
+        self.context.map_or(0, str::len) + self.details.data_bytes()
     }
 
     pub(crate) fn to_record(&self) -> HistoryRecord<String> {

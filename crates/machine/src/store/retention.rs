@@ -63,13 +63,19 @@ impl View {
         let (feed, settings) = (&self.head.feed, &self.head.settings);
         let oldest_ms = feed.oldest_ms?;
         let mut shares = feed.shares.iter().filter(|(_, share)| share.oldest_ms.is_some());
+        // Deleted machines count as one. Otherwise, defining and deleting machines under new names
+        // would add shares without limit.
+        let is_deleted = |name: &str| !self.head.machines.contains_key(name);
+        let deleted = shares.clone().filter(|(name, share)| share.was_deleted && is_deleted(name));
+        let oldest_deleted = || deleted.clone().min_by_key(|(_, share)| share.oldest_ms);
         let victim = if self.is_too_old(oldest_ms) {
             shares.find(|(_, share)| share.oldest_ms == Some(oldest_ms))
         } else if feed.bytes > settings.feed_max_bytes {
-            shares.max_by_key(|(_, share)| share.bytes)
+            let largest = shares.max_by_key(|(_, share)| share.bytes)?;
+            let deleted_bytes: u64 = deleted.clone().map(|(_, share)| share.bytes).sum();
+            if deleted_bytes >= largest.1.bytes { oldest_deleted() } else { Some(largest) }
         } else if feed.shares.len() > self.limits.max_definitions.saturating_mul(2) {
-            // Otherwise defining and deleting machines would add shares without limit.
-            shares.find(|(machine, _)| !self.head.machines.contains_key(machine.as_str()))
+            oldest_deleted()
         } else {
             None
         };

@@ -304,3 +304,20 @@ fn a_report_about_a_removed_webhook_does_not_count_for_a_new_one_with_its_name()
     assert_eq!(summary(&driver.apply(&Command::Webhook { name: "h".into(), change })), "Unknown");
     assert_eq!(driver.registry.webhooks().get("h").unwrap().position, position);
 }
+
+/// Regression test: each deleted machine kept a share of its own, and together they filled the
+/// feed.
+#[test]
+fn deleted_machines_do_not_evict_the_events_of_a_quiet_one() {
+    let mut driver = small_feed();
+    let first = start(&driver.registry);
+    for id in 0..8 {
+        driver.line(&format!("create lifecycle/{id}"));
+    }
+    for number in 0..100 {
+        let machine = format!("m{number}");
+        driver.define(&ORDER.replace(r#"machine = "order""#, &format!("machine = '{machine}'")));
+        driver.apply(&Command::Drop { machine });
+    }
+    assert_eq!(read(&driver.registry, first, &of_machine("lifecycle")).len(), 8);
+}

@@ -6,6 +6,14 @@ use crate::apply::contexts::{MINUTE_MS, ORDER, create, delete, driver};
 use crate::support::Driver;
 
 const CUSTOMER: &str = r#"{"customer":"c1"}"#;
+const LOOP: &str = r#"
+    format = 1
+    machine = "loop"
+    version = 1
+    initial = "A"
+    states.A = { timeout = "1ms", onTimeout = "A", on.end = "B" }
+    states.B.type = "final"
+"#;
 
 /// Creates orders until the quota is reached, and returns their number.
 fn fill(driver: &mut Driver) -> usize {
@@ -67,4 +75,32 @@ fn a_small_machine_can_use_the_reserve_when_another_has_filled_the_cluster() {
     driver.apply(&Command::Delete { machine: "lifecycle".into(), id: "0".into(), force: true });
     driver.set_quota(400_000);
     assert!(driver.line("create lifecycle/0").starts_with("quota_exceeded"));
+}
+
+/// Regression test: final transitions stored any amount of data, which took the state to 18 times
+/// the quota.
+#[test]
+fn beyond_the_headroom_an_instance_finishes_only_with_little_data() {
+    let mut driver = Driver::new(Limits::default());
+    driver.define(LOOP);
+    driver.line("create loop/1");
+    driver.set_quota(1);
+    let end =
+        |bytes: usize| format!(r#"propose loop/1 end data={{"a":"{}"}}"#, "x".repeat(bytes - 8));
+    assert!(driver.line(&end(1_025)).starts_with("quota_exceeded"));
+    assert!(driver.line(&end(1_024)).starts_with("A -end->"));
+}
+
+/// Regression test: a timeout of 1 ms that leads back to its state filled the disk.
+#[test]
+fn beyond_the_headroom_timeouts_follow_each_other_slowly() {
+    let mut driver = Driver::new(Limits::default());
+    driver.define(LOOP);
+    driver.line("create loop/1");
+    for (quota, interval_ms) in [(u64::MAX, 1), (1, MINUTE_MS)] {
+        driver.set_quota(quota);
+        assert!(driver.line("propose loop/1 unknown").starts_with("unknown_event"));
+        let instance = driver.registry.instance("loop", "1").unwrap();
+        assert_eq!(instance.deadline_ms, Some(driver.now_ms() + interval_ms));
+    }
 }

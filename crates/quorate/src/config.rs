@@ -170,6 +170,10 @@ pub struct Config {
     /// Defaults to 48 MiB. A lower value saves memory and shortens restarts, but writes frequently
     /// changed data more often.
     pub max_unsaved_bytes: u64,
+    /// How often a state machine on disk takes a checkpoint even if little has changed.
+    ///
+    /// Defaults to five minutes. Deleted data leaves the disk only after a checkpoint.
+    pub checkpoint_interval: Duration,
     /// The rate at which this node sends snapshots to all peers together, in bytes per second.
     ///
     /// Defaults to 64 MiB; the minimum is 1,000. A higher rate brings a new node up sooner, and
@@ -249,6 +253,7 @@ impl Default for Config {
             min_snapshot_log_bytes: 64 << 20,
             min_snapshot_entries: 500_000,
             max_unsaved_bytes: 48 << 20,
+            checkpoint_interval: Duration::from_secs(300),
             snapshot_send_bytes_per_second: 64 << 20,
             snapshot_chunk_bytes: 256 << 10,
             max_clock_skew: Duration::from_secs(1),

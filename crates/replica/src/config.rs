@@ -24,6 +24,8 @@ pub struct ReplicaConfig {
     pub retry_delay_ticks: u64,
     /// How long to wait for the leader's response before resending a request.
     pub forward_retry_ticks: u64,
+    /// A state machine on disk takes a checkpoint this often if entries have been applied.
+    pub checkpoint_interval_ticks: u64,
     /// The most pending local proposals. More fail with `Overloaded`.
     pub max_pending_len: usize,
     /// The most command bytes in pending local proposals. More fail with `Overloaded`.
@@ -94,6 +96,7 @@ impl ReplicaConfig {
             read_timeout_ticks: 10_000,
             retry_delay_ticks: 20,
             forward_retry_ticks: 1_000,
+            checkpoint_interval_ticks: u64::MAX,
             max_pending_len: 65_536,
             max_pending_bytes: 64 << 20,
             max_forward_bytes: 1 << 20,

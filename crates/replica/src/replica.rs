@@ -560,7 +560,8 @@ impl Replica {
             if event == RaftEvent::WritesPaused {
                 // The disk is full: compact the log up to the last snapshot now, and request a new
                 // snapshot to compact more.
-                self.snapshot_policy.on_full();
+                // So that the log can be compacted further.
+                self.snapshot_policy.want_if_changed();
                 self.compact_log();
             }
             if let RaftEvent::SteppedDown { reason, .. } = &event {

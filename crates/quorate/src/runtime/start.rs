@@ -355,6 +355,7 @@ fn replica_config(
         max_pending_bytes: config.max_pending_bytes,
         min_snapshot_log_bytes: config.min_snapshot_log_bytes,
         min_snapshot_entries: config.min_snapshot_entries,
+        checkpoint_interval_ticks: config.ticks(config.checkpoint_interval),
         snapshot_retry_ticks: config.ticks(SNAPSHOT_RETRY_INTERVAL),
         snapshot_pin_ticks: config.ticks(SNAPSHOT_PIN_DURATION),
         snapshot_send_bytes_per_tick: config.per_tick(config.snapshot_send_bytes_per_second),

@@ -1,7 +1,7 @@
 //! Checkpoints of a state machine that keeps its state on disk (ADR 46).
 //!
-//! To Raft, a checkpoint is a snapshot that cannot be sent: it allows the log to be compacted. It is
-//! reported only once both its file and the state machine's changes are durable. Until then, a
+//! To Raft, a checkpoint is a snapshot that cannot be sent: it allows the log to be compacted. It
+//! is reported only once both its file and the state machine's changes are durable. Until then, a
 //! restart needs the previous checkpoint and the log after it.
 
 use quorate_raft::ready;
@@ -17,13 +17,20 @@ pub(crate) struct Checkpoints {
     newest: Option<EntryId>,
     /// When to repeat a restore that failed on a full disk.
     restore_tick: Option<u64>,
+    /// When the last checkpoint began.
+    started_tick: u64,
 }
 
 impl Replica {
     /// Takes a checkpoint if one is due.
     pub(crate) fn take_checkpoint(&mut self) {
+        // In a quiet cluster, deletions would otherwise never reach the disk and free its space.
+        if self.tick - self.checkpoints.started_tick >= self.config.checkpoint_interval_ticks {
+            self.snapshot_policy.want_if_changed();
+        }
         if self.apply.restoring.is_none() && self.snapshot_policy.is_due(&self.config, self.tick) {
             self.snapshot_policy.on_started();
+            self.checkpoints.started_tick = self.tick;
             self.effects.push(Effect::TakeCheckpoint { term: self.raft.term() });
         }
     }

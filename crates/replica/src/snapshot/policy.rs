@@ -85,9 +85,8 @@ impl SnapshotPolicy {
         self.not_before = not_before;
     }
 
-    /// The disk is full. Requests a snapshot if there are new entries, so that the log can be
-    /// compacted further.
-    pub(crate) fn on_full(&mut self) {
+    /// Requests a snapshot if there are new entries.
+    pub(crate) fn want_if_changed(&mut self) {
         self.wanted |= self.entries > 0;
     }
 
@@ -108,7 +107,8 @@ impl SnapshotPolicy {
     /// Returns the newest checkpoint that is at least `intervals` times the configured distance
     /// behind the latest. Unsaved changes can trigger checkpoints far more often than that.
     ///
-    /// If none is that old, returns the oldest, or frequent restarts would let the log grow for ever.
+    /// If none is that old, returns the oldest, or frequent restarts would let the log grow for
+    /// ever.
     pub(crate) fn behind(&self, config: &ReplicaConfig, intervals: u64) -> Index {
         let mut earlier = self.history.iter().rev();
         let Some((newest, newest_bytes)) = earlier.next() else { return Index(0) };

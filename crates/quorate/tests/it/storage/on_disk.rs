@@ -435,3 +435,14 @@ async fn epoch_differs_after_a_restart_from_a_cold_copy() {
     let third = run().await;
     assert!(first != second && second != third && first != third, "{first} {second} {third}");
 }
+
+/// Regression test: an idle cluster never saved its deletions, so their space was not freed.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_few_changes_are_saved_after_the_checkpoint_interval() {
+    let mut cluster = new_cluster(1);
+    cluster.config_mut().checkpoint_interval = Duration::from_millis(300);
+    let (node, _) = start_all(&cluster).await.remove(0);
+    propose(&node, 1).await;
+    let saved = bounded(node.read(|machine| Arc::clone(&machine.saved))).await.unwrap();
+    until(|| saved.load(SeqCst) == 1).await;
+}

@@ -9,6 +9,7 @@ use quorate_api::storage::{StorageChange, StorageUsage};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::options::duration;
+use crate::output::stderr::warn;
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum StorageCommand {
@@ -43,6 +44,9 @@ pub(crate) async fn run(context: &mut Context, command: StorageCommand) -> Resul
                 feed_max_bytes: feed_max_size.map(|size| size.as_u64()),
             };
             let usage = context.client.set_storage(&change).await.map_err(CliError::from_write)?;
+            if quota.is_some() && usage.used_bytes >= usage.settings.quota_bytes {
+                warn("the cluster already stores more than this quota, and rejects new instances");
+            }
             print(context, &usage).map_err(CliError::after_applied)
         }
     }

@@ -39,19 +39,24 @@ pub(crate) fn webhook_statuses(
 ) -> Result<Vec<WebhookStatus>, QueryError> {
     let status = |(name, webhook): (&str, &Webhook)| {
         let Webhook { filter, position, .. } = webhook;
+        let has_lost_events = has_lost_events(view, filter, *position);
         Ok(WebhookStatus {
             name: name.to_owned(),
             url: webhook.url.clone(),
             filter: filter.clone(),
             state: match webhook.is_paused {
+                // Also while it is paused, because the loss will not go away.
+                _ if has_lost_events => WebhookState::Compacted,
                 true => WebhookState::Paused,
                 false if webhook.cluster != cluster => WebhookState::Restored,
-                false if has_lost_events(view, filter, *position) => WebhookState::Compacted,
                 false => WebhookState::Active,
             },
             position: view.position(*position),
             lag: view.feed_len_after(*position, filter)?,
-            error: webhook.error.clone(),
+            error: match has_lost_events {
+                true => Some("undelivered events have left the feed".to_owned()),
+                false => webhook.error.clone(),
+            },
         })
     };
     view.webhooks().iter().map(status).collect()

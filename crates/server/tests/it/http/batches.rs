@@ -31,12 +31,20 @@ async fn run(cluster: &Cluster, server: usize, lines: &[Value]) -> Vec<Value> {
 #[tokio::test]
 async fn the_lines_of_one_instance_share_log_entries() {
     let cluster = Cluster::one().await;
-    let pairs = (0..500).flat_map(|id| life(&id.to_string(), 1));
-    for (lines, last_revision) in
-        [(pairs.collect::<Vec<_>>(), 2), (life("one", 999).collect(), 1_000)]
-    {
-        let responses = run(&cluster, 0, &lines).await;
-        assert!(responses.iter().all(|response| response["outcome"] != "rejected"));
+    for (instances, last_revision) in [(500, 2), (1, 1_000)] {
+        let mut responses = Vec::new();
+        // On a starved host, the node interrupts a batch that is still open after five seconds.
+        for attempt in 0..10 {
+            let life = |id| life(&format!("{instances}-{attempt}-{id}"), last_revision - 1);
+            responses = run(&cluster, 0, &(0..instances).flat_map(life).collect::<Vec<_>>()).await;
+            if responses.iter().all(|line| line["code"] != "no_leader") {
+                break;
+            }
+        }
+        let failed = responses
+            .iter()
+            .find(|line| line["revision"].is_null() || line["outcome"] == "rejected");
+        assert_eq!(failed, None);
         assert_eq!(responses[999]["revision"], last_revision);
         let entries: BTreeSet<_> =
             responses.iter().map(|response| response["index"].as_u64().unwrap()).collect();

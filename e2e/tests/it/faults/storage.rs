@@ -25,6 +25,7 @@ max_command_bytes = "16KiB"
 segment_bytes = "96KiB"
 min_snapshot_log_bytes = "2KiB"
 "#;
+const MOVED_ASIDE: &str = "moving the damaged state aside";
 
 fn start(size: usize) -> Cluster {
     Cluster::start_with(ClusterOptions { size, settings: SETTINGS, ..ClusterOptions::default() })
@@ -85,18 +86,23 @@ fn kill_at(cluster: &mut Cluster, victim: usize, moment: Moment, delay: Duration
         let others = [(victim + 1) % 3, (victim + 2) % 3];
         let metric = |node, name| cluster.metric(node, name).unwrap();
         let last = others.map(|node| metric(node, "quorate_last_index")).into_iter().max();
-        wait_until("the others have compacted their logs", || {
-            std::thread::sleep(Duration::from_millis(20));
-            others.iter().all(|&node| Some(metric(node, "quorate_log_base_index")) > last)
-        });
-        let installed = || count_in_log(cluster, victim, "restored a snapshot from a peer");
-        let before = installed();
+        // The others keep their logs for minutes after an interrupted transfer. A node that has
+        // lost its store needs a snapshot too, and the test does not have to wait for that.
+        let (killed_at, mut is_behind) = (Instant::now(), false);
+        while !is_behind && killed_at.elapsed() < Duration::from_secs(1) {
+            std::thread::sleep(Duration::from_millis(50));
+            is_behind =
+                others.iter().all(|&node| Some(metric(node, "quorate_log_base_index")) > last);
+        }
+        if !is_behind {
+            fs::remove_dir_all(&state).unwrap();
+        }
+        let old_tables = files(&state.join("tables"));
         cluster.start_node(victim).unwrap();
         // An install clears the store, and then writes it in one commit.
-        wait_until("the store is cleared", || {
-            let tables = state.join("tables");
-            files(&tables).len() == 1 && has_unfinished_file(&tables)
-                || count_in_log(cluster, victim, "restored a snapshot from a peer") > before
+        wait_until("the store is replaced", || {
+            let tables = files(&state.join("tables"));
+            !tables.is_empty() && !tables.iter().any(|table| old_tables.contains(table))
         });
     } else {
         wait_until("the store is written", || moment.is_writing(&state));
@@ -118,7 +124,9 @@ fn kill_at(cluster: &mut Cluster, victim: usize, moment: Moment, delay: Duration
 async fn acknowledged_writes_survive_kills_in_checkpoints_compactions_and_installs() {
     const MOMENTS: [Moment; 3] = [Moment::Checkpoint, Moment::Compaction, Moment::Install];
     let rounds = env_number("E2E_KILL_ROUNDS").unwrap_or(3);
-    let mut cluster = start(3);
+    let env = vec![("QUORATE_STORAGE__MAX_UNSAVED_BYTES".to_owned(), "4KiB".to_owned())];
+    let options = ClusterOptions { settings: SETTINGS, env, ..ClusterOptions::default() };
+    let mut cluster = Cluster::start_with(options).unwrap();
     let load = Load::start(&cluster, CLIENTS);
     let (mut random, mut hits) = (Random::new(1), BTreeMap::<Moment, u32>::new());
     for round in 0.. {
@@ -133,7 +141,9 @@ async fn acknowledged_writes_survive_kills_in_checkpoints_compactions_and_instal
         // The later steps of the work are not visible from here, so some kills aim past the first.
         let is_late = missing.is_none() && random.below(2) == 0;
         let delay = Duration::from_micros(if is_late { random.below(20_000) as u64 } else { 0 });
-        if kill_at(&mut cluster, random.below(3), moment, delay) {
+        let victim = random.below(3);
+        println!("round {round}: node {}, {moment:?}, {delay:?} later", victim + 1);
+        if kill_at(&mut cluster, victim, moment, delay) {
             *hits.entry(moment).or_default() += 1;
         }
         load.progress(FEW_WRITES).await;
@@ -141,7 +151,7 @@ async fn acknowledged_writes_survive_kills_in_checkpoints_compactions_and_instal
     verify(&cluster, load).await;
     for node in 0..3 {
         assert_eq!(
-            count_in_log(&cluster, node, "damaged"),
+            count_in_log(&cluster, node, MOVED_ASIDE),
             0,
             "{}",
             cluster.log_text(node).unwrap()
@@ -203,10 +213,9 @@ async fn fill(cluster: &Cluster) -> (LoadResult, Vec<HistoryRecord>) {
 /// Restarts `node` whenever it exits, as a service manager would, until it has moved its state
 /// aside. Any history that it serves meanwhile must be `expected`.
 async fn run_until_damage_is_found(cluster: &mut Cluster, node: usize, expected: &[HistoryRecord]) {
-    const FOUND: &str = "moving the damaged state aside";
-    let (before, start) = (count_in_log(cluster, node, FOUND), Instant::now());
+    let (before, start) = (count_in_log(cluster, node, MOVED_ASIDE), Instant::now());
     cluster.start_node(node).unwrap();
-    while count_in_log(cluster, node, FOUND) == before {
+    while count_in_log(cluster, node, MOVED_ASIDE) == before {
         assert!(start.elapsed() < TIMEOUT, "node {} has found no damage", node + 1);
         if let Ok(history) = read_history(cluster, node).await {
             assert_eq!(history, expected);

@@ -320,7 +320,7 @@ impl Raft {
             // A retry on a full disk is kept small: its entries are limited like those of one
             // append message.
             let max_bytes =
-                if self.is_paused() { self.config.max_append_bytes } else { usize::MAX };
+                if self.pause.is_some() { self.config.max_append_bytes } else { usize::MAX };
             let carries_more = install.is_some() || !repaired.is_empty();
             entries = self.log.begin_write(number, max_bytes, carries_more);
             if carries_more || !entries.is_empty() || hard_state.is_some() {

@@ -19,7 +19,7 @@ use quorate_e2e::{Cluster, ClusterOptions, Network, http};
 use crate::faults::packet_loss::run_isolated;
 use crate::workload::history::EVENTS;
 use crate::workload::load::{connect_with_retries, with_key};
-use crate::workload::random::env_number;
+use crate::workload::random::{Random, env_number};
 
 const SETTINGS: &str = "[limits]\nmax_command_bytes = \"64KiB\"\nsegment_bytes = \"1MiB\"\nmin_snapshot_log_bytes = \"2MiB\"\n";
 /// The size of the payload that each instance holds, in bytes.
@@ -147,8 +147,7 @@ fn max_snapshot_bytes(bytes: u64) -> u64 {
 async fn make_state(cluster: &Cluster, count: usize) {
     let next = Arc::new(AtomicUsize::new(0));
     let writers = (0..WRITERS).map(|_| {
-        let (client, next, propose) =
-            (connect_with_retries(&cluster.endpoints()), Arc::clone(&next), large());
+        let (client, next) = (connect_with_retries(&cluster.endpoints()), Arc::clone(&next));
         tokio::spawn(async move {
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
@@ -161,7 +160,7 @@ async fn make_state(cluster: &Cluster, count: usize) {
                     client.create("lifecycle", &create, &with_key(format!("create-{id}"))).await;
                 created.unwrap();
                 let moved = client
-                    .propose("lifecycle", &id, &propose, &with_key(format!("move-{id}")))
+                    .propose("lifecycle", &id, &large(number), &with_key(format!("move-{id}")))
                     .await;
                 moved.unwrap();
             }
@@ -183,7 +182,7 @@ async fn force_snapshot(cluster: &Cluster, node: usize) {
             continue;
         }
         let fillers = (0..WRITERS).map(|_| {
-            let (client, propose) = (connect_with_retries(&cluster.endpoints()), large());
+            let (client, propose) = (connect_with_retries(&cluster.endpoints()), large(0));
             tokio::spawn(async move {
                 let options = with_key(format!("fill-{:x}", random_id()));
                 let response = client.propose("lifecycle", "missing", &propose, &options).await;
@@ -200,8 +199,12 @@ async fn force_snapshot(cluster: &Cluster, node: usize) {
     }
 }
 
-fn large() -> Propose {
-    let text = serde_json::Value::String("x".repeat(OBJECT_BYTES));
+/// Returns a proposal with a random payload, because snapshots are compressed.
+fn large(seed: usize) -> Propose {
+    let mut random = Random::new(seed as u64);
+    let letters: Vec<char> = ('0'..='9').chain('A'..='Z').chain('a'..='z').collect();
+    let text = (0..OBJECT_BYTES).map(|_| letters[random.below(letters.len())]).collect();
+    let text = serde_json::Value::String(text);
     let data = Some([("text".to_owned(), text)].into_iter().collect());
     Propose { event: Some(EVENTS[0].0.to_owned()), data, ..Propose::default() }
 }

@@ -118,4 +118,6 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests:
+            # The default quota is larger than this. Set one that fits: `quorate storage set --quota 4GiB
+            # --feed-max-size 1GiB`; see docs/limits.md#disk.
             storage: 20Gi

@@ -1,4 +1,4 @@
-//! Groups: several commands in one log entry, which keeps them in order (ADR 50).
+//! Groups: several commands in one log entry, which keeps them in order (ADR 47).
 
 use std::fmt;
 use std::marker::PhantomData;

@@ -1,4 +1,4 @@
-//! The directory in which a state machine on disk keeps its state (ADR 46).
+//! The directory in which a state machine on disk keeps its state (ADR 44).
 //!
 //! Opening the storage does not read all of it, so damage may show only later. The node then leaves
 //! a marker and stops. The next start moves the directory aside, and keeps it until the state has

@@ -1,4 +1,4 @@
-//! Checkpoints of a state machine that keeps its state on disk (ADR 46).
+//! Checkpoints of a state machine that keeps its state on disk (ADR 44).
 //!
 //! To Raft, a checkpoint is a snapshot that cannot be sent: it allows the log to be compacted. It
 //! is reported only once both its file and the state machine's changes are durable. Until then, a

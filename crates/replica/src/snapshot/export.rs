@@ -1,4 +1,4 @@
-//! Full snapshots of a state machine that keeps its state on disk (ADR 46). One is written only when
+//! Full snapshots of a state machine that keeps its state on disk (ADR 44). One is written only when
 //! a peer or a backup needs it, and deleted once it is unused. Checkpoints go on meanwhile.
 
 use quorate_raft::message::Message;

@@ -3,7 +3,7 @@
 //!
 //! - `policy`: when to take a snapshot and how far to compact the log.
 //! - `transfer`: both ends of a chunked transfer.
-//! - `checkpoint`, `export`: what takes the place of snapshots if the state is on disk (ADR 46).
+//! - `checkpoint`, `export`: what takes the place of snapshots if the state is on disk (ADR 44).
 
 pub(crate) mod checkpoint;
 pub(crate) mod export;

@@ -1,4 +1,4 @@
-//! A store on the `lsm-tree` crate (ADR 48).
+//! A store on the `lsm-tree` crate (ADR 45).
 //!
 //! A commit is one ingestion: it writes sorted files, and then a new manifest that names them.
 //! There is no journal and no memtable, because the Raft log and the table play those roles.

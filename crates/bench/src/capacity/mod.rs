@@ -11,7 +11,7 @@ use crate::harness::batches::{Loader, Steps, Totals};
 use crate::harness::cluster::Cluster;
 
 /// Takes `instances` instances through `steps`. Prints a row for each tenth, and then the totals.
-async fn fill(cluster: &Cluster, loader: &Loader, instances: u64, steps: Steps) -> Result<()> {
+async fn fill(cluster: &Cluster, loader: &Loader, instances: u64, steps: Steps) -> Result<Totals> {
     println!("   instances  transitions/s  slowest batch   disk MiB   peak memory");
     let (mut totals, cpu_before) = (Totals::default(), cluster.cpu_us()?);
     for tenth in 0..10 {
@@ -36,7 +36,7 @@ async fn fill(cluster: &Cluster, loader: &Loader, instances: u64, steps: Steps) 
         cluster.disk_bytes() / instances,
         largest.collect::<Vec<_>>().join(", ")
     );
-    Ok(())
+    Ok(totals)
 }
 
 /// Kills and restarts a follower, and prints how long it takes to serve a read.

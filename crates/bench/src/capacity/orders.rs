@@ -29,7 +29,7 @@ pub(crate) struct OrdersArgs {
     /// length of the log since the last checkpoint
     #[arg(long, default_value_t = 3)]
     restarts: u32,
-    /// Also add a node under load
+    /// Also add a node, under a third of the full load
     #[arg(long)]
     join: bool,
     /// Also take a backup under load, and restore it
@@ -64,7 +64,7 @@ pub(crate) fn measure(args: &OrdersArgs, dir: &Path) -> Result<()> {
         let mut cluster = Cluster::start(&args.cluster, dir).await?;
         cluster.define("order", ORDER).await?;
         let loader = Loader::new(&cluster.leader().await?.address, "order", args.batches);
-        fill(&cluster, &loader, args.orders, STEPS).await?;
+        let capacity = fill(&cluster, &loader, args.orders, STEPS).await?.per_second();
 
         let mut orders = args.orders;
         for round in 0..args.restarts {
@@ -84,6 +84,8 @@ pub(crate) fn measure(args: &OrdersArgs, dir: &Path) -> Result<()> {
             println!("peak memory: {}", cluster.peak_memory()?);
         }
         if args.join {
+            // A new node has to apply faster than the others, and here it shares their cores.
+            let loader = loader.clone().with_rate(capacity / 3.0);
             orders = under_load(&loader, orders, join(&mut cluster, &binary, dir)).await?;
         }
         for server in &mut cluster.servers {
@@ -122,7 +124,7 @@ async fn cold_reads(server: &Server, orders: u64) -> Result<()> {
     Ok(())
 }
 
-/// Adds orders at full speed while `work` runs. Returns the new number of orders.
+/// Adds orders while `work` runs. Returns the new number of orders.
 async fn under_load(
     loader: &Loader,
     orders: u64,

@@ -49,6 +49,8 @@ pub(crate) struct Loader {
     machine: &'static str,
     args: BatchArgs,
     lines_with_keys: Arc<AtomicU64>,
+    /// The least time between two requests of one caller.
+    interval: Duration,
 }
 
 /// The results of a load.
@@ -97,7 +99,14 @@ impl Totals {
 
 impl Loader {
     pub(crate) fn new(address: &str, machine: &'static str, args: BatchArgs) -> Loader {
-        Loader { address: address.to_owned(), machine, args, lines_with_keys: Arc::default() }
+        let (lines_with_keys, interval) = Default::default();
+        Loader { address: address.to_owned(), machine, args, lines_with_keys, interval }
+    }
+
+    /// Limits the load to this many lines per second.
+    pub(crate) fn with_rate(self, per_second: f64) -> Loader {
+        let in_flight = (self.args.batch * self.args.callers) as f64;
+        Loader { interval: Duration::from_secs_f64(in_flight / per_second), ..self }
     }
 
     /// Takes the instances with these numbers through `steps`.
@@ -155,6 +164,9 @@ impl Loader {
                 totals.retries += send(&mut connection, body.into(), lines).await?;
                 totals.slowest_batch = totals.slowest_batch.max(started.elapsed());
                 totals.lines += lines as u64;
+                if let Some(rest) = self.interval.checked_sub(started.elapsed()) {
+                    tokio::time::sleep(rest).await;
+                }
             }
         }
         Ok(totals)

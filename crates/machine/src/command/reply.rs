@@ -180,7 +180,7 @@ pub enum DefineOutcome {
 }
 
 /// The reply to a rejected command. Convert it with `Rejection::from` or
-/// [`Registry::describe`](crate::Registry::describe) to get a message.
+/// [`View::describe`](crate::View::describe) to get a message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Rejected {
     /// The machine that the command addressed. Empty if the command was rejected before it was
@@ -211,7 +211,7 @@ pub struct InstanceState {
 }
 
 impl Rejected {
-    /// Returns whether [`Registry::describe`](crate::Registry::describe) can add to this rejection:
+    /// Returns whether [`View::describe`](crate::View::describe) can add to this rejection:
     /// a "did you mean" hint, the error in a `where` expression, or a list of allowed events that
     /// was too long for the reply. Otherwise, `Rejection::from` gives the same result without a
     /// read.

@@ -1,4 +1,4 @@
-//! What a rejection carries itself, and what `Registry::describe` adds.
+//! What a rejection carries itself, and what `View::describe` adds.
 
 use quorate_api::outcome::Rejection;
 use quorate_machine::{Limits, Registry, Rejected, Reply};

@@ -211,6 +211,8 @@ fn variables_replace_lists_clear_options_and_keep_numeric_strings() {
 
 #[test]
 fn the_default_settings_give_the_default_node() {
-    let (server, library) = (ServerConfig::default().node_config(), quorate::Config::default());
+    let (server, mut library) = (ServerConfig::default().node_config(), quorate::Config::default());
+    // Only the checkpoints are tuned for declared machines.
+    (library.min_snapshot_entries, library.max_unsaved_bytes) = (250_000, 96 << 20);
     assert_eq!(format!("{server:?}"), format!("{library:?}"));
 }

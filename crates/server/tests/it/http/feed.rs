@@ -604,7 +604,9 @@ async fn a_full_feed_stops_only_the_readers_of_the_machine_that_has_filled_it() 
         let (status, problem) = set("counter", false, from).await;
         assert_eq!((status, &problem["hint_code"]), (410, &json!("webhook_from")), "{problem}");
     }
-    assert_eq!(cluster.get("/v1/webhooks").await.1["webhooks"][0]["state"], "paused");
+    let stopped = &cluster.get("/v1/webhooks").await.1["webhooks"][0];
+    assert_eq!(stopped["state"], "compacted", "the loss shows although the webhook is paused");
+    assert_eq!(stopped["error"], "undelivered events have left the feed");
     assert_eq!(set("counter", false, Some("oldest")).await.0, 200);
     let oldest = delivered().await["revision"].as_u64().unwrap();
     assert!((85..100).contains(&oldest), "{oldest}");

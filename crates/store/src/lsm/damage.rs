@@ -1,8 +1,7 @@
 //! Detects and remembers damage.
 //!
 //! `lsm-tree` verifies the checksum of every block that it reads. The checks here cover what it
-//! does not verify in version 3.1.10: the manifest, missing files, and two counts that it allocates
-//! memory for.
+//! does not verify in version 3.1.10: the manifest, missing files, and some metadata of files.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};

@@ -50,7 +50,7 @@ const DISK_FAULTS: [(Fault, &str); 9] = [
 
 /// The names of coverage counters. Each counts one consequence of faults, and must be hit at least
 /// once over many runs.
-const CONSEQUENCES: [&str; 94] = [
+const CONSEQUENCES: [&str; 95] = [
     "checkpoint taken",
     "checkpoint: apply held back",
     "checkpoint: no space",
@@ -76,6 +76,7 @@ const CONSEQUENCES: [&str; 94] = [
     "client found an expired write applied",
     "client sent a refused write as a new request",
     "client's request id expired",
+    "client's write was applied in a group",
     "client retried a request",
     "client retried after its key could expire",
     "clock: skew resolved",

@@ -16,6 +16,7 @@ use crate::rng::Rng;
 use crate::runner::profile::SECOND_US;
 use crate::workload::combined::Combined;
 use crate::workload::extension::{Extension, Formats};
+use crate::workload::group;
 use crate::workload::ledger::{Append, Appended, Ledger, SHARED};
 use crate::workload::request::{
     CLIENT_DELAY_US, ClientId, Request, RequestKind, RequestName, Response, ResponseKind,
@@ -33,6 +34,9 @@ pub struct Client {
     formats: Formats,
     /// Whether the client uses a session, or a key for each command.
     uses_session: bool,
+    /// Decides which requests are sent in a group. `None` if the client sends no groups.
+    groups: Option<Rng>,
+    groups_sent: u64,
     operation: u64,
     /// How many times the client has sent its current operation.
     attempts: u32,
@@ -96,11 +100,14 @@ impl Client {
     pub fn new(seed: u64, id: ClientId) -> Client {
         let mut rng = Rng::stream(seed, &format!("client {}", id.0));
         let uses_session = rng.chance(700);
+        let mut groups = Rng::stream(seed, &format!("groups of client {}", id.0));
         Client {
             id,
             rng,
             activity: Activity::Idle,
             uses_session,
+            groups: groups.chance(300).then_some(groups),
+            groups_sent: 0,
             formats: Formats::default(),
             operation: 0,
             attempts: 0,
@@ -312,7 +319,7 @@ impl Client {
                     self.activity.describe(self.formats)
                 )
             });
-            let request = Box::new(Request { name, kind: kind.clone() });
+            let request = Box::new(Request { name, kind: self.maybe_in_group(env, kind.clone()) });
             env.after(CLIENT_DELAY_US, Event::Request { node, request });
         }
         // Exponential backoff: without it, retries would overload a slow cluster.
@@ -322,11 +329,33 @@ impl Client {
         self.set_alarm(env, timeout_us.min(MAX_TIMEOUT_US));
     }
 
+    /// Puts a write into a group at random, so that its retries arrive in both forms.
+    fn maybe_in_group(&mut self, env: &Env, kind: RequestKind) -> RequestKind {
+        let RequestKind::Propose(write @ CommandEnvelope { kind: CommandKind::User, .. }) = &kind
+        else {
+            return kind;
+        };
+        let fits = env.profile.limits.max_pending_bytes >= group::MIN_PENDING_BYTES;
+        if !fits || !self.groups.as_mut().is_some_and(|rng| rng.chance(500)) {
+            return kind;
+        }
+        self.groups_sent += 1;
+        RequestKind::Propose(group::wrap(write, u64::from(self.id.0) << 32 | self.groups_sent))
+    }
+
     /// Handles a response, which may belong to an earlier operation.
     ///
     /// # Errors
     /// When the response breaks a safety rule.
     pub fn on_response(&mut self, env: &mut Env, response: Response) -> Result<(), Violation> {
+        if let ResponseKind::Grouped(outcome) = response.kind {
+            let outcome = group::unwrap(outcome)?;
+            if outcome.is_ok() {
+                env.count("client's write was applied in a group");
+            }
+            let kind = ResponseKind::Proposed(outcome);
+            return self.on_response(env, Response { kind, ..response });
+        }
         env.log_client(self.id, || {
             format!(
                 "<- operation {} {}",
@@ -349,9 +378,10 @@ impl Client {
                 Ok(())
             }
             ResponseKind::Read { saw, list_len } if is_open => self.on_read(env, saw, list_len),
-            ResponseKind::Proposed(Err(_)) | ResponseKind::Refused | ResponseKind::Read { .. } => {
-                Ok(())
-            }
+            ResponseKind::Proposed(Err(_))
+            | ResponseKind::Grouped(_)
+            | ResponseKind::Refused
+            | ResponseKind::Read { .. } => Ok(()),
         }
     }
 
@@ -598,7 +628,10 @@ impl ResponseKind {
     fn describe(&self, formats: Formats) -> String {
         match self {
             ResponseKind::Refused => "refused".into(),
-            ResponseKind::Proposed(Err(error)) => format!("refused: {error}"),
+            ResponseKind::Proposed(Err(error)) | ResponseKind::Grouped(Err(error)) => {
+                format!("refused: {error}")
+            }
+            ResponseKind::Grouped(Ok(_)) => "the results of a group".into(),
             ResponseKind::Proposed(Ok(reply)) => describe(reply, formats),
             ResponseKind::Read { saw, list_len } => format!("{list_len} values, as of {saw}"),
         }

@@ -206,7 +206,7 @@ impl StateMachine for Ledger {
 
     fn apply(&mut self, context: &Context, command: Append) -> Appended {
         assert!(
-            context.entry.index > self.last.index,
+            context.entry.index > self.last.index || context.entry == self.last,
             "commands are applied in the order of the log"
         );
         self.last = context.entry;
@@ -234,6 +234,8 @@ impl StateMachine for Ledger {
             self.fingerprint = hash_bytes(self.fingerprint, reply);
         }
         self.set_timer(context.timestamp_ms, command.value);
+        // Nodes are compared after the last command of a group.
+        self.fingerprints.pop_if(|(index, _)| *index == context.entry.index);
         self.fingerprints.push((context.entry.index, self.fingerprint));
         Appended { entry: context.entry, position, reply }
     }

@@ -6,6 +6,7 @@
 pub mod client;
 pub(crate) mod combined;
 pub mod extension;
+pub(crate) mod group;
 pub mod ledger;
 pub mod probes;
 pub mod recorder;

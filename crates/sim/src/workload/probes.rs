@@ -108,7 +108,9 @@ impl Probes {
                 env.checks.linearizable.on_acknowledged(appended.entry.index);
                 Ok(())
             }
-            ResponseKind::Proposed(Err(_)) | ResponseKind::Refused => Ok(()),
+            ResponseKind::Proposed(Err(_)) | ResponseKind::Grouped(_) | ResponseKind::Refused => {
+                Ok(())
+            }
         }
     }
 

@@ -64,6 +64,8 @@ pub enum ResponseKind {
     Refused,
     /// The outcome of a command.
     Proposed(effect::ProposeResult),
+    /// The outcome of a group that holds the client's command.
+    Grouped(effect::ProposeResult),
     /// The result of a read.
     Read {
         /// The index of the last entry that the state machine had applied when it served the read.

@@ -30,6 +30,7 @@ use crate::runner::coverage;
 use crate::runner::profile::{Profile, SECOND_US};
 use crate::workload::client::Client;
 use crate::workload::extension::Extension;
+use crate::workload::group;
 use crate::workload::ledger::Ledger;
 use crate::workload::request::{ClientId, PROBES};
 use crate::workload::user_machine::UserFactory;
@@ -500,6 +501,7 @@ impl World {
             for client in &self.clients {
                 client.check_final(*node, state)?;
             }
+            group::check_final(*node, state)?;
             if let (Some(extension), Some(machine)) = (&self.env.extension, state.extension()) {
                 for client in 1..=self.env.profile.clients {
                     extension.check_final(

@@ -25,6 +25,7 @@ use quorate_replica::apply::{Applier, Divergence, PendingCheckpoint};
 use quorate_replica::effect::{ApplyBatch, Effect, FetchPurpose};
 use quorate_replica::input::{Input, Now, Ticket};
 use quorate_replica::replica::Replica;
+use quorate_replica::request::CommandKind;
 use quorate_replica::state_machine::{Checkpoint, Snapshot};
 use quorate_replica::wire;
 use quorate_replica::wire::PeerMessage;
@@ -732,6 +733,14 @@ impl Process {
 
     fn respond(&mut self, env: &mut Env, ticket: Ticket, kind: ResponseKind) {
         let request = self.requests.remove(&ticket).expect("each ticket gets exactly one response");
+        let kind = match (&request.kind, kind) {
+            (RequestKind::Propose(sent), ResponseKind::Proposed(outcome))
+                if sent.kind == CommandKind::Group =>
+            {
+                ResponseKind::Grouped(outcome)
+            }
+            (_, kind) => kind,
+        };
         env.after(CLIENT_DELAY_US, Event::Response(Response { request: request.name, kind }));
     }
 

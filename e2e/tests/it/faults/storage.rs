@@ -212,10 +212,17 @@ async fn fill(cluster: &Cluster) -> (LoadResult, Vec<HistoryRecord>) {
 
 /// Restarts `node` whenever it exits, as a service manager would, until it has moved its state
 /// aside. Any history that it serves meanwhile must be `expected`.
-async fn run_until_damage_is_found(cluster: &mut Cluster, node: usize, expected: &[HistoryRecord]) {
-    let (before, start) = (count_in_log(cluster, node, MOVED_ASIDE), Instant::now());
+///
+/// Returns false if the node had fallen behind, and a snapshot replaced the damage before anything
+/// read it. That can happen to a leader, because its successor appends an entry.
+async fn finds_damage(cluster: &mut Cluster, node: usize, expected: &[HistoryRecord]) -> bool {
+    let counts = |cluster: &Cluster| {
+        let log = cluster.log_text(node).unwrap();
+        [MOVED_ASIDE, "restored a snapshot from a peer"].map(|text| log.matches(text).count())
+    };
+    let (before, start) = (counts(cluster), Instant::now());
     cluster.start_node(node).unwrap();
-    while count_in_log(cluster, node, MOVED_ASIDE) == before {
+    while counts(cluster) == before {
         assert!(start.elapsed() < TIMEOUT, "node {} has found no damage", node + 1);
         if let Ok(history) = read_history(cluster, node).await {
             assert_eq!(history, expected);
@@ -228,6 +235,7 @@ async fn run_until_damage_is_found(cluster: &mut Cluster, node: usize, expected:
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+    counts(cluster)[0] > before[0]
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -243,10 +251,16 @@ async fn a_damaged_store_is_never_served_and_is_replaced_from_a_peer() {
     let (result, history) = fill(&cluster).await;
     for (fault, victim) in faults.into_iter().zip((0..3).cycle()) {
         let directory = cluster.data_dir(victim);
-        cluster.kill(victim).unwrap();
-        fault(&directory.join("state"));
-        run_until_damage_is_found(&mut cluster, victim, &history).await;
-        cluster.wait_ready(victim).unwrap();
+        for attempt in 0.. {
+            assert!(attempt < 10, "node {} gets a snapshot at every start", victim + 1);
+            cluster.kill(victim).unwrap();
+            fault(&directory.join("state"));
+            let is_found = finds_damage(&mut cluster, victim, &history).await;
+            cluster.wait_ready(victim).unwrap();
+            if is_found {
+                break;
+            }
+        }
         wait_until("the damaged state is removed", || !directory.join("state.damaged").exists());
     }
     // Each node now has a state that came from a peer.
@@ -259,7 +273,7 @@ async fn a_single_node_refuses_to_serve_a_damaged_store() {
     let (_, history) = fill(&cluster).await;
     cluster.kill(0).unwrap();
     flip_blobs(&cluster.data_dir(0).join("state"));
-    run_until_damage_is_found(&mut cluster, 0, &history).await;
+    assert!(finds_damage(&mut cluster, 0, &history).await);
     for _ in 0..2 {
         wait_until("it listens", || http::is_ok(cluster.api(0), "/livez"));
         assert!(!http::is_ok(cluster.api(0), "/readyz"));

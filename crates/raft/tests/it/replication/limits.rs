@@ -1,14 +1,16 @@
 //! Every limit of the protocol, and the behaviour when it is reached.
 
 use bytes::Bytes;
+use quorate_raft::Raft;
 use quorate_raft::config::Config;
 use quorate_raft::entry::{Entry, HardState, Membership};
-use quorate_raft::message::Message;
+use quorate_raft::message::{Envelope, Message};
 use quorate_raft::ready::{Input, Refusal};
 use quorate_raft::status::Role;
-use quorate_raft::types::Index;
+use quorate_raft::stored::Stored;
+use quorate_raft::types::{EntryId, Index};
 
-use crate::support::cluster::{Cluster, entries_of, id, small_config};
+use crate::support::cluster::{Cluster, Node, entries_of, id, small_config, snapshot_of_three};
 
 /// A cluster of three nodes whose settings are modified by `change`. Node 1 leads.
 fn cluster_with(change: impl Fn(&mut Config)) -> Cluster {
@@ -139,6 +141,26 @@ fn the_window_in_memory_is_bounded() {
     }
     assert!(cluster.node(1).refused.iter().any(|(_, refusal)| *refusal == Refusal::Overloaded));
     assert!(cluster.raft(1).status().window_bytes <= 2 * limit + 2_200);
+}
+
+/// Known bug Q36: entries were evicted only after an apply or a write, and this node had neither.
+#[test]
+fn a_node_that_restarts_with_a_full_window_of_applied_entries_takes_new_ones() {
+    let mut cluster = cluster_with(|config| config.max_window_bytes = 200);
+    propose(&mut cluster, 0, 1_000);
+    cluster.settle();
+    let Node { config, disk, .. } = cluster.node(1);
+    let mut stored = Stored::from_entries(disk.hard_state, disk.entries.clone());
+    stored.snapshot = Some(snapshot_of_three(stored.last));
+    stored.tail.drain(..stored.tail.len() - 1);
+    let (prev, term) = (stored.last, stored.hard_state.term);
+    let mut restarted = Raft::new(config.clone(), stored);
+
+    let next = EntryId { index: prev.index.next(), ..prev };
+    let entries = vec![Entry { id: next, ..disk.entries.last().unwrap().clone() }];
+    let message = Message::AppendRequest { prev, entries, commit: prev.index };
+    restarted.step(Input::Received(Envelope { from: id(2), to: id(1), term, message }));
+    assert_eq!(restarted.status().last, next);
 }
 
 #[test]

@@ -30,6 +30,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) struct Schedule {
     has_work: bool,
+    /// Until the first commit, no compaction starts before this time. After a restart it would
+    /// compete with the replay of the log.
+    not_before: Option<Instant>,
     /// An estimate of the bytes that were replaced or deleted since the last major compaction.
     garbage_bytes: u64,
     /// Whether a write has found the disk full since the last major compaction.
@@ -44,6 +47,7 @@ impl Schedule {
     pub(super) fn new(garbage_bytes: u64) -> Schedule {
         Schedule {
             has_work: true,
+            not_before: Some(Instant::now() + RETRY_INTERVAL),
             garbage_bytes,
             is_space_short: false,
             failed_at: None,
@@ -52,7 +56,7 @@ impl Schedule {
     }
 
     pub(super) fn on_commit(&mut self, garbage_bytes: u64) {
-        self.has_work = true;
+        (self.has_work, self.not_before) = (true, None);
         self.garbage_bytes = self.garbage_bytes.saturating_add(garbage_bytes);
     }
 
@@ -61,7 +65,9 @@ impl Schedule {
     }
 
     fn is_due(&self) -> bool {
-        self.has_work && self.failed_at.is_none_or(|at| at.elapsed() >= RETRY_INTERVAL)
+        self.has_work
+            && self.not_before.is_none_or(|at| Instant::now() >= at)
+            && self.failed_at.is_none_or(|at| at.elapsed() >= RETRY_INTERVAL)
     }
 }
 

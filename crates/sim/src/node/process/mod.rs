@@ -632,6 +632,10 @@ impl Process {
         let mut stopped = Stopped::No;
         match self.next_to_apply().and_then(|at| self.to_apply.remove(at)) {
             Some(ToApply::Batch(batch)) => stopped = self.apply(env, batch)?,
+            // A restore has cleared the state and then run out of space.
+            Some(ToApply::Read { ticket }) if !self.applier.is_valid() => {
+                self.respond(env, ticket, ResponseKind::Refused);
+            }
             Some(ToApply::Read { ticket }) => {
                 let saw = self.state().last().index;
                 let len = match self.requests.get(&ticket).map(|request| &request.kind) {

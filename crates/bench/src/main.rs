@@ -7,6 +7,7 @@
 mod capacity;
 mod faults;
 mod harness;
+mod queue;
 mod report;
 mod throughput;
 
@@ -52,6 +53,8 @@ const EXAMPLES: &str = "Examples:
   quorate-bench orders --orders 2000000 --join --backup
   quorate-bench timers --nodes 1 --instances 20000000
   quorate-bench live --quorate path/to/older/quorate
+  quorate-bench queue --batches 10 --long-backlog 0
+  quorate-bench backlog --jobs 1000000
   quorate-bench day --window 1000 --bytes 100 --seconds 60
   quorate-bench overload --window 1000 --bytes 1000000 --seconds 10";
 
@@ -89,6 +92,10 @@ enum Benchmark {
     Live(live::LiveArgs),
     /// Throughput, latency and CPU time compared with etcd and PostgreSQL (needs both)
     Compare(compare::CompareArgs),
+    /// Jobs per second through a queue, compared with PostgreSQL (needs it)
+    Queue(queue::throughput::QueueArgs),
+    /// The cost of a `take` next to a million jobs that it must pass over, and of idle workers
+    Backlog(queue::backlog::BacklogArgs),
     /// The write gap after the leader gets SIGKILL, compared with etcd (needs `etcd`)
     Failover(failover::FailoverArgs),
     /// Reset random peer connections under load; fail if that causes an election
@@ -178,6 +185,12 @@ fn main() -> Result<()> {
         }
         Benchmark::Live(args) => in_temp_dir(&args.cluster.dir, |dir| live::measure(&args, dir)),
         Benchmark::Compare(args) => in_temp_dir(&args.dir, |dir| compare::measure(&args, dir)),
+        Benchmark::Queue(args) => {
+            in_temp_dir(&args.cluster.dir, |dir| queue::throughput::measure(&args, dir))
+        }
+        Benchmark::Backlog(args) => {
+            in_temp_dir(&args.cluster.dir, |dir| queue::backlog::measure(&args, dir))
+        }
         Benchmark::Failover(args) => in_temp_dir(&args.dir, |dir| failover::measure(&args, dir)),
         Benchmark::Resets(args) => in_temp_dir(&args.load.dir, |dir| resets::measure(&args, dir)),
         Benchmark::Node(args) => node::run(args),

@@ -210,7 +210,11 @@ fn write_data(body: &mut Vec<u8>, random: &mut fastrand::Rng) {
 }
 
 /// Sends a batch until each of its `len` lines has been applied, and returns the number of retries.
-async fn send(connection: &mut Connection, mut body: Bytes, mut len: usize) -> Result<u64> {
+pub(crate) async fn send(
+    connection: &mut Connection,
+    mut body: Bytes,
+    mut len: usize,
+) -> Result<u64> {
     let applied = [r#""outcome":"created""#, r#""outcome":"committed""#].map(Finder::new);
     let mut retries = 0;
     for attempt in 1..=MAX_ATTEMPTS {

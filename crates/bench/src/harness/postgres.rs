@@ -84,66 +84,94 @@ impl Installation {
         output(Command::new(self.bin.join("postgres")).arg("--version"))
     }
 
-    /// Measures a new cluster with `window` clients.
-    pub(crate) fn measure(&self, load: &Load, window: usize, dir: &Path) -> Result<Measurement> {
-        let dir = &std::path::absolute(dir)?;
+    /// Starts a primary and two standbys with their data in `dir`.
+    pub(crate) fn start(&self, dir: &Path) -> Result<Cluster> {
+        let dir = std::path::absolute(dir)?;
         if geteuid().is_root() {
-            chown(dir, Some(NOBODY), Some(NOBODY))?;
-            fs::set_permissions(dir.parent().unwrap_or(dir), fs::Permissions::from_mode(0o755))?;
+            chown(&dir, Some(NOBODY), Some(NOBODY))?;
+            fs::set_permissions(dir.parent().unwrap_or(&dir), fs::Permissions::from_mode(0o755))?;
         }
         let addresses = free_addresses(3)?;
         let ports: Vec<&str> = addresses.iter().filter_map(|a| a.rsplit(':').next()).collect();
-        let tools = Tools { bin: &self.bin, dir, port: ports[0] };
-        let _servers = tools.start_cluster(&ports)?;
-        tools.query(SCHEMA)?;
+        let (bin, port) = (self.bin.clone(), ports[0].to_owned());
+        let mut cluster = Cluster { bin, dir, port, servers: Vec::new() };
+        cluster.servers = cluster.start_servers(&ports)?;
+        Ok(cluster)
+    }
 
-        fs::write(dir.join("transition.sql"), TRANSITION)?;
+    /// Measures transitions on a new cluster with `window` clients.
+    pub(crate) fn measure(&self, load: &Load, window: usize, dir: &Path) -> Result<Measurement> {
+        let cluster = self.start(dir)?;
+        cluster.query(SCHEMA)?;
         let data = format!(r#"data={{"filler":"{}"}}"#, "x".repeat(load.bytes.saturating_sub(64)));
-        let mut pgbench = tools.command("pgbench");
-        pgbench.args(["--no-vacuum", "--protocol=prepared", "--file=transition.sql"]);
-        pgbench.args(["--log", "--log-prefix=latencies", "-D", "target=0", "-D", &data]);
-        pgbench.args([format!("--client={window}"), format!("--time={}", load.seconds.ceil())]);
+        let seconds = Duration::try_from_secs_f64(load.seconds.ceil())?.as_secs();
         let before = tree_cpu_us(std::process::id())?;
-        let report = output(&mut pgbench)?;
+        let Run { latencies, elapsed } =
+            cluster.pgbench(TRANSITION, &["target=0".to_owned(), data], window as u64, seconds)?;
         let cpu_us = tree_cpu_us(std::process::id())?.saturating_sub(before);
 
-        let latencies = read_latencies(dir)?;
         let count = latencies.len() as u64;
-        let rows: u64 = tools.query("SELECT count(*) FROM history")?.parse()?;
+        let rows: u64 = cluster.query("SELECT count(*) FROM history")?.parse()?;
         ensure!(rows >= count, "only {rows} of {count} statements changed a row");
-        // This rate leaves out the time to connect.
-        let rate = report.lines().find_map(|line| line.strip_prefix("tps = ")?.split(' ').next());
-        let rate: f64 = rate.context("pgbench reported no rate")?.parse()?;
-        let elapsed = Duration::try_from_secs_f64(count as f64 / rate)?;
         let mut measurement = Measurement::new(window, load.bytes, count, elapsed, latencies);
         measurement.set_totals(cpu_us, 0, 0);
         Ok(measurement)
     }
 }
 
-/// Runs programs in `dir`, as clients of the primary at `port`.
-struct Tools<'a> {
-    bin: &'a Path,
-    dir: &'a Path,
-    port: &'a str,
+/// Running servers. Programs run in `dir`, as clients of the primary at `port`.
+pub(crate) struct Cluster {
+    bin: PathBuf,
+    dir: PathBuf,
+    port: String,
+    servers: Vec<Postgres>,
 }
 
-impl Tools<'_> {
+/// The results of `pgbench`.
+pub(crate) struct Run {
+    /// The duration of each run of the script, in microseconds.
+    latencies: Vec<u32>,
+    /// The duration of the load, without the time to connect.
+    pub(crate) elapsed: Duration,
+}
+
+impl Cluster {
+    /// Runs `script` in a loop on each of `clients` connections. A variable is `NAME=VALUE`.
+    pub(crate) fn pgbench(
+        &self,
+        script: &str,
+        variables: &[String],
+        clients: u64,
+        seconds: u64,
+    ) -> Result<Run> {
+        fs::write(self.dir.join("script.sql"), script)?;
+        let mut pgbench = self.command("pgbench");
+        pgbench.args(["--no-vacuum", "--protocol=prepared", "--file=script.sql"]);
+        pgbench.args(["--log", "--log-prefix=latencies"]);
+        pgbench.args(variables.iter().map(|variable| format!("--define={variable}")));
+        pgbench.args([format!("--client={clients}"), format!("--time={seconds}")]);
+        let report = output(&mut pgbench)?;
+        let rate = report.lines().find_map(|line| line.strip_prefix("tps = ")?.split(' ').next());
+        let rate: f64 = rate.context("pgbench reported no rate")?.parse()?;
+        let latencies = read_latencies(&self.dir)?;
+        Ok(Run { elapsed: Duration::try_from_secs_f64(latencies.len() as f64 / rate)?, latencies })
+    }
+
     fn command(&self, program: &str) -> Command {
         let mut command = Command::new(self.bin.join(program));
-        command.current_dir(self.dir).stdin(Stdio::null());
-        command.envs([("PGHOST", "127.0.0.1"), ("PGPORT", self.port), ("PGUSER", "postgres")]);
+        command.current_dir(&self.dir).stdin(Stdio::null());
+        command.envs([("PGHOST", "127.0.0.1"), ("PGPORT", &self.port), ("PGUSER", "postgres")]);
         if geteuid().is_root() {
-            command.uid(NOBODY).gid(NOBODY).env("HOME", self.dir);
+            command.uid(NOBODY).gid(NOBODY).env("HOME", &self.dir);
         }
         command
     }
 
-    fn query(&self, sql: &str) -> Result<String> {
+    pub(crate) fn query(&self, sql: &str) -> Result<String> {
         output(self.command("psql").args(["--no-psqlrc", "--tuples-only", "--command", sql]))
     }
 
-    fn start_cluster(&self, ports: &[&str]) -> Result<Vec<Postgres>> {
+    fn start_servers(&self, ports: &[&str]) -> Result<Vec<Postgres>> {
         let initdb = ["--username=postgres", "--auth=trust", "--no-locale", "--encoding=UTF8"];
         output(self.command("initdb").args(initdb).arg(ports[0]))?;
         let settings = self.dir.join(ports[0]).join("postgresql.conf");

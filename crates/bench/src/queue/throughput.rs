@@ -1,0 +1,167 @@
+//! The `queue` benchmark. Each worker enqueues jobs, takes as many from the head of the queue, and
+//! finishes them, so the backlog keeps its length. Quorate and PostgreSQL take turns.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use clap::Args;
+use tokio::task::JoinSet;
+
+use super::{INPUT_BYTES, Queue, fill};
+use crate::harness::cluster::{Cluster, ClusterArgs};
+use crate::harness::postgres::Installation;
+use crate::harness::runtime;
+
+#[derive(Args)]
+pub(crate) struct QueueArgs {
+    /// Number of workers
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..100))]
+    workers: u64,
+    /// The numbers of jobs per call
+    #[arg(long, value_delimiter = ',', default_value = "10,1", value_parser = clap::value_parser!(u64).range(1..=100))]
+    batches: Vec<u64>,
+    /// Number of waiting jobs
+    #[arg(long, default_value_t = 1_000)]
+    backlog: u64,
+    /// Also measure Quorate with this many waiting jobs and the first batch size; 0 skips that
+    #[arg(long, default_value_t = 1_000_000)]
+    long_backlog: u64,
+    /// Duration of each run, in seconds
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
+    seconds: u64,
+    /// How often each run is repeated. The medians are reported
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
+    rounds: u64,
+    /// The directory with the programs of PostgreSQL [default: `pg_config --bindir`]
+    #[arg(long, value_name = "DIR")]
+    postgres: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) cluster: ClusterArgs,
+}
+
+const DEFINITION: &str = r#"
+format = 1
+machine = "job"
+version = 1
+initial = "Queued"
+context.input = { type = "string" }
+[states.Queued]
+on.start = "Running"
+[states.Running]
+timeout = "5m"
+onTimeout = "Queued"
+on.finish = "Done"
+[states.Done]
+type = "final"
+"#;
+
+/// Unlike Quorate, this keeps no history. The second index is for returning expired leases.
+const SCHEMA: &str = "
+CREATE TABLE jobs (
+    id bigserial PRIMARY KEY, state text NOT NULL DEFAULT 'queued', input text NOT NULL,
+    worker int, deadline timestamptz);
+CREATE INDEX ON jobs (id) WHERE state = 'queued';
+CREATE INDEX ON jobs (deadline) WHERE state = 'running';
+";
+
+/// Three statements, each committed on its own, as Quorate's three calls are.
+const WORKER: &str = r"
+INSERT INTO jobs (input) SELECT :input FROM generate_series(1, BATCH);
+WITH next AS MATERIALIZED (
+    SELECT id FROM jobs WHERE state = 'queued' ORDER BY id LIMIT BATCH FOR UPDATE SKIP LOCKED),
+taken AS (
+    UPDATE jobs SET state = 'running', worker = :client_id, deadline = now() + '5 minutes'
+    WHERE id = ANY (ARRAY(SELECT id FROM next)) RETURNING id, input)
+SELECT coalesce(array_agg(id), '{}') AS ids, array_agg(input) AS inputs FROM taken \gset
+UPDATE jobs SET state = 'done', deadline = NULL
+    WHERE id = ANY (CAST(:ids AS bigint[])) AND worker = :client_id AND deadline IS NOT NULL;
+";
+
+pub(crate) fn measure(args: &QueueArgs, dir: &Path) -> Result<()> {
+    let postgres = Installation::find(args.postgres.as_deref())?;
+    println!("{}; {} workers; jobs per second", postgres.version()?, args.workers);
+    let in_new_dir = |run: &dyn Fn(&Path) -> Result<f64>| {
+        let dir = dir.join("run");
+        std::fs::create_dir(&dir)?;
+        let rate = run(&dir)?;
+        std::fs::remove_dir_all(&dir)?;
+        anyhow::Ok(rate)
+    };
+    for (number, &batch) in args.batches.iter().enumerate() {
+        let (mut short, mut long) = (Vec::new(), Vec::new());
+        for _ in 0..args.rounds {
+            let theirs = in_new_dir(&|dir| run_postgres(&postgres, args, batch, dir))?;
+            let ours = in_new_dir(&|dir| run_quorate(args, batch, args.backlog, dir))?;
+            short.push([ours, theirs]);
+            if number == 0 && args.long_backlog > 0 {
+                let rate = in_new_dir(&|dir| run_quorate(args, batch, args.long_backlog, dir))?;
+                long.push([rate, ours]);
+            }
+        }
+        print(&format!("{batch} per call, Quorate against PostgreSQL"), &short);
+        if !long.is_empty() {
+            let (long_backlog, backlog) = (args.long_backlog, args.backlog);
+            print(&format!("{batch} per call, backlog of {long_backlog} against {backlog}"), &long);
+        }
+    }
+    Ok(())
+}
+
+fn print(title: &str, pairs: &[[f64; 2]]) {
+    let median = |value: fn(&[f64; 2]) -> f64| {
+        let mut values: Vec<f64> = pairs.iter().map(value).collect();
+        values.sort_by(f64::total_cmp);
+        values[values.len() / 2]
+    };
+    let (first, second) = (median(|pair| pair[0]), median(|pair| pair[1]));
+    let ratio = median(|pair| pair[0] / pair[1]);
+    println!("{title}: {first:.0} against {second:.0}; median ratio {ratio:.2}; runs {pairs:.0?}");
+}
+
+/// Returns the finished jobs per second.
+fn run_quorate(args: &QueueArgs, batch: u64, backlog: u64, dir: &Path) -> Result<f64> {
+    runtime()?.block_on(async {
+        let mut cluster = Cluster::start(&args.cluster, dir).await?;
+        cluster.define("job", DEFINITION).await?;
+        let leader = cluster.leader().await?;
+        fill(&leader.address, "job", backlog, "").await?;
+        let (mut workers, started) = (JoinSet::new(), Instant::now());
+        let end = started + Duration::from_secs(args.seconds);
+        for worker in 1..=args.workers {
+            let mut queue = Queue::open(&leader.address, "job").await?;
+            workers.spawn(async move {
+                let (mut next, mut finished) = (worker << 40, 0);
+                while Instant::now() < end {
+                    queue.enqueue(next..next + batch, "").await?;
+                    let jobs = queue.take(batch, None, "").await?;
+                    (next, finished) = (next + batch, finished + jobs.len() as u64);
+                    queue.finish(jobs).await?;
+                }
+                anyhow::Ok(finished)
+            });
+        }
+        let finished: u64 = workers.join_all().await.into_iter().sum::<Result<_>>()?;
+        let elapsed = started.elapsed();
+        let done = leader.count("job", "Done").await?;
+        ensure!(done == finished, "the workers finished {finished} jobs, but {done} are done");
+        Ok(done as f64 / elapsed.as_secs_f64())
+    })
+}
+
+/// Returns the finished jobs per second.
+fn run_postgres(postgres: &Installation, args: &QueueArgs, batch: u64, dir: &Path) -> Result<f64> {
+    let cluster = postgres.start(dir)?;
+    let (input, backlog) = ("x".repeat(INPUT_BYTES), args.backlog);
+    cluster.query(&format!(
+        "{SCHEMA} INSERT INTO jobs (input) SELECT '{input}' FROM generate_series(1, {backlog});
+        ANALYZE jobs;"
+    ))?;
+    // The table is small when the statements are planned, and grows too fast for autovacuum.
+    cluster.query("ALTER DATABASE postgres SET enable_seqscan = off")?;
+    cluster.query("ALTER DATABASE postgres SET enable_bitmapscan = off")?;
+    let script = WORKER.replace("BATCH", &batch.to_string());
+    let run = cluster.pgbench(&script, &[format!("input={input}")], args.workers, args.seconds)?;
+    let done: f64 = cluster.query("SELECT count(*) FROM jobs WHERE state = 'done'")?.parse()?;
+    Ok(done / run.elapsed.as_secs_f64())
+}

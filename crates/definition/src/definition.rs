@@ -57,6 +57,25 @@ pub enum TimeoutDuration {
     Computed(Arc<Expression>),
 }
 
+/// One field of the `order` of a state.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub struct SortKey {
+    /// The index of a context field that is not a list.
+    pub field: usize,
+    /// Whether greater values come first, as in `"-ctx.priority"`.
+    pub is_descending: bool,
+}
+
+/// The `sequence` of a machine: among the instances in `states` that have the same value in the
+/// field `per`, `take` gives out only the one that came first.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Sequence {
+    /// The index of a context field that is not a list.
+    pub per: usize,
+    /// At least one state, in ascending order. None is final.
+    pub states: Vec<StateId>,
+}
+
 /// The `migrate` section: how instances of an older version move to this one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Migration {
@@ -100,6 +119,8 @@ pub struct Definition {
     events: Vec<Arc<str>>,
     /// The declared context fields, which hold the data of each instance, sorted by name.
     context: Vec<Field>,
+    indexes: Vec<usize>,
+    sequence: Option<Sequence>,
     /// The declared payload fields of each event, by event number.
     payloads: BTreeMap<u16, Vec<Field>>,
     /// The global event handlers, sorted by event number. They apply if a state has no handler of
@@ -115,6 +136,7 @@ struct State {
     /// The events that the state handles, each with its effect, sorted by event number.
     handlers: Vec<(u16, Handler)>,
     limit: Option<Limit>,
+    order: Vec<SortKey>,
     timeout: Option<TimeoutDuration>,
     /// The transitions that are tried when the timeout of the state expires.
     on_timeout: Vec<Transition>,
@@ -163,6 +185,8 @@ impl Definition {
             meta: None,
             history: None,
             context: Vec::new(),
+            indexes: Vec::new(),
+            sequence: None,
             payloads: BTreeMap::new(),
             on: Vec::new(),
             states: vec![
@@ -219,6 +243,7 @@ impl Definition {
                 is_final: state.is_final,
                 handlers: handlers(&state.on),
                 limit: state.limit.clone(),
+                order: state.order.clone(),
                 timeout: state.timeout.as_ref().map(|timeout| timeout.limit.clone()),
                 on_timeout: state.on_timeout.iter().map(transition).collect(),
             })
@@ -235,6 +260,11 @@ impl Definition {
             initial: state_index(&draft.initial),
             states,
             context: draft.context.clone(),
+            indexes: draft.indexes.clone(),
+            sequence: draft.sequence.as_ref().map(|sequence| Sequence {
+                per: sequence.per,
+                states: sequence.states.iter().map(|name| state_index(name)).collect(),
+            }),
             payloads: payloads.collect(),
             global: handlers(&draft.on),
             migration: draft.migration.clone(),
@@ -257,6 +287,26 @@ impl Definition {
     pub fn limit(&self, state: StateId, context: &[Data]) -> Option<(u64, Option<Data>)> {
         let limit = self.get(state).limit.as_ref()?;
         Some((limit.max, limit.per.map(|field| context[field].clone())))
+    }
+
+    /// Returns the `limit.max` of `state`, if it has one, and the index of its `limit.per` field.
+    pub fn declared_limit(&self, state: StateId) -> Option<(u64, Option<usize>)> {
+        self.get(state).limit.as_ref().map(|limit| (limit.max, limit.per))
+    }
+
+    /// Returns the indexes of the context fields in `indexes`, in ascending order.
+    pub fn indexes(&self) -> &[usize] {
+        &self.indexes
+    }
+
+    /// Returns the `order` of a state. It is empty if the state is first in, first out.
+    pub fn order(&self, state: StateId) -> &[SortKey] {
+        &self.get(state).order
+    }
+
+    /// Returns the `sequence` of the machine, if it has one.
+    pub fn sequence(&self) -> Option<&Sequence> {
+        self.sequence.as_ref()
     }
 
     /// The rules for migrating instances of an older version to this version.

@@ -45,8 +45,8 @@ pub use check::document::{
 pub use check::transitions::MAX_TIMEOUT_MS;
 pub use check::wording::quoted;
 pub use definition::{
-    BUILT_IN, Definition, Handler, InvalidDefinition, Migration, StateId, TimeoutDuration,
-    Transition,
+    BUILT_IN, Definition, Handler, InvalidDefinition, Migration, Sequence, SortKey, StateId,
+    TimeoutDuration, Transition,
 };
 pub use diagnostic::{Diagnostic, Severity, Span};
 pub use hash::Hash;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::check::draft::{Draft, DraftState, Handlers};
+use crate::check::draft::{Draft, DraftSequence, DraftState, Handlers};
 use crate::check::fields;
 use crate::check::keys::{EVENT_KEYS, MACHINE_KEYS, STATE_KEYS, check_keys};
 use crate::check::members::{find, object, string, type_mismatch};
@@ -44,7 +44,7 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
     let payloads = payloads(members, report);
     let parts = states(root, members, (&context, &payloads), report);
     let initial = initial(root, members, parts.as_ref().map(|parts| &parts.states[..]), report);
-    let StateGraph { on, states, migration } = parts?;
+    let StateGraph { on, states, indexes, sequence, migration } = parts?;
     if let (Some(migration), Some(version), Some(found)) =
         (&migration, version, find(members, "migrate"))
         && migration.from >= version
@@ -63,6 +63,8 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
         meta,
         history,
         context,
+        indexes,
+        sequence,
         payloads,
         on,
         states,
@@ -182,12 +184,13 @@ fn initial(
     Some(name.to_owned())
 }
 
-/// The parts of a definition that refer to states: global transitions, the states themselves, and
-/// the migration.
+/// The parts of a definition that refer to states or fields.
 struct StateGraph {
     /// The global transitions, for states that do not handle the event themselves.
     on: Handlers,
     states: Vec<DraftState>,
+    indexes: Vec<usize>,
+    sequence: Option<DraftSequence>,
     migration: Option<Migration>,
 }
 
@@ -220,6 +223,7 @@ fn states(
     let on = find(members, "on").map_or_else(Vec::new, |on| reader.handlers(on, "on"));
     let drafts: Vec<_> = declared.iter().map(|member| reader.state(member)).collect();
     let migration = find(members, "migrate").and_then(|found| reader.migration(found));
+    let (indexes, sequence) = (reader.indexes(members), reader.sequence(members, &drafts));
 
     let limited =
         |name: &String| drafts.iter().any(|state| state.name == *name && state.limit.is_some());
@@ -252,7 +256,7 @@ fn states(
         let hint = report.suggestion(event, events.iter().map(|event| event.as_str()));
         report.error(found, &join("events", event), "event is declared but never handled", hint);
     }
-    Some(StateGraph { on, states: drafts, migration })
+    Some(StateGraph { on, states: drafts, indexes, sequence, migration })
 }
 
 /// Reads and validates the states and transitions in the source of a definition.
@@ -295,6 +299,7 @@ impl StateReader<'_, '_> {
         self.timeout(members, &path, &mut draft);
         self.retain(members, &path, &mut draft);
         self.limit(members, &path, &mut draft);
+        self.order(members, &path, &mut draft);
         draft
     }
 

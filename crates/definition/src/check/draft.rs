@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::check::fields;
-use crate::definition::{Migration, TimeoutDuration};
+use crate::definition::{Migration, SortKey, TimeoutDuration};
 use crate::expr::eval::Expression;
 use crate::field::Field;
 use crate::syntax::tree::{Item, Member, Value, member};
@@ -26,12 +26,22 @@ pub(crate) struct Draft {
     pub(crate) history: Option<u64>,
     /// The declared context fields, which hold the data of each instance.
     pub(crate) context: Vec<Field>,
+    /// The positions of the indexed context fields, in ascending order.
+    pub(crate) indexes: Vec<usize>,
+    pub(crate) sequence: Option<DraftSequence>,
     /// The declared payload fields of each event, by event name.
     pub(crate) payloads: BTreeMap<String, Vec<Field>>,
     /// The global transitions, for states that do not handle the event themselves.
     pub(crate) on: Handlers,
     pub(crate) states: Vec<DraftState>,
     pub(crate) migration: Option<Migration>,
+}
+
+/// A parsed `sequence`. Its states are sorted by name.
+#[derive(Clone, Debug)]
+pub(crate) struct DraftSequence {
+    pub(crate) per: usize,
+    pub(crate) states: Vec<String>,
 }
 
 /// A parsed state with its transitions, its timeout, and the limit on its number of instances.
@@ -44,6 +54,7 @@ pub(crate) struct DraftState {
     pub(crate) meta: Option<Value>,
     pub(crate) on: Handlers,
     pub(crate) limit: Option<Limit>,
+    pub(crate) order: Vec<SortKey>,
     /// The timeout of the state. In a final state, the instance is deleted after this time.
     pub(crate) timeout: Option<Timeout>,
     /// The transitions that are tried in order when the timeout expires; empty if the state has no
@@ -116,6 +127,7 @@ impl DraftState {
             meta: None,
             on: Vec::new(),
             limit: None,
+            order: Vec::new(),
             timeout: None,
             on_timeout: Vec::new(),
         }
@@ -167,6 +179,16 @@ impl Draft {
         }
         if !self.context.is_empty() {
             members.push(member("context", fields::to_value(&self.context)));
+        }
+        let path = |field: usize| Value::String(format!("ctx.{}", name(field)));
+        if !self.indexes.is_empty() {
+            let fields = self.indexes.iter().map(|field| path(*field).into());
+            members.push(member("indexes", Value::Array(fields.collect())));
+        }
+        if let Some(DraftSequence { per, states }) = &self.sequence {
+            let states = states.iter().map(|state| Value::string(state).into()).collect();
+            let parts = vec![member("per", path(*per)), member("states", Value::Array(states))];
+            members.push(member("sequence", Value::Object(parts)));
         }
         if !self.payloads.is_empty() {
             let event = |(event, payload): (&String, &Vec<Field>)| {
@@ -228,6 +250,13 @@ impl DraftState {
                 limit.per.map(|field| member("per", Value::String(format!("ctx.{}", name(field)))));
             let limit = [member("max", Value::Int(max))].into_iter().chain(per).collect();
             members.push(member("limit", Value::Object(limit)));
+        }
+        if !self.order.is_empty() {
+            let key = |key: &SortKey| {
+                let sign = if key.is_descending { "-" } else { "" };
+                Value::String(format!("{sign}ctx.{}", name(key.field))).into()
+            };
+            members.push(member("order", Value::Array(self.order.iter().map(key).collect())));
         }
         if let Some(retain) = self.timeout.as_ref().filter(|_| self.is_final) {
             members.push(member("retain", Value::string(&retain.text)));

@@ -26,6 +26,8 @@ pub(crate) const MACHINE_KEYS: Keys = Keys {
         "meta",
         "history",
         "context",
+        "indexes",
+        "sequence",
         "events",
         "on",
         "states",
@@ -72,6 +74,7 @@ pub(crate) const STATE_KEYS: Keys = Keys {
         "onTimeout",
         "retain",
         "limit",
+        "order",
     ],
     unsupported: &[
         "after",
@@ -107,6 +110,10 @@ pub(crate) const MIGRATION_KEYS: Keys =
 /// The keys of a state's `limit`.
 pub(crate) const LIMIT_KEYS: Keys =
     Keys { what: "a limit", known: &["max", "per"], unsupported: &[] };
+
+/// The keys of `sequence`.
+pub(crate) const SEQUENCE_KEYS: Keys =
+    Keys { what: "a sequence", known: &["per", "states"], unsupported: &[] };
 
 /// The keys of a field declaration in a context or a payload.
 pub(crate) const FIELD_KEYS: Keys = Keys {

@@ -154,6 +154,24 @@ impl Expression {
         &self.text
     }
 
+    /// Returns the fields that must have a certain value for this boolean expression to be true:
+    /// its conjuncts of the forms `ctx.f == literal`, `ctx.f`, `!ctx.f` and `!has(ctx.f)`. An index
+    /// can look them up. The values are never lists; [`Data::Null`] means that the field is not set.
+    ///
+    /// # Panics
+    /// If `context` is not the context with which the expression was parsed.
+    pub fn equalities<'f>(&self, context: &'f [Field]) -> Vec<(&'f str, Data)> {
+        let (mut found, mut conjuncts) = (Vec::new(), vec![&self.root]);
+        while let Some(node) = conjuncts.pop() {
+            if let Operation::BinaryOp(BinaryOp::And, operands) = &node.what {
+                conjuncts.extend(operands.iter().rev());
+            } else if let Some((field, value)) = node.equality() {
+                found.push((context[field].name.as_str(), value));
+            }
+        }
+        found
+    }
+
     /// Whether the expression is constant and does not evaluate to true.
     pub(crate) fn is_always_false(&self) -> bool {
         fn is_constant(node: &Node) -> bool {
@@ -205,6 +223,36 @@ impl Expression {
     /// See [`EvalErrorKind`].
     pub fn eval_optional(&self, scope: &Scope<'_>) -> Result<Data, EvalError> {
         Evaluator { scope }.any_value(&self.root)
+    }
+}
+
+impl Node {
+    /// Returns the field that this condition fixes, and its value.
+    fn equality(&self) -> Option<(usize, Data)> {
+        if let Operation::BinaryOp(BinaryOp::Equal, operands) = &self.what {
+            let [left, right] = &**operands;
+            return left.field().zip(right.literal()).or_else(|| right.field().zip(left.literal()));
+        }
+        let Operation::Not(operand) = &self.what else {
+            return Some((self.field()?, Data::Bool(true)));
+        };
+        if let Operation::Has(operand) = &operand.what {
+            return Some((operand.field()?, Data::Null));
+        }
+        Some((operand.field()?, Data::Bool(false)))
+    }
+
+    fn field(&self) -> Option<usize> {
+        if let Operation::Context(field) = self.what { Some(field) } else { None }
+    }
+
+    fn literal(&self) -> Option<Data> {
+        if let Operation::Negate(operand) = &self.what
+            && let Operation::Value(Data::Int(number)) = operand.what
+        {
+            return number.checked_neg().map(Data::Int);
+        }
+        if let Operation::Value(value) = &self.what { Some(value.clone()) } else { None }
     }
 }
 

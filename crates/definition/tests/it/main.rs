@@ -9,6 +9,7 @@
 
 mod canonical;
 mod diagram;
+mod indexes;
 mod object;
 mod parse;
 mod parse_limits;

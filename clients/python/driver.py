@@ -20,7 +20,7 @@ def call(name, a):
     if name == "create":
         return client.create(a["machine"], a["id"], a.get("context"), key=a.get("key"))
     if name == "propose":
-        return client.propose(a["machine"], a["id"], a["event"], a.get("data"), revision=a.get("revision"), key=a.get("key"))
+        return client.propose(a["machine"], a["id"], a["event"], a.get("data"), revision=a.get("revision"), lease=a.get("lease"), key=a.get("key"))
     if name == "propose_all":
         return client.propose_all(a["lines"])
     if name == "get":
@@ -32,7 +32,7 @@ def call(name, a):
     if name == "position":
         return client.position(a["machine"])
     if name == "take":
-        return client.take(a["machine"], a["state"], a["event"], wait=a["wait_ms"] / 1000)
+        return client.take(a["machine"], a["state"], a["event"], max=a.get("max", 1), wait=a["wait_ms"] / 1000)
     if name == "watch":
         feed = feed or client.watch(a["machine"], position=a["position"])
         return [next(feed) for _ in range(a["count"])]

@@ -29,7 +29,7 @@ const calls = {
   list: ({ machine, ...rest }) => collect(client.list(machine, rest)),
   count: (a) => client.count(a.machine),
   position: (a) => client.position(a.machine),
-  take: (a) => client.take(a.machine, a.state, a.event, { waitMs: a.wait_ms }),
+  take: (a) => client.take(a.machine, a.state, a.event, { max: a.max, waitMs: a.wait_ms }),
   watch: ({ count, ...rest }) => collect((feed ??= client.watch(rest)), count),
 };
 

@@ -1,6 +1,6 @@
 /** The result of a write. The other fields depend on `outcome`. */
 export interface Outcome {
-  outcome: "created" | "committed" | "ignored" | "rejected" | "taken" | "none" | "deleted";
+  outcome: "created" | "committed" | "ignored" | "rejected" | "deleted";
   machine?: string;
   id?: string;
   event?: string;
@@ -11,10 +11,25 @@ export interface Outcome {
   version?: number;
   index?: number;
   term?: number;
+  etag?: string;
   code?: string;
   detail?: string;
   allowed?: string[];
-  context?: Record<string, unknown>;
+}
+
+/** An instance that `take` has claimed. Pass `lease` with every later proposal. */
+export interface Taken {
+  id: string;
+  lease: string;
+  event: string;
+  from: string;
+  to: string;
+  revision: number;
+  version: number;
+  index: number;
+  term: number;
+  etag: string;
+  context: Record<string, unknown>;
 }
 
 /** The current state of an instance. */
@@ -32,6 +47,7 @@ export interface Instance {
   since_ms: number;
   changed_ms: number;
   index: number;
+  etag: string;
 }
 
 /** A summary of one instance, as returned by `Client.list`. */
@@ -42,6 +58,7 @@ export interface Row {
   version: number;
   since_ms: number;
   changed_ms: number;
+  etag: string;
 }
 
 /** A change in the feed, such as a creation, transition or deletion. */
@@ -72,7 +89,7 @@ export interface Line {
   to?: string;
   context?: Record<string, unknown>;
   data?: Record<string, unknown>;
-  expect?: { revision?: number; state?: string };
+  expect?: { revision?: number; state?: string; etag?: string; lease?: string };
   key?: string;
 }
 
@@ -104,7 +121,7 @@ export class Client {
     machine: string,
     id: string,
     event?: string | null,
-    options?: { data?: Record<string, unknown>; to?: string; revision?: number; key?: string },
+    options?: { data?: Record<string, unknown>; to?: string; revision?: number; etag?: string; lease?: string; key?: string },
   ): Promise<Outcome>;
   /** Returns exactly one result for each line, in the same order. Throws only if no line has received a response. */
   proposeAll(lines: Line[]): Promise<(Outcome | LineError)[]>;
@@ -117,8 +134,8 @@ export class Client {
     machine: string,
     state: string,
     event: string,
-    options?: { waitMs?: number; where?: string; data?: Record<string, unknown> },
-  ): Promise<Outcome | null>;
+    options?: { max?: number; waitMs?: number; where?: string; data?: Record<string, unknown> },
+  ): Promise<Taken[]>;
   /** `position` may also be "oldest" or a UTC time. Continues on another node if one fails. Throws `no_response` if no node has served the feed for `timeoutMs`. */
   watch(options?: { machine?: string; id?: string; state?: string; position?: string }): AsyncGenerator<Event>;
 }

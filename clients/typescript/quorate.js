@@ -79,12 +79,12 @@ export class Client {
   }
 
   /**
-   * Proposes an event, or a target state with `to`. With `revision`, the proposal is rejected
-   * unless the instance is at that revision.
+   * Proposes an event, or a target state with `to`. With `revision` or `etag`, the proposal is
+   * rejected unless the instance still has it. With `lease`, it is rejected if that lease has ended.
    */
   propose(machine, id, event, options = {}) {
-    const { data, to, revision, key } = check(options, "data", "to", "revision", "key");
-    const expect = revision === undefined ? undefined : { revision };
+    const { data, to, revision, etag, lease, key } = check(options, "data", "to", "revision", "etag", "lease", "key");
+    const expect = [revision, etag, lease].every((part) => part === undefined) ? undefined : { revision, etag, lease };
     const path = `/v1/machines/${quoted(machine)}/instances/${quoted(id)}/proposals`;
     return this.#write(path, { event: event ?? undefined, to, data, expect }, key);
   }
@@ -134,23 +134,24 @@ export class Client {
     return (await this.#call("GET", `/v1/machines/${quoted(machine)}/count`)).position ?? "oldest";
   }
 
-  /** Proposes `event` to the instance that has been in `state` the longest. Waits up to `waitMs` for an instance in that state. Returns null if there is none. */
+  /** Proposes `event` to the first `max` instances in `state` that can take it, and returns them with their leases. Waits up to `waitMs` for one. The list is empty if there is none. */
   async take(machine, state, event, options = {}) {
-    const { waitMs = 0, where, data } = check(options, "waitMs", "where", "data");
+    const { max, waitMs = 0, where, data } = check(options, "max", "waitMs", "where", "data");
     if (!Number.isFinite(waitMs)) throw new TypeError(`waitMs must be a finite number, not ${waitMs}`);
     const [key, until] = [newKey(), Date.now() + waitMs];
-    const body = JSON.stringify({ state, event, where, data });
-    for (let after, unknown = false; ; ) {
-      const left = Math.min(Math.round(until - Date.now()), 800);
+    const body = JSON.stringify({ state, event, where, data, max });
+    // Polls grow, so that an idle worker costs the cluster next to nothing.
+    for (let after, unknown = false, longest = 800; ; longest = Math.min(2 * longest, 20_000)) {
+      const left = Math.min(Math.round(until - Date.now()), longest);
       const query = search({ wait: left > 0 ? `${left}ms` : undefined, after });
       // All requests of the call share one key, and one commit status.
-      const call = new Call(this.#timeoutMs, { unknown });
+      const call = new Call(this.#timeoutMs + Math.max(left, 0), { unknown });
       const path = `/v1/machines/${quoted(machine)}/take${query}`;
       const taken = await this.#call("POST", path, body, { headers: { "Idempotency-Key": key }, call, waitMs: Math.max(left, 0) });
       unknown = call.unknown;
       if (taken.outcome === "rejected") throw new QuorateError(taken.code, taken.detail);
-      if (taken.outcome !== "none") return taken;
-      if (left <= 0) return null;
+      if (taken.outcome !== "none") return taken.instances;
+      if (left <= 0) return [];
       after = taken.after;
     }
   }

@@ -29,7 +29,7 @@ __all__ = ["Client", "Event", "Instance", "LineResult", "Outcome", "QuorateError
 class Outcome(TypedDict, total=False):
     """The result of a write. The other fields depend on `outcome`.
 
-    `outcome` is created, committed, ignored, rejected, taken, none or deleted.
+    `outcome` is created, committed, ignored, rejected or deleted; it is absent in the results of `take`.
     """
 
     outcome: str
@@ -43,6 +43,8 @@ class Outcome(TypedDict, total=False):
     index: int
     term: int
     code: str
+    etag: str
+    lease: str
     detail: str
     allowed: list[str]
     context: dict[str, Any]
@@ -67,6 +69,7 @@ class Instance(TypedDict, total=False):
     final: bool
     context: dict[str, Any]
     deadline_ms: int
+    etag: str
 
 
 class Event(TypedDict, total=False):
@@ -154,13 +157,16 @@ class Client:
         *,
         to: Optional[str] = None,
         revision: Optional[int] = None,
+        etag: Optional[str] = None,
+        lease: Optional[str] = None,
         key: Optional[str] = None,
     ) -> Outcome:
         """Proposes an event, or a target state with `to`.
 
-        With `revision`, the proposal is rejected unless the instance is at that revision.
+        With `revision` or `etag`, the proposal is rejected unless the instance still has it. With
+        `lease`, it is rejected if that lease from `take` has ended.
         """
-        expect = None if revision is None else {"revision": revision}
+        expect = _without_none(revision=revision, etag=etag, lease=lease) or None
         body = _without_none(event=event, to=to, data=data, expect=expect)
         return self._write(f"/v1/machines/{_quoted(machine)}/instances/{_quoted(id)}/proposals", body, key)
 
@@ -204,28 +210,30 @@ class Client:
         """Returns the current position of the feed. Get it before `list` and pass it to `watch`, to miss no change."""
         return self._call("GET", f"/v1/machines/{_quoted(machine)}/count").get("position", "oldest")
 
-    def take(self, machine: str, state: str, event: str, *, wait: float = 0, where: Optional[str] = None, data: Optional[Mapping[str, Any]] = None) -> Optional[Outcome]:
-        """Proposes `event` to the oldest instance in `state`.
+    def take(self, machine: str, state: str, event: str, *, max: int = 1, wait: float = 0, where: Optional[str] = None, data: Optional[Mapping[str, Any]] = None) -> Sequence[Outcome]:
+        """Proposes `event` to the first `max` instances in `state` that can take it, and returns them with their leases.
 
-        Waits up to `wait` seconds for one, and returns None if there is none. Raises
+        Waits up to `wait` seconds for one, and returns an empty list if there is none. Raises
         `QuorateError` if the event is rejected.
         """
-        key, until, after = uuid.uuid4().hex, time.monotonic() + wait, None
-        body, unknown = json.dumps(_without_none(state=state, event=event, where=where, data=data)).encode(), False
+        key, until, after, longest = uuid.uuid4().hex, time.monotonic() + wait, None, 0.8
+        body, unknown = json.dumps(_without_none(state=state, event=event, where=where, data=data, max=max)).encode(), False
         while True:
-            left = min(until - time.monotonic(), 0.8)
+            # Polls grow, so that an idle worker costs the cluster next to nothing.
+            left, longest = min(until - time.monotonic(), longest), min(2 * longest, 20)
+            left = left if left > 0 else 0
             query = _without_none(wait=f"{int(left * 1000)}ms" if left > 0.001 else None, after=after)
             path = f"/v1/machines/{_quoted(machine)}/take?{urllib.parse.urlencode(query)}"
             # All requests of the call share one key, and one commit status.
-            call = _Call(self._timeout, unknown=unknown)
-            taken = self._call("POST", path, body, headers={"Idempotency-Key": key}, call=call, wait=max(left, 0))
+            call = _Call(self._timeout + left, unknown=unknown)
+            taken = self._call("POST", path, body, headers={"Idempotency-Key": key}, call=call, wait=left)
             unknown = call.unknown
             if taken["outcome"] == "rejected":
                 raise QuorateError(taken["code"], taken["detail"])
             if taken["outcome"] != "none":
-                return taken
+                return taken["instances"]
             if left <= 0.001:
-                return None
+                return []
             after = taken["after"]  # type: ignore[typeddict-item]
 
     def watch(self, machine: Optional[str] = None, id: Optional[str] = None, *, state: Optional[str] = None, position: Optional[str] = None) -> Iterator[Event]:

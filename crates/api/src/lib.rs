@@ -27,4 +27,4 @@ mod writes;
 pub use admin::{access, cluster, diagnosis, log, storage, webhooks};
 pub use machines::{definition, feed, history, instance, migration};
 pub use protocol::{header, problem, status_codes, strict, text};
-pub use writes::{batch, outcome, proposal, signed, take, transaction};
+pub use writes::{batch, outcome, proposal, signed, take, token, transaction};

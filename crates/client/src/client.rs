@@ -494,6 +494,11 @@ impl Drop for CallGuard<'_> {
 }
 
 impl Attempts {
+    /// Adds time in which the server is asked to wait.
+    pub(crate) fn extend_deadline(&mut self, wait: Duration) {
+        self.deadline = self.deadline.and_then(|deadline| deadline.checked_add(wait));
+    }
+
     /// Restores the full number of retries, because a part of the call has succeeded.
     pub(crate) fn on_progress(&mut self) {
         self.failed_rounds.fill(0);

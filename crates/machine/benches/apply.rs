@@ -78,7 +78,17 @@ fn propose(id: u64, event: &str, data: Option<&str>) -> Command {
 
 fn take() -> Command {
     let (machine, state, event) = ("account".into(), "Open".into(), "touch".into());
-    Command::Take(TakeCommand { machine, state, event, condition: None, data: None, roles: None })
+    Command::Take(TakeCommand {
+        machine,
+        state,
+        event,
+        condition: None,
+        data: None,
+        roles: None,
+        max: 1,
+        candidates: None,
+        nonce: 0,
+    })
 }
 
 fn apply(criterion: &mut Criterion) {

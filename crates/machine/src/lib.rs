@@ -28,26 +28,28 @@ pub use apply::payload::Payload;
 pub use command::error::CheckError;
 pub use command::reason::{FieldSource, Reason};
 pub use command::reply::{
-    DefineOutcome, Defined, InstanceState, Migrated, Rejected, Reply, TableChanged, TakenReply,
-    Transacted,
+    DefineOutcome, Defined, InstanceState, Migrated, Rejected, Reply, TableChanged, TakenInstance,
+    TakenReply, Transacted,
 };
 pub use command::signed::{
     MAX_SIGNED_BYTES, SignatureError, SignedProposal, Statement, verify_signature,
 };
 pub use command::table_outcome::TableOutcome;
 pub use command::{
-    Command, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, ProposeCommand,
-    TakeCommand, Trigger,
+    Command, MAX_CANDIDATES, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TAKE, MAX_TRANSACTION_STEPS,
+    ProposeCommand, TakeCommand, Trigger,
 };
 pub use limits::{Limits, MAX_STATES_IN_USE};
 pub use query::QueryError;
 pub use query::feed::{FeedEvent, FeedPage};
 pub use query::instances::{Filter, MAX_LIST_SCAN};
+pub use query::take::{Changes, Offers, Scan, Waiter};
 pub use quorate_api::feed::{EventFilter, LogPosition, Position};
 pub use quorate_api::history::HistoryKind;
 pub use quorate_api::outcome::{Committed, Created, Ignored, RejectionCode};
 pub use quorate_api::proposal::Expect;
 pub use quorate_api::storage::{StorageChange, StorageSettings, StorageUsage};
+pub use quorate_api::token::{Etag, Lease};
 pub use quorate_definition::expr::{EvalError, EvalErrorKind, Type};
 pub use quorate_definition::field::{FieldError, FieldErrorKind};
 pub use quorate_definition::meter::Meter;

@@ -177,6 +177,10 @@ impl StateMachine for Registry {
         MAX_FEATURE_LEVEL
     }
 
+    fn identity(command: &[u8]) -> &[u8] {
+        crate::wire::without_hints(command)
+    }
+
     fn apply(&mut self, context: &Context, command: Command) -> Reply {
         // First, so that the observer does not attribute this work to the command.
         self.dropped.pop();

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::feed::Position;
+use crate::token::Etag;
 
 /// The body of `POST /v1/machines/{machine}/instances`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -56,6 +57,8 @@ pub struct Instance {
     pub changed_ms: u64,
     /// The log index of the last transition.
     pub index: u64,
+    /// Identifies the instance's last change, for `expect.etag`.
+    pub etag: Etag,
 }
 
 /// One instance in a list.
@@ -76,6 +79,8 @@ pub struct InstanceSummary {
     pub since_ms: u64,
     /// The time of the last transition, in milliseconds since the Unix epoch.
     pub changed_ms: u64,
+    /// Identifies the instance's last change, for `expect.etag`.
+    pub etag: Etag,
 }
 
 /// The response to `GET /v1/machines/{machine}/instances`: one page of instances, by default sorted

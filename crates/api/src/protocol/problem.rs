@@ -119,7 +119,7 @@ pub enum ProblemCode {
     /// The node is not ready to serve the request. If a health probe returns this error,
     /// `Problem::checks` lists the failed health checks.
     NotReady,
-    /// The request timed out: the outcome is unknown.
+    /// The request timed out. The outcome is unknown, unless `applied` says otherwise.
     TimedOut,
     /// A retry came too late: the cluster no longer keeps replies for its request id. The retry is
     /// not applied, but an earlier attempt may have been.
@@ -221,6 +221,9 @@ impl Problem {
     pub const fn status_codes(&self) -> StatusCodes {
         let StatusCodes { status, exit } = self.code.status_codes();
         match self.applied {
+            WasApplied::No if matches!(self.code, ProblemCode::TimedOut) => {
+                of(status, Exit::Unavailable)
+            }
             WasApplied::No => of(status, exit),
             WasApplied::Unknown => of(status, Exit::Unknown),
             WasApplied::Yes => of(status, Exit::Applied),

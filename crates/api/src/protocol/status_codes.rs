@@ -33,6 +33,8 @@ pub enum Exit {
     Unknown = 7,
     /// The command was applied, but its response is missing: do not send it again.
     Applied = 8,
+    /// `take` found no instance.
+    Empty = 9,
 }
 
 impl Exit {

@@ -5,4 +5,5 @@ pub mod outcome;
 pub mod proposal;
 pub mod signed;
 pub mod take;
+pub mod token;
 pub mod transaction;

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::problem::WasApplied;
 use crate::status_codes::{Exit, StatusCodes, of};
+use crate::token::Etag;
 
 /// The response to a proposal: the outcome and, with `?explain=true`, a trace of the proposal
 /// through the cluster.
@@ -42,6 +43,7 @@ pub(crate) struct ResponseFields {
     version: Option<u64>,
     index: Option<u64>,
     term: Option<u64>,
+    etag: Option<Etag>,
     pub(crate) code: Option<String>,
     pub(crate) detail: Option<String>,
     pub(crate) hint: Option<String>,
@@ -64,7 +66,7 @@ impl ResponseFields {
 
     pub(crate) fn outcome(self) -> Option<Outcome> {
         let ResponseFields { machine, id, event, from, to, state, allowed, .. } = self;
-        let ResponseFields { revision, version, index, term, .. } = self;
+        let ResponseFields { revision, version, index, term, etag, .. } = self;
         Some(match self.outcome? {
             OutcomeKind::Created => Outcome::Created(Created {
                 machine: machine?,
@@ -74,6 +76,7 @@ impl ResponseFields {
                 version: version?,
                 index: index?,
                 term: term?,
+                etag: etag?,
             }),
             OutcomeKind::Committed => Outcome::Committed(Committed {
                 event: event?,
@@ -83,6 +86,7 @@ impl ResponseFields {
                 version: version?,
                 index: index?,
                 term: term?,
+                etag: etag?,
             }),
             OutcomeKind::Ignored => Outcome::Ignored(Ignored {
                 event: event?,
@@ -91,6 +95,7 @@ impl ResponseFields {
                 version: version?,
                 index: index?,
                 term: term?,
+                etag: etag?,
             }),
             OutcomeKind::Rejected => {
                 let (code, detail) = (RejectionCode::from_word(&self.code?), self.detail?);
@@ -156,6 +161,8 @@ pub struct Committed {
     pub index: u64,
     /// The term of the leader that appended the proposal.
     pub term: u64,
+    /// Identifies the instance's last change, for `expect.etag`.
+    pub etag: Etag,
 }
 
 /// An event that the current state ignores.
@@ -174,6 +181,8 @@ pub struct Ignored {
     pub index: u64,
     /// The term of the entry at `index`.
     pub term: u64,
+    /// Identifies the instance's last change, for `expect.etag`.
+    pub etag: Etag,
 }
 
 /// A rejected proposal or creation. `index`, `term` and `state` are absent if the server rejected
@@ -240,7 +249,7 @@ pub enum RejectionCode {
     LimitReached,
     /// The transition would break an invariant.
     InvariantViolated,
-    /// The state or the revision differs from the caller's expectation.
+    /// The state, the revision or the etag differs from the caller's expectation.
     Conflict,
     /// The caller lacks a role that the transition needs, or a signed proposal failed verification.
     Forbidden,
@@ -254,6 +263,8 @@ pub enum RejectionCode {
     IdempotencyConflict,
     /// The cluster stores as much data as its quota allows.
     QuotaExceeded,
+    /// The lease in `expect.lease` has ended: the instance no longer belongs to the caller.
+    LeaseLost,
     /// A code that this client does not know. No server sends it.
     #[serde(other)]
     Other = 255,
@@ -262,7 +273,7 @@ pub enum RejectionCode {
 impl RejectionCode {
     /// Every code with its name in JSON, its HTTP status and its exit code, in the order of the
     /// variants.
-    pub const TABLE: [(RejectionCode, &'static str, StatusCodes); 16] = [
+    pub const TABLE: [(RejectionCode, &'static str, StatusCodes); 17] = [
         (RejectionCode::MachineNotFound, "machine_not_found", of(404, Exit::NotFound)),
         (RejectionCode::InstanceNotFound, "instance_not_found", of(404, Exit::NotFound)),
         (RejectionCode::AlreadyExists, "already_exists", of(409, Exit::Conflict)),
@@ -279,6 +290,7 @@ impl RejectionCode {
         (RejectionCode::TooLarge, "too_large", of(413, Exit::Usage)),
         (RejectionCode::IdempotencyConflict, "idempotency_conflict", of(409, Exit::Conflict)),
         (RejectionCode::QuotaExceeded, "quota_exceeded", of(409, Exit::Rejected)),
+        (RejectionCode::LeaseLost, "lease_lost", of(409, Exit::Conflict)),
     ];
 
     /// Returns the name of this rejection code, as it appears in JSON.
@@ -355,6 +367,8 @@ pub struct Created {
     pub index: u64,
     /// The term of the entry at `index`.
     pub term: u64,
+    /// Identifies the instance's last change, for `expect.etag`.
+    pub etag: Etag,
 }
 
 /// One step of a proposal, for `explain`.

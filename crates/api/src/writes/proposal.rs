@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use crate::token::{Etag, Lease};
+
 /// A proposal to an instance. It names either an event or a target state.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -22,13 +24,13 @@ pub struct Propose {
     /// The event data. It is recorded in the history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<Map<String, Value>>,
-    /// The state or revision that the instance must have before the transition. Otherwise the
-    /// proposal is rejected as `conflict`.
+    /// Preconditions on the instance, which are checked before anything else.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expect: Option<Expect>,
 }
 
-/// A precondition of a proposal: the revision or the state that the instance must have.
+/// A precondition of a proposal. If the lease does not hold, the proposal is rejected as
+/// `lease_lost`; if another part does not, as `conflict`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -39,4 +41,10 @@ pub struct Expect {
     /// The state that the instance must be in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
+    /// The lease that `take` returned, which must not have ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease: Option<Lease>,
+    /// The etag that the instance must have. Unlike a revision, an etag never repeats.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub etag: Option<Etag>,
 }

@@ -5,9 +5,10 @@ use serde_json::{Map, Value};
 
 use crate::outcome::{Committed, Rejection};
 use crate::status_codes::{Exit, StatusCodes, of};
+use crate::token::Lease;
 
-/// A request to propose an event to the instance that has been in a state for the longest time,
-/// like taking a job from a queue.
+/// A request to propose an event to the first instances in a state that can take it, like taking
+/// jobs from a queue.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -22,6 +23,10 @@ pub struct Take {
     /// The data of the event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<Map<String, Value>>,
+    /// The most instances to take, from 1 (the default) to 100. The response may have fewer, even
+    /// if more are available.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max: Option<u32>,
 }
 
 /// The response to `POST /v1/machines/{machine}/take`.
@@ -29,9 +34,12 @@ pub struct Take {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum TakeOutcome {
-    /// An instance matched and made the transition.
-    Taken(Taken),
-    /// No matching instance was found.
+    /// At least one instance matched and made the transition.
+    Taken {
+        /// The instances, in the order of the queue.
+        instances: Vec<Taken>,
+    },
+    /// No instance can take the event, anywhere in the queue.
     None {
         /// The number of attempts so far to take an instance. To continue waiting with the same
         /// idempotency key, send this number as `?after=`.
@@ -41,17 +49,15 @@ pub enum TakeOutcome {
     Rejected(Rejection),
 }
 
-/// The instance that a `Take` request has selected, and its transition.
+/// An instance that a `Take` request has selected, and its transition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Taken {
-    /// The machine name.
-    pub machine: String,
     /// The instance id.
     pub id: String,
-    /// The transition that the `Take` request caused, with the instance's new revision. A later
-    /// proposal can send this revision as `expect.revision`, to ensure that no other client has
-    /// changed the instance.
+    /// The worker's claim on the instance. Send it as `expect.lease` with every later proposal.
+    pub lease: Lease,
+    /// The transition that the `Take` request caused.
     #[serde(flatten)]
     pub committed: Committed,
     /// The context after the transition.
@@ -62,8 +68,8 @@ impl TakeOutcome {
     /// Returns the HTTP status and the CLI exit code for this outcome.
     pub const fn status_codes(&self) -> StatusCodes {
         match self {
-            TakeOutcome::Taken(_) => of(200, Exit::Ok),
-            TakeOutcome::None { .. } => of(200, Exit::NotFound),
+            TakeOutcome::Taken { .. } => of(200, Exit::Ok),
+            TakeOutcome::None { .. } => of(200, Exit::Empty),
             TakeOutcome::Rejected(rejection) => rejection.code.status_codes(),
         }
     }

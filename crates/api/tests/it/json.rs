@@ -24,14 +24,14 @@ fn check<T: Serialize + DeserializeOwned>(text: &str) -> T {
 fn outcomes_of_a_proposal() {
     check::<ProposalResponse>(
         r#"{"outcome":"committed","event":"stop","from":"Running","to":"Init","revision":8,"version":1,
-            "index":10452,"term":4}"#,
+            "index":10452,"term":4,"etag":"e-00000000000000ab-9.0"}"#,
     );
     check::<ProposalResponse>(
         r#"{"outcome":"rejected","code":"guard_failed","detail":"on.stop: guard[0] false","state":"Init",
             "allowed":["start"],"revision":8,"version":1,"index":10453,"term":4}"#,
     );
     check::<ProposalResponse>(
-        r#"{"outcome":"ignored","event":"stop","state":"Init","revision":8,"version":1,"index":10454,"term":4}"#,
+        r#"{"outcome":"ignored","event":"stop","state":"Init","revision":8,"version":1,"index":10454,"term":4,"etag":"e-00000000000000ab-9.0"}"#,
     );
     check::<ProposalResponse>(
         r#"{"outcome":"rejected","code":"idempotency_conflict","detail":"other body"}"#,
@@ -41,7 +41,7 @@ fn outcomes_of_a_proposal() {
 #[test]
 fn explained_steps() {
     check::<ProposalResponse>(
-        r#"{"outcome":"committed","event":"start","from":"Init","to":"Running","revision":2,"version":1,"index":9,"term":3,"explain":[
+        r#"{"outcome":"committed","event":"start","from":"Init","to":"Running","revision":2,"version":1,"index":9,"term":3,"etag":"e-00000000000000ab-9.0","explain":[
             {"node":2,"at_us":0,"step":"accepted"},
             {"node":2,"at_us":11,"step":"forwarded","leader":1},
             {"node":1,"at_us":3,"step":"appended","index":9,"term":3},
@@ -55,7 +55,7 @@ fn explained_steps() {
 fn creations() {
     check::<Outcome>(
         r#"{"outcome":"created","machine":"job","id":"42","version":3,"state":"Init","revision":1,
-            "index":7,"term":1}"#,
+            "index":7,"term":1,"etag":"e-00000000000000ab-9.0"}"#,
     );
     check::<Outcome>(
         r#"{"outcome":"rejected","code":"already_exists","detail":"job/42 exists","state":"Running",
@@ -82,10 +82,10 @@ fn definitions() {
 fn instances() {
     check::<Instance>(
         r#"{"machine":"job","id":"42","version":3,"state":"Init","revision":1,"allowed":["start"],
-            "final":false,"context":{"attempt":0},"created_ms":1763690000000,"since_ms":1763690000001,"changed_ms":1763690000001,"index":5}"#,
+            "final":false,"context":{"attempt":0},"created_ms":1763690000000,"since_ms":1763690000001,"changed_ms":1763690000001,"index":5,"etag":"e-00000000000000ab-9.0"}"#,
     );
     check::<ListPage>(
-        r#"{"machine":"job","instances":[{"id":"a","version":1,"state":"Init","revision":1,"since_ms":3,"changed_ms":3}],
+        r#"{"machine":"job","instances":[{"id":"a","version":1,"state":"Init","revision":1,"since_ms":3,"changed_ms":3,"etag":"e-00000000000000ab-9.0"}],
             "cursor":"YQ","position":"00e0cd19137e2179-815.2"}"#,
     );
     check::<ListPage>(r#"{"machine":"job","instances":[]}"#);

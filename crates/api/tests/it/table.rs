@@ -70,8 +70,9 @@ fn the_commit_status_takes_precedence_in_the_exit_code() {
     for code in
         [ProblemCode::Internal, ProblemCode::NoLeader, ProblemCode::TimedOut, ProblemCode::Other]
     {
+        let is_timeout = code == ProblemCode::TimedOut;
         for (applied, exit) in [
-            (WasApplied::No, code.status_codes().exit),
+            (WasApplied::No, if is_timeout { Exit::Unavailable } else { code.status_codes().exit }),
             (WasApplied::Unknown, Exit::Unknown),
             (WasApplied::Yes, Exit::Applied),
         ] {

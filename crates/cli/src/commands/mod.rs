@@ -32,7 +32,7 @@ Examples:
 
 const EXIT_CODES: &str = "\
 Exit codes: 0 ok, 1 error, 2 usage, 3 rejected, 4 conflict, 5 not found, 6 unavailable, 7 outcome unknown, \
-8 applied, but the response was lost";
+8 applied, but the response was lost, 9 nothing to take";
 
 /// Replicated state machines on Raft
 #[derive(Parser, Debug)]
@@ -96,7 +96,7 @@ pub(crate) enum Command {
     Create(instance::create::CreateArgs),
     /// Propose an event or a target state to an instance
     Propose(instance::propose::ProposeArgs),
-    /// Propose an event to the oldest instance in a state, e.g. to claim a job
+    /// Propose an event to the first instances in a state, e.g. to claim jobs
     Take(instance::take::TakeArgs),
     /// Apply several creations and proposals atomically
     Transact(instance::transact::TransactArgs),

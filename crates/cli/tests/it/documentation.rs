@@ -3,8 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use quorate_api::token::{Etag, Lease};
+
 use crate::support::dev::{COMMAND_TIMEOUT, Dev};
-use crate::support::run::{Run, quorate, write};
+use crate::support::run::{Run, quorate};
 use crate::support::server::Server;
 
 /// A command in the documentation, and the output that the documentation shows for it.
@@ -76,7 +78,8 @@ fn masked(text: &str) -> String {
                 bare.split_once(':').is_some_and(|(term, index)| digits(term) && digits(index));
             let is_time = bare.len() == 24 && bare.ends_with('Z');
             let is_hash = bare.len() >= 12 && bare.bytes().all(|byte| byte.is_ascii_hexdigit());
-            if is_entry || is_time || is_hash {
+            let is_token = bare.parse::<Etag>().is_ok() || bare.parse::<Lease>().is_ok();
+            if is_entry || is_time || is_hash || is_token {
                 "#".to_owned()
             } else {
                 without_numbers_of_json(word)
@@ -109,6 +112,8 @@ fn without_numbers_of_json(word: &str) -> String {
         "\"used_bytes\":",
         "\"feed_bytes\":",
         "\"position\":",
+        "\"etag\":",
+        "\"lease\":",
     ] {
         if let Some(start) = word.find(name).map(|at| at + name.len()) {
             let end = word[start..].find([',', '}']).map_or(word.len(), |len| start + len);
@@ -139,15 +144,23 @@ fn shell(script: &str, dir: &Path, endpoints: &str) -> Run {
 /// shows an error for it. If a command ends with `; echo $?`, its exit code must match the code on
 /// the page instead.
 fn run(examples: Vec<Example>, dir: &Path, endpoints: &str) {
+    // The leases on the page, and the real ones that they stand for.
+    let mut leases: Vec<(String, String)> = Vec::new();
     for Example { command, expected } in examples {
+        let command = leases.iter().fold(command, |text, (shown, real)| text.replace(shown, real));
         let bare = command.strip_suffix("; echo $?");
         let run = shell(bare.unwrap_or(&command), dir, endpoints);
         let code = if bare.is_some() { format!("{}\n", run.code) } else { String::new() };
         let now = format!("{}{}{code}", run.stdout, run.stderr);
         assert_eq!(masked(&now), masked(&expected), "$ {command}\nsays now:\n{now}");
+        leases.extend(leases_in(&expected).zip(leases_in(&now)));
         let fails = expected.lines().any(|line| line.starts_with("error: "));
         assert!(bare.is_some() || (run.code != 0) == fails, "$ {command} ends with {}", run.code);
     }
+}
+
+fn leases_in(text: &str) -> impl Iterator<Item = String> {
+    text.split_whitespace().filter(|word| word.parse::<Lease>().is_ok()).map(str::to_owned)
 }
 
 #[test]
@@ -207,51 +220,40 @@ fn the_lost_quorum_guide_works() {
     assert_eq!(members[0]["last"], last + 2, "LAST is what the survey said, and two more");
 }
 
-/// Regression test: the documented heartbeat had no `--expect-revision`. A worker that had lost its
-/// lease renewed the lease of its successor, learned the new revision, and finished the job in its
-/// place.
+/// The guide works as written, and the worker that it describes is fenced. Regression test: the
+/// documented heartbeat had no precondition, so a worker could renew the lease of its successor.
 #[test]
-fn the_documented_job_worker_is_fenced() {
-    let page = page("machines.md");
-    let block = |heading: &str, language: &str| {
-        let (_, section) =
-            page.split_once(&format!("\n## {heading}\n")).expect("the page has the section");
-        let (_, rest) =
-            section.split_once(&format!("```{language}\n")).expect("the section has the block");
-        rest.split_once("```").expect("the block ends").0
-    };
+fn the_queue_guide_works() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
-    let sh = |script: &str| shell(script, dir.path(), &dev.endpoints);
-    dev.run(&["apply", &write(dir.path(), "download.toml", block("Job queue", "toml"))])
-        .check(0, &[]);
-    let [create, take, heartbeat, finish] =
-        block("Job queue", "sh").lines().collect::<Vec<_>>()[..]
-    else {
-        panic!("the worker has other commands now");
-    };
-    let transaction = block("Transactions", "sh");
-    let delete = "quorate delete download/7 --force --reason test";
+    let examples = examples("queues.md", dir.path());
+    assert!(examples.len() > 12, "the page lost its examples");
+    for Example { command, .. } in &examples {
+        let is_by_worker = [" heartbeat", " finish", " fail"].iter().any(|it| command.contains(it));
+        assert!(!is_by_worker || command.contains("--lease"), "{command}");
+    }
+    run(examples, dir.path(), &dev.endpoints);
 
-    // The worker loses its lease. An operator frees the job as the timeout would, so that the test
-    // does not depend on time.
-    for (before, after) in [(None, vec![heartbeat]), (Some(heartbeat), vec![finish, transaction])] {
-        for command in [create, take].into_iter().chain(before) {
-            sh(command).check(0, &[]);
-        }
-        sh("quorate propose download/7 --to Queued --force --reason expired").check(0, &[]);
-        sh(take).check(0, &["out:download/7"]);
-        for command in after {
-            sh(command).check(4, &["err:conflict"]);
-        }
-        sh(delete).check(0, &[]);
-    }
-    // The worker keeps its lease.
-    for last in [finish, transaction] {
-        for command in [create, take, heartbeat] {
-            sh(command).check(0, &[]);
-        }
-        sh(last).check(0, &["out:Done"]);
-        sh(delete).check(0, &[]);
-    }
+    let page = page("machines.md");
+    let (_, section) = page.split_once("\n## Transactions\n").expect("the page has the section");
+    let transaction = section.split("```").nth(1).and_then(|block| block.strip_prefix("sh"));
+    let transaction = transaction.expect("the section has a script");
+    let sh = |script: &str| shell(script, dir.path(), &dev.endpoints);
+    let take = || {
+        let run = sh(r#"quorate take mail --state Queued start --where 'id == "7"'"#);
+        leases_in(&run.check(0, &[]).stdout).next().expect("a lease")
+    };
+    sh(r#"quorate create mail/7 --context '{"tenant":"other"}'"#).check(0, &[]);
+    let stale = take();
+    // An operator frees the job as the timeout would, so that the test does not depend on time.
+    sh("quorate propose mail/7 --to Queued --force --reason expired").check(0, &[]);
+    let lease = take();
+    sh(&format!("LEASE={stale}{transaction}")).check(4, &["err:lease_lost"]);
+    sh(&format!("LEASE={lease}{transaction}")).check(0, &["out:Done"]);
+
+    sh("quorate take mial --state Queued start").check(5, &["err:machine_not_found"]);
+    sh("quorate take mail --state Queued start --max 101").check(2, &["err:--max"]);
+    sh("quorate propose mail/7 finish --lease 3").check(2, &["err:invalid lease"]);
+    sh(&format!("quorate propose mail/7 finish --expect-etag {lease}"))
+        .check(2, &["err:invalid etag"]);
 }

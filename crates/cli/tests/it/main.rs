@@ -15,4 +15,5 @@ mod overwrite;
 mod recover;
 mod support;
 mod tls;
+mod tokens;
 mod tour;

@@ -88,7 +88,8 @@ impl Transport {
         time: CallTime,
         last_received: &LastReceived,
     ) -> Result<RawResponse, AttemptErrorKind> {
-        let timeout = time.left.map_or(self.request_timeout, |left| left.min(self.request_timeout));
+        let longest = self.request_timeout.saturating_add(call.wait);
+        let timeout = time.left.map_or(longest, |left| left.min(longest));
         let deadline = Instant::now() + timeout;
         let timed_out = |_| AttemptErrorKind::TimedOut(timeout);
         let head =

@@ -17,9 +17,10 @@ use crate::error::ClientError;
 use crate::http::Operation;
 use crate::operations::options::{HistoryQuery, ListQuery, WriteOptions};
 
-/// The longest poll of `take`. Short polls stay within the request timeout and notice a dead node
-/// quickly.
-const MAX_POLL: Duration = Duration::from_millis(800);
+/// The first and the longest poll of `take`. Each poll is twice as long as the one before: a busy
+/// worker notices a paused node quickly, and an idle one costs the cluster next to nothing.
+const FIRST_POLL: Duration = Duration::from_millis(800);
+const MAX_POLL: Duration = Duration::from_secs(20);
 
 /// Instances.
 impl Client {
@@ -62,12 +63,11 @@ impl Client {
         self.call(&Operation { age: Some(options.age), ..operation }).await
     }
 
-    /// Proposes an event to the oldest instance in a state, waiting up to `wait` for one. A retry
-    /// with the same request id gets the same instance.
+    /// Proposes an event to the first `take.max` instances in a state that can take it, waiting up
+    /// to `wait` for one. A retry with the same request id gets the same instances.
     ///
-    /// A worker must pass the last revision it received as `expect.revision` in every later
-    /// proposal, including heartbeats. Otherwise it may change a job that has been handed to
-    /// another worker.
+    /// A worker must pass an instance's `lease` as `expect.lease` in every later proposal,
+    /// including heartbeats. Otherwise it may change a job that has been handed to another worker.
     pub async fn take(
         &self,
         machine: &str,
@@ -80,14 +80,16 @@ impl Client {
         let base = Operation::post(&["v1", "machines", machine, "take"])
             .json(take)?
             .options(&self.with_key(options))?;
-        let mut unknown = false;
+        let (mut unknown, mut longest) = (false, FIRST_POLL);
         loop {
-            let left = deadline.saturating_duration_since(Instant::now()).min(MAX_POLL);
+            let left = deadline.saturating_duration_since(Instant::now()).min(longest);
+            longest = MAX_POLL.min(longest * 2);
             let wait = (!left.is_zero()).then(|| format!("{}ms", left.as_millis().max(1)));
             let poll =
                 Operation { wait: left, ..base.clone().query("wait", wait).query("after", after) };
             let mut attempts = self.begin_call();
             attempts.unknown = unknown;
+            attempts.extend_deadline(left);
             let outcome = decode(&poll, &self.send_with_retry(&poll, &mut attempts).await?)?;
             unknown = attempts.unknown;
             let TakeOutcome::None { after: next } = outcome else { return Ok(outcome) };

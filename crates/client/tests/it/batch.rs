@@ -49,7 +49,7 @@ async fn a_batch_is_retried_only_if_each_line_has_a_key() {
 #[tokio::test]
 async fn a_pipeline_batches_concurrent_writes() {
     let responses = concat!(
-        r#"{"line":1,"outcome":"ignored","event":"e","state":"S","revision":2,"version":1,"index":9,"term":1}"#,
+        r#"{"line":1,"outcome":"ignored","event":"e","state":"S","revision":2,"version":1,"index":9,"term":1,"etag":"e-00000000000000ab-9.0"}"#,
         "\n",
         r#"{"line":2,"code":"timed_out","detail":"late","hint":"retry","applied":"unknown"}"#,
         "\n",

@@ -8,7 +8,7 @@ use quorate_client::{Client, ClientConfig, Endpoint, RetryPolicy};
 use crate::fake::{FakeServer, Step};
 
 pub(crate) const COMMITTED: &str = r#"{"outcome":"committed","event":"start","from":"Init","to":"Running","revision":2,
-    "version":1,"index":9,"term":1}"#;
+    "version":1,"index":9,"term":1,"etag":"e-00000000000000ab-9.0"}"#;
 
 pub(crate) const REJECTED: &str = r#"{"outcome":"rejected","code":"no_transition","detail":"no","state":"Init","allowed":["start"],
     "revision":1,"version":1,"index":9,"term":1}"#;

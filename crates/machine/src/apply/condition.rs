@@ -46,6 +46,11 @@ impl<'a> Condition<'a> {
         Ok(Condition { text, versions, now_ms })
     }
 
+    /// The expression for a version, if it has been parsed and is valid.
+    pub(crate) fn parsed(&self, version: u64) -> Option<&Expression> {
+        self.versions.get(&version)?.as_ref()
+    }
+
     /// Whether the instance satisfies the condition. False if the expression cannot be evaluated
     /// for the instance.
     pub(crate) fn holds(

@@ -85,6 +85,9 @@ mod tests {
             condition: Some("ctx.old".into()),
             data: None,
             roles: None,
+            max: 1,
+            candidates: None,
+            nonce: 0,
         };
         let context = Some(r#"{"owner":"ann"}"#.into());
         let costs = [

@@ -100,9 +100,10 @@ pub enum Decision {
 
 /// Decides the effect of a proposal.
 ///
-/// The first check that fails gives the reason for the rejection. `expect` is checked first, so
-/// that a caller with an outdated view of the instance always gets `conflict`. Next, the event must
-/// exist. Last come the payload, the roles, the guard and the new context.
+/// The first check that fails gives the reason for the rejection. The state and the revision in
+/// `expect` are checked first, so that a caller with an outdated view of the instance always gets
+/// `conflict`; its tokens are for the registry to check. Next, the event must exist.
+/// Last come the payload, the roles, the guard and the new context.
 pub fn fire(
     definition: &Definition,
     eval: &EvalContext<'_>,

@@ -1,6 +1,8 @@
 //! `Create` and `Propose`: create an instance, and move it through a transition.
 
 use quorate_api::outcome::{Committed, Created, Ignored};
+use quorate_api::proposal::Expect;
+use quorate_api::token::Etag;
 use quorate_definition::Definition;
 use quorate_definition::expr::Data;
 use quorate_definition::field::read_values;
@@ -55,6 +57,7 @@ impl Registry {
             version,
             index: context.entry.index.0,
             term: context.entry.term.0,
+            etag: Etag(self.position(self.head.feed.end)),
         })
     }
 
@@ -71,7 +74,12 @@ impl Registry {
         let Some(machine) = self.head.machines.get(name.as_str()) else {
             return machine_not_found(context, name);
         };
-        let Some(mut loaded) = loaded else { return instance_not_found(context, name, id.clone()) };
+        let Some(mut loaded) = loaded else {
+            return match expect.lease {
+                Some(_) => reject(context, name, Reason::LeaseLost, None),
+                None => instance_not_found(context, name, id.clone()),
+            };
+        };
         let details = match signed {
             Some(_) => Details { signed, ..Details::default() },
             None => Details::of(context, data.as_deref()),
@@ -79,9 +87,16 @@ impl Registry {
         meter.start_instance();
         let occupancy = Occupancy { machine, view: self };
         let eval = EvalContext::of(&loaded, context, roles.as_deref(), occupancy, meter);
-        match fire(&loaded.definition, &eval, trigger, &Payload::new(data.as_deref()), expect) {
+        let decision = match self.check_tokens(&loaded, expect) {
+            Ok(()) => {
+                fire(&loaded.definition, &eval, trigger, &Payload::new(data.as_deref()), expect)
+            }
+            Err(reason) => Decision::Reject { reason },
+        };
+        match decision {
             Decision::Transition { event, change } => {
-                match self.transition(context, &mut loaded, (event, change), details, meter) {
+                let cause = event.map_or(Cause::Force, Cause::Event);
+                match self.transition(context, &mut loaded, (cause, change), details, meter) {
                     Ok(committed) => Reply::Committed(committed),
                     Err(reason) => reject(context, name, reason, Some(state_of(&loaded))),
                 }
@@ -93,6 +108,7 @@ impl Registry {
                 version: loaded.instance.version,
                 index: context.entry.index.0,
                 term: context.entry.term.0,
+                etag: self.etag(&loaded.instance),
             }),
             Decision::Reject { reason } => {
                 if self.head.check_quota(name, Work::New).is_ok() {
@@ -104,16 +120,31 @@ impl Registry {
         }
     }
 
-    /// Commits a transition if the quota allows it. `event` is `None` if an operator forced it.
+    /// Checks the parts of a precondition that [`fire`] does not know.
+    fn check_tokens(&self, loaded: &Loaded<'_>, expect: &Expect) -> Result<(), Reason> {
+        if expect.lease.is_some() && expect.lease != self.lease(&loaded.instance) {
+            return Err(Reason::LeaseLost);
+        }
+        if expect.etag.is_some_and(|etag| etag != self.etag(&loaded.instance)) {
+            return Err(Reason::EtagChanged);
+        }
+        Ok(())
+    }
+
+    /// Commits a transition that a caller has asked for, if the quota allows it.
     pub(crate) fn transition(
         &mut self,
         context: &Context,
         loaded: &mut Loaded<'_>,
-        (event, change): (Option<u16>, StateChange),
+        (cause, change): (Cause, StateChange),
         details: Details<'_>,
         meter: &Meter,
     ) -> Result<Committed, Reason> {
         let definition = &loaded.definition;
+        let event = match cause {
+            Cause::Event(event) | Cause::Take(event) => Some(event),
+            Cause::Timeout | Cause::Force => None,
+        };
         let finishes = event.is_none() || definition.is_final(change.to);
         if !finishes || details.data_bytes() > MAX_DATA_BYTES_OVER_QUOTA {
             self.head.check_quota(definition.name(), Work::Existing)?;
@@ -126,8 +157,8 @@ impl Registry {
             version: loaded.instance.version,
             index: context.entry.index.0,
             term: context.entry.term.0,
+            etag: Etag(self.position(self.head.feed.next_position(context.entry.index.0))),
         };
-        let cause = event.map_or(Cause::Force, Cause::Event);
         self.write_transition(context, loaded, (cause, change), details, meter);
         Ok(committed)
     }

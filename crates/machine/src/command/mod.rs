@@ -28,6 +28,10 @@ pub const MAX_DATA_BYTES: usize = 64 * 1024;
 pub const MAX_DEFINITION_BYTES: usize = 1024 * 1024;
 /// The maximum number of steps in a transaction.
 pub const MAX_TRANSACTION_STEPS: usize = 128;
+/// The maximum number of instances that one `Take` command takes.
+pub const MAX_TAKE: u32 = 100;
+/// The maximum number of candidates in a `Take` command.
+pub const MAX_CANDIDATES: usize = 256;
 
 /// The maximum size of a migration cursor, which consists of two numbers, in bytes.
 const MAX_CURSOR_BYTES: usize = 48;
@@ -56,7 +60,7 @@ pub enum Command {
     Propose(ProposeCommand),
     /// Proposes a transition that a principal has signed.
     Signed(SignedProposal),
-    /// Proposes an event to the oldest instance in a state.
+    /// Proposes an event to the first instances in the queue of a state.
     Take(TakeCommand),
     /// Applies several creations and proposals atomically: at most [`MAX_TRANSACTION_STEPS`] steps
     /// and 1 MiB.
@@ -105,7 +109,16 @@ pub enum Command {
     Configure(StorageChange),
 }
 
-/// A proposal to the instance that has been in a state for the longest time.
+/// A proposal to the first instances in a state that can take an event.
+///
+/// `candidates` and `nonce` may differ between attempts with the same request id.
+///
+/// ```
+/// use quorate_machine::{Command, TakeCommand};
+///
+/// let take = TakeCommand { max: 10, ..TakeCommand::new("job", "Queued", "start") };
+/// assert!(Command::Take(take).check().is_ok());
+/// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TakeCommand {
     /// The machine's name.
@@ -120,6 +133,14 @@ pub struct TakeCommand {
     pub data: Option<String>,
     /// The roles that the caller has for the machine, as in a [`ProposeCommand`].
     pub roles: Option<Vec<String>>,
+    /// The most instances to take, from 1 to [`MAX_TAKE`].
+    pub max: u32,
+    /// The ids that [`View::scan_queue`](crate::View::scan_queue) has nominated, at most
+    /// [`MAX_CANDIDATES`]. Only these are tried, and each is checked again.
+    pub candidates: Option<Vec<String>>,
+    /// Any number. A reply without instances repeats it, so that the caller can tell the reply to
+    /// its own attempt from one that was cached for an earlier call.
+    pub nonce: u64,
 }
 
 /// A proposal to an instance.
@@ -133,7 +154,8 @@ pub struct ProposeCommand {
     pub trigger: Trigger,
     /// A JSON object of at most [`MAX_DATA_BYTES`] bytes, kept in the history.
     pub data: Option<String>,
-    /// A precondition. If it does not hold, the proposal is rejected with `conflict`.
+    /// A precondition. If it does not hold, the proposal is rejected with `conflict` or
+    /// `lease_lost`.
     pub expect: Expect,
     /// The roles that the caller has for this machine. `None` if callers are not authenticated:
     /// then every caller has every role.
@@ -188,11 +210,28 @@ impl Command {
 }
 
 impl TakeCommand {
+    /// Creates a command that takes one instance, without a filter, for a caller with every role.
+    pub fn new(
+        machine: impl Into<String>,
+        state: impl Into<String>,
+        event: impl Into<String>,
+    ) -> TakeCommand {
+        let (machine, state, event) = (machine.into(), state.into(), event.into());
+        let (condition, data, roles, candidates) = (None, None, None, None);
+        TakeCommand { machine, state, event, condition, data, roles, max: 1, candidates, nonce: 0 }
+    }
+
     fn check(&self) -> Result<(), CheckError> {
         for (what, name) in
             [("machine", &self.machine), ("state", &self.state), ("event", &self.event)]
         {
             check_name(name).map_err(malformed(what))?;
+        }
+        if !(1..=MAX_TAKE).contains(&self.max) {
+            return Err(malformed("max")(format!("must be 1 to {MAX_TAKE}, found {}", self.max)));
+        }
+        if self.candidates.as_ref().is_some_and(|ids| ids.len() > MAX_CANDIDATES) {
+            return Err(malformed("candidates")(format!("must be at most {MAX_CANDIDATES}")));
         }
         at_most("where", self.condition.as_ref().map_or(0, String::len), MAX_EXPRESSION_BYTES)?;
         self.data.as_ref().map_or(Ok(()), |data| check_json("data", data))

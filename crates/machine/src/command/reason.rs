@@ -142,6 +142,10 @@ pub enum Reason {
     },
     /// The command needs more work than one log entry may take.
     OverBudget,
+    /// The instance does not have the expected lease, or no longer exists.
+    LeaseLost,
+    /// The instance does not have the expected etag.
+    EtagChanged,
 }
 
 /// Where an invalid field value came from.
@@ -200,9 +204,11 @@ impl Reason {
                 RejectionCode::NoTransition
             }
             Reason::Final { .. } => RejectionCode::Final,
-            Reason::Conflict { .. } | Reason::NotFinal { .. } | Reason::InUse { .. } => {
-                RejectionCode::Conflict
-            }
+            Reason::LeaseLost => RejectionCode::LeaseLost,
+            Reason::Conflict { .. }
+            | Reason::EtagChanged
+            | Reason::NotFinal { .. }
+            | Reason::InUse { .. } => RejectionCode::Conflict,
             Reason::TooLarge => RejectionCode::TooLarge,
             Reason::Signature(_) | Reason::MissingRole { .. } => RejectionCode::Forbidden,
             Reason::InvalidField {
@@ -281,6 +287,8 @@ impl std::fmt::Display for Reason {
             Reason::InUse { instances } => {
                 write!(f, "cannot delete the machine: it still has {}", counted(*instances))
             }
+            Reason::LeaseLost => f.write_str("the lease has ended; stop working on this instance"),
+            Reason::EtagChanged => f.write_str("the instance has changed since it had this etag"),
             Reason::OverBudget => f.write_str(
                 "command exceeds the cost limit: it examines too many events, instances or versions",
             ),

@@ -3,6 +3,7 @@
 
 use quorate_api::outcome::{Committed, Created, Ignored, Rejection};
 use quorate_api::take::Deleted;
+use quorate_api::token::Lease;
 use quorate_definition::Hash;
 
 use crate::command::reason::Reason;
@@ -23,10 +24,22 @@ pub enum Reply {
     Rejected(Rejected),
     /// The reply to `Access`, `AccessBy` and `Webhook`.
     Table(TableChanged),
-    /// Reply to `Take`: an instance was found and has made the transition.
+    /// Reply to `Take`: instances were found and have made the transition.
     Taken(TakenReply),
-    /// Reply to `Take`: no matching instance was found.
+    /// Reply to `Take`: at this log position, no instance of any version can take the event.
     NoMatch {
+        /// The nonce of the command.
+        nonce: u64,
+        /// The log index of the command.
+        index: u64,
+        /// The term of the log entry at `index`.
+        term: u64,
+    },
+    /// Reply to `Take`: nothing was taken, but not every instance was checked. Search the rest with
+    /// [`View::scan_queue`](crate::View::scan_queue).
+    Undecided {
+        /// The nonce of the command.
+        nonce: u64,
         /// The log index of the command.
         index: u64,
         /// The term of the log entry at `index`.
@@ -82,13 +95,24 @@ pub struct Transacted {
     pub term: u64,
 }
 
-/// The instance that a `Take` command has selected, and its transition.
+/// The reply to a `Take` command that has taken instances.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TakenReply {
-    /// The name of the machine.
-    pub machine: String,
+    /// The instances in the order of the queue: at least one, and at most `max`.
+    pub instances: Vec<TakenInstance>,
+    /// The log index of the command.
+    pub index: u64,
+    /// The term of the log entry at `index`.
+    pub term: u64,
+}
+
+/// An instance that a `Take` command has selected, and its transition.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TakenInstance {
     /// The id of the instance.
     pub id: String,
+    /// The lease, which stands for the same change as the transition's etag.
+    pub lease: Lease,
     /// The transition that the instance has made.
     pub committed: Committed,
     /// The context after the transition, as a JSON object. `None`: the context is too large for a

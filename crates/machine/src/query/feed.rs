@@ -235,7 +235,7 @@ impl View {
     /// Passes the events after `after` to `visit` until it returns false, or a limit is reached.
     /// With `machine`, only the events of that machine are passed. Returns the position up to which
     /// all events were accepted or skipped.
-    fn scan(
+    pub(super) fn scan(
         &self,
         after: LogPosition,
         machine: Option<&str>,

@@ -35,6 +35,7 @@ pub struct Filter {
 
 /// A page of a list that is being filled.
 struct Page<'a> {
+    view: &'a View,
     rows: Vec<InstanceSummary>,
     limit: usize,
     state: Option<&'a str>,
@@ -60,6 +61,7 @@ impl Page<'_> {
                 version: instance.version,
                 since_ms: instance.since_ms,
                 changed_ms: instance.changed_ms,
+                etag: self.view.etag(instance),
             });
         }
     }
@@ -86,6 +88,7 @@ impl View {
             since_ms: instance.since_ms,
             changed_ms: instance.changed_ms,
             index: instance.index,
+            etag: self.etag(&instance),
         })
     }
 
@@ -112,7 +115,7 @@ impl View {
                 QueryError::Condition { what: error.describe(text.unwrap_or_default()) }
             })?;
         let meter = &Meter::new(MAX_LIST_SCAN);
-        let mut page = Page { rows: Vec::new(), limit, state, condition, meter };
+        let mut page = Page { view: self, rows: Vec::new(), limit, state, condition, meter };
         let next = reading(|| match filter.before_ms {
             Some(before_ms) => Ok(self.list_by_age(found, &mut page, before_ms, after)),
             None => Ok(self.list_by_id(found, &mut page, after)),

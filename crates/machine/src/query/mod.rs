@@ -1,11 +1,12 @@
 //! Read-only queries on a [`View`]. They return the types of the HTTP API.
 //!
-//! This file has those that need no disk. [`instances`] and [`feed`] read the table, and
-//! [`describe`] completes rejections.
+//! This file has those that need no disk. [`instances`], [`feed`] and [`take`] read the table,
+//! and [`describe`] completes rejections.
 
 pub(crate) mod describe;
 pub(crate) mod feed;
 pub(crate) mod instances;
+pub(crate) mod take;
 
 use std::io;
 use std::ops::Bound;

@@ -100,6 +100,20 @@ pub(crate) struct Signature<'a> {
     pub(crate) public_key: &'a [u8],
 }
 
+impl<'a> EventKind<'a> {
+    /// The state of the instance after the event, if the event has changed an instance.
+    pub(crate) fn target(self) -> Option<&'a str> {
+        match self {
+            EventKind::Created { to }
+            | EventKind::Committed { to, .. }
+            | EventKind::TimedOut { to, .. }
+            | EventKind::Forced { to, .. }
+            | EventKind::Migrated { to } => Some(to),
+            EventKind::Deleted { .. } | EventKind::Defined | EventKind::Rejected { .. } => None,
+        }
+    }
+}
+
 impl<'a> Details<'a> {
     /// Takes the actor and the request id from the log entry.
     pub(crate) fn of(context: &'a Context, data: Option<&'a str>) -> Details<'a> {
@@ -144,15 +158,7 @@ impl<'a> Event<'a> {
     }
 
     pub(crate) fn matches(&self, filter: &EventFilter) -> bool {
-        let to = match self.kind {
-            EventKind::Created { to }
-            | EventKind::Committed { to, .. }
-            | EventKind::TimedOut { to, .. }
-            | EventKind::Forced { to, .. }
-            | EventKind::Migrated { to } => to,
-            EventKind::Deleted { .. } | EventKind::Defined | EventKind::Rejected { .. } => "",
-        };
-        matches(filter, self.machine, self.id, to)
+        matches(filter, self.machine, self.id, self.kind.target().unwrap_or_default())
     }
 
     /// The size of the parts that callers choose, in bytes.

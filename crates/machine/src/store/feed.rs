@@ -86,6 +86,11 @@ impl Feed {
         }
     }
 
+    /// The position of the next event, if the entry at `index` causes it.
+    pub(crate) fn next_position(&self, index: u64) -> LogPosition {
+        LogPosition { index, sub: if self.end.index == index { self.end.sub + 1 } else { 0 } }
+    }
+
     pub(crate) fn start_of(&self, machine: &str) -> Start {
         self.shares.get(machine).map_or(self.start, |share| share.start)
     }
@@ -102,11 +107,11 @@ impl View {
     /// how many bytes of the log only the feed needs from now on.
     pub(crate) fn append(&mut self, mut event: Event<'_>, garbage: impl FnOnce(u64) -> u64) {
         let (feed, log) = (&mut self.head.feed, &mut self.head.log);
+        event.sub = feed.next_position(event.index).sub;
         let shares = Arc::make_mut(&mut feed.shares);
         let (start, first_block) = (feed.start, log.open_block);
         let share =
             entry(shares, event.machine, || Share { start, first_block, ..Share::default() });
-        event.sub = if feed.end.index == event.index { feed.end.sub + 1 } else { 0 };
         (event.number, event.number_in_machine) = (feed.len, share.len);
         let bytes = log.push(&event);
         (feed.end, feed.len, feed.bytes) = (event.position(), feed.len + 1, feed.bytes + bytes);

@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use quorate_api::feed::LogPosition;
+use quorate_api::token::{Etag, Lease};
 use quorate_definition::expr::Data;
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, JSON_BYTES_PER_UNIT, Meter};
 use quorate_definition::{Definition, MAX_ID_BYTES, StateId, field};
@@ -41,9 +43,13 @@ pub(crate) struct Instance {
     pub(crate) timer_ms: u64,
     /// The time at which the instance must leave its state, in milliseconds since the Unix epoch.
     pub(crate) deadline_ms: Option<u64>,
-    /// The timestamp and the log index of the last transition.
+    /// The timestamp and the log position of the last transition.
     pub(crate) changed_ms: u64,
     pub(crate) index: u64,
+    pub(crate) sub: u32,
+    /// The log position of the `take` whose lease has not ended. Tokens add the epoch to a
+    /// position, but the head knows it, so records do not repeat it.
+    pub(crate) lease: Option<(u64, u32)>,
     pub(crate) history: History,
     /// The values of the fields that the definition declares.
     #[serde(with = "values")]
@@ -99,6 +105,8 @@ pub(crate) enum Deadline {
 pub(crate) enum Cause {
     /// A proposed event, given by its position in the definition.
     Event(u16),
+    /// Like `Event`, for a `take`. It starts a lease.
+    Take(u16),
     /// The timeout of the state expired.
     Timeout,
     /// An operator has forced the instance into the state.
@@ -134,6 +142,16 @@ impl View {
         let key = (id.len() <= MAX_ID_BYTES).then(|| key::instance(machine.handle, id))?;
         let record = self.get(&key)?;
         Some(machine.decode_instance(id, key, &record, meter))
+    }
+
+    /// The token of an instance's last change.
+    pub(crate) fn etag(&self, &Instance { index, sub, .. }: &Instance) -> Etag {
+        Etag(self.position(LogPosition { index, sub }))
+    }
+
+    /// The lease of the worker that holds an instance.
+    pub(crate) fn lease(&self, instance: &Instance) -> Option<Lease> {
+        instance.lease.map(|(index, sub)| Lease(self.position(LogPosition { index, sub })))
     }
 
     /// Reads an instance that an index refers to.
@@ -196,6 +214,8 @@ impl Registry {
             deadline_ms,
             changed_ms: 0,
             index: 0,
+            sub: 0,
+            lease: None,
             history: History::starting_at(event),
             context: values.into(),
         };
@@ -224,14 +244,20 @@ impl Registry {
         let (from, to) =
             (definition.state_name(loaded.instance.state), definition.state_name(change.to));
         let kind = match cause {
-            Cause::Event(event) => {
+            Cause::Event(event) | Cause::Take(event) => {
                 EventKind::Committed { event: definition.event_name(event), from, to }
             }
             Cause::Timeout => EventKind::TimedOut { from, to },
             Cause::Force => EventKind::Forced { from, to },
         };
         let (event, now_ms) = (self.head.log.next_id(), context.timestamp_ms);
+        let LogPosition { index, sub } = self.head.feed.next_position(context.entry.index.0);
         self.change(context, loaded, (kind, details), meter, |Loaded { instance, .. }| {
+            instance.lease = match cause {
+                Cause::Take(_) => Some((index, sub)),
+                Cause::Event(_) if change.to == instance.state => instance.lease,
+                Cause::Event(_) | Cause::Timeout | Cause::Force => None,
+            };
             instance.state = change.to;
             if let Some(context) = change.context {
                 instance.context = context.into();
@@ -305,6 +331,7 @@ impl Registry {
         let Loaded { id, instance, definition, .. } = loaded;
         instance.revision += 1;
         (instance.changed_ms, instance.index) = (context.timestamp_ms, context.entry.index.0);
+        instance.sub = self.view.head.feed.next_position(instance.index).sub;
         self.buffer.clear();
         if !definition.context().is_empty() {
             field::write_json(definition.context(), &instance.context, &mut self.buffer);

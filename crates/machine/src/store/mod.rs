@@ -25,6 +25,7 @@ pub(crate) mod key;
 pub(crate) mod log;
 pub(crate) mod machine;
 pub(crate) mod principals;
+pub(crate) mod queue;
 pub(crate) mod quota;
 pub(crate) mod retention;
 pub(crate) mod signatures;

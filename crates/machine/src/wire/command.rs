@@ -4,10 +4,11 @@ use bytes::Bytes;
 use prost::{Message, Oneof};
 use quorate_api::proposal::Expect;
 use quorate_api::storage::StorageChange;
+use quorate_api::token::{Etag, Lease};
 use quorate_replica::state_machine::{Codec, DecodeError};
 
 use super::tables::{AccessProto, WebhookChangeProto};
-use super::{Strings, array, decode, decode_steps, encode, hash, required};
+use super::{Strings, TokenProto, array, decode, decode_steps, encode, hash, required};
 use crate::command::signed::SignedProposal;
 use crate::command::{Command, ProposeCommand, TakeCommand, Trigger};
 
@@ -15,6 +16,27 @@ use crate::command::{Command, ProposeCommand, TakeCommand, Trigger};
 struct CommandProto {
     #[prost(oneof = "CommandKind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     kind: Option<CommandKind>,
+    /// This must have the highest tag, so that it comes last; see [`without_hints`].
+    #[prost(message, optional, tag = "100")]
+    hints: Option<HintsProto>,
+}
+
+/// The parts of a `Take` command that may differ between attempts.
+#[derive(Clone, PartialEq, Message)]
+struct HintsProto {
+    #[prost(message, optional, tag = "1")]
+    candidates: Option<Strings>,
+    #[prost(fixed64, tag = "2")]
+    nonce: u64,
+}
+
+/// Returns an encoded command without its hints.
+pub(crate) fn without_hints(command: &[u8]) -> &[u8] {
+    /// The key of field 5, length-delimited.
+    const TAKE: u8 = 5 << 3 | 2;
+    let Some((&TAKE, mut rest)) = command.split_first() else { return command };
+    let hints = prost::decode_length_delimiter(&mut rest).ok().and_then(|len| rest.get(len..));
+    &command[..command.len() - hints.map_or(0, <[u8]>::len)]
 }
 
 #[derive(Clone, PartialEq, Oneof)]
@@ -89,6 +111,10 @@ struct ProposeProto {
     roles: Option<Strings>,
     #[prost(oneof = "TriggerKind", tags = "7, 8, 9")]
     trigger: Option<TriggerKind>,
+    #[prost(message, optional, tag = "10")]
+    expect_lease: Option<TokenProto>,
+    #[prost(message, optional, tag = "11")]
+    expect_etag: Option<TokenProto>,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
@@ -123,6 +149,8 @@ struct TakeProto {
     data: Option<String>,
     #[prost(message, optional, tag = "6")]
     roles: Option<Strings>,
+    #[prost(uint32, tag = "7")]
+    max: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -162,6 +190,7 @@ impl Codec for Command {
 
 impl From<&Command> for CommandProto {
     fn from(command: &Command) -> CommandProto {
+        let mut hints = None;
         let kind = match command {
             Command::Define { canonical_json, hash } => CommandKind::Define(DefineProto {
                 canonical_json: canonical_json.clone(),
@@ -180,15 +209,29 @@ impl From<&Command> for CommandProto {
                     data,
                     expect_revision: expect.revision,
                     expect_state: expect.state,
+                    expect_lease: expect.lease.map(|lease| TokenProto::new(lease.0, 0)),
+                    expect_etag: expect.etag.map(|etag| TokenProto::new(etag.0, 0)),
                     roles: roles.map(|items| Strings { items }),
                     trigger: Some(trigger.into()),
                 })
             }
             Command::Signed(signed) => CommandKind::Signed(signed.into()),
             Command::Take(take) => {
-                let TakeCommand { machine, state, event, condition, data, roles } = take.clone();
+                let TakeCommand {
+                    machine,
+                    state,
+                    event,
+                    condition,
+                    data,
+                    roles,
+                    max,
+                    candidates,
+                    nonce,
+                } = take.clone();
+                let candidates = candidates.map(|items| Strings { items });
+                hints = Some(HintsProto { candidates, nonce });
                 let roles = roles.map(|items| Strings { items });
-                CommandKind::Take(TakeProto { machine, state, event, condition, data, roles })
+                CommandKind::Take(TakeProto { machine, state, event, condition, data, roles, max })
             }
             Command::Transact(steps) => {
                 let steps =
@@ -220,7 +263,7 @@ impl From<&Command> for CommandProto {
                 CommandKind::Webhook(WebhookChangeProto::new(name, change))
             }
         };
-        CommandProto { kind: Some(kind) }
+        CommandProto { kind: Some(kind), hints }
     }
 }
 
@@ -228,6 +271,9 @@ impl TryFrom<CommandProto> for Command {
     type Error = DecodeError;
 
     fn try_from(command: CommandProto) -> Result<Command, DecodeError> {
+        if command.hints.is_some() != matches!(command.kind, Some(CommandKind::Take(_))) {
+            return Err(DecodeError::new("only a take has hints, and it always does"));
+        }
         Ok(match required(command.kind, "command")? {
             CommandKind::Define(define) => {
                 Command::Define { canonical_json: define.canonical_json, hash: hash(&define.hash)? }
@@ -240,13 +286,30 @@ impl TryFrom<CommandProto> for Command {
                 id: proposal.id,
                 trigger: required(proposal.trigger, "event or target state")?.into(),
                 data: proposal.data,
-                expect: Expect { revision: proposal.expect_revision, state: proposal.expect_state },
+                expect: Expect {
+                    revision: proposal.expect_revision,
+                    state: proposal.expect_state,
+                    lease: proposal.expect_lease.map(|token| Lease(token.at(0))),
+                    etag: proposal.expect_etag.map(|token| Etag(token.at(0))),
+                },
                 roles: proposal.roles.map(|roles| roles.items),
             }),
             CommandKind::Signed(signed) => Command::Signed(signed.try_into()?),
-            CommandKind::Take(TakeProto { machine, state, event, condition, data, roles }) => {
+            CommandKind::Take(TakeProto { machine, state, event, condition, data, roles, max }) => {
+                let HintsProto { candidates, nonce } = required(command.hints, "hints")?;
+                let candidates = candidates.map(|ids| ids.items);
                 let roles = roles.map(|roles| roles.items);
-                Command::Take(TakeCommand { machine, state, event, condition, data, roles })
+                Command::Take(TakeCommand {
+                    machine,
+                    state,
+                    event,
+                    condition,
+                    data,
+                    roles,
+                    max,
+                    candidates,
+                    nonce,
+                })
             }
             CommandKind::Transact(transaction) => {
                 let steps = decode_steps::<CommandProto>(&transaction.steps)?;

@@ -13,9 +13,11 @@ mod reply;
 pub(crate) mod tables;
 
 use prost::Message;
+use quorate_api::feed::{LogPosition, Position};
 use quorate_definition::Hash;
 use quorate_replica::state_machine::DecodeError;
 
+pub(crate) use self::command::without_hints;
 use crate::command::MAX_TRANSACTION_STEPS;
 
 /// A list that can be absent, which a plain repeated field cannot express.
@@ -23,6 +25,30 @@ use crate::command::MAX_TRANSACTION_STEPS;
 struct Strings {
     #[prost(string, repeated, tag = "1")]
     items: Vec<String>,
+}
+
+/// The position of a lease or an etag.
+#[derive(Clone, PartialEq, Message)]
+struct TokenProto {
+    #[prost(fixed64, tag = "1")]
+    epoch: u64,
+    /// How far the token's index is before a base, modulo 2^64. A reply has its own index as the
+    /// base, so this is usually left out.
+    #[prost(sint64, tag = "2")]
+    distance: i64,
+    #[prost(uint32, tag = "3")]
+    sub: u32,
+}
+
+impl TokenProto {
+    fn new(Position { epoch, log }: Position, base: u64) -> TokenProto {
+        TokenProto { epoch, distance: base.wrapping_sub(log.index).cast_signed(), sub: log.sub }
+    }
+
+    fn at(self, base: u64) -> Position {
+        let index = base.wrapping_sub(self.distance.cast_unsigned());
+        Position { epoch: self.epoch, log: LogPosition { index, sub: self.sub } }
+    }
 }
 
 fn encode(message: &impl Message, out: &mut Vec<u8>) {

@@ -13,7 +13,7 @@ use crate::command::signed::SignatureError;
 pub(super) struct ReasonProto {
     #[prost(
         oneof = "ReasonKind",
-        tags = "1, 2, 3, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
+        tags = "1, 2, 3, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25"
     )]
     kind: Option<ReasonKind>,
 }
@@ -64,6 +64,10 @@ enum ReasonKind {
     InvalidField(InvalidFieldProto),
     #[prost(message, tag = "23")]
     Expression(ExpressionProto),
+    #[prost(message, tag = "24")]
+    LeaseLost(()),
+    #[prost(message, tag = "25")]
+    EtagChanged(()),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -252,6 +256,8 @@ impl From<Reason> for ReasonProto {
             Reason::NotFinal { state } => ReasonKind::NotFinal(state),
             Reason::InUse { instances } => ReasonKind::InUse(instances),
             Reason::OverBudget => ReasonKind::OverBudget(()),
+            Reason::LeaseLost => ReasonKind::LeaseLost(()),
+            Reason::EtagChanged => ReasonKind::EtagChanged(()),
             Reason::Signature(error) => ReasonKind::Signature(error as u32),
             Reason::InvalidField { source, error } => {
                 ReasonKind::InvalidField(InvalidFieldProto::new(source, error))
@@ -307,6 +313,8 @@ impl TryFrom<ReasonProto> for Reason {
             ReasonKind::NotFinal(state) => Reason::NotFinal { state },
             ReasonKind::InUse(instances) => Reason::InUse { instances },
             ReasonKind::OverBudget(()) => Reason::OverBudget,
+            ReasonKind::LeaseLost(()) => Reason::LeaseLost,
+            ReasonKind::EtagChanged(()) => Reason::EtagChanged,
             ReasonKind::Signature(number) => {
                 Reason::Signature(variant(&SIGNATURE_ERRORS, number, "signature error")?)
             }

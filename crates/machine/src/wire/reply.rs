@@ -4,13 +4,14 @@ use bytes::Bytes;
 use prost::{Message, Oneof};
 use quorate_api::outcome::{Committed, Created, Ignored};
 use quorate_api::take::Deleted;
+use quorate_api::token::{Etag, Lease};
 use quorate_replica::state_machine::{Codec, DecodeError};
 
 use super::reason::ReasonProto;
-use super::{Strings, decode, decode_steps, encode, hash, required, size};
+use super::{Strings, TokenProto, decode, decode_steps, encode, hash, required, size};
 use crate::command::reply::{
-    DefineOutcome, Defined, InstanceState, Migrated, Rejected, Reply, TableChanged, TakenReply,
-    Transacted,
+    DefineOutcome, Defined, InstanceState, Migrated, Rejected, Reply, TableChanged, TakenInstance,
+    TakenReply, Transacted,
 };
 use crate::command::table_outcome::TableOutcome;
 
@@ -20,7 +21,7 @@ struct ReplyProto {
     index: u64,
     #[prost(uint64, tag = "2")]
     term: u64,
-    #[prost(oneof = "ReplyKind", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
+    #[prost(oneof = "ReplyKind", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
     kind: Option<ReplyKind>,
 }
 
@@ -40,8 +41,9 @@ enum ReplyKind {
     Table(TableProto),
     #[prost(message, tag = "9")]
     Taken(TakenProto),
-    #[prost(message, tag = "10")]
-    NoMatch(()),
+    /// The nonce, as in `Undecided`.
+    #[prost(fixed64, tag = "10")]
+    NoMatch(u64),
     #[prost(message, tag = "11")]
     Deleted(DeletedProto),
     #[prost(message, tag = "12")]
@@ -50,6 +52,8 @@ enum ReplyKind {
     Dropped(()),
     #[prost(message, tag = "14")]
     Migrated(Box<MigratedProto>),
+    #[prost(fixed64, tag = "15")]
+    Undecided(u64),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -110,6 +114,8 @@ struct CreatedProto {
     revision: u64,
     #[prost(uint64, tag = "5")]
     version: u64,
+    #[prost(message, optional, tag = "6")]
+    etag: Option<TokenProto>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -124,6 +130,8 @@ struct CommittedProto {
     revision: u64,
     #[prost(uint64, tag = "5")]
     version: u64,
+    #[prost(message, optional, tag = "6")]
+    etag: Option<TokenProto>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -136,6 +144,8 @@ struct IgnoredProto {
     revision: u64,
     #[prost(uint64, tag = "4")]
     version: u64,
+    #[prost(message, optional, tag = "5")]
+    etag: Option<TokenProto>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -188,13 +198,18 @@ enum TableKind {
 
 #[derive(Clone, PartialEq, Message)]
 struct TakenProto {
+    #[prost(message, repeated, tag = "1")]
+    instances: Vec<TakenInstanceProto>,
+}
+
+/// The lease is not stored, because it has the position of the etag.
+#[derive(Clone, PartialEq, Message)]
+struct TakenInstanceProto {
     #[prost(string, tag = "1")]
-    machine: String,
-    #[prost(string, tag = "2")]
     id: String,
-    #[prost(message, optional, tag = "3")]
+    #[prost(message, optional, tag = "2")]
     committed: Option<CommittedProto>,
-    #[prost(string, optional, tag = "4")]
+    #[prost(string, optional, tag = "3")]
     context: Option<String>,
 }
 
@@ -258,16 +273,30 @@ impl From<Reply> for ReplyProto {
                 let (hash, outcome) = (hash.0.to_vec(), Some(outcome.into()));
                 (index, term, ReplyKind::Defined(DefinedProto { machine, version, hash, outcome }))
             }
-            Reply::Created(Created { machine, id, state, revision, version, index, term }) => (
+            Reply::Created(Created {
+                machine,
+                id,
+                state,
+                revision,
+                version,
                 index,
                 term,
-                ReplyKind::Created(CreatedProto { machine, id, state, revision, version }),
-            ),
+                etag,
+            }) => {
+                let etag = Some(TokenProto::new(etag.0, index));
+                let created = CreatedProto { machine, id, state, revision, version, etag };
+                (index, term, ReplyKind::Created(created))
+            }
             Reply::Committed(committed) => {
                 (committed.index, committed.term, ReplyKind::Committed(committed.into()))
             }
-            Reply::Ignored(Ignored { event, state, revision, version, index, term }) => {
-                (index, term, ReplyKind::Ignored(IgnoredProto { event, state, revision, version }))
+            Reply::Ignored(Ignored { event, state, revision, version, index, term, etag }) => {
+                let etag = Some(TokenProto::new(etag.0, index));
+                (
+                    index,
+                    term,
+                    ReplyKind::Ignored(IgnoredProto { event, state, revision, version, etag }),
+                )
             }
             Reply::Rejected(rejected) => {
                 (rejected.index, rejected.term, ReplyKind::Rejected(Box::new(rejected.into())))
@@ -275,12 +304,15 @@ impl From<Reply> for ReplyProto {
             Reply::Table(TableChanged { outcome, index, term }) => {
                 (index, term, ReplyKind::Table(TableProto { outcome: Some(outcome.into()) }))
             }
-            Reply::Taken(TakenReply { machine, id, committed, context }) => {
-                let (index, term, committed) =
-                    (committed.index, committed.term, Some(committed.into()));
-                (index, term, ReplyKind::Taken(TakenProto { machine, id, committed, context }))
+            Reply::Taken(TakenReply { instances, index, term }) => {
+                let convert = |TakenInstance { id, committed, context, lease: _ }| {
+                    TakenInstanceProto { id, committed: Some(committed.into()), context }
+                };
+                let instances = instances.into_iter().map(convert).collect();
+                (index, term, ReplyKind::Taken(TakenProto { instances }))
             }
-            Reply::NoMatch { index, term } => (index, term, ReplyKind::NoMatch(())),
+            Reply::NoMatch { nonce, index, term } => (index, term, ReplyKind::NoMatch(nonce)),
+            Reply::Undecided { nonce, index, term } => (index, term, ReplyKind::Undecided(nonce)),
             Reply::Deleted(Deleted { machine, id, state, revision, index, term }) => {
                 (index, term, ReplyKind::Deleted(DeletedProto { machine, id, state, revision }))
             }
@@ -328,12 +360,14 @@ impl TryFrom<ReplyProto> for Reply {
                     term,
                 })
             }
-            ReplyKind::Created(CreatedProto { machine, id, state, revision, version }) => {
-                Reply::Created(Created { machine, id, state, revision, version, index, term })
+            ReplyKind::Created(CreatedProto { machine, id, state, revision, version, etag }) => {
+                let etag = Etag(required(etag, "etag")?.at(index));
+                Reply::Created(Created { machine, id, state, revision, version, index, term, etag })
             }
-            ReplyKind::Committed(committed) => Reply::Committed(committed.at(index, term)),
-            ReplyKind::Ignored(IgnoredProto { event, state, revision, version }) => {
-                Reply::Ignored(Ignored { event, state, revision, version, index, term })
+            ReplyKind::Committed(committed) => Reply::Committed(committed.at(index, term)?),
+            ReplyKind::Ignored(IgnoredProto { event, state, revision, version, etag }) => {
+                let etag = Etag(required(etag, "etag")?.at(index));
+                Reply::Ignored(Ignored { event, state, revision, version, index, term, etag })
             }
             ReplyKind::Rejected(rejected) => Reply::Rejected(rejected.at(index, term)?),
             ReplyKind::Table(table) => Reply::Table(TableChanged {
@@ -341,11 +375,17 @@ impl TryFrom<ReplyProto> for Reply {
                 index,
                 term,
             }),
-            ReplyKind::Taken(TakenProto { machine, id, committed, context }) => {
-                let committed = required(committed, "transition")?.at(index, term);
-                Reply::Taken(TakenReply { machine, id, committed, context })
+            ReplyKind::Taken(TakenProto { instances }) => {
+                let convert = |TakenInstanceProto { id, committed, context }| {
+                    let committed = required(committed, "transition")?.at(index, term)?;
+                    Ok(TakenInstance { id, lease: Lease(committed.etag.0), committed, context })
+                };
+                let instances =
+                    instances.into_iter().map(convert).collect::<Result<_, DecodeError>>()?;
+                Reply::Taken(TakenReply { instances, index, term })
             }
-            ReplyKind::NoMatch(()) => Reply::NoMatch { index, term },
+            ReplyKind::NoMatch(nonce) => Reply::NoMatch { nonce, index, term },
+            ReplyKind::Undecided(nonce) => Reply::Undecided { nonce, index, term },
             ReplyKind::Deleted(DeletedProto { machine, id, state, revision }) => {
                 Reply::Deleted(Deleted { machine, id, state, revision, index, term })
             }
@@ -374,15 +414,18 @@ impl TryFrom<ReplyProto> for Reply {
 }
 
 impl From<Committed> for CommittedProto {
-    fn from(Committed { event, from, to, revision, version, .. }: Committed) -> CommittedProto {
-        CommittedProto { event, from, to, revision, version }
+    fn from(committed: Committed) -> CommittedProto {
+        let Committed { event, from, to, revision, version, index, term: _, etag } = committed;
+        let etag = Some(TokenProto::new(etag.0, index));
+        CommittedProto { event, from, to, revision, version, etag }
     }
 }
 
 impl CommittedProto {
-    fn at(self, index: u64, term: u64) -> Committed {
-        let CommittedProto { event, from, to, revision, version } = self;
-        Committed { event, from, to, revision, version, index, term }
+    fn at(self, index: u64, term: u64) -> Result<Committed, DecodeError> {
+        let CommittedProto { event, from, to, revision, version, etag } = self;
+        let etag = Etag(required(etag, "etag")?.at(index));
+        Ok(Committed { event, from, to, revision, version, index, term, etag })
     }
 }
 

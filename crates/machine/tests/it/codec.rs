@@ -6,15 +6,20 @@ use quorate_api::outcome::{Committed, Created, Ignored, Outcome, Rejection};
 use quorate_api::proposal::Expect;
 use quorate_api::take::Deleted;
 use quorate_machine::{
-    AccessChange, CheckError, Command, DefineOutcome, Defined, Definition, EvalError,
+    AccessChange, CheckError, Command, DefineOutcome, Defined, Definition, Etag, EvalError,
     EvalErrorKind, EventFilter, FieldError, FieldErrorKind, FieldSource, Hash, InstanceState,
-    LogPosition, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, Migrated, Principal,
-    ProposeCommand, PublicKey, Reason, Rejected, Reply, Requester, SignatureError, SignedProposal,
-    TableChanged, TableOutcome, TakeCommand, TakenReply, Transacted, Trigger, Type, WebhookChange,
+    Lease, LogPosition, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, Migrated,
+    Position, Principal, ProposeCommand, PublicKey, Reason, Rejected, Reply, Requester,
+    SignatureError, SignedProposal, TableChanged, TableOutcome, TakeCommand, TakenInstance,
+    TakenReply, Transacted, Trigger, Type, WebhookChange,
 };
 use quorate_replica::state_machine::Codec;
 
 use crate::support::round_trip;
+
+fn position(index: u64) -> Position {
+    Position { epoch: 0xab, log: LogPosition { index, sub: 2 } }
+}
 
 fn proposal(trigger: Trigger) -> ProposeCommand {
     ProposeCommand {
@@ -22,7 +27,12 @@ fn proposal(trigger: Trigger) -> ProposeCommand {
         id: "a/7".to_owned(),
         trigger,
         data: Some("{\"a\":1}".to_owned()),
-        expect: Expect { revision: Some(u64::MAX), state: Some("Init".to_owned()) },
+        expect: Expect {
+            revision: Some(u64::MAX),
+            state: Some("Init".to_owned()),
+            lease: Some(Lease(position(7))),
+            etag: Some(Etag(position(u64::MAX))),
+        },
         roles: None,
     }
 }
@@ -71,6 +81,9 @@ fn commands() -> Vec<Command> {
             condition: Some("true".into()),
             data: Some("{}".into()),
             roles: Some(vec!["a".into(), "b".into()]),
+            max: 10,
+            candidates: Some(vec!["7".into()]),
+            nonce: 5,
         }),
         Command::Transact(vec![Command::Create {
             machine: "job".into(),
@@ -184,6 +197,7 @@ fn replies() -> Vec<Reply> {
             version,
             index,
             term,
+            etag: Etag(position(index)),
         }),
         Reply::Committed(Committed {
             event: text("start"),
@@ -193,6 +207,7 @@ fn replies() -> Vec<Reply> {
             version,
             index,
             term,
+            etag: Etag(position(index)),
         }),
         Reply::Ignored(Ignored {
             event: text("noise"),
@@ -201,6 +216,7 @@ fn replies() -> Vec<Reply> {
             version,
             index,
             term,
+            etag: Etag(position(4)),
         }),
     ];
     let (event, to) = (text("start"), text("Init"));
@@ -232,6 +248,8 @@ fn replies() -> Vec<Reply> {
         Reason::NotFinal { state: text("Init") },
         Reason::InUse { instances: 2 },
         Reason::OverBudget,
+        Reason::LeaseLost,
+        Reason::EtagChanged,
     ];
     replies.extend(reasons.map(|reason| rejected(reason, Some(instance.clone()))));
     replies.extend(detailed_reasons().into_iter().map(|reason| rejected(reason, None)));
@@ -252,12 +270,17 @@ fn replies() -> Vec<Reply> {
             term,
         }),
         Reply::Taken(TakenReply {
-            machine: text("job"),
-            id: text("7"),
-            committed,
-            context: Some(text("{}")),
+            instances: vec![TakenInstance {
+                id: text("7"),
+                lease: Lease(position(index)),
+                committed,
+                context: Some(text("{}")),
+            }],
+            index,
+            term,
         }),
-        Reply::NoMatch { index, term },
+        Reply::NoMatch { nonce: 5, index, term },
+        Reply::Undecided { nonce: 5, index, term },
         Reply::Deleted(Deleted {
             machine: text("job"),
             id: text("7"),
@@ -431,11 +454,11 @@ fn outcomes_have_the_json_that_every_interface_shows() {
     for (position, expected) in [
         (
             8,
-            r#"{"outcome":"committed","event":"start","from":"Init","to":"Running","revision":300,"version":2,"index":1099511627776,"term":3}"#,
+            r#"{"outcome":"committed","event":"start","from":"Init","to":"Running","revision":300,"version":2,"index":1099511627776,"term":3,"etag":"e-00000000000000ab-1099511627776.2"}"#,
         ),
         (
             9,
-            r#"{"outcome":"ignored","event":"noise","state":"Init","revision":300,"version":2,"index":1099511627776,"term":3}"#,
+            r#"{"outcome":"ignored","event":"noise","state":"Init","revision":300,"version":2,"index":1099511627776,"term":3,"etag":"e-00000000000000ab-4.2"}"#,
         ),
         (
             10,

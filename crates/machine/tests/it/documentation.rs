@@ -37,7 +37,7 @@ fn documented_definitions_and_errors_are_accurate() {
             other => panic!("a block of {other:?} is not checked"),
         }
     }
-    assert_eq!((accepted, refused), (5, 1));
+    assert_eq!((accepted, refused), (4, 1));
 }
 
 /// Each example command in the rejection table of `docs/machines.md` gives the documented code and

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_api::proposal::Expect;
 use quorate_machine::{
     Command, DefineOutcome, Definition, Format, Limits, Migrated, ProposeCommand, Registry,
-    Rejected, Reply, StorageChange, Transacted, Trigger, parse,
+    Rejected, Reply, Scan, StorageChange, TakeCommand, Transacted, Trigger, parse,
 };
 use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::request::RequestId;
@@ -61,6 +61,22 @@ impl Driver {
             self.registry.wake(&context);
         }
         self.index - begin
+    }
+
+    /// The instances that a complete scan nominates, in steps of `budget`.
+    pub(crate) fn scan(
+        &self,
+        take: &TakeCommand,
+        actor: Option<&str>,
+        budget: usize,
+    ) -> Vec<String> {
+        let (mut scan, mut all) = (Scan::default(), Vec::new());
+        while !scan.is_complete {
+            let now_ms = self.now_ms();
+            assert!(self.registry.scan_queue(take, actor, now_ms, &mut scan, budget).unwrap());
+            all.append(&mut scan.candidates);
+        }
+        all
     }
 
     pub(crate) fn set_quota(&mut self, bytes: u64) {
@@ -150,6 +166,8 @@ pub(crate) fn propose(line: &str) -> Command {
         match word.split_once('=').unwrap() {
             ("rev", revision) => expect.revision = Some(revision.parse().unwrap()),
             ("state", state) => expect.state = Some(state.to_owned()),
+            ("lease", lease) => expect.lease = Some(lease.parse().unwrap()),
+            ("etag", etag) => expect.etag = Some(etag.parse().unwrap()),
             ("data", text) => data = Some(text.to_owned()),
             other => panic!("no option {other:?}"),
         }
@@ -202,15 +220,16 @@ pub(crate) fn summary(reply: &Reply) -> String {
         }
         Reply::Table(changed) => format!("{:?}", changed.outcome),
         Reply::Taken(taken) => {
-            let quorate_api::outcome::Committed { from, event, to, revision, .. } =
-                &taken.committed;
-            format!(
-                "took {}: {from} -{event}-> {to} r{revision} {}",
-                taken.id,
-                taken.context.as_deref().unwrap_or("large")
-            )
+            let line = |taken: &quorate_machine::TakenInstance| {
+                let quorate_api::outcome::Committed { from, event, to, revision, .. } =
+                    &taken.committed;
+                let context = taken.context.as_deref().unwrap_or("large");
+                format!("took {}: {from} -{event}-> {to} r{revision} {context}", taken.id)
+            };
+            taken.instances.iter().map(line).collect::<Vec<_>>().join("; ")
         }
         Reply::NoMatch { .. } => "nothing".to_owned(),
+        Reply::Undecided { .. } => "undecided".to_owned(),
         Reply::Dropped { .. } => "dropped".to_owned(),
         Reply::Migrated(migrated) => {
             let why = |(id, rejected): &(String, Rejected)| format!("; {id}: {}", rejected.reason);

@@ -22,7 +22,7 @@ use quorate_machine::Format;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
-use super::convert::{parse_line, parse_object};
+use super::convert::{parse_expect, parse_line, parse_object};
 use super::proto::quorate_server::Quorate;
 use super::{error_trailers, proto as pb};
 use crate::error::{ApiError, Result};
@@ -57,7 +57,7 @@ impl Quorate for GrpcApi {
             to,
             force,
             data: parse_object("data", data)?,
-            expect: expect.map(Into::into),
+            expect: parse_expect(expect)?,
         };
         reply(self.0.propose(&context, machine, id, request, explain.unwrap_or_default()).await?)
     }
@@ -108,10 +108,11 @@ impl Quorate for GrpcApi {
     async fn take(&self, request: Request<pb::TakeRequest>) -> Reply<pb::Outcome> {
         let (
             context,
-            pb::TakeRequest { machine, state, event, r#where, data, wait, after, timeout },
+            pb::TakeRequest { machine, state, event, r#where, data, wait, after, timeout, max },
         ) = split(request)?;
         let context = context.with_options(timeout, None)?;
-        let request = Take { state, event, condition: r#where, data: parse_object("data", data)? };
+        let request =
+            Take { state, event, condition: r#where, data: parse_object("data", data)?, max };
         reply(self.0.take(&context, machine, request, TakeOptions { wait, after }).await?)
     }
 

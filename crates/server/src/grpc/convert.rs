@@ -24,13 +24,14 @@ use quorate_api::proposal::Expect;
 use quorate_api::signed::Proof;
 use quorate_api::storage::{StorageSettings, StorageUsage};
 use quorate_api::take::{Deleted, DeletedMachine, Deletion, TakeOutcome, Taken};
+use quorate_api::token::TokenError;
 use quorate_api::transaction::TransactionOutcome;
 use quorate_api::webhooks::{WebhookChanged, WebhookList, WebhookStatus};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::proto as pb;
-use crate::error::Result;
+use crate::error::{ApiError, Result};
 use crate::service::{WatchItem, parse_json};
 
 /// Parses a field that holds a JSON object as text.
@@ -59,10 +60,17 @@ fn convert_all<T: Into<U>, U>(items: Vec<T>) -> Vec<U> {
 
 // Requests
 
-impl From<pb::Expect> for Expect {
-    fn from(pb::Expect { revision, state }: pb::Expect) -> Self {
-        Expect { revision, state }
-    }
+pub(super) fn parse_expect(expect: Option<pb::Expect>) -> Result<Option<Expect>> {
+    let Some(pb::Expect { revision, state, lease, etag }) = expect else { return Ok(None) };
+    let invalid = |error: TokenError| {
+        ApiError::invalid_argument(
+            error.to_string(),
+            "tokens are opaque: do not build or edit them",
+        )
+    };
+    let lease = lease.map(|text| text.parse()).transpose().map_err(invalid)?;
+    let etag = etag.map(|text| text.parse()).transpose().map_err(invalid)?;
+    Ok(Some(Expect { revision, state, lease, etag }))
 }
 
 pub(super) fn parse_line(line: pb::Line) -> Result<Mutation> {
@@ -75,7 +83,7 @@ pub(super) fn parse_line(line: pb::Line) -> Result<Mutation> {
         to,
         context,
         data,
-        expect: expect.map(Into::into),
+        expect: parse_expect(expect)?,
         key,
         request,
     })
@@ -95,28 +103,45 @@ fn outcome(name: &str, index: u64, term: u64) -> pb::Outcome {
 impl From<Outcome> for pb::Outcome {
     fn from(value: Outcome) -> Self {
         match value {
-            Outcome::Created(Created { machine, id, version, state, revision, index, term }) => {
+            Outcome::Created(Created {
+                machine,
+                id,
+                version,
+                state,
+                revision,
+                index,
+                term,
+                etag,
+            }) => pb::Outcome {
+                etag: Some(etag.to_string()),
+                machine: Some(machine),
+                id: Some(id),
+                state: Some(state),
+                revision: Some(revision),
+                version: Some(version),
+                ..outcome("created", index, term)
+            },
+            Outcome::Committed(Committed {
+                event,
+                from,
+                to,
+                revision,
+                version,
+                index,
+                term,
+                etag,
+            }) => pb::Outcome {
+                etag: Some(etag.to_string()),
+                event: Some(event),
+                from: Some(from),
+                to: Some(to),
+                revision: Some(revision),
+                version: Some(version),
+                ..outcome("committed", index, term)
+            },
+            Outcome::Ignored(Ignored { event, state, revision, version, index, term, etag }) => {
                 pb::Outcome {
-                    machine: Some(machine),
-                    id: Some(id),
-                    state: Some(state),
-                    revision: Some(revision),
-                    version: Some(version),
-                    ..outcome("created", index, term)
-                }
-            }
-            Outcome::Committed(Committed { event, from, to, revision, version, index, term }) => {
-                pb::Outcome {
-                    event: Some(event),
-                    from: Some(from),
-                    to: Some(to),
-                    revision: Some(revision),
-                    version: Some(version),
-                    ..outcome("committed", index, term)
-                }
-            }
-            Outcome::Ignored(Ignored { event, state, revision, version, index, term }) => {
-                pb::Outcome {
+                    etag: Some(etag.to_string()),
                     event: Some(event),
                     state: Some(state),
                     revision: Some(revision),
@@ -204,15 +229,24 @@ impl From<TransactionOutcome> for pb::Outcome {
     }
 }
 
+impl From<Taken> for pb::Outcome {
+    fn from(Taken { id, lease, committed, context }: Taken) -> Self {
+        pb::Outcome {
+            id: Some(id),
+            lease: Some(lease.to_string()),
+            context: Some(json_text(context)),
+            ..Outcome::Committed(committed).into()
+        }
+    }
+}
+
 impl From<TakeOutcome> for pb::Outcome {
     fn from(value: TakeOutcome) -> Self {
         match value {
-            TakeOutcome::Taken(Taken { machine, id, committed, context }) => pb::Outcome {
+            TakeOutcome::Taken { instances } => pb::Outcome {
                 outcome: Some("taken".to_owned()),
-                machine: Some(machine),
-                id: Some(id),
-                context: Some(json_text(context)),
-                ..Outcome::Committed(committed).into()
+                instances: convert_all(instances),
+                ..pb::Outcome::default()
             },
             TakeOutcome::None { after } => pb::Outcome {
                 outcome: Some("none".to_owned()),
@@ -270,6 +304,7 @@ impl From<Instance> for pb::Instance {
             since_ms,
             changed_ms,
             index,
+            etag,
         } = instance;
         pb::Instance {
             machine,
@@ -285,14 +320,16 @@ impl From<Instance> for pb::Instance {
             since_ms,
             changed_ms,
             index,
+            etag: etag.to_string(),
         }
     }
 }
 
 impl From<ListPage> for pb::InstanceList {
     fn from(ListPage { machine, instances, cursor, position }: ListPage) -> Self {
-        let row = |InstanceSummary { id, version, state, revision, since_ms, changed_ms }| {
-            pb::instance_list::Row { id, version, state, revision, since_ms, changed_ms }
+        let row = |InstanceSummary { id, version, state, revision, since_ms, changed_ms, etag }| {
+            let etag = etag.to_string();
+            pb::instance_list::Row { id, version, state, revision, since_ms, changed_ms, etag }
         };
         let position = position.map(|position| position.to_string());
         pb::InstanceList {

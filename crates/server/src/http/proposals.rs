@@ -89,10 +89,10 @@ struct TakeParams {
     after: Option<u64>,
 }
 
-/// Take the oldest instance in a state
+/// Take instances from the queue of a state
 ///
-/// Proposes an event to the instance that has been in a state the longest, like taking a job from a
-/// queue.
+/// Proposes an event to the first instances in a state that can take it, and returns a lease for
+/// each. The outcome is `none` only if there is no such instance.
 #[utoipa::path(
     post, path = "/v1/machines/{machine}/take", tag = "proposals", params(MachinePath, TakeParams, Timeout, WriteHeaders),
     request_body = Take,

@@ -7,7 +7,7 @@
 //! - `instances`: create, read, list and delete instances
 //! - `proposals`: single and signed proposals, transactions and sessions
 //! - `batch`: many independent proposals in one request
-//! - `take`: job queues
+//! - `take`, `waiters`: job queues
 //! - `watch`, `webhooks`: the change feed
 //! - `storage`: the storage quota and the retention of the feed
 //! - `cluster`: status, membership and leadership
@@ -36,6 +36,7 @@ mod proposals;
 mod read;
 mod storage;
 mod take;
+mod waiters;
 mod watch;
 mod webhooks;
 mod write;
@@ -68,7 +69,7 @@ use crate::telemetry::Telemetry;
 const MAX_CONCURRENT_SCANS: usize = 4;
 /// Reading one instance is quick, but may wait for the disk.
 const MAX_CONCURRENT_LOOKUPS: usize = 64;
-/// The search of a waiting `take` is usually quick too, and workers need throughput.
+/// The first step in the scan of a `take` is usually quick too, and workers need throughput.
 const MAX_CONCURRENT_POLLS: usize = 64;
 /// Parsing a large definition occupies a core.
 const MAX_CONCURRENT_PARSES: usize = 2;
@@ -101,7 +102,7 @@ pub(crate) struct ServiceState {
     parses: FairSemaphore,
     apply_time: Arc<ApplyTime>,
     interrupts: interrupt::Interrupts,
-    take_queues: take::TakeQueues,
+    pub(crate) waiters: waiters::Waiters,
     members: Vec<MemberSettings>,
     /// All settings, with secrets masked.
     settings: Vec<SettingValue>,
@@ -115,7 +116,7 @@ pub(crate) struct Subscription<T> {
 }
 
 impl Service {
-    /// Creates the service and starts its background task, which runs until `stopping` is
+    /// Creates the service and starts its background tasks, which run until `stopping` is
     /// cancelled.
     pub(crate) fn start(
         node: Node<Registry>,
@@ -147,11 +148,12 @@ impl Service {
             parses: FairSemaphore::new(MAX_CONCURRENT_PARSES),
             apply_time,
             interrupts: interrupt::Interrupts::default(),
-            take_queues: take::TakeQueues::default(),
+            waiters: waiters::Waiters::default(),
             members: config.cluster.members.clone(),
             settings: config.dump().into_iter().map(SettingValue::from).collect(),
         }));
         service.spawn(interrupt::monitor(service.clone(), principals));
+        service.spawn(waiters::dispatch(service.clone()));
         service
     }
 

@@ -5,6 +5,7 @@ mod batches;
 mod revocation;
 mod signatures;
 mod storage;
+mod take;
 
 use std::sync::Arc;
 use std::time::Duration;

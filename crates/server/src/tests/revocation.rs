@@ -123,8 +123,8 @@ async fn a_take_that_replays_its_attempts_ends_at_the_revocation() {
         let options = TakeOptions { wait: None, after: None };
         server.service.take(&context, "lifecycle".to_owned(), request, options).await
     };
+    assert_eq!(take().await.unwrap(), TakeOutcome::None { after: 1 });
     assert_eq!(take().await.unwrap(), TakeOutcome::None { after: 2 });
-    assert_eq!(take().await.unwrap(), TakeOutcome::None { after: 3 });
 
     // The context stands for a request that was authenticated just before the revocation.
     server.change_access(AccessChange::Revoke { name: "p0".to_owned() }).await;

@@ -11,6 +11,8 @@ use quorate_raft::types::Index;
 use quorate_sim::check::Violation;
 use quorate_sim::rng::Rng;
 
+use super::leases::Leases;
+
 /// One instance of the declared machine `jobs`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Job {
@@ -105,6 +107,7 @@ pub(super) struct Jobs {
     changes: Vec<String>,
     /// All job events so far, in the order of the event feed.
     feed: Vec<FeedLine>,
+    leases: Leases,
 }
 
 impl Jobs {
@@ -138,6 +141,7 @@ impl Jobs {
                         observed.index
                     ));
                 }
+                self.leases.grant(reply)?;
             }
         }
         if self.jobs != observed.jobs {
@@ -210,11 +214,13 @@ impl Jobs {
                 Ok("deleted".to_owned())
             }
             Command::Transact(steps) => {
-                let (before, changes) =
-                    ((self.jobs.clone(), self.queue.clone()), self.changes.len());
+                let (before, changes) = (
+                    (self.jobs.clone(), self.queue.clone(), self.leases.clone()),
+                    self.changes.len(),
+                );
                 for (place, step) in steps.iter().enumerate() {
                     if self.decide(step, now_ms).is_err() {
-                        (self.jobs, self.queue) = before;
+                        (self.jobs, self.queue, self.leases) = before;
                         self.changes.truncate(changes);
                         return Ok(format!("step {place} failed"));
                     }
@@ -257,6 +263,7 @@ impl Jobs {
 
     fn propose(&mut self, proposal: &ProposeCommand, now_ms: u64) -> Result<String, &'static str> {
         self.time_out(&proposal.id, now_ms);
+        self.leases.check(proposal)?;
         let place = self.place(&proposal.id)?;
         let to = match &proposal.trigger {
             Trigger::Event(event) => {
@@ -267,6 +274,7 @@ impl Jobs {
                 if !STATES.contains(&state.as_str()) && *state != first(job.version) {
                     return Err("no_transition");
                 }
+                self.leases.end(&job.id);
                 job.enter(state, now_ms, &mut self.queue);
                 self.changes.push(job.text());
                 state.clone()
@@ -284,13 +292,20 @@ impl Jobs {
         let fits =
             |job: &&Job| job.state == take.state && (take.condition.is_none() || job.tries == 0);
         let oldest: Vec<_> = self.oldest_first().filter(fits).map(|job| job.id.clone()).collect();
-        for id in oldest {
-            let place = self.place(&id)?;
-            if self.fire(place, "start", "", now_ms).is_ok() {
-                return Ok(format!("took {id}"));
+        let mut taken = Vec::new();
+        for id in take.candidates.as_ref().unwrap_or(&oldest) {
+            if taken.len() < take.max as usize
+                && oldest.contains(id)
+                && self.fire(self.place(id)?, "start", "", now_ms).is_ok()
+            {
+                taken.push(id.as_str());
             }
         }
-        Ok("nothing".to_owned())
+        Ok(match (&taken[..], &take.candidates) {
+            ([], None) => "nothing".to_owned(),
+            ([], Some(_)) => "undecided".to_owned(),
+            _ => format!("took {}", taken.join(" ")),
+        })
     }
 
     fn migrate(&mut self, now_ms: u64) -> String {
@@ -348,6 +363,9 @@ impl Jobs {
             _ => return Err("no_transition"),
         };
         let job = &mut self.jobs[place];
+        if job.state != to {
+            self.leases.end(&job.id);
+        }
         if event == "retry" {
             job.tries = 0;
         }
@@ -377,6 +395,7 @@ impl Jobs {
             job.id == *id && job.deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms)
         };
         let Some(place) = self.jobs.iter().position(is_due) else { return };
+        self.leases.end(id);
         let job = &mut self.jobs[place];
         if job.state == "Done" {
             return self.remove(place);
@@ -392,6 +411,7 @@ impl Jobs {
 
     fn remove(&mut self, place: usize) {
         let job = self.jobs.remove(place);
+        self.leases.end(&job.id);
         self.changes.push(format!("{} deleted r{}", job.id, job.revision));
     }
 }
@@ -460,7 +480,11 @@ pub(super) fn reply_text(reply: &Reply) -> String {
         Reply::Created(_) => "created".to_owned(),
         Reply::Committed(committed) => format!("moved to {}", committed.to),
         Reply::Rejected(rejected) => rejected.reason.code().as_str().to_owned(),
-        Reply::Taken(taken) => format!("took {}", taken.id),
+        Reply::Taken(taken) => {
+            let ids: Vec<_> = taken.instances.iter().map(|job| job.id.as_str()).collect();
+            format!("took {}", ids.join(" "))
+        }
+        Reply::Undecided { .. } => "undecided".to_owned(),
         Reply::NoMatch { .. } => "nothing".to_owned(),
         Reply::Deleted(_) => "deleted".to_owned(),
         Reply::Transacted(transacted) => match transacted.failed {
@@ -511,6 +535,9 @@ pub(super) fn next_command(rng: &mut Rng, newest: u64) -> Command {
             condition: rng.chance(200).then(|| "ctx.tries == 0".to_owned()),
             data: None,
             roles: None,
+            max: *rng.pick(&[1, 1, 2, 6]).expect("there are sizes"),
+            candidates: rng.chance(200).then(|| (0..3).map(|_| next_id(rng)).collect()),
+            nonce: 0,
         }),
         60..70 => Command::Delete { machine, id: next_id(rng), force: rng.chance(300) },
         70..75 => Command::Migrate { machine, after: None },

@@ -39,7 +39,7 @@ fn propose(id: String, event: &str, revision: Option<u64>) -> Command {
         id,
         trigger: Trigger::Event(event.into()),
         data: None,
-        expect: Expect { revision, state: None },
+        expect: Expect { revision, ..Expect::default() },
         roles: None,
     })
 }

@@ -7,6 +7,7 @@
 //! - `versioned`, which is redefined again and again.
 
 mod jobs;
+mod leases;
 mod lifecycle;
 mod machine;
 mod versions;
@@ -30,6 +31,7 @@ use quorate_sim::world::World;
 use quorate_sim::world::trace::TraceMode;
 
 use self::jobs::{Jobs, is_job};
+use self::leases::Held;
 use self::lifecycle::LIFECYCLE;
 use self::machine::ObservedRegistry;
 use self::versions::{VERSIONED, Versions};
@@ -65,6 +67,7 @@ struct ClientState {
     version_floor: u64,
     versions_rng: Rng,
     jobs_rng: Rng,
+    leases: Held,
 }
 
 impl Extension for DeclaredMachines {
@@ -89,6 +92,7 @@ impl Extension for DeclaredMachines {
             has_lifecycle: rng.chance(400),
             shared_revision: 0,
             version_floor: 0,
+            leases: Held::default(),
             versions_rng: Rng::stream(self.seed, &format!("versions of client {}", client.0)),
             jobs_rng: Rng::stream(self.seed, &format!("jobs of client {}", client.0)),
         };
@@ -108,7 +112,11 @@ impl Extension for DeclaredMachines {
             if state.has_lifecycle {
                 lifecycle::own_command(client.to_string(), append.value)
             } else {
-                can_define.then(|| jobs::next_command(&mut state.jobs_rng, self.jobs.newest()))?
+                let rng = &mut state.jobs_rng;
+                let mut command =
+                    can_define.then(|| jobs::next_command(rng, self.jobs.newest()))?;
+                state.leases.fence(&mut command, rng);
+                command
             }
         } else if can_define && state.versions_rng.chance(300) {
             state.version_floor = self.versions.newest();
@@ -148,6 +156,7 @@ impl Extension for DeclaredMachines {
         let output = lifecycle::output(&reply);
         if is_job(&command) {
             // The reference model has checked the reply when it was applied.
+            state.leases.on_reply(&reply);
         } else if is_versioned(&command) {
             self.versions.on_reply(state.version_floor, &reply)?;
         } else if append.client == SHARED {

@@ -9,7 +9,14 @@ fn declared_machines_match_their_models_under_faults() {
     let mut world =
         declared::world(1, Profile::standard(1).lasting(4 * SECOND_US), TraceMode::Keep);
     world.run().unwrap();
-    for reply in [", defined", ", created", ", moved to Running", ", took ", ", no_transition"] {
+    for reply in [
+        ", defined",
+        ", created",
+        ", moved to Running",
+        ", took ",
+        ", lease_lost",
+        ", no_transition",
+    ] {
         assert!(
             world.trace().lines().iter().any(|line| line.contains(reply)),
             "no reply contains {reply:?}"

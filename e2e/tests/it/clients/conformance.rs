@@ -128,9 +128,9 @@ async fn call_rust(
             to_json(client.create(&machine, &create, &options).await)
         }
         "propose" => {
-            let expect = args["revision"]
-                .as_u64()
-                .map(|revision| Expect { revision: Some(revision), state: None });
+            let lease = args["lease"].as_str().map(|lease| lease.parse().unwrap());
+            let expect = Expect { revision: args["revision"].as_u64(), lease, ..Expect::default() };
+            let expect = Some(expect).filter(|expect| *expect != Expect::default());
             let propose = Propose {
                 event,
                 expect,
@@ -154,10 +154,19 @@ async fn call_rust(
         "count" => to_json(client.count(&machine).await.map(|count| count.states)),
         "position" => to_json(client.count(&machine).await.map(|count| count.position)),
         "take" => {
-            let take = Take { state: text("state"), event: event.unwrap(), ..Take::default() };
+            let take = Take {
+                state: text("state"),
+                event: event.unwrap(),
+                max: args["max"].as_u64().map(|max| max.try_into().unwrap()),
+                ..Take::default()
+            };
             let wait = std::time::Duration::from_millis(args["wait_ms"].as_u64().unwrap());
             let taken = to_json(client.take(&machine, &take, wait, &options).await);
-            if taken["outcome"] == "none" { Value::Null } else { taken }
+            match taken["outcome"].as_str() {
+                Some("none") => json!([]),
+                Some("taken") => taken["instances"].clone(),
+                _ => taken,
+            }
         }
         "watch" => {
             let filter = EventFilter { machine: Some(machine), ..EventFilter::default() };
@@ -279,10 +288,14 @@ async fn check_operations(client: &mut Driver, cluster: &mut Cluster) {
             json!({ "machine": "job", "state": "Queued", "event": "start", "wait_ms": 5000 }),
         )
         .await;
-    assert_eq!((&taken["outcome"], &taken["id"]), (&json!("taken"), &json!("0")), "{taken}");
-    let nothing = json!({ "machine": "job", "state": "Running", "event": "finish", "wait_ms": 0 });
-    assert_eq!(client.call("take", nothing.clone()).await["id"], "0");
-    assert_eq!(client.call("take", nothing).await, Value::Null);
+    assert_eq!((&taken[0]["id"], &taken[1]), (&json!("0"), &Value::Null), "{taken}");
+    let nothing =
+        json!({ "machine": "job", "state": "Running", "event": "finish", "wait_ms": 0, "max": 5 });
+    assert_eq!(client.call("take", nothing.clone()).await[0]["id"], "0");
+    assert_eq!(client.call("take", nothing).await, json!([]));
+    let late =
+        json!({ "machine": "job", "id": "0", "event": "finish", "lease": taken[0]["lease"] });
+    assert_eq!(client.call("propose", late).await["code"], "lease_lost");
     let line = |id: usize| json!({ "machine": "job", "id": id.to_string(), "event": "start" });
     let lines: Vec<Value> = (0..20).map(line).collect();
     let responses = client.call("propose_all", json!({ "machine": "job", "lines": lines })).await;

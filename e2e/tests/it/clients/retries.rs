@@ -401,7 +401,7 @@ fn response(name: &str, event: &str) -> (u16, String) {
             json!({ "code": name, "detail": "d", "hint": "h", "applied": applied }).to_string(),
         )
     };
-    let entry = r#""revision":2,"version":1,"index":9,"term":1"#;
+    let entry = r#""revision":2,"version":1,"index":9,"term":1,"etag":"e-00000000000000ab-9.0""#;
     match name {
         "ok" => (
             200,

@@ -24,7 +24,7 @@ fn with_random_key() -> WriteOptions {
 async fn take(client: &Client, wait: Duration) -> Option<Taken> {
     let take = Take { state: "Queued".to_owned(), event: "start".to_owned(), ..Take::default() };
     match client.take("job", &take, wait, &with_random_key()).await.unwrap() {
-        TakeOutcome::Taken(taken) => Some(taken),
+        TakeOutcome::Taken { mut instances } => instances.pop(),
         TakeOutcome::None { .. } => None,
         TakeOutcome::Rejected(rejection) => panic!("{rejection:?}"),
     }
@@ -32,7 +32,7 @@ async fn take(client: &Client, wait: Duration) -> Option<Taken> {
 
 /// Proposes `finish` for a taken job. Returns false if the worker no longer held the job.
 async fn finish(client: &Client, taken: &Taken) -> bool {
-    let expect = Some(Expect { revision: Some(taken.committed.revision), state: None });
+    let expect = Some(Expect { lease: Some(taken.lease), ..Expect::default() });
     let finish = Propose { event: Some("finish".to_owned()), expect, ..Propose::default() };
     let response = client.propose("job", &taken.id, &finish, &with_random_key()).await.unwrap();
     matches!(response.outcome, Outcome::Committed(_))

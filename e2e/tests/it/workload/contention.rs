@@ -198,7 +198,8 @@ impl Worker {
         let (id_kind, options) = self.options().await;
         let (name, event) = EVENTS[self.random.below(EVENTS.len())];
         let revision = (self.random.below(3) == 0).then_some(self.seen);
-        let expect = revision.map(|revision| Expect { revision: Some(revision), state: None });
+        let expect =
+            revision.map(|revision| Expect { revision: Some(revision), ..Expect::default() });
         let propose = Propose { event: Some(name.to_owned()), expect, ..Propose::default() };
         self.process.call(id, Call::Propose { event, revision });
         let output = Write::Propose(propose).send_with_retry(id_kind, client, id, &options).await;

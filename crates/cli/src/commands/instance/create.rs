@@ -76,7 +76,8 @@ pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit,
                 | Exit::Rejected
                 | Exit::Unavailable
                 | Exit::Unknown
-                | Exit::Applied => None,
+                | Exit::Applied
+                | Exit::Empty => None,
             };
             report_rejection(rejection, hint);
         }

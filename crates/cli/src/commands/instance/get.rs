@@ -30,6 +30,7 @@ pub(crate) async fn run(context: &mut Context, args: GetArgs) -> Result<Exit, Cl
         ("instance", format!("{}/{}", instance.machine, instance.id)),
         ("state", instance.state),
         ("revision", instance.revision.to_string()),
+        ("etag", instance.etag.to_string()),
         ("allowed", instance.allowed.join(", ")),
         ("version", instance.version.to_string()),
         ("created", timestamp(instance.created_ms)),

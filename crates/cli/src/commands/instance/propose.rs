@@ -9,6 +9,7 @@ use quorate_api::outcome::{
 };
 use quorate_api::proposal::{Expect, Propose};
 use quorate_api::status_codes::Exit;
+use quorate_api::token::{Etag, Lease};
 use quorate_client::random_id;
 
 use crate::commands::auth::key;
@@ -53,6 +54,12 @@ pub(crate) struct ProposeArgs {
     /// Reject the proposal unless the instance is in this state
     #[arg(long, value_name = "STATE")]
     expect_state: Option<String>,
+    /// Reject the proposal if the instance has changed since it had this etag
+    #[arg(long, value_name = "ETAG", alias = "etag")]
+    expect_etag: Option<Etag>,
+    /// Reject the proposal if this lease from `quorate take` has ended
+    #[arg(long, value_name = "LEASE", alias = "expect-lease")]
+    lease: Option<Lease>,
     #[command(flatten)]
     write: WriteArgs,
     /// Sign the proposal with a key from `quorate key create`
@@ -131,8 +138,13 @@ fn retry_hint(target: &Target, key: &str) -> String {
 }
 
 fn body(args: &ProposeArgs) -> Result<Propose, CliError> {
-    let expect = Expect { revision: args.expect_revision, state: args.expect_state.clone() };
-    let expects = expect.revision.is_some() || expect.state.is_some();
+    let expect = Expect {
+        revision: args.expect_revision,
+        state: args.expect_state.clone(),
+        lease: args.lease,
+        etag: args.expect_etag,
+    };
+    let expects = expect != Expect::default();
     Ok(Propose {
         event: args.event.clone(),
         to: args.to.clone(),

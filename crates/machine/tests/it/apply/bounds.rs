@@ -42,8 +42,11 @@ fn a_command_stops_before_its_expressions_cost_too_much() {
         condition: None,
         data: None,
         roles: None,
+        max: 1,
+        candidates: None,
+        nonce: 0,
     };
-    assert!(summary(&driver.apply(&Command::Take(take))).starts_with("cost_exceeded"));
+    assert_eq!(summary(&driver.apply(&Command::Take(take))), "undecided");
     driver.clock_offset_ms += 60 * MINUTE_MS;
     let entries = driver.fire_timeouts();
     assert!((9..40).contains(&entries), "100 timeouts took {entries} entries");

@@ -163,6 +163,9 @@ fn take(driver: &mut Driver, state: &str, event: &str, condition: Option<&str>) 
         condition: condition.map(str::to_owned),
         data: None,
         roles: None,
+        max: 1,
+        candidates: None,
+        nonce: 0,
     }));
     driver.describe(&reply)
 }

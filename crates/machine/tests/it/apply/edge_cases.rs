@@ -40,7 +40,17 @@ fn plan(context: &str) -> Driver {
 
 fn take(machine: &str, state: &str, event: &str, roles: Option<Vec<String>>) -> TakeCommand {
     let (machine, state, event) = (machine.to_owned(), state.to_owned(), event.to_owned());
-    TakeCommand { machine, state, event, condition: None, data: None, roles }
+    TakeCommand {
+        machine,
+        state,
+        event,
+        condition: None,
+        data: None,
+        roles,
+        max: 1,
+        candidates: None,
+        nonce: 0,
+    }
 }
 
 #[test]
@@ -115,10 +125,10 @@ fn a_waiting_take_sees_what_its_actor_could_take() {
     let mut driver = plan("{}");
     driver.actor = Some("ann".to_owned());
     let wanted = take("plan", "A", "mine", None);
-    assert!(!driver.registry.would_take(&wanted, Some("bob"), driver.now_ms()).unwrap());
-    let seen = driver.registry.would_take(&wanted, Some("ann"), driver.now_ms()).unwrap();
+    assert!(driver.scan(&wanted, Some("bob"), 1_000).is_empty());
+    let seen = driver.scan(&wanted, Some("ann"), 1_000) == ["1"];
     let took = summary(&driver.apply(&Command::Take(wanted)));
-    assert!(seen && took.starts_with("took 1"), "would_take: {seen}, but: {took}");
+    assert!(seen && took.starts_with("took 1"), "seen: {seen}, but: {took}");
 }
 
 #[test]
@@ -138,7 +148,7 @@ fn take_rejects_an_invalid_payload() {
 }
 
 #[test]
-fn take_over_budget_is_rejected_rather_than_empty() {
+fn take_over_budget_is_undecided_rather_than_empty() {
     let mut driver = plan("{}");
     let list = serde_json::json!({ "l": vec![7; 4_000] }).to_string();
     for id in 2..300 {
@@ -147,11 +157,8 @@ fn take_over_budget_is_rejected_rather_than_empty() {
     }
     let condition = Some("99 in ctx.l".to_owned());
     let wanted = TakeCommand { condition, ..take("plan", "A", "look", None) };
-    assert!(
-        driver.registry.would_take(&wanted, None, driver.now_ms()).unwrap(),
-        "a waiting call must ask"
-    );
-    assert!(summary(&driver.apply(&Command::Take(wanted))).starts_with("cost_exceeded"));
+    assert!(driver.scan(&wanted, None, 1_000).is_empty());
+    assert_eq!(summary(&driver.apply(&Command::Take(wanted))), "undecided");
 }
 
 /// Regression test: replies to `Take` contained contexts of any size. A few hundred large replies

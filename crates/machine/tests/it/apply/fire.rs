@@ -32,7 +32,8 @@ fn check(state: &str, trigger: &str, expect: (Option<u64>, Option<&str>), expect
         Some(target) => Trigger::State(target.to_owned()),
         None => Trigger::Event(trigger.to_owned()),
     };
-    let expect = Expect { revision: expect.0, state: expect.1.map(str::to_owned) };
+    let expect =
+        Expect { revision: expect.0, state: expect.1.map(str::to_owned), ..Expect::default() };
     let summary = match fire(
         &definition,
         &EvalContext::at(state, 7, &Meter::default()),

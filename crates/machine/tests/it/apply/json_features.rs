@@ -81,6 +81,9 @@ fn key_order_has_no_effect() {
         condition: None,
         data: None,
         roles: None,
+        max: 1,
+        candidates: None,
+        nonce: 0,
     };
     let reply = crate::support::summary(&driver.apply(&Command::Take(take)));
     assert!(reply.ends_with(r#"{"amount":3,"attempts":0,"customer":"c1"}"#), "{reply}");

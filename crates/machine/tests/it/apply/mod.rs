@@ -10,3 +10,4 @@ mod migration;
 mod registry;
 mod rejections;
 mod signed;
+mod take;

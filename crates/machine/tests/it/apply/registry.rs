@@ -312,7 +312,7 @@ fn instances_are_shown_with_the_events_that_they_handle() {
     let info = driver.registry.instance("job", "7").unwrap();
     let expected = concat!(
         r#"{"machine":"job","id":"7","version":1,"state":"Init","revision":1,"allowed":["start"],"final":false,"#,
-        r#""context":{},"created_ms":2000,"since_ms":2000,"changed_ms":2000,"index":2}"#
+        r#""context":{},"created_ms":2000,"since_ms":2000,"changed_ms":2000,"index":2,"etag":"e-0000000000000007-2.0"}"#
     );
     assert_eq!(serde_json::to_string(&info).unwrap(), expected);
 }

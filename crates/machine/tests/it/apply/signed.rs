@@ -29,7 +29,7 @@ fn public(seed: u8) -> [u8; 32] {
 /// `lifecycle/7`.
 fn start() -> SignedText {
     let data = serde_json::from_str(r#"{"why":"night"}"#).unwrap();
-    let expect = Some(Expect { revision: Some(1), state: None });
+    let expect = Some(Expect { revision: Some(1), ..Expect::default() });
     SignedText {
         purpose: PURPOSE.to_owned(),
         cluster: "c1".to_owned(),

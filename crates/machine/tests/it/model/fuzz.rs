@@ -81,7 +81,17 @@ fn play(random: &mut Random) -> bool {
         ("A".to_owned(), "go".to_owned(), Some(json!({ "x": 1 }).to_string()));
     apply(
         &mut registry,
-        Command::Take(TakeCommand { machine, state, event, condition, data, roles: None }),
+        Command::Take(TakeCommand {
+            machine,
+            state,
+            event,
+            condition,
+            data,
+            roles: None,
+            max: 1,
+            candidates: None,
+            nonce: 0,
+        }),
     );
     true
 }

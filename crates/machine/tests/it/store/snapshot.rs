@@ -133,7 +133,7 @@ fn the_snapshot_format_is_pinned() {
     let hash = quorate_machine::Hash(sha2::Sha256::digest(snapshot_bytes(&full().registry)).into());
     assert_eq!(
         hash.to_string(),
-        "033cb82fdbce1ccfa848814d741623d88a66cd2479faf312084eb09642f55558"
+        "b1da29b28fccd130fa8c01850e3b85c8c06e902e60b26a12bb274757d083f6e3"
     );
 }
 

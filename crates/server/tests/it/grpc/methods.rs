@@ -85,7 +85,7 @@ async fn instance_lifecycle() {
         machine: "bill".into(),
         id: "a/1".into(),
         event: text(event),
-        expect: Some(pb::Expect { revision: Some(1), state: None }),
+        expect: Some(pb::Expect { revision: Some(1), ..Default::default() }),
         explain: Some(true),
         ..Default::default()
     };
@@ -173,8 +173,9 @@ async fn transactions_takes_and_migrations() {
         ..Default::default()
     };
     let taken = stub.take(take).await.unwrap().into_inner();
+    let [job] = &taken.instances[..] else { panic!("{taken:?}") };
     assert_eq!(
-        (taken.outcome(), taken.id(), taken.to(), taken.context()),
+        (taken.outcome(), job.id(), job.to(), job.context()),
         ("taken", "a", "Paid", r#"{"n":0}"#)
     );
 

@@ -69,7 +69,9 @@ fn block(language: &str) -> Vec<String> {
 
 /// Removes values that differ from run to run: log indices, times, addresses, the leader.
 fn mask(value: &mut Value) {
-    const MASKED: [&str; 24] = [
+    const MASKED: [&str; 26] = [
+        "etag",
+        "lease",
         "position",
         "used_bytes",
         "feed_bytes",

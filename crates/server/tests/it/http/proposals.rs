@@ -27,10 +27,10 @@ async fn cluster() -> Cluster {
     cluster
 }
 
-/// An outcome without its log index, its term and its message.
+/// An outcome without its log index, its term, its etag and its message.
 fn short(outcome: &Value) -> Value {
     let mut outcome = outcome.clone();
-    for name in ["index", "term", "detail"] {
+    for name in ["index", "term", "etag", "detail"] {
         outcome.as_object_mut().unwrap().remove(name);
     }
     outcome

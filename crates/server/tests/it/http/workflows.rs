@@ -46,7 +46,7 @@ async fn a_repeated_take_gets_the_same_job_on_each_node() {
     create(&cluster, "1").await;
     create(&cluster, "2").await;
     let (_, first) = cluster.check(take("k", "?wait=1s")).await;
-    assert_eq!((&first["outcome"], &first["id"]), (&json!("taken"), &json!("1")));
+    assert_eq!((&first["outcome"], &first["instances"][0]["id"]), (&json!("taken"), &json!("1")));
     for (node, query) in [(0, "?wait=1s"), (1, "?wait=1s"), (2, ""), (0, "")] {
         assert_eq!(cluster.check_on(node, take("k", query)).await.1, first, "node {node} {query}");
     }
@@ -72,7 +72,8 @@ async fn workers_that_waited_find_their_jobs_again() {
         assert_eq!(response["outcome"], "taken", "{response}");
         taken.push(response);
     }
-    let ids: BTreeSet<String> = taken.iter().map(|response| response["id"].to_string()).collect();
+    let ids: BTreeSet<String> =
+        taken.iter().map(|response| response["instances"][0]["id"].to_string()).collect();
     assert_eq!(ids.len(), keys.len(), "no job is given to two workers");
     for (place, (key, response)) in keys.iter().zip(&taken).enumerate() {
         assert_eq!(cluster.check_on(place % 3, take(key, "")).await.1, *response);
@@ -92,7 +93,7 @@ async fn a_take_sees_the_jobs_that_exist_when_it_begins() {
         let unnamed =
             post("/v1/machines/job/take?wait=10ms", r#"{"state":"Queued","event":"start"}"#);
         let (_, response) = cluster.check_on(follower, unnamed).await;
-        assert_eq!(response["id"], number.to_string(), "{response}");
+        assert_eq!(response["instances"][0]["id"], number.to_string(), "{response}");
     }
     let (_, none) = cluster.check_on(follower, take("none", "?wait=10ms")).await;
     assert_eq!(none["outcome"], "none");

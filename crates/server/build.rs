@@ -13,6 +13,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .build_transport(false)
         .btree_map(".")
         .bytes(".")
+        // These may hold a secret.
+        .skip_debug(
+            ["WebhookRequest", "RotateRequest", "WebhookChanged"]
+                .map(|name| format!(".quorate.v1.{name}")),
+        )
         .compile_fds(compiler.file_descriptor_set())?;
     Ok(())
 }

@@ -35,6 +35,9 @@ pub use command::signed::{
     MAX_SIGNED_BYTES, SignatureError, SignedProposal, Statement, verify_signature,
 };
 pub use command::table_outcome::TableOutcome;
+pub use command::webhook::{
+    DeliveryFailure, FailureKind, MAX_WEBHOOK_ERROR_BYTES, WebhookChange, WebhookSettings,
+};
 pub use command::{
     Command, MAX_CANDIDATES, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TAKE, MAX_TRANSACTION_STEPS,
     ProposeCommand, TakeCommand, Trigger,
@@ -62,9 +65,8 @@ pub use registry::{ApplyObserver, MAX_FEATURE_LEVEL, Registry};
 pub use store::View;
 pub use store::checkpoint::snapshot_totals;
 pub use store::instance::StateChange;
+pub use store::parked::{MAX_PARKED_BYTES, MAX_PARKED_EVENTS, Parked, ParkedEvents};
 pub use store::principals::{
     AccessChange, MAX_GRANTS, Principal, Principals, PublicKey, Requester, principal_of,
 };
-pub use store::webhooks::{
-    MAX_WEBHOOK_ERROR_BYTES, MAX_WEBHOOKS, Webhook, WebhookChange, Webhooks,
-};
+pub use store::webhooks::{MAX_WEBHOOKS, Retry, Webhook, Webhooks};

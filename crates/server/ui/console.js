@@ -35,8 +35,8 @@ async function webhooks(signal, repeat) {
   main.replaceChildren(el("h1", {}, "Webhooks"), section("All webhooks", list));
   await repeat(signal, 2000, async () => {
     const page = await request("/v1/webhooks");
-    const rows = page.webhooks.map((webhook) => [webhook.name, webhook.state, number(webhook.lag), webhook.url, webhook.error && el("span", { class: "bad" }, webhook.error)]);
-    render(list, table(["Name", "State", "#Lag", "URL", "Last error"], rows, "No webhooks."),
+    const rows = page.webhooks.map((webhook) => [webhook.name, webhook.state, number(webhook.lag), number(webhook.parked), webhook.url, webhook.error && el("span", { class: "bad" }, webhook.error)]);
+    render(list, table(["Name", "State", "#Lag", "#Parked", "URL", "Last error"], rows, "No webhooks."),
       el("p", { class: "hint" }, "Add one with ", el("code", {}, "quorate webhook set NAME URL"), "."));
   });
 }

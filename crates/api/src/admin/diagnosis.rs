@@ -274,6 +274,10 @@ fn failing_webhook(webhook: &FailingWebhook) -> Finding {
             "it was stopped when the cluster was restored",
             "check which events the receiver has seen, then resume it with `quorate webhook set`",
         ),
+        WebhookState::Disabled => (
+            "its receiver responded 410 Gone",
+            "delete it, or fix the receiver and run `quorate webhook resume`",
+        ),
         WebhookState::Compacted => (
             "its next event has been compacted",
             "resynchronize the receiver, then give it a new position with `quorate webhook set --from`",

@@ -1,9 +1,22 @@
 //! Bodies of `/v1/webhooks`. A webhook is a URL that receives the events of the
-//! [feed](crate::feed).
+//! [feed](crate::feed) as [`Message`]s, following the
+//! [Standard Webhooks](https://www.standardwebhooks.com) specification 1.0.0.
 
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::str::FromStr;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
 
-use crate::feed::{EventFilter, Position, Start};
+use crate::feed::{Event, EventFilter, Position, Start};
+use crate::history::HistoryKind;
+
+/// The default of [`SetWebhook::max_attempts`].
+pub const DEFAULT_MAX_ATTEMPTS: u32 = 10;
+/// The default of [`RotateSecret::overlap_ms`]: one day.
+pub const DEFAULT_OVERLAP_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// The body of `PUT /v1/webhooks/{name}`: adds a webhook or replaces its settings.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -22,6 +35,30 @@ pub struct SetWebhook {
     /// default an existing webhook keeps its position, and a new webhook gets only future events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<Start>,
+    /// The number of failed attempts after which an event is parked; by default 10. With 0, no
+    /// event is ever parked, and later events wait.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_attempts: Option<u32>,
+    /// The signing secret: `whsec_` and 24 to 64 bytes in base64. It replaces all earlier secrets
+    /// at once. By default an existing webhook keeps its secret, and a new one gets a random one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub secret: Option<Secret>,
+}
+
+/// The body of `POST /v1/webhooks/{name}/rotate`: replaces the signing secret.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RotateSecret {
+    /// The new secret: `whsec_` and 24 to 64 bytes in base64. By default a random one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub secret: Option<Secret>,
+    /// For how many milliseconds messages are also signed with the earlier secrets; by default one
+    /// day.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overlap_ms: Option<u64>,
 }
 
 /// The response to `GET /v1/webhooks`.
@@ -45,12 +82,20 @@ pub struct WebhookStatus {
     pub filter: EventFilter,
     /// Whether the webhook receives events, or why not.
     pub state: WebhookState,
-    /// The events up to this position were delivered.
+    /// The number of failed attempts after which an event is parked, or 0 for never.
+    pub max_attempts: u32,
+    /// The events up to this position were delivered or parked.
     pub position: Position,
     /// The number of events after `position`, including those that the filter skips because of
     /// their instance or state. Events of other machines do not count.
     pub lag: u64,
-    /// Why the last delivery failed.
+    /// The number of parked events.
+    pub parked: u64,
+    /// The failed attempts to deliver the next event that count towards `max_attempts`.
+    pub attempts: u32,
+    /// The number of failed attempts of any kind since the webhook was created.
+    pub failures: u64,
+    /// Why the next event could not be delivered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
@@ -70,6 +115,8 @@ pub enum WebhookState {
     /// Delivery stopped because the feed no longer keeps the webhook's next event. `PUT` with
     /// `from` resumes it.
     Compacted,
+    /// Delivery stopped because the receiver responded `410 Gone`. `PUT` resumes it.
+    Disabled,
 }
 
 /// The response to a request that changes a webhook.
@@ -80,6 +127,225 @@ pub struct WebhookChanged {
     pub name: String,
     /// The log index of the change.
     pub index: u64,
+    /// The signing secret. Present only if the request created the webhook or rotated its secret.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub secret: Option<Secret>,
+}
+
+/// The response to `GET /v1/webhooks/{name}/parked`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ParkedPage {
+    /// The parked events, oldest first.
+    pub parked: Vec<ParkedEvent>,
+    /// Requests the next page. Absent on the last one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+}
+
+/// An event that a webhook has given up on. It is kept until it is redelivered or discarded.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ParkedEvent {
+    /// The `webhook-id` of its message.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub id: MessageId,
+    /// The number of failed attempts, including redeliveries.
+    pub attempts: u32,
+    /// Why the last attempt failed.
+    pub error: String,
+    /// When the last attempt failed, in milliseconds since the Unix epoch.
+    pub failed_ms: u64,
+    /// Whether a redelivery was requested and is still pending.
+    pub redelivering: bool,
+    /// The event.
+    pub event: Event,
+}
+
+/// The body of `POST /v1/webhooks/{name}/parked/redeliver` and `.../discard`. Exactly one field
+/// must be set.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct SelectParked {
+    /// Selects the parked event with this id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub id: Option<MessageId>,
+    /// Selects all parked events.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub all: bool,
+}
+
+/// The response to a request that redelivers or discards parked events.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ParkedChanged {
+    /// The webhook name.
+    pub name: String,
+    /// The number of events that were discarded, or scheduled for redelivery.
+    pub events: u64,
+    /// The log index of the change.
+    pub index: u64,
+}
+
+/// The body of a request to a webhook's receiver.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Message {
+    /// `instance.` or `machine.`, followed by the event's `outcome`, as in `instance.committed`.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// When the event occurred, in RFC 3339 and UTC.
+    pub timestamp: String,
+    /// The event, as a watch would get it.
+    pub data: Event,
+}
+
+impl From<Event> for Message {
+    fn from(event: Event) -> Message {
+        let subject = if event.id.is_some() { "instance" } else { "machine" };
+        let outcome = match event.record.kind {
+            HistoryKind::Created { .. } => "created",
+            HistoryKind::Committed { .. } => "committed",
+            HistoryKind::TimedOut { .. } => "timed_out",
+            HistoryKind::Forced { .. } => "forced",
+            HistoryKind::Migrated { .. } => "migrated",
+            HistoryKind::Deleted { .. } => "deleted",
+            HistoryKind::Defined => "defined",
+            HistoryKind::Rejected { .. } => "rejected",
+        };
+        let timestamp = Start::TimeMs(event.record.time_ms).to_string();
+        Message { kind: format!("{subject}.{outcome}"), timestamp, data: event }
+    }
+}
+
+/// The `webhook-id` of a message. It is made of the event's position, so all attempts have the same
+/// id, and no other event has it, not even after a restore.
+///
+/// ```
+/// use quorate_api::webhooks::MessageId;
+///
+/// let id = MessageId("5be0cd19137e2179-815.0".parse()?);
+/// // The specification forbids full stops, which separate the signed fields.
+/// assert_eq!(id.to_string(), "msg_5be0cd19137e2179-815-0");
+/// assert_eq!(id.to_string().parse(), Ok(id));
+/// # Ok::<(), quorate_api::feed::PositionError>(())
+/// ```
+#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct MessageId(pub Position);
+
+/// The text is not a valid [`MessageId`].
+#[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("expected the id of a message, such as msg_5be0cd19137e2179-815-0")]
+pub struct MessageIdError;
+
+impl fmt::Display for MessageId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "msg_{}", self.0.to_string().replace('.', "-"))
+    }
+}
+
+impl FromStr for MessageId {
+    type Err = MessageIdError;
+
+    fn from_str(text: &str) -> Result<MessageId, MessageIdError> {
+        let parts = text.strip_prefix("msg_").and_then(|rest| rest.rsplit_once('-'));
+        let (entry, sub) = parts.ok_or(MessageIdError)?;
+        format!("{entry}.{sub}").parse().map(MessageId).map_err(|_| MessageIdError)
+    }
+}
+
+impl From<MessageId> for String {
+    fn from(id: MessageId) -> String {
+        id.to_string()
+    }
+}
+
+impl TryFrom<String> for MessageId {
+    type Error = MessageIdError;
+
+    fn try_from(text: String) -> Result<MessageId, MessageIdError> {
+        text.parse()
+    }
+}
+
+/// The HMAC key with which a webhook's messages are signed. `Debug` does not show it.
+///
+/// ```
+/// use quorate_api::webhooks::Secret;
+///
+/// let secret = Secret::from([7; 32]);
+/// assert!(secret.expose().starts_with("whsec_"));
+/// assert_eq!(secret.expose().parse(), Ok(secret.clone()));
+/// assert_eq!(format!("{secret:?}"), "Secret(..)");
+/// ```
+#[derive(Clone, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub struct Secret(Vec<u8>);
+
+/// The text or the bytes are not a valid [`Secret`].
+#[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("a secret must be `whsec_` followed by 24 to 64 bytes in base64")]
+pub struct SecretError;
+
+impl Secret {
+    const PREFIX: &str = "whsec_";
+    const BYTES: RangeInclusive<usize> = 24..=64;
+
+    /// Returns the key.
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    /// Returns the secret as the libraries of receivers take it: `whsec_` and the key in base64.
+    pub fn expose(&self) -> String {
+        format!("{}{}", Secret::PREFIX, BASE64_STANDARD.encode(&self.0))
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret(..)")
+    }
+}
+
+impl From<[u8; 32]> for Secret {
+    fn from(key: [u8; 32]) -> Secret {
+        Secret(key.into())
+    }
+}
+
+impl TryFrom<Vec<u8>> for Secret {
+    type Error = SecretError;
+
+    fn try_from(key: Vec<u8>) -> Result<Secret, SecretError> {
+        if Secret::BYTES.contains(&key.len()) { Ok(Secret(key)) } else { Err(SecretError) }
+    }
+}
+
+impl FromStr for Secret {
+    type Err = SecretError;
+
+    fn from_str(text: &str) -> Result<Secret, SecretError> {
+        let encoded = text.strip_prefix(Secret::PREFIX).ok_or(SecretError)?;
+        BASE64_STANDARD.decode(encoded).map_err(|_| SecretError)?.try_into()
+    }
+}
+
+impl TryFrom<String> for Secret {
+    type Error = SecretError;
+
+    fn try_from(text: String) -> Result<Secret, SecretError> {
+        text.parse()
+    }
+}
+
+impl Serialize for Secret {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&self.expose())
+    }
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

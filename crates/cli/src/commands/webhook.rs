@@ -1,17 +1,23 @@
 //! `quorate webhook`: manages webhooks.
 
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
 use quorate_api::feed::Start;
 use quorate_api::status_codes::Exit;
-use quorate_api::webhooks::{SetWebhook, WebhookState, WebhookStatus};
+use quorate_api::webhooks::{
+    MessageId, ParkedEvent, ParkedPage, RotateSecret, Secret, SetWebhook, WebhookChanged,
+    WebhookState, WebhookStatus,
+};
 
 use crate::commands::watch::filter;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::output::number;
+use crate::output::{number, pages, pluralize, timestamp};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum WebhookCommand {
-    /// List webhooks with their lag and last error
+    /// List webhooks with their lag, parked events and last error
     List,
     /// Create or update a webhook
     Set {
@@ -28,7 +34,33 @@ pub(crate) enum WebhookCommand {
         /// Start after a feed position, at `oldest`, or at a UTC time [default: now]
         #[arg(long, value_name = "START")]
         from: Option<Start>,
+        /// Park a change after this many failed attempts; 0 never parks [default: 10]
+        #[arg(long, value_name = "N")]
+        max_attempts: Option<u32>,
+        /// Read the signing secret (whsec_...) from a file [default: generate one]
+        #[arg(long, value_name = "FILE")]
+        secret_file: Option<PathBuf>,
     },
+    /// Replace the signing secret
+    Rotate {
+        /// The webhook's name
+        name: String,
+        /// How long to sign with the earlier secrets too [default: 24h]
+        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+        overlap: Option<Duration>,
+        /// Read the new secret (whsec_...) from a file [default: generate one]
+        #[arg(long, value_name = "FILE")]
+        secret_file: Option<PathBuf>,
+    },
+    /// List the changes that were parked because they could not be delivered
+    Parked {
+        /// The webhook's name
+        name: String,
+    },
+    /// Try again to deliver parked changes
+    Redeliver(Selection),
+    /// Delete parked changes without delivering them
+    Discard(Selection),
     /// Pause deliveries
     Pause {
         /// The webhook's name
@@ -50,6 +82,18 @@ pub(crate) enum WebhookCommand {
     },
 }
 
+#[derive(clap::Args, Debug)]
+pub(crate) struct Selection {
+    /// The webhook's name
+    name: String,
+    /// The id of one parked change
+    #[arg(required_unless_present = "all")]
+    id: Option<MessageId>,
+    /// Select all parked changes
+    #[arg(long, conflicts_with = "id")]
+    all: bool,
+}
+
 pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Result<Exit, CliError> {
     let (name, set) = match command {
         WebhookCommand::List => {
@@ -58,7 +102,7 @@ pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Resul
                 context.output.value(&list)?;
                 return Ok(Exit::Ok);
             }
-            let head = ["NAME", "STATE", "LAG", "POSITION", "URL", "ERROR"];
+            let head = ["NAME", "STATE", "LAG", "PARKED", "POSITION", "URL", "ERROR"];
             context.output.table(&head, list.webhooks.iter().map(row).collect())?;
             return Ok(Exit::Ok);
         }
@@ -67,15 +111,48 @@ pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Resul
                 context.client.delete_webhook(&name).await.map_err(CliError::from_write)?;
             return print_result(context, &format!("deleted webhook {name}"), &deleted);
         }
-        WebhookCommand::Set { name, url, of, state, from } => {
-            // Without `--of` and `--state`, an existing webhook keeps its filter.
-            let filter =
-                match (of.is_none() && state.is_none(), current_settings(context, &name).await) {
-                    (true, Ok(before)) => before.filter,
-                    (true, Err(failure)) if failure.exit != Exit::NotFound => return Err(failure),
-                    _ => filter(of.as_deref(), state)?,
-                };
-            (name, SetWebhook { url, filter, paused: false, from })
+        WebhookCommand::Rotate { name, overlap, secret_file } => {
+            let rotation = RotateSecret {
+                secret: secret_file.as_deref().map(read_secret).transpose()?,
+                overlap_ms: overlap.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX)),
+            };
+            let changed = context.client.rotate_webhook_secret(&name, &rotation).await;
+            let changed = changed.map_err(CliError::from_write)?;
+            return print_change(context, &format!("rotated the secret of {name}"), &changed);
+        }
+        WebhookCommand::Parked { name } => {
+            let head = ["ID", "INSTANCE", "STATE", "ATTEMPTS", "LAST ATTEMPT", "ERROR"];
+            let request = async |context: &Context, limit, cursor: Option<String>| {
+                Ok(context.client.parked_events(&name, Some(limit), cursor.as_deref()).await?)
+            };
+            pages::show::<ParkedPage>(context, None, None, &head, parked_row, request).await?;
+            return Ok(Exit::Ok);
+        }
+        WebhookCommand::Redeliver(Selection { name, id, .. }) => {
+            let changed = context.client.redeliver_parked(&name, id).await;
+            let changed = changed.map_err(CliError::from_write)?;
+            let events = pluralize(changed.events, "parked change", "parked changes");
+            return print_result(context, &format!("redelivering {events}"), &changed);
+        }
+        WebhookCommand::Discard(Selection { name, id, .. }) => {
+            let changed = context.client.discard_parked(&name, id).await;
+            let changed = changed.map_err(CliError::from_write)?;
+            let events = pluralize(changed.events, "parked change", "parked changes");
+            return print_result(context, &format!("discarded {events}"), &changed);
+        }
+        WebhookCommand::Set { name, url, of, state, from, max_attempts, secret_file } => {
+            let secret = secret_file.as_deref().map(read_secret).transpose()?;
+            // An existing webhook keeps the settings that are not given.
+            let before = match current_settings(context, &name).await {
+                Err(failure) if failure.exit == Exit::NotFound => SetWebhook::default(),
+                before => before?,
+            };
+            let filter = match of.is_none() && state.is_none() {
+                true => before.filter,
+                false => filter(of.as_deref(), state)?,
+            };
+            let max_attempts = max_attempts.or(before.max_attempts);
+            (name, SetWebhook { url, filter, paused: false, from, max_attempts, secret })
         }
         WebhookCommand::Pause { name } => {
             (name.clone(), SetWebhook { paused: true, ..current_settings(context, &name).await? })
@@ -86,7 +163,36 @@ pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Resul
     };
     let changed = context.client.set_webhook(&name, &set).await.map_err(CliError::from_write)?;
     let what = if set.paused { "is paused" } else { "is active" };
-    print_result(context, &format!("{name} {what}"), &changed)
+    print_change(context, &format!("{name} {what}"), &changed)
+}
+
+fn read_secret(path: &Path) -> Result<Secret, CliError> {
+    let text =
+        std::fs::read_to_string(path).map_err(|error| CliError::file(path, "read", &error))?;
+    text.trim().parse().map_err(|error| CliError::usage(format!("{}: {error}", path.display())))
+}
+
+fn print_change(
+    context: &mut Context,
+    text: &str,
+    changed: &WebhookChanged,
+) -> Result<Exit, CliError> {
+    let secret = changed.secret.as_ref().map(Secret::expose);
+    let secret = secret.map(|secret| format!("\nsigning secret (shown only once): {secret}"));
+    print_result(context, &format!("{text}{}", secret.unwrap_or_default()), changed)
+}
+
+fn parked_row(parked: &ParkedEvent) -> Vec<String> {
+    let ParkedEvent { id, attempts, error, failed_ms, redelivering, event } = parked;
+    let instance = event.id.as_ref().map(|id| format!("/{id}")).unwrap_or_default();
+    vec![
+        id.to_string(),
+        format!("{}{instance}", event.machine),
+        if *redelivering { "redelivering" } else { "parked" }.to_owned(),
+        attempts.to_string(),
+        timestamp(*failed_ms),
+        error.clone(),
+    ]
 }
 
 fn print_result<T: serde::Serialize>(
@@ -108,7 +214,8 @@ async fn current_settings(context: &Context, name: &str) -> Result<SetWebhook, C
         CliError::new(Exit::NotFound, format!("webhook {name} not found"))
             .hint("run `quorate webhook list` to see all webhooks")
     })?;
-    Ok(SetWebhook { url: webhook.url, filter: webhook.filter, paused: false, from: None })
+    let WebhookStatus { url, filter, max_attempts, .. } = webhook;
+    Ok(SetWebhook { url, filter, max_attempts: Some(max_attempts), ..SetWebhook::default() })
 }
 
 fn row(webhook: &WebhookStatus) -> Vec<String> {
@@ -117,12 +224,14 @@ fn row(webhook: &WebhookStatus) -> Vec<String> {
         WebhookState::Paused => "paused",
         WebhookState::Restored => "paused by a restore",
         WebhookState::Compacted => "stopped: needs --from",
+        WebhookState::Disabled => "disabled by 410 Gone",
     };
     let error = webhook.error.clone().unwrap_or_default();
     vec![
         webhook.name.clone(),
         state.to_owned(),
         number(webhook.lag),
+        number(webhook.parked),
         webhook.position.to_string(),
         webhook.url.clone(),
         error,

@@ -3,6 +3,7 @@
 use quorate_api::definition::{MachineList, MachineSummary};
 use quorate_api::history::{HistoryPage, HistoryRecord};
 use quorate_api::instance::{InstanceSummary, ListPage};
+use quorate_api::webhooks::{ParkedEvent, ParkedPage};
 use serde::Serialize;
 
 use crate::context::Context;
@@ -75,6 +76,15 @@ impl Page for ListPage {
 
     fn parts(&mut self) -> (&mut Vec<InstanceSummary>, &mut Option<String>) {
         (&mut self.instances, &mut self.cursor)
+    }
+}
+
+impl Page for ParkedPage {
+    type Row = ParkedEvent;
+    type Next = String;
+
+    fn parts(&mut self) -> (&mut Vec<ParkedEvent>, &mut Option<String>) {
+        (&mut self.parked, &mut self.cursor)
     }
 }
 

@@ -120,6 +120,10 @@ fn queue_and_webhook_commands() {
         "webhook set mail http://127.0.0.1:1/ --of lifecicle",
         "webhook set mail http://127.0.0.1:1/ --of lifecycle",
         "webhook pause mail",
+        "webhook rotate mail --overlap 1h",
+        "webhook parked mail",
+        "webhook redeliver mail msg_0000000000000007-4-0",
+        "webhook discard mail --all",
         "webhook resume mail --from 0000000000000007-4.0",
         "webhook resume mail --from oldest",
         "webhook delete mail",
@@ -135,7 +139,11 @@ fn queue_and_webhook_commands() {
         );
         format!("$ quorate {command}\n{}{}exit {}\n", run.stdout, run.stderr, run.code)
     });
-    let filters = vec![(r"(?m)\d+:\d+$", "[entry]"), (r"(?m)^waiting: .*\n", "")];
+    let filters = vec![
+        (r"whsec_\S{44}", "[secret]"),
+        (r"(?m)\d+:\d+$", "[entry]"),
+        (r"(?m)^waiting: .*\n", ""),
+    ];
     insta::with_settings!({ filters => filters }, { insta::assert_snapshot!(transcript.join("\n")) });
 }
 
@@ -342,4 +350,37 @@ fn dev_prints_the_nodes_and_commands_to_try() {
     ] {
         assert!(screen.contains(word), "`{word}` is missing\n{screen}");
     }
+}
+
+#[test]
+fn parked_changes_are_listed_and_redelivered() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start(1, &dir.path().join("data"));
+    let secret = format!("whsec_{}", "abcd".repeat(8));
+    let file = write(dir.path(), "secret", format!("{secret}\n"));
+    // The node's own API serves as a receiver that refuses every message.
+    let url = format!("{}/nowhere", dev.endpoints);
+    dev.run(&["webhook", "set", "h", &url, "--max-attempts", "1", "--secret-file", &file])
+        .check(0, &[&format!("out:{secret}")]);
+    for command in [&["pause", "h"][..], &["resume", "h"], &["set", "h", &url]] {
+        let run = dev.run(&[&["webhook"], command].concat());
+        assert!(!run.check(0, &[]).stdout.contains("whsec_"), "{run:#?}");
+    }
+    dev.run(&["create", "lifecycle/a"]).check(0, &[]);
+    let wait_for_attempts = |attempts: u64| {
+        let begin = Instant::now();
+        loop {
+            let page = dev.run(&["webhook", "parked", "h", "-o", "json"]).json();
+            if page["parked"][0]["attempts"] == attempts {
+                return page["parked"][0]["id"].as_str().expect("an id").to_owned();
+            }
+            assert!(begin.elapsed() < DEADLINE, "{page}");
+        }
+    };
+    let id = wait_for_attempts(1);
+    dev.run(&["webhook", "parked", "h"]).check(0, &[&format!("out:{id}"), "out:lifecycle/a"]);
+    dev.run(&["webhook", "redeliver", "h", "--all"]).check(0, &["out:redelivering 1 parked"]);
+    wait_for_attempts(2);
+    dev.run(&["webhook", "discard", "h"]).check(2, &[]);
+    dev.run(&["webhook", "discard", "h", &id]).check(0, &["out:discarded 1 parked change"]);
 }

@@ -20,6 +20,7 @@ pub(crate) mod signed;
 pub(crate) mod take;
 pub(crate) mod timeout;
 pub(crate) mod transaction;
+pub(crate) mod webhook;
 
 use quorate_definition::meter::Meter;
 use quorate_replica::state_machine::Context;
@@ -69,10 +70,7 @@ impl Registry {
                 table_reply(context, denied.unwrap_or_else(|| self.change_access(change)))
             }
             Command::Webhook { name, change } => {
-                let head = &mut self.view.head;
-                let outcome =
-                    head.webhooks.apply(context.entry.index.0, name, change, head.feed.end);
-                table_reply(context, outcome)
+                table_reply(context, self.view.change_webhook(context, name, change))
             }
             Command::Configure(change) => {
                 self.view.head.configure(change);

@@ -9,6 +9,7 @@ pub(crate) mod reason;
 pub(crate) mod reply;
 pub(crate) mod signed;
 pub(crate) mod table_outcome;
+pub(crate) mod webhook;
 
 use quorate_api::proposal::{Expect, Propose};
 use quorate_api::storage::StorageChange;
@@ -19,8 +20,8 @@ use quorate_replica::state_machine::Codec;
 
 use crate::command::error::{CheckError, at_most, malformed};
 use crate::command::signed::SignedProposal;
+use crate::command::webhook::WebhookChange;
 use crate::store::principals::{AccessChange, Requester};
-use crate::store::webhooks::WebhookChange;
 
 /// The maximum size of the data of a proposal, in bytes.
 pub const MAX_DATA_BYTES: usize = 64 * 1024;

@@ -11,9 +11,9 @@ pub enum TableOutcome {
     /// No principal or webhook has this name, or a delivery report predates the position that an
     /// operator set.
     Unknown,
-    /// The maximum number of principals or webhooks is reached.
+    /// The maximum number of principals, webhooks or secrets of a webhook is reached.
     LimitReached {
-        /// The maximum number of principals or webhooks.
+        /// The maximum number.
         max_len: usize,
     },
     /// The command fails [`Command::check`](crate::Command::check).
@@ -25,4 +25,9 @@ pub enum TableOutcome {
     /// The first principal is not the requester's certificate, so the requester would lose its
     /// rights.
     Lockout,
+    /// Parked events of a webhook were discarded, or scheduled for redelivery.
+    Selected {
+        /// The number of events.
+        len: usize,
+    },
 }

@@ -42,6 +42,16 @@ pub struct FeedPage {
 }
 
 impl FeedEvent {
+    pub(crate) fn new(position: Position, event: &Event<'_>) -> FeedEvent {
+        FeedEvent {
+            position,
+            machine: event.machine.into(),
+            id: event.id.into(),
+            record: Arc::new(event.to_record()),
+            bytes: EVENT_BYTES + event.id.len() + event.payload_bytes(),
+        }
+    }
+
     /// Whether the event matches the filter.
     pub fn matches(&self, filter: &EventFilter) -> bool {
         let to = match &self.record.kind {
@@ -146,13 +156,7 @@ impl View {
                 }
                 if event.matches(filter) {
                     bytes += event.payload_bytes();
-                    events.push(FeedEvent {
-                        position: self.position(event.position()),
-                        machine: event.machine.into(),
-                        id: event.id.into(),
-                        record: Arc::new(event.to_record()),
-                        bytes: EVENT_BYTES + event.id.len() + event.payload_bytes(),
-                    });
+                    events.push(FeedEvent::new(self.position(event.position()), event));
                 }
                 true
             }))
@@ -170,18 +174,20 @@ impl View {
         time_ms: u64,
         filter: &EventFilter,
     ) -> Result<Option<Position>, QueryError> {
+        let position = reading(|| self.position_at(time_ms, filter).ok_or(QueryError::Gone))?;
+        Ok(self.feed_end().map(|_| self.position(position)))
+    }
+
+    /// Returns `None` if the feed has evicted an event at or after `time_ms`.
+    pub(crate) fn position_at(&self, time_ms: u64, filter: &EventFilter) -> Option<LogPosition> {
         let start = self.start(filter);
         if start.time_ms.is_some_and(|evicted_ms| evicted_ms >= time_ms) {
-            return Err(QueryError::Gone);
+            return None;
         }
         let is_before = |event: &Event<'_>| event.time_ms < time_ms;
-        let last_before = reading(|| {
-            let block = self.last_block_where(is_before);
-            let events = block.iter().flat_map(Block::events).take_while(is_before);
-            Ok(events.last().map(|event| event.position()))
-        })?;
-        let position = last_before.unwrap_or_default().max(start.position);
-        Ok(self.feed_end().map(|_| self.position(position)))
+        let block = self.last_block_where(is_before);
+        let last_before = block.iter().flat_map(Block::events).take_while(is_before).last();
+        Some(last_before.map(|event| event.position()).unwrap_or_default().max(start.position))
     }
 
     /// Returns the number of events in the feed after `after`. If the filter names a machine, only
@@ -210,7 +216,7 @@ impl View {
     }
 
     /// The newest evicted event that may match the filter.
-    fn start(&self, filter: &EventFilter) -> Start {
+    pub(crate) fn start(&self, filter: &EventFilter) -> Start {
         let feed = &self.head.feed;
         if let Some(machine) = &filter.machine {
             return feed.start_of(machine);

@@ -26,7 +26,7 @@ use crate::store::webhooks::Webhooks;
 
 /// A page of events ends when their data and contexts reach this size, in bytes. Limiting only
 /// their number would allow huge pages.
-const PAGE_BYTES: usize = 4 << 20;
+pub(crate) const PAGE_BYTES: usize = 4 << 20;
 
 /// The error of a query.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -13,10 +13,12 @@
 //! | `LANDMARK` instance, revision | the event with that revision |
 //! | `REJECTION` instance, number | a rejected proposal |
 //! | `SIGNATURE` expiry time, hash | nothing |
+//! | `PARKED` webhook, position | a copy of an event that the webhook has [parked](super::parked) |
 //!
 //! Machines and versions are given by their [`Handle`], and an instance by the event that created
 //! it, which tells it from earlier instances with the same id.
 
+use quorate_api::feed::LogPosition;
 use quorate_definition::{Hash, StateId};
 use quorate_store::Slice;
 
@@ -36,6 +38,7 @@ const SEGMENT: u8 = 8;
 const LANDMARK: u8 = 9;
 const REJECTION: u8 = 10;
 const SIGNATURE: u8 = 11;
+const PARKED: u8 = 20;
 
 /// Fits the longest key, that of an instance.
 const MAX_KEY_BYTES: usize = 16 + quorate_definition::MAX_ID_BYTES;
@@ -102,6 +105,11 @@ pub(crate) fn rejection(instance: EventId, number: u64) -> Slice {
 
 pub(crate) fn signature(until_ms: u64, text: Hash) -> Slice {
     join(SIGNATURE, &[&until_ms.to_be_bytes(), &text.0])
+}
+
+/// A webhook is given by the log index at which it was created.
+pub(crate) fn parked(webhook: u64, LogPosition { index, sub }: LogPosition) -> Slice {
+    join(PARKED, &[&webhook.to_be_bytes(), &index.to_be_bytes(), &sub.to_be_bytes()])
 }
 
 /// The first key after all signatures.

@@ -24,6 +24,7 @@ pub(crate) mod instance;
 pub(crate) mod key;
 pub(crate) mod log;
 pub(crate) mod machine;
+pub(crate) mod parked;
 pub(crate) mod principals;
 pub(crate) mod queue;
 pub(crate) mod quota;

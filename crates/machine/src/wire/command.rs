@@ -7,7 +7,8 @@ use quorate_api::storage::StorageChange;
 use quorate_api::token::{Etag, Lease};
 use quorate_replica::state_machine::{Codec, DecodeError};
 
-use super::tables::{AccessProto, WebhookChangeProto};
+use super::tables::AccessProto;
+use super::webhook::WebhookChangeProto;
 use super::{Strings, TokenProto, array, decode, decode_steps, encode, hash, required};
 use crate::command::signed::SignedProposal;
 use crate::command::{Command, ProposeCommand, TakeCommand, Trigger};

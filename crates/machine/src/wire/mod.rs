@@ -1,5 +1,5 @@
 //! The Protocol Buffers encoding of [`command`]s, and of [`reply`]s with their [`reason`]s.
-//! [`tables`] has the messages for principals and webhooks, which commands and checkpoints share.
+//! Commands and checkpoints share the messages in [`tables`] and [`webhook`].
 //!
 //! Replies are hashed to compare nodes, so equal values must have equal bytes: do not use map
 //! fields. Tests pin the bytes.
@@ -11,6 +11,7 @@ mod command;
 mod reason;
 mod reply;
 pub(crate) mod tables;
+mod webhook;
 
 use prost::Message;
 use quorate_api::feed::{LogPosition, Position};

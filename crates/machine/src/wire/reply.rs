@@ -172,7 +172,7 @@ struct InstanceStateProto {
 
 #[derive(Clone, PartialEq, Message)]
 struct TableProto {
-    #[prost(oneof = "TableKind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "TableKind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     outcome: Option<TableKind>,
 }
 
@@ -194,6 +194,8 @@ enum TableKind {
     NoOperator(()),
     #[prost(message, tag = "8")]
     Lockout(()),
+    #[prost(uint64, tag = "9")]
+    Selected(u64),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -517,6 +519,7 @@ impl From<TableOutcome> for TableKind {
             TableOutcome::Forbidden => TableKind::Forbidden(()),
             TableOutcome::NoOperator => TableKind::NoOperator(()),
             TableOutcome::Lockout => TableKind::Lockout(()),
+            TableOutcome::Selected { len } => TableKind::Selected(len as u64),
             TableOutcome::LimitReached { max_len } => TableKind::LimitReached(max_len as u64),
         }
     }
@@ -534,6 +537,7 @@ impl TryFrom<TableKind> for TableOutcome {
             TableKind::Forbidden(()) => TableOutcome::Forbidden,
             TableKind::NoOperator(()) => TableOutcome::NoOperator,
             TableKind::Lockout(()) => TableOutcome::Lockout,
+            TableKind::Selected(len) => TableOutcome::Selected { len: size(len)? },
             TableKind::LimitReached(limit) => TableOutcome::LimitReached { max_len: size(limit)? },
         })
     }

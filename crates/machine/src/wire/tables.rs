@@ -1,14 +1,16 @@
-//! Messages for principals and webhooks.
+//! Messages for principals, and the encoding of principals and webhooks in a checkpoint.
+
+use std::sync::Arc;
 
 use prost::{Message, Oneof};
-use quorate_api::feed::{EventFilter, LogPosition};
 use quorate_replica::state_machine::DecodeError;
 
+use super::webhook::{WebhookProto, secret};
 use super::{array, decode, hash, required};
 use crate::store::principals::{
     AccessChange, MAX_GRANTS, Principal, Principals, PublicKey, Requester,
 };
-use crate::store::webhooks::{Webhook, WebhookChange, Webhooks};
+use crate::store::webhooks::Webhooks;
 
 /// The maximum length of a cluster id, in bytes.
 const MAX_CLUSTER_BYTES: usize = 64;
@@ -70,100 +72,21 @@ struct RequesterProto {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct WebhookProto {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(string, tag = "2")]
-    url: String,
-    #[prost(message, optional, tag = "3")]
-    filter: Option<FilterProto>,
-    #[prost(message, optional, tag = "4")]
-    position: Option<PositionProto>,
-    #[prost(bool, tag = "5")]
-    is_paused: bool,
-    #[prost(uint32, tag = "6")]
-    cluster: u32,
-    #[prost(uint64, tag = "7")]
-    generation: u64,
-    #[prost(uint64, tag = "8")]
-    moved: u64,
-    #[prost(string, optional, tag = "9")]
-    error: Option<String>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct WebhookChangeProto {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(oneof = "WebhookChangeKind", tags = "2, 3, 4")]
-    change: Option<WebhookChangeKind>,
-}
-
-#[derive(Clone, PartialEq, Oneof)]
-enum WebhookChangeKind {
-    #[prost(message, tag = "2")]
-    Set(SetWebhookProto),
-    #[prost(message, tag = "3")]
-    Remove(()),
-    #[prost(message, tag = "4")]
-    Report(ReportProto),
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct SetWebhookProto {
-    #[prost(string, tag = "1")]
-    url: String,
-    #[prost(message, optional, tag = "2")]
-    filter: Option<FilterProto>,
-    #[prost(bool, tag = "3")]
-    is_paused: bool,
-    #[prost(uint32, tag = "4")]
-    cluster: u32,
-    #[prost(message, optional, tag = "5")]
-    position: Option<PositionProto>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct ReportProto {
-    #[prost(uint64, tag = "1")]
-    generation: u64,
-    #[prost(message, optional, tag = "2")]
-    position: Option<PositionProto>,
-    #[prost(string, optional, tag = "3")]
-    error: Option<String>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct FilterProto {
-    #[prost(string, optional, tag = "1")]
-    machine: Option<String>,
-    #[prost(string, optional, tag = "2")]
-    id: Option<String>,
-    #[prost(string, optional, tag = "3")]
-    state: Option<String>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct PositionProto {
-    #[prost(uint64, tag = "1")]
-    index: u64,
-    #[prost(uint32, tag = "2")]
-    sub: u32,
-}
-
-#[derive(Clone, PartialEq, Message)]
 struct TablesProto {
     #[prost(message, repeated, tag = "1")]
     principals: Vec<PrincipalProto>,
     #[prost(message, repeated, tag = "2")]
     webhooks: Vec<WebhookProto>,
+    #[prost(bytes = "vec", optional, tag = "3")]
+    seed: Option<Vec<u8>>,
 }
 
 /// Encodes all principals and webhooks, for a checkpoint.
 pub(crate) fn encode_tables(principals: &Principals, webhooks: &Webhooks) -> Vec<u8> {
     let principals = principals.iter().map(|(name, it)| PrincipalProto::new(name, it)).collect();
+    let seed = webhooks.seed.as_ref().map(|seed| seed.as_bytes().to_vec());
     let webhooks = webhooks.iter().map(|(name, it)| WebhookProto::new(name, it)).collect();
-    TablesProto { principals, webhooks }.encode_to_vec()
+    TablesProto { principals, webhooks, seed }.encode_to_vec()
 }
 
 pub(crate) fn decode_tables(bytes: &[u8]) -> Result<(Principals, Webhooks), DecodeError> {
@@ -175,9 +98,10 @@ pub(crate) fn decode_tables(bytes: &[u8]) -> Result<(Principals, Webhooks), Deco
             return Err(DecodeError::new("invalid or duplicate principal"));
         }
     }
+    webhooks.seed = tables.seed.map(secret).transpose()?.map(Arc::new);
     for webhook in tables.webhooks {
         let (name, webhook) = webhook.into_entry()?;
-        if !webhooks.restore(name, webhook) {
+        if !webhooks.insert(name, webhook) {
             return Err(DecodeError::new("duplicate webhook"));
         }
     }
@@ -263,107 +187,5 @@ impl AccessProto {
         };
         let token = token.as_deref().map(hash).transpose()?;
         Ok((change, Some(Requester { name, token, has_static_operator })))
-    }
-}
-
-impl WebhookProto {
-    pub(super) fn new(name: &str, webhook: &Webhook) -> WebhookProto {
-        let Webhook { url, filter, position, is_paused, cluster, generation, moved, error } =
-            webhook.clone();
-        let (name, filter, position) =
-            (name.to_owned(), Some(filter.into()), Some(position.into()));
-        WebhookProto { name, url, filter, position, is_paused, cluster, generation, moved, error }
-    }
-
-    pub(super) fn into_entry(self) -> Result<(String, Webhook), DecodeError> {
-        let WebhookProto {
-            name,
-            url,
-            filter,
-            position,
-            is_paused,
-            cluster,
-            generation,
-            moved,
-            error,
-        } = self;
-        let (filter, position) =
-            (required(filter, "filter")?.into(), required(position, "position")?.into());
-        Ok((name, Webhook { url, filter, position, is_paused, cluster, generation, moved, error }))
-    }
-}
-
-impl WebhookChangeProto {
-    pub(super) fn new(name: &str, change: &WebhookChange) -> WebhookChangeProto {
-        let change = match change.clone() {
-            WebhookChange::Set { url, filter, is_paused, cluster, position } => {
-                let (filter, position) = (Some(filter.into()), position.map(Into::into));
-                WebhookChangeKind::Set(SetWebhookProto {
-                    url,
-                    filter,
-                    is_paused,
-                    cluster,
-                    position,
-                })
-            }
-            WebhookChange::Remove => WebhookChangeKind::Remove(()),
-            WebhookChange::Report { generation, position, error } => {
-                WebhookChangeKind::Report(ReportProto {
-                    generation,
-                    position: Some(position.into()),
-                    error,
-                })
-            }
-        };
-        WebhookChangeProto { name: name.to_owned(), change: Some(change) }
-    }
-
-    pub(super) fn into_parts(self) -> Result<(String, WebhookChange), DecodeError> {
-        let change = match required(self.change, "webhook change")? {
-            WebhookChangeKind::Set(SetWebhookProto {
-                url,
-                filter,
-                is_paused,
-                cluster,
-                position,
-            }) => {
-                let (filter, position) =
-                    (required(filter, "filter")?.into(), position.map(Into::into));
-                WebhookChange::Set { url, filter, is_paused, cluster, position }
-            }
-            WebhookChangeKind::Remove(()) => WebhookChange::Remove,
-            WebhookChangeKind::Report(ReportProto { generation, position, error }) => {
-                WebhookChange::Report {
-                    generation,
-                    position: required(position, "position")?.into(),
-                    error,
-                }
-            }
-        };
-        Ok((self.name, change))
-    }
-}
-
-impl From<EventFilter> for FilterProto {
-    fn from(EventFilter { machine, id, state }: EventFilter) -> FilterProto {
-        FilterProto { machine, id, state }
-    }
-}
-
-impl From<FilterProto> for EventFilter {
-    fn from(FilterProto { machine, id, state }: FilterProto) -> EventFilter {
-        EventFilter { machine, id, state }
-    }
-}
-
-impl From<LogPosition> for PositionProto {
-    fn from(LogPosition { index, sub }: LogPosition) -> PositionProto {
-        PositionProto { index, sub }
-    }
-}
-
-impl From<PositionProto> for LogPosition {
-    fn from(PositionProto { index, sub }: PositionProto) -> LogPosition {
-        LogPosition { index, sub }
     }
 }

@@ -6,12 +6,13 @@ use quorate_api::outcome::{Committed, Created, Ignored, Outcome, Rejection};
 use quorate_api::proposal::Expect;
 use quorate_api::take::Deleted;
 use quorate_machine::{
-    AccessChange, CheckError, Command, DefineOutcome, Defined, Definition, Etag, EvalError,
-    EvalErrorKind, EventFilter, FieldError, FieldErrorKind, FieldSource, Hash, InstanceState,
-    Lease, LogPosition, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, Migrated,
-    Position, Principal, ProposeCommand, PublicKey, Reason, Rejected, Reply, Requester,
-    SignatureError, SignedProposal, TableChanged, TableOutcome, TakeCommand, TakenInstance,
-    TakenReply, Transacted, Trigger, Type, WebhookChange,
+    AccessChange, CheckError, Command, DefineOutcome, Defined, Definition, DeliveryFailure, Etag,
+    EvalError, EvalErrorKind, EventFilter, FailureKind, FieldError, FieldErrorKind, FieldSource,
+    Hash, InstanceState, Lease, LogPosition, MAX_DATA_BYTES, MAX_DEFINITION_BYTES,
+    MAX_TRANSACTION_STEPS, Migrated, Position, Principal, ProposeCommand, PublicKey, Reason,
+    Rejected, Reply, Requester, SignatureError, SignedProposal, TableChanged, TableOutcome,
+    TakeCommand, TakenInstance, TakenReply, Transacted, Trigger, Type, WebhookChange,
+    WebhookSettings,
 };
 use quorate_replica::state_machine::Codec;
 
@@ -107,14 +108,29 @@ fn commands() -> Vec<Command> {
             },
         },
         webhook(WebhookChange::Remove),
-        webhook(WebhookChange::Report { generation: 4, position, error: Some("refused".into()) }),
+        webhook(WebhookChange::Report { generation: 4, position, has_delivered: true }),
         webhook(WebhookChange::Set {
-            url: "http://a".into(),
-            filter,
-            is_paused: true,
-            cluster: 7,
-            position: Some(position),
+            settings: WebhookSettings {
+                url: "http://a".into(),
+                filter,
+                is_paused: true,
+                max_attempts: 3,
+                cluster: 7,
+            },
+            from: Some(Position { epoch: 9, log: position }.into()),
+            secret: Some([1; 32].into()),
         }),
+        webhook(WebhookChange::Seed([2; 32].into())),
+        webhook(WebhookChange::Rotate { secret: None, overlap_ms: 5 }),
+        webhook(WebhookChange::Redeliver(None)),
+        webhook(WebhookChange::Discard(Some(Position { epoch: 9, log: position }))),
+        webhook(WebhookChange::Failed {
+            generation: 4,
+            event: position,
+            failure: DeliveryFailure { kind: FailureKind::Gone, error: "gone".into() },
+            delay_ms: 6,
+        }),
+        webhook(WebhookChange::Redelivered { generation: 4, event: position, failure: None }),
     ]
 }
 
@@ -309,6 +325,7 @@ fn replies() -> Vec<Reply> {
         TableOutcome::Forbidden,
         TableOutcome::NoOperator,
         TableOutcome::Lockout,
+        TableOutcome::Selected { len: 2 },
     ];
     replies.extend(outcomes.map(|outcome| Reply::Table(TableChanged { outcome, index, term })));
     replies.push(rejected(Reason::AlreadyExists { id: text("7") }, None));

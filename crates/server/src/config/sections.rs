@@ -316,18 +316,13 @@ impl Default for ReadSettings {
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct WebhookSettings {
-    /// The HMAC key for signing webhook requests. Must be the same on all nodes. If unset, requests
-    /// are not signed.
-    #[serde(serialize_with = "value::mask_if_set", deserialize_with = "Optional::deserialize")]
-    #[schemars(with = "Optional")]
-    pub secret: Option<String>,
     /// A PEM file with the CA certificates to trust for HTTPS webhooks.
     pub roots: PathBuf,
 }
 
 impl Default for WebhookSettings {
     fn default() -> Self {
-        Self { secret: None, roots: "/etc/ssl/certs/ca-certificates.crt".into() }
+        Self { roots: "/etc/ssl/certs/ca-certificates.crt".into() }
     }
 }
 

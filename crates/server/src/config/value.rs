@@ -171,13 +171,6 @@ pub(super) fn mask<S: Serializer>(_secret: &str, output: S) -> Result<S::Ok, S::
     output.serialize_str(MASK)
 }
 
-pub(super) fn mask_if_set<S: Serializer>(
-    secret: &Option<String>,
-    output: S,
-) -> Result<S::Ok, S::Error> {
-    secret.as_ref().map(|_| MASK).serialize(output)
-}
-
 /// Parses `ID=PEER[/API]`, as in `1=10.0.0.1:7481/10.0.0.1:7480`.
 impl FromStr for MemberSettings {
     type Err = ConfigError;

@@ -2,60 +2,64 @@
 //!
 //! The leader posts the events in order and stores its progress in the replicated state about once
 //! a second. After a leader change a webhook may therefore get some events twice, but it misses
-//! none.
+//! none. It also stores every failed attempt, and the state machine decides when to park an event.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use axum::http::{Request, header};
-use bytes::Bytes;
-use http_body_util::Full;
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
 use quorate::NodeStatus;
-use quorate_api::feed::{LogPosition, Position};
-use quorate_api::problem::ProblemCode;
-use quorate_client::{Breaker, BreakerPolicy, Jitter, RetryPolicy};
-use quorate_machine::{Command, FeedEvent, MAX_WEBHOOK_ERROR_BYTES, Webhook, WebhookChange};
-use quorate_tls::ClientTls;
-use ring::hmac;
+use quorate_api::feed::LogPosition;
+use quorate_api::webhooks::MessageId;
+use quorate_client::{Jitter, RetryPolicy};
+use quorate_machine::{Command, FeedEvent, Webhook, WebhookChange};
+use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
+use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{Feed, Reader, WebhookMetrics, decode_event};
+use super::request::{MAX_RETRY_AFTER, SendError, WebhookClient};
+use super::{Feed, Reader, WebhookMetrics};
 use crate::config::WebhookSettings;
-use crate::error::ApiError;
+use crate::error::Result;
 use crate::net::quota::ClientId;
+use crate::query;
+use crate::service::now_ms;
 
 /// How often the leader looks for changed webhooks.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the leader stores a webhook's progress.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-const RETRY: RetryPolicy = RetryPolicy::new()
-    .with_max_attempts(u32::MAX)
-    .with_backoff(Duration::from_millis(200), Duration::from_secs(30));
-const BREAKER: BreakerPolicy = BreakerPolicy::new()
-    .with_max_failures(8)
-    .with_open_time(Duration::from_secs(10), Duration::from_secs(60));
+const RETRY: RetryPolicy =
+    RetryPolicy::new().with_backoff(Duration::from_millis(200), Duration::from_secs(60));
 
 /// What the deliveries to all webhooks share.
 pub(crate) struct WebhookSender {
     feed: Arc<Feed>,
     metrics: Arc<WebhookMetrics>,
-    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
-    secret: Option<hmac::Key>,
+    client: WebhookClient,
 }
 
 /// The delivery to one generation of one webhook.
 struct Delivery {
     sender: Arc<WebhookSender>,
     name: String,
-    webhook: Webhook,
+    generation: u64,
+    /// The webhook as the leader last saw it. The channel closes when the delivery must end.
+    webhook: watch::Receiver<Webhook>,
+    /// The time that the receiver's last `Retry-After` names. It is locked during a request, so
+    /// that new events and redeliveries take turns.
+    not_before: Mutex<Instant>,
+}
+
+/// How far a delivery has come.
+struct Progress {
+    /// The events up to here were delivered, parked or filtered out.
+    position: LogPosition,
+    reported: LogPosition,
+    /// Whether the receiver has accepted an event after `reported`.
+    has_delivered: bool,
+    /// See [`Webhook::consecutive_failures`].
+    failures: u32,
 }
 
 impl WebhookSender {
@@ -64,27 +68,14 @@ impl WebhookSender {
         metrics: Arc<WebhookMetrics>,
         settings: &WebhookSettings,
     ) -> Self {
-        let tls = ClientTls::public(&settings.roots).unwrap_or_else(|error| {
-            tracing::debug!(%error, "cannot load webhooks.roots, so HTTPS webhooks will fail");
-            ClientTls::default()
-        });
-        let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(tls.config())
-            .https_or_http()
-            .enable_http1();
-        let client = Client::builder(TokioExecutor::new()).build(connector.build());
-        let secret = settings
-            .secret
-            .as_ref()
-            .map(|secret| hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()));
-        WebhookSender { feed, metrics, client, secret }
+        WebhookSender { feed, metrics, client: WebhookClient::new(settings) }
     }
 
     /// Keeps one delivery task running for each active webhook while this node is the leader.
     /// Dropping the future aborts them.
     pub(crate) async fn run(self) {
         let (sender, mut tasks) = (Arc::new(self), JoinSet::new());
-        let mut running = BTreeMap::<String, (u64, CancellationToken)>::new();
+        let mut running = BTreeMap::<String, watch::Sender<Webhook>>::new();
         loop {
             let node = &sender.feed.node;
             let webhooks = node
@@ -93,159 +84,188 @@ impl WebhookSender {
                 .map(|read| read.value)
                 .unwrap_or_default();
             let (is_leader, cluster) = (node.inspect(NodeStatus::is_leader), sender.feed.cluster());
-            let is_active =
-                |webhook: &Webhook| is_leader && !webhook.is_paused && webhook.cluster == cluster;
-            running.retain(|name, (generation, cancel)| {
-                let is_current = webhooks
+            let is_active = |Webhook { settings, is_disabled, .. }: &Webhook| {
+                is_leader && !settings.is_paused && !is_disabled && settings.cluster == cluster
+            };
+            running.retain(|name, updates| {
+                let generation = updates.borrow().generation;
+                let current = webhooks
                     .get(name)
-                    .is_some_and(|webhook| is_active(webhook) && webhook.generation == *generation);
-                if !is_current {
-                    cancel.cancel();
-                }
-                is_current
+                    .filter(|webhook| is_active(webhook) && webhook.generation == generation);
+                current.is_some_and(|webhook| updates.send(webhook.clone()).is_ok())
             });
             for (name, webhook) in webhooks.iter().filter(|(_, webhook)| is_active(webhook)) {
                 running.entry(name.to_owned()).or_insert_with(|| {
+                    let (updates, receiver) = watch::channel(webhook.clone());
                     let delivery = Delivery {
                         sender: Arc::clone(&sender),
                         name: name.to_owned(),
-                        webhook: webhook.clone(),
+                        generation: webhook.generation,
+                        webhook: receiver,
+                        not_before: Mutex::new(Instant::now()),
                     };
-                    let cancel = CancellationToken::new();
-                    tasks.spawn(delivery.run(cancel.clone()));
-                    (webhook.generation, cancel)
+                    tasks.spawn(delivery.run(webhook.clone()));
+                    updates
                 });
             }
             while tasks.try_join_next().is_some() {}
-            tokio::time::sleep(POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 impl Delivery {
-    async fn run(self, cancel: CancellationToken) {
-        let Webhook { position: start, filter, .. } = self.webhook.clone();
-        // All webhooks together are one client, with a name that no principal can have.
-        let (feed, client) = (Arc::clone(&self.sender.feed), ClientId::Principal("".into()));
-        let mut reader =
-            match Reader::open(feed, client, filter, move |view, _| Ok(view.position(start))).await
-            {
-                Ok(reader) => reader,
-                Err(error) => return self.report_end(start, &error).await,
+    async fn run(self, start: Webhook) {
+        let mut progress = Progress {
+            position: start.position,
+            reported: start.position,
+            has_delivered: false,
+            failures: start.consecutive_failures,
+        };
+        let work = async {
+            // The backoff outlasts the leader that began it.
+            let backoff = Duration::from_millis(start.next_attempt_ms.saturating_sub(now_ms()));
+            sleep(backoff.min(MAX_RETRY_AFTER)).await;
+            let follow = async {
+                // This ends if the next event has left the feed, which the status then shows.
+                let _ = self.follow_feed(&start, &mut progress).await;
+                self.report(&mut progress).await;
             };
-        let (mut reported, mut delivered) = (start, start);
+            tokio::join!(follow, self.redeliver_parked())
+        };
+        let mut updates = self.webhook.clone();
+        tokio::select! {
+            _ = work => {}
+            _ = updates.wait_for(|_| false) => {}
+        }
+        self.report(&mut progress).await;
+    }
+
+    async fn follow_feed(&self, start: &Webhook, progress: &mut Progress) -> Result<()> {
+        let (feed, filter) = (Arc::clone(&self.sender.feed), start.settings.filter.clone());
+        let position = start.position;
+        let mut reader =
+            Reader::open(feed, client(), filter, move |view, _| Ok(view.position(position)))
+                .await?;
         let mut next_report = Instant::now() + REPORT_INTERVAL;
         loop {
             tokio::select! {
-                event = reader.next() => match event {
-                    Ok(event) => {
-                        let progress = reported.max(delivered);
-                        if cancel.run_until_cancelled(self.send_with_retry(&event, progress)).await.is_none() {
-                            return self.report(progress, None).await;
-                        }
-                        delivered = event.position.log;
-                    }
-                    Err(error) => return self.report_end(reader.position().log, &error).await,
-                },
-                () = tokio::time::sleep_until(next_report) => reader.skip_filtered(),
-                () = cancel.cancelled() => return self.report(reader.position().log, None).await,
+                event = reader.next() => self.deliver(&event?, progress).await?,
+                () = sleep_until(next_report) => reader.skip_filtered(),
             }
+            progress.position = reader.position().log;
             if Instant::now() >= next_report {
                 next_report = Instant::now() + REPORT_INTERVAL;
-                if reader.position().log > reported {
-                    reported = reader.position().log;
-                    self.report(reported, None).await;
+                self.report(progress).await;
+            }
+        }
+    }
+
+    /// Sends one event until the receiver accepts it or it is parked.
+    async fn deliver(&self, event: &FeedEvent, progress: &mut Progress) -> Result<()> {
+        let (id, mut last_error) = (MessageId(event.position), None);
+        while let Err(SendError { failure, retry_after }) = self.send(event).await {
+            if last_error.as_ref() != Some(&failure.error) {
+                let error = last_error.insert(failure.error.clone());
+                tracing::warn!(webhook = self.name, %id, %error, "cannot deliver an event to a webhook");
+            }
+            self.report(progress).await;
+            progress.failures = progress.failures.saturating_add(1);
+            let delay = backoff(progress.failures).max(retry_after);
+            let delay_ms = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
+            let (generation, event) = (self.generation, event.position.log);
+            self.propose(WebhookChange::Failed { generation, event, failure, delay_ms }).await;
+            let webhook = self.reload().await?;
+            // Also after parking: if all events fail, they must not be parked in quick succession.
+            sleep(delay).await;
+            if webhook.position >= event {
+                if webhook.parked.positions(None).any(|parked| parked == event) {
+                    tracing::warn!(webhook = self.name, %id, "parked an event of a webhook");
+                }
+                return Ok(());
+            }
+        }
+        (progress.has_delivered, progress.failures) = (true, 0);
+        Ok(())
+    }
+
+    /// Sends each parked event whose redelivery an operator has requested.
+    async fn redeliver_parked(&self) -> Result<()> {
+        let (mut updates, mut failures) = (self.webhook.clone(), 0_u32);
+        while updates.wait_for(|webhook| webhook.parked.next_due().is_some()).await.is_ok() {
+            while let Some(event) = self.next_due().await? {
+                let failure = self.send(&event).await.err().map(|error| error.failure);
+                let is_delivered = failure.is_none();
+                let (generation, event) = (self.generation, event.position.log);
+                let is_stored =
+                    self.propose(WebhookChange::Redelivered { generation, event, failure }).await;
+                failures = if is_delivered && is_stored { 0 } else { failures.saturating_add(1) };
+                if failures > 0 {
+                    sleep(backoff(failures)).await;
                 }
             }
+            sleep(POLL_INTERVAL).await;
         }
+        Ok(())
     }
 
-    /// Records that delivery has ended because the events after `position` are gone.
-    async fn report_end(&self, position: LogPosition, error: &ApiError) {
-        if error.code() == ProblemCode::Compacted {
-            let error = "the next event is no longer retained: set a new position";
-            self.report(position, Some(error.to_owned())).await;
-        }
-    }
-
-    /// Sends one event until the receiver accepts it. The events up to `progress` have been
-    /// delivered.
-    async fn send_with_retry(&self, event: &FeedEvent, progress: LogPosition) {
-        let Ok(Ok(body)) = decode_event(event).map(|event| serde_json::to_vec(&event)) else {
-            return;
+    async fn next_due(&self) -> Result<Option<FeedEvent>> {
+        self.reload().await?;
+        let name = self.name.clone();
+        let read = move |view: &quorate_machine::View| {
+            let webhooks = view.webhooks();
+            let Some(webhook) = webhooks.get(&name) else { return Ok(None) };
+            Ok(view.parked(webhook, webhook.parked.next_due())?.pop().map(|parked| parked.event))
         };
-        let (body, start) = (Bytes::from(body), Instant::now());
-        let (mut breaker, mut jitter, mut last_error) =
-            (Breaker::new(BREAKER), Jitter::from_entropy(), None);
-        for failures in 1.. {
-            let result = self.send(event.position, body.clone()).await;
-            self.sender.metrics.count_attempt(&result);
-            let Err(error) = result else { return };
-            if last_error.as_ref() != Some(&error) {
-                tracing::warn!(webhook = self.name, error, "cannot deliver an event to a webhook");
-                self.report(progress, Some(error.clone())).await;
-                last_error = Some(error);
-            }
-            breaker.on_failure(start.elapsed());
-            tokio::time::sleep(jitter.up_to(RETRY.delay_bound(failures))).await;
-            while !breaker.enter(start.elapsed()) {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
+        self.sender.feed.query(&client(), read).await
+    }
+
+    /// Reads the webhook, which then reflects this delivery's reports. Never returns if it has
+    /// changed or is disabled, because this delivery is then about to be ended.
+    async fn reload(&self) -> Result<Webhook> {
+        let webhooks = query::local_view(&self.sender.feed.node).await?.webhooks();
+        match webhooks.get(&self.name) {
+            Some(it) if it.generation == self.generation && !it.is_disabled => Ok(it.clone()),
+            _ => std::future::pending().await,
         }
     }
 
-    /// Makes one attempt. The error is the text that operators see in the webhook's status.
-    async fn send(&self, position: Position, body: Bytes) -> Result<(), String> {
-        let mut request = Request::post(&self.webhook.url)
-            .header(header::CONTENT_TYPE, "application/json")
-            .header("quorate-event", position.to_string());
-        if let Some(secret) = &self.sender.secret {
-            let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-            let signature =
-                hmac::sign(secret, &[now_s.to_string().as_bytes(), b".", &body].concat());
-            request = request
-                .header("quorate-signature", format!("t={now_s},v1={}", hex::encode(signature)));
+    async fn send(&self, event: &FeedEvent) -> Result<(), SendError> {
+        let mut not_before = self.not_before.lock().await;
+        // Even a timer that has expired would wait for the next millisecond.
+        if *not_before > Instant::now() {
+            sleep_until(*not_before).await;
         }
-        let request = request.body(Full::new(body)).map_err(|error| error.to_string())?;
-        let response =
-            tokio::time::timeout(REQUEST_TIMEOUT, self.sender.client.request(request)).await;
-        let response = response.map_err(|_| format!("no response within {REQUEST_TIMEOUT:?}"))?;
-        let response = response.map_err(|error| root_cause(&error))?;
-        match (
-            response.status(),
-            response.headers().get(header::LOCATION).and_then(|value| value.to_str().ok()),
-        ) {
-            (status, _) if status.is_success() => Ok(()),
-            (status, Some(location)) => Err(format!(
-                "the receiver responded {status}; redirects to {location} are not followed"
-            )),
-            (status, None) => Err(format!("the receiver responded {status}")),
+        let webhook = self.webhook.borrow().clone();
+        let result = self.sender.client.send(&webhook, event).await;
+        self.sender.metrics.count_attempt(&result);
+        result.inspect_err(|error| *not_before = Instant::now() + error.retry_after)
+    }
+
+    /// Stores the progress, if there is any. If this fails, the next report makes up for it.
+    async fn report(&self, progress: &mut Progress) {
+        let Progress { position, reported, has_delivered, .. } = *progress;
+        let change = WebhookChange::Report { generation: self.generation, position, has_delivered };
+        if position > reported && self.propose(change).await {
+            (progress.reported, progress.has_delivered) = (position, false);
         }
     }
 
-    /// Stores the progress and the last error. If this fails, the next report makes up for it.
-    async fn report(&self, position: LogPosition, mut error: Option<String>) {
-        if let Some(error) = &mut error {
-            error.truncate(
-                (0..=MAX_WEBHOOK_ERROR_BYTES)
-                    .rfind(|end| error.is_char_boundary(*end))
-                    .unwrap_or(0),
-            );
-        }
-        let change = WebhookChange::Report { generation: self.webhook.generation, position, error };
-        let _ = self
-            .sender
-            .feed
-            .node
-            .propose(Command::Webhook { name: self.name.clone(), change })
-            .await;
+    /// Returns whether the change is known to have been applied.
+    async fn propose(&self, change: WebhookChange) -> bool {
+        let command = Command::Webhook { name: self.name.clone(), change };
+        self.sender.feed.node.propose(command).await.is_ok()
     }
 }
 
-/// The outer errors say only that the request failed.
-fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
-    std::iter::successors(Some(error), |error| (*error).source())
-        .last()
-        .unwrap_or(error)
-        .to_string()
+/// All webhooks together are one client, with a name that no principal can have.
+fn client() -> ClientId {
+    ClientId::Principal("".into())
+}
+
+/// The delay after `failures` failures in a row. At least half of it is certain, so that
+/// `max_attempts` also stands for a minimum time.
+fn backoff(failures: u32) -> Duration {
+    let half = RETRY.delay_bound(failures) / 2;
+    half + Jitter::from_entropy().up_to(half)
 }

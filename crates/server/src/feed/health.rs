@@ -38,24 +38,33 @@ pub(crate) fn webhook_statuses(
     cluster: u32,
 ) -> Result<Vec<WebhookStatus>, QueryError> {
     let status = |(name, webhook): (&str, &Webhook)| {
-        let Webhook { filter, position, .. } = webhook;
-        let has_lost_events = has_lost_events(view, filter, *position);
+        let Webhook { settings, position, retry, .. } = webhook;
+        let has_lost_events = has_lost_events(view, &settings.filter, *position);
         Ok(WebhookStatus {
             name: name.to_owned(),
-            url: webhook.url.clone(),
-            filter: filter.clone(),
-            state: match webhook.is_paused {
+            url: settings.url.clone(),
+            filter: settings.filter.clone(),
+            state: match settings.is_paused {
                 // Also while it is paused, because the loss will not go away.
                 _ if has_lost_events => WebhookState::Compacted,
                 true => WebhookState::Paused,
-                false if webhook.cluster != cluster => WebhookState::Restored,
+                false if settings.cluster != cluster => WebhookState::Restored,
+                false if webhook.is_disabled => WebhookState::Disabled,
                 false => WebhookState::Active,
             },
+            max_attempts: settings.max_attempts,
             position: view.position(*position),
-            lag: view.feed_len_after(*position, filter)?,
-            error: match has_lost_events {
-                true => Some("undelivered events have left the feed".to_owned()),
-                false => webhook.error.clone(),
+            lag: view.feed_len_after(*position, &settings.filter)?,
+            parked: webhook.parked.count() as u64,
+            attempts: retry.as_ref().map_or(0, |retry| retry.attempts),
+            failures: webhook.failures,
+            error: match retry {
+                _ if has_lost_events => Some("undelivered events have left the feed".to_owned()),
+                Some(retry) if webhook.parked.is_full() => {
+                    Some(format!("{}; no more events can be parked", retry.error))
+                }
+                Some(retry) => Some(retry.error.clone()),
+                None => None,
             },
         })
     };
@@ -79,7 +88,7 @@ fn is_failing(webhook: &WebhookStatus) -> bool {
     match webhook.state {
         WebhookState::Active => webhook.error.is_some(),
         WebhookState::Paused => false,
-        WebhookState::Restored | WebhookState::Compacted => true,
+        WebhookState::Restored | WebhookState::Compacted | WebhookState::Disabled => true,
     }
 }
 
@@ -108,7 +117,7 @@ impl WebhookMetrics {
 impl Collector for WebhookMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         type Read = fn(&WebhookStatus) -> i64;
-        let gauges: [(&str, &str, Read); 2] = [
+        let gauges: [(&str, &str, Read); 3] = [
             (
                 "quorate_webhook_failing",
                 "1 while deliveries fail or have stopped without being paused, by webhook",
@@ -119,6 +128,11 @@ impl Collector for WebhookMetrics {
                 "events of its machine (or of all) after the position of the webhook, by webhook",
                 |webhook| i64::try_from(webhook.lag).unwrap_or(i64::MAX),
             ),
+            (
+                "quorate_webhook_parked_events",
+                "events that wait to be redelivered or discarded, by webhook",
+                |webhook| i64::try_from(webhook.parked).unwrap_or(i64::MAX),
+            ),
         ];
         let webhooks = self.webhooks.lock().unwrap_or_else(PoisonError::into_inner);
         for (name, help, read) in gauges {
@@ -127,6 +141,17 @@ impl Collector for WebhookMetrics {
                 let label = [("webhook", webhook.name.as_str())];
                 ConstGauge::new(read(webhook)).encode(family.encode_family(&label)?)?;
             }
+        }
+        let help = "failed attempts of all nodes since the webhook was created, by webhook";
+        let mut family = encoder.encode_descriptor(
+            "quorate_webhook_failures",
+            help,
+            None,
+            MetricType::Counter,
+        )?;
+        for webhook in &*webhooks {
+            let label = [("webhook", webhook.name.as_str())];
+            ConstCounter::new(webhook.failures).encode(family.encode_family(&label)?)?;
         }
         let help = "attempts of this node to deliver an event to a webhook, by outcome";
         let mut family = encoder.encode_descriptor(

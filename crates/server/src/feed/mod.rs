@@ -5,12 +5,14 @@
 //! - `reader`: follows the feed from a position, for one watch or webhook
 //! - `hub`: one task that fans new events out to all readers of this node
 //! - `delivery`: the leader's delivery of events to webhooks
+//! - `request`: one signed request to a webhook, and the meaning of its response
 //! - `health`: the status and the metrics of webhooks
 
 mod delivery;
 mod health;
 mod hub;
 mod reader;
+mod request;
 
 use std::sync::Arc;
 
@@ -145,8 +147,11 @@ pub(crate) fn decode_record(record: HistoryRecord<impl AsRef<str>>) -> Result<Hi
 /// A progress report for generation 0 of a webhook. Real generations are log indices, which start
 /// at 1, so the state machine ignores it.
 fn no_op_command() -> Command {
-    let change =
-        WebhookChange::Report { generation: 0, position: LogPosition::default(), error: None };
+    let change = WebhookChange::Report {
+        generation: 0,
+        position: LogPosition::default(),
+        has_delivered: false,
+    };
     Command::Webhook { name: "none".to_owned(), change }
 }
 
@@ -160,7 +165,7 @@ mod tests {
 
     use quorate_api::problem::ProblemCode;
     use quorate_api::storage::StorageChange;
-    use quorate_machine::Limits;
+    use quorate_machine::{Limits, WebhookSettings};
     use tokio::time::{sleep, timeout};
 
     use super::{ClientId, Command, EventFilter, Registry, WebhookChange};
@@ -177,9 +182,8 @@ mod tests {
     async fn the_command_that_starts_the_feed_changes_no_webhook() {
         let server = TestServer::start(&[]).await;
         let node = &server.service.node;
-        let (url, filter) = ("http://webhook.invalid/".to_owned(), EventFilter::default());
-        let change =
-            WebhookChange::Set { url, filter, is_paused: true, cluster: 0, position: None };
+        let settings = WebhookSettings { is_paused: true, ..WebhookSettings::default() };
+        let change = WebhookChange::Set { settings, from: None, secret: Some([1; 32].into()) };
         node.propose(Command::Webhook { name: "none".to_owned(), change }).await.unwrap();
         let webhook =
             async || node.read(|registry| registry.webhooks().get("none").cloned()).await.unwrap();

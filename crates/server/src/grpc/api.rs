@@ -17,13 +17,14 @@ use quorate_api::signed::AddKey;
 use quorate_api::storage::StorageChange;
 use quorate_api::take::Take;
 use quorate_api::transaction::Transaction;
-use quorate_api::webhooks::SetWebhook;
+use quorate_api::webhooks::{RotateSecret, SetWebhook};
 use quorate_machine::Format;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use super::convert::{parse_expect, parse_line, parse_object};
 use super::proto::quorate_server::Quorate;
+use super::webhooks::{parse_secret, parse_selection};
 use super::{error_trailers, proto as pb};
 use crate::error::{ApiError, Result};
 use crate::middleware::{Interruptible, single_header};
@@ -350,8 +351,9 @@ impl Quorate for GrpcApi {
         read_reply(self.0.list_webhooks(&split(request)?.0).await?)
     }
 
-    async fn set_webhook(&self, request: Request<pb::WebhookRequest>) -> Reply<pb::Changed> {
-        let (context, pb::WebhookRequest { name, url, filter, paused, from }) = split(request)?;
+    async fn set_webhook(&self, request: Request<pb::WebhookRequest>) -> Reply<pb::WebhookChanged> {
+        let (context, pb::WebhookRequest { name, url, filter, paused, from, max_attempts, secret }) =
+            split(request)?;
         let filter =
             filter.map(|pb::Filter { machine, id, state }| EventFilter { machine, id, state });
         let from = from.as_deref().map(parse_start).transpose()?;
@@ -360,11 +362,43 @@ impl Quorate for GrpcApi {
             filter: filter.unwrap_or_default(),
             paused: paused.unwrap_or_default(),
             from,
+            max_attempts,
+            secret: parse_secret(secret)?,
         };
         reply(self.0.set_webhook(&context, name, request).await?)
     }
 
-    async fn delete_webhook(&self, request: Request<pb::NameRequest>) -> Reply<pb::Changed> {
+    async fn rotate_webhook_secret(
+        &self,
+        request: Request<pb::RotateRequest>,
+    ) -> Reply<pb::WebhookChanged> {
+        let (context, pb::RotateRequest { name, secret, overlap_ms }) = split(request)?;
+        let request = RotateSecret { secret: parse_secret(secret)?, overlap_ms };
+        reply(self.0.rotate_webhook_secret(&context, name, request).await?)
+    }
+
+    async fn list_parked(&self, request: Request<pb::ListParkedRequest>) -> Reply<pb::ParkedPage> {
+        let (context, pb::ListParkedRequest { name, limit, cursor }) = split(request)?;
+        read_reply(self.0.list_parked(&context, name, Page { limit, cursor }).await?)
+    }
+
+    async fn redeliver_parked(
+        &self,
+        request: Request<pb::ParkedRequest>,
+    ) -> Reply<pb::ParkedChanged> {
+        let (context, pb::ParkedRequest { name, id, all }) = split(request)?;
+        reply(self.0.redeliver_parked(&context, name, parse_selection(id, all)?).await?)
+    }
+
+    async fn discard_parked(
+        &self,
+        request: Request<pb::ParkedRequest>,
+    ) -> Reply<pb::ParkedChanged> {
+        let (context, pb::ParkedRequest { name, id, all }) = split(request)?;
+        reply(self.0.discard_parked(&context, name, parse_selection(id, all)?).await?)
+    }
+
+    async fn delete_webhook(&self, request: Request<pb::NameRequest>) -> Reply<pb::WebhookChanged> {
         let (context, message) = split(request)?;
         reply(self.0.delete_webhook(&context, message.name).await?)
     }

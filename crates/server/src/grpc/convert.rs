@@ -13,7 +13,7 @@ use quorate_api::cluster::{
 use quorate_api::definition::{
     DefinitionApplied, DefinitionError, MachineDefinition, MachineList, MachineSummary,
 };
-use quorate_api::feed::{Event, EventFilter};
+use quorate_api::feed::Event;
 use quorate_api::history::{HistoryKind, HistoryPage, HistoryRecord};
 use quorate_api::instance::{Count, Instance, InstanceSummary, ListPage};
 use quorate_api::migration::{MigrationBatch, MigrationFailure, MigrationPlan, MigrationRow};
@@ -26,7 +26,6 @@ use quorate_api::storage::{StorageSettings, StorageUsage};
 use quorate_api::take::{Deleted, DeletedMachine, Deletion, TakeOutcome, Taken};
 use quorate_api::token::TokenError;
 use quorate_api::transaction::TransactionOutcome;
-use quorate_api::webhooks::{WebhookChanged, WebhookList, WebhookStatus};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -482,32 +481,6 @@ impl From<WatchItem> for pb::WatchResponse {
     }
 }
 
-impl From<WebhookList> for pb::WebhookList {
-    fn from(WebhookList { webhooks }: WebhookList) -> Self {
-        let row = |WebhookStatus { name, url, filter, state, position, lag, error }| {
-            let filter = Some(filter).filter(|filter| *filter != EventFilter::default());
-            let filter =
-                filter.map(|EventFilter { machine, id, state }| pb::Filter { machine, id, state });
-            pb::webhook_list::Row {
-                name,
-                url,
-                filter,
-                state: name_of(&state),
-                position: position.to_string(),
-                lag,
-                error,
-            }
-        };
-        pb::WebhookList { webhooks: webhooks.into_iter().map(row).collect() }
-    }
-}
-
-impl From<WebhookChanged> for pb::Changed {
-    fn from(WebhookChanged { name, index }: WebhookChanged) -> Self {
-        pb::Changed { name, cluster: None, index: Some(index) }
-    }
-}
-
 // Machines
 
 impl From<DefinitionApplied> for pb::Defined {
@@ -742,6 +715,6 @@ impl From<PrincipalList> for pb::PrincipalList {
 
 impl From<PrincipalChanged> for pb::Changed {
     fn from(PrincipalChanged { name, cluster }: PrincipalChanged) -> Self {
-        pb::Changed { name, cluster: Some(cluster), index: None }
+        pb::Changed { name, cluster: Some(cluster) }
     }
 }

@@ -9,6 +9,7 @@ mod api;
 mod convert;
 mod standard;
 mod status;
+mod webhooks;
 
 use std::convert::Infallible;
 use std::sync::LazyLock;

@@ -1,12 +1,14 @@
 //! `/v1/webhooks`: URLs to which the leader posts the events of the feed.
 
 use axum::extract::State;
-use quorate_api::webhooks::{SetWebhook, WebhookChanged, WebhookList};
+use quorate_api::webhooks::{
+    ParkedChanged, ParkedPage, RotateSecret, SelectParked, SetWebhook, WebhookChanged, WebhookList,
+};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::extract::common::{ReadParams, Timeout, WriteHeaders};
-use super::extract::{Json, NamePath, Path};
+use super::extract::{Json, NamePath, PageParams, Path, Query};
 use crate::error::Result;
 use crate::service::{Read, RequestContext, Service};
 
@@ -14,6 +16,10 @@ pub(super) fn routes() -> OpenApiRouter<Service> {
     OpenApiRouter::default()
         .routes(routes!(list_webhooks))
         .routes(routes!(set_webhook, delete_webhook))
+        .routes(routes!(rotate_webhook_secret))
+        .routes(routes!(list_parked))
+        .routes(routes!(redeliver_parked))
+        .routes(routes!(discard_parked))
 }
 
 /// List webhooks with their progress and errors
@@ -53,4 +59,60 @@ async fn delete_webhook(
     Path(path): Path<NamePath>,
 ) -> Result<Json<WebhookChanged>> {
     service.delete_webhook(&context, path.name).await.map(Json)
+}
+
+/// Replace the signing secret of a webhook
+#[utoipa::path(
+    post, path = "/v1/webhooks/{name}/rotate", tag = "feed", params(NamePath, Timeout, WriteHeaders), request_body = RotateSecret,
+    responses((status = 200, description = "The new secret.", body = WebhookChanged)),
+)]
+async fn rotate_webhook_secret(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<NamePath>,
+    Json(request): Json<RotateSecret>,
+) -> Result<Json<WebhookChanged>> {
+    service.rotate_webhook_secret(&context, path.name, request).await.map(Json)
+}
+
+/// List the parked events of a webhook
+#[utoipa::path(
+    get, path = "/v1/webhooks/{name}/parked", tag = "feed", params(NamePath, PageParams, ReadParams),
+    responses((status = 200, description = "One page of parked events.", body = ParkedPage)),
+)]
+async fn list_parked(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<NamePath>,
+    Query(page): Query<PageParams>,
+) -> Result<Read<ParkedPage>> {
+    service.list_parked(&context, path.name, page.into()).await
+}
+
+/// Redeliver one parked event, or all
+#[utoipa::path(
+    post, path = "/v1/webhooks/{name}/parked/redeliver", tag = "feed", params(NamePath, Timeout, WriteHeaders), request_body = SelectParked,
+    responses((status = 200, description = "The redelivery was scheduled.", body = ParkedChanged)),
+)]
+async fn redeliver_parked(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<NamePath>,
+    Json(request): Json<SelectParked>,
+) -> Result<Json<ParkedChanged>> {
+    service.redeliver_parked(&context, path.name, request).await.map(Json)
+}
+
+/// Discard one parked event, or all
+#[utoipa::path(
+    post, path = "/v1/webhooks/{name}/parked/discard", tag = "feed", params(NamePath, Timeout, WriteHeaders), request_body = SelectParked,
+    responses((status = 200, description = "The events were discarded.", body = ParkedChanged)),
+)]
+async fn discard_parked(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<NamePath>,
+    Json(request): Json<SelectParked>,
+) -> Result<Json<ParkedChanged>> {
+    service.discard_parked(&context, path.name, request).await.map(Json)
 }

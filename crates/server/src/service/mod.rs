@@ -55,7 +55,7 @@ pub(crate) use self::context::{RequestContext, WriteMetadata, parse_json, parse_
 pub(crate) use self::instances::InstanceFilter;
 pub(crate) use self::interrupt::Interrupt;
 pub(crate) use self::machines::DiagramFormat;
-pub(crate) use self::read::{Consistency, Page, Read};
+pub(crate) use self::read::{Consistency, Page, Read, now_ms};
 pub(crate) use self::take::TakeOptions;
 pub(crate) use self::watch::{WatchItem, parse_start};
 use crate::auth::{AuditLog, Authenticator};

@@ -164,7 +164,7 @@ impl Service {
                 "you lost the operator role before this change was applied",
                 "ask an operator",
             ),
-            TableOutcome::Invalid => ApiError::unexpected_reply(),
+            TableOutcome::Invalid | TableOutcome::Selected { .. } => ApiError::unexpected_reply(),
         })
     }
 }

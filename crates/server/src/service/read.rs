@@ -183,7 +183,7 @@ pub(super) fn decode_cursor(cursor: Option<String>) -> Result<Option<String>> {
 }
 
 /// This node's wall clock, for reads that do not involve the leader.
-pub(super) fn now_ms() -> u64 {
+pub(crate) fn now_ms() -> u64 {
     u64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis())
         .unwrap_or(u64::MAX)
 }

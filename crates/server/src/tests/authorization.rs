@@ -60,6 +60,10 @@ const OPERATIONS: &str = r#"
     operator DELETE /v1/principals/{name}/key                       RevokeKey
     operator GET    /v1/webhooks                                    ListWebhooks
     operator PUT    /v1/webhooks/{name}                             SetWebhook         {"url":""}
+    operator POST   /v1/webhooks/{name}/rotate                      RotateWebhookSecret {}
+    operator GET    /v1/webhooks/{name}/parked                      ListParked
+    operator POST   /v1/webhooks/{name}/parked/redeliver            RedeliverParked    {}
+    operator POST   /v1/webhooks/{name}/parked/discard              DiscardParked      {}
     operator DELETE /v1/webhooks/{name}                             DeleteWebhook"#;
 
 const GRANTS: [&str; 7] =

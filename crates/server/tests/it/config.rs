@@ -97,7 +97,7 @@ max_http_bytes = 100_000_001
 /// Secrets must be masked, because `GET /v1/config` shows all settings.
 #[test]
 fn secrets_are_masked() {
-    let dump = check("[webhooks]\nsecret = \"hunter2\"\n", &[], &[]).unwrap().dump();
+    let dump = check("[cluster]\ntoken = \"hunter2\"\n", &[], &[]).unwrap().dump();
     let secrets = dump
         .iter()
         .filter(|line| ["token", "secret", "password"].iter().any(|word| line.key.contains(word)));

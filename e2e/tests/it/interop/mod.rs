@@ -7,3 +7,4 @@ mod proxies;
 mod sse;
 mod tools;
 mod traces;
+mod webhooks;

@@ -4,6 +4,7 @@ use quorate_api::feed::{EventFilter, LogPosition, Position};
 use quorate_api::history::HistoryKind;
 use quorate_machine::{
     Command, FeedEvent, Limits, QueryError, Registry, Reply, StorageChange, WebhookChange,
+    WebhookSettings,
 };
 use quorate_replica::state_machine::StateMachine;
 
@@ -57,7 +58,7 @@ fn of_machine(name: &str) -> EventFilter {
 }
 
 /// A driver whose feed keeps 2,000 bytes, in blocks of two or three events.
-fn small_feed() -> Driver {
+pub(super) fn small_feed() -> Driver {
     let mut driver = Driver::new(Limits { event_block_bytes: 100, ..Limits::default() });
     let change = StorageChange { feed_max_bytes: Some(2_000), ..StorageChange::default() };
     driver.apply(&Command::Configure(change));
@@ -193,8 +194,9 @@ fn deleted_machines_do_not_pile_up_in_the_feed() {
 }
 
 fn webhook(url: &str, position: Option<LogPosition>) -> Command {
-    let (url, filter) = (url.to_owned(), EventFilter::default());
-    let change = WebhookChange::Set { url, filter, is_paused: false, cluster: 7, position };
+    let settings = WebhookSettings { url: url.to_owned(), ..WebhookSettings::default() };
+    let from = position.map(|log| Position { epoch: crate::support::EPOCH, log }.into());
+    let change = WebhookChange::Set { settings, from, secret: Some([1; 32].into()) };
     Command::Webhook { name: "h".into(), change }
 }
 
@@ -208,35 +210,31 @@ fn a_report_counts_only_until_an_operator_changes_the_webhook() {
     let at = |driver: &Driver| {
         let webhooks = driver.registry.webhooks();
         let webhook = webhooks.get("h").unwrap();
-        (webhook.position, webhook.generation, webhook.error.clone())
+        (webhook.position, webhook.generation)
     };
-    assert_eq!(
-        at(&driver),
-        (LogPosition { index: 3, sub: 0 }, 4, None),
-        "it gets what comes after it"
-    );
-    let report = |generation, index, error: Option<&str>| {
-        let (position, error) = (LogPosition { index, sub: 0 }, error.map(str::to_owned));
+    assert_eq!(at(&driver), (LogPosition { index: 3, sub: 0 }, 4), "it gets what comes after it");
+    let report = |generation, index| {
+        let position = LogPosition { index, sub: 0 };
         Command::Webhook {
             name: "h".into(),
-            change: WebhookChange::Report { generation, position, error },
+            change: WebhookChange::Report { generation, position, has_delivered: true },
         }
     };
     driver.line("create lifecycle/d");
-    assert_eq!(summary(&driver.apply(&report(4, 5, Some("no response")))), "Done");
-    assert_eq!(at(&driver), (LogPosition { index: 5, sub: 0 }, 4, Some("no response".into())));
+    assert_eq!(summary(&driver.apply(&report(4, 5))), "Done");
+    assert_eq!(at(&driver), (LogPosition { index: 5, sub: 0 }, 4));
     assert_eq!(
         summary(&driver.apply(&webhook("http://one", Some(LogPosition { index: 2, sub: 0 })))),
         "Done"
     );
-    assert_eq!(summary(&driver.apply(&report(4, 5, None))), "Unknown");
+    assert_eq!(summary(&driver.apply(&report(4, 5))), "Unknown");
     assert_eq!(
         at(&driver),
-        (LogPosition { index: 2, sub: 0 }, 7, None),
+        (LogPosition { index: 2, sub: 0 }, 7),
         "the operator has moved it back"
     );
-    driver.apply(&report(7, 3, None));
-    driver.apply(&report(7, 2, None));
+    driver.apply(&report(7, 3));
+    driver.apply(&report(7, 2));
     assert_eq!(at(&driver).0, LogPosition { index: 3, sub: 0 }, "a delivery is never undone");
     let mut restored = Registry::new();
     restored.restore(&mut &*snapshot_bytes(&driver.registry)).unwrap();
@@ -299,7 +297,7 @@ fn a_report_about_a_removed_webhook_does_not_count_for_a_new_one_with_its_name()
     let change = WebhookChange::Report {
         generation: old,
         position: LogPosition { index: 3, sub: 0 },
-        error: None,
+        has_delivered: true,
     };
     assert_eq!(summary(&driver.apply(&Command::Webhook { name: "h".into(), change })), "Unknown");
     assert_eq!(driver.registry.webhooks().get("h").unwrap().position, position);

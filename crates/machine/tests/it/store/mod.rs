@@ -5,3 +5,4 @@ mod feed;
 mod principals;
 mod quota;
 pub(crate) mod snapshot;
+mod webhooks;

@@ -242,7 +242,7 @@ async fn operator_methods() {
         url: "http://127.0.0.1:9/".into(),
         filter: filter.clone(),
         paused: Some(true),
-        from: None,
+        ..Default::default()
     };
     stub.set_webhook(webhook).await.unwrap();
     let listed = stub.list_webhooks(Empty {}).await.unwrap().into_inner().webhooks.remove(0);

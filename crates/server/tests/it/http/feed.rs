@@ -250,12 +250,15 @@ async fn receiver(refuse: usize) -> (String, mpsc::Receiver<(Option<String>, Val
             let take = service_fn(move |request: Request<Incoming>| {
                 let sender = sender.clone();
                 async move {
-                    let signature = request.headers().get("quorate-signature");
+                    let signature = request.headers().get("webhook-signature");
                     let signature = signature.map(|value| value.to_str().unwrap().to_owned());
                     let body = request.into_body().collect().await.unwrap().to_bytes();
                     if !refuses {
                         sender
-                            .send((signature, serde_json::from_slice(&body).unwrap()))
+                            .send((
+                                signature,
+                                serde_json::from_slice::<Value>(&body).unwrap()["data"].take(),
+                            ))
                             .await
                             .unwrap();
                     }
@@ -275,8 +278,7 @@ async fn receiver(refuse: usize) -> (String, mpsc::Receiver<(Option<String>, Val
 
 #[tokio::test]
 async fn a_webhook_gets_each_event_in_order_also_after_refusals_and_another_leader() {
-    let cluster =
-        Cluster::three_with(|config| config.webhooks.secret = Some("s3cret".to_owned())).await;
+    let cluster = Cluster::three().await;
     cluster
         .check(put_toml(
             "/v1/machines/door",
@@ -299,7 +301,7 @@ async fn a_webhook_gets_each_event_in_order_also_after_refusals_and_another_lead
     let mut expect = async |id: u64| loop {
         let (signature, event) =
             tokio::time::timeout(DEADLINE, received.recv()).await.unwrap().unwrap();
-        assert!(signature.unwrap().starts_with("t="), "it is signed");
+        assert!(signature.unwrap().starts_with("v1,"), "it is signed");
         let got: u64 = event["id"].as_str().unwrap().parse().unwrap();
         // After a leader change some events may be delivered again, but none may be missing.
         assert!(

@@ -15,4 +15,5 @@ mod proposals;
 mod proxies;
 mod routes;
 mod storage;
+mod webhooks;
 mod workflows;

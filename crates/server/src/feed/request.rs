@@ -1,0 +1,165 @@
+//! One attempt to deliver a message, as the Standard Webhooks specification 1.0.0 describes it.
+
+use std::time::{Duration, SystemTime};
+
+use axum::http::{HeaderMap, Request, StatusCode, header};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioExecutor;
+use quorate_api::webhooks::{Message, MessageId, Secret};
+use quorate_machine::{DeliveryFailure, FailureKind, FeedEvent, MAX_WEBHOOK_ERROR_BYTES, Webhook};
+use quorate_tls::ClientTls;
+use ring::hmac;
+
+use super::decode_event;
+use crate::config::WebhookSettings;
+
+/// The specification recommends 15 to 30 seconds.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// Shorter, so that a host that drops packets is seen as unavailable, and not as slow.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest `Retry-After` that is honored.
+pub(super) const MAX_RETRY_AFTER: Duration = Duration::from_secs(60 * 60);
+
+/// The HTTP client of all webhooks. It follows no redirects.
+pub(super) struct WebhookClient(Client<HttpsConnector<HttpConnector>, Full<Bytes>>);
+
+#[derive(Debug)]
+pub(super) struct SendError {
+    pub(super) failure: DeliveryFailure,
+    /// How long the receiver asks to be left alone.
+    pub(super) retry_after: Duration,
+}
+
+impl SendError {
+    fn new(kind: FailureKind, mut error: String) -> SendError {
+        let end = (0..=MAX_WEBHOOK_ERROR_BYTES).rfind(|end| error.is_char_boundary(*end));
+        error.truncate(end.unwrap_or(0));
+        SendError { failure: DeliveryFailure { kind, error }, retry_after: Duration::ZERO }
+    }
+
+    /// The outer errors of a chain say only that the request failed.
+    fn caused_by(kind: FailureKind, error: &(dyn std::error::Error + 'static)) -> SendError {
+        let chain = std::iter::successors(Some(error), |error| (*error).source());
+        SendError::new(kind, chain.last().unwrap_or(error).to_string())
+    }
+}
+
+impl WebhookClient {
+    pub(super) fn new(settings: &WebhookSettings) -> WebhookClient {
+        let tls = ClientTls::public(&settings.roots).unwrap_or_else(|error| {
+            tracing::debug!(%error, "cannot load webhooks.roots, so HTTPS webhooks will fail");
+            ClientTls::default()
+        });
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
+        let connector = HttpsConnectorBuilder::new()
+            .with_tls_config(tls.config())
+            .https_or_http()
+            .enable_http1()
+            .wrap_connector(tcp);
+        WebhookClient(Client::builder(TokioExecutor::new()).build(connector))
+    }
+
+    pub(super) async fn send(&self, webhook: &Webhook, event: &FeedEvent) -> Result<(), SendError> {
+        let request = build_request(webhook, event)
+            .map_err(|error| SendError::caused_by(FailureKind::Failed, &*error))?;
+        match tokio::time::timeout(REQUEST_TIMEOUT, self.0.request(request)).await {
+            Ok(Ok(response)) => check_response(response.status(), response.headers()),
+            Ok(Err(error)) if error.is_connect() => {
+                Err(SendError::caused_by(FailureKind::Unavailable, &error))
+            }
+            Ok(Err(error)) => Err(SendError::caused_by(FailureKind::Failed, &error)),
+            Err(_) => {
+                let error = format!("no response within {REQUEST_TIMEOUT:?}");
+                Err(SendError::new(FailureKind::Failed, error))
+            }
+        }
+    }
+}
+
+fn build_request(
+    webhook: &Webhook,
+    event: &FeedEvent,
+) -> Result<Request<Full<Bytes>>, axum::BoxError> {
+    let body = serde_json::to_vec(&Message::from(decode_event(event)?))?;
+    let (id, now_ms) = (MessageId(event.position).to_string(), crate::service::now_ms());
+    let signatures = webhook.secrets(now_ms).map(|secret| sign(secret, &id, now_ms / 1_000, &body));
+    let request = Request::post(&webhook.settings.url)
+        .header(header::CONTENT_TYPE, "application/json")
+        .header(header::USER_AGENT, concat!("quorate/", env!("CARGO_PKG_VERSION")))
+        .header("webhook-id", &id)
+        .header("webhook-timestamp", now_ms / 1_000)
+        .header("webhook-signature", signatures.collect::<Vec<_>>().join(" "));
+    Ok(request.body(Full::new(body.into()))?)
+}
+
+fn sign(secret: &Secret, id: &str, timestamp_s: u64, body: &[u8]) -> String {
+    let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()));
+    mac.update(format!("{id}.{timestamp_s}.").as_bytes());
+    mac.update(body);
+    format!("v1,{}", BASE64_STANDARD.encode(mac.sign()))
+}
+
+fn check_response(status: StatusCode, headers: &HeaderMap) -> Result<(), SendError> {
+    let kind = match status {
+        _ if status.is_success() => return Ok(()),
+        StatusCode::GONE => FailureKind::Gone,
+        StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => FailureKind::Unavailable,
+        // This includes 502 and 504, which a proxy also sends if the event crashes or hangs its
+        // handler.
+        _ => FailureKind::Failed,
+    };
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    let error = match text(header::LOCATION).filter(|_| status.is_redirection()) {
+        Some(to) => format!("the receiver responded {status}; redirects to {to} are not followed"),
+        None => format!("the receiver responded {status}"),
+    };
+    let retry_after = text(header::RETRY_AFTER).and_then(parse_retry_after).unwrap_or_default();
+    Err(SendError { retry_after: retry_after.min(MAX_RETRY_AFTER), ..SendError::new(kind, error) })
+}
+
+/// A number of seconds, or a date (RFC 9110, section 10.2.3).
+fn parse_retry_after(text: &str) -> Option<Duration> {
+    let until_date =
+        || httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::now()).ok();
+    text.parse().ok().map(Duration::from_secs).or_else(until_date)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_responses_that_may_concern_the_event_count_against_it() {
+        let kind = |status| {
+            let checked = check_response(StatusCode::from_u16(status).unwrap(), &HeaderMap::new());
+            checked.err().map(|error| error.failure.kind)
+        };
+        assert_eq!([200, 204, 299].map(kind), [None; 3]);
+        assert_eq!([429, 503].map(kind), [Some(FailureKind::Unavailable); 2]);
+        assert_eq!([301, 400, 404, 500, 502, 504].map(kind), [Some(FailureKind::Failed); 6]);
+        assert_eq!(kind(410), Some(FailureKind::Gone));
+    }
+
+    #[test]
+    fn retry_after_is_a_bounded_number_of_seconds_or_a_date() {
+        for (text, seconds) in [
+            ("120", 120),
+            ("18446744073709551615", 3_600),
+            ("Fri, 31 Dec 9999 23:59:59 GMT", 3_600),
+            ("Sun, 06 Nov 1994 08:49:37 GMT", 0),
+            ("-1", 0),
+        ] {
+            let headers = HeaderMap::from_iter([(header::RETRY_AFTER, text.parse().unwrap())]);
+            let error = check_response(StatusCode::TOO_MANY_REQUESTS, &headers).unwrap_err();
+            assert_eq!(error.retry_after.as_secs(), seconds, "{text}");
+        }
+    }
+}

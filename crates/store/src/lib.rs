@@ -11,7 +11,7 @@ mod table;
 
 pub use lsm::LsmStore;
 pub use memory::MemoryStore;
-pub use store::{Changes, Entries, Reader, Store};
+pub use store::{Changes, Entries, Reader, Records, Store};
 pub use table::Table;
 
 /// An immutable byte string that is cheap to clone. Up to 20 bytes are stored inline.

@@ -6,7 +6,7 @@ use std::ops::Bound;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::{Changes, Entries, Reader, Slice, Store};
+use crate::{Changes, Reader, Records, Slice, Store};
 
 /// A deterministic [`Store`] in memory that can be made to fail, for tests and the simulator.
 ///
@@ -16,7 +16,9 @@ pub struct MemoryStore(Arc<Mutex<State>>);
 
 #[derive(Clone, Debug, Default)]
 struct State {
-    entries: Arc<BTreeMap<Slice, Slice>>,
+    /// Tombstones stay, as in an LSM tree that is never compacted.
+    entries: Arc<BTreeMap<Slice, Option<Slice>>>,
+    entries_read: u64,
     read_error: Option<io::ErrorKind>,
     commit_error: Option<io::ErrorKind>,
 }
@@ -48,6 +50,12 @@ impl MemoryStore {
         self.state().commit_error = error;
     }
 
+    /// Returns how many entries and tombstones all iterations have visited, including those of
+    /// views. Tests use it to measure work without a clock.
+    pub fn entries_read(&self) -> u64 {
+        self.state().entries_read
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -66,7 +74,7 @@ impl Reader for MemoryStore {
         self.pin().get(key)
     }
 
-    fn range(&self, from: &[u8], to: &[u8]) -> Entries<'_> {
+    fn records(&self, from: &[u8], to: &[u8]) -> Records<'_> {
         self.pin().into_range(from, to)
     }
 }
@@ -87,13 +95,7 @@ impl Store for MemoryStore {
         if let Some(kind) = state.commit_error {
             return Err(kind.into());
         }
-        let entries = Arc::make_mut(&mut state.entries);
-        for (key, value) in changes {
-            match value {
-                Some(value) => entries.insert(key, value),
-                None => entries.remove(&key),
-            };
-        }
+        Arc::make_mut(&mut state.entries).extend(changes);
         Ok(())
     }
 
@@ -109,12 +111,12 @@ impl Store for MemoryStore {
 
 #[derive(Clone)]
 struct View {
-    entries: Arc<BTreeMap<Slice, Slice>>,
+    entries: Arc<BTreeMap<Slice, Option<Slice>>>,
     store: MemoryStore,
 }
 
 impl View {
-    fn into_range(self, from: &[u8], to: &[u8]) -> Entries<'static> {
+    fn into_range(self, from: &[u8], to: &[u8]) -> Records<'static> {
         let (mut next, to) = (Some(Bound::Included(Slice::new(from))), Slice::new(to));
         Box::new(std::iter::from_fn(move || {
             let from = next.take()?;
@@ -123,6 +125,7 @@ impl View {
             }
             let first = self.entries.range((from, Bound::Unbounded)).next();
             let (key, value) = first.filter(|(key, _)| **key < to)?;
+            self.store.state().entries_read += 1;
             next = Some(Bound::Excluded(key.clone()));
             Some(Ok((key.clone(), value.clone())))
         }))
@@ -132,10 +135,10 @@ impl View {
 impl Reader for View {
     fn get(&self, key: &[u8]) -> io::Result<Option<Slice>> {
         self.store.check_read()?;
-        Ok(self.entries.get(key).cloned())
+        Ok(self.entries.get(key).cloned().flatten())
     }
 
-    fn range(&self, from: &[u8], to: &[u8]) -> Entries<'_> {
+    fn records(&self, from: &[u8], to: &[u8]) -> Records<'_> {
         self.clone().into_range(from, to)
     }
 }

@@ -9,6 +9,9 @@ use crate::Slice;
 /// Keys and their values in ascending key order. An error ends the iteration.
 pub type Entries<'a> = Box<dyn Iterator<Item = io::Result<(Slice, Slice)>> + 'a>;
 
+/// Like [`Entries`], with `None` for each deleted key that the store still has to step over.
+pub type Records<'a> = Box<dyn Iterator<Item = io::Result<(Slice, Option<Slice>)>> + 'a>;
+
 /// Distinct keys in ascending order, each with its new value, or `None` to delete it.
 pub type Changes<'a> = dyn Iterator<Item = (Slice, Option<Slice>)> + 'a;
 
@@ -23,7 +26,16 @@ pub trait Reader: Send + Sync {
     fn get(&self, key: &[u8]) -> io::Result<Option<Slice>>;
 
     /// Iterates over the entries with `from <= key < to`, as they were when it was called.
-    fn range(&self, from: &[u8], to: &[u8]) -> Entries<'_>;
+    fn range(&self, from: &[u8], to: &[u8]) -> Entries<'_> {
+        Box::new(
+            self.records(from, to)
+                .filter_map(|record| record.map(|(key, value)| Some((key, value?))).transpose()),
+        )
+    }
+
+    /// Like [`range`](Self::range), but also yields tombstones, so that each step takes little
+    /// time. A store without tombstones yields only values.
+    fn records(&self, from: &[u8], to: &[u8]) -> Records<'_>;
 }
 
 /// A storage engine. Its reads see the latest commit, and may run while another is in progress.

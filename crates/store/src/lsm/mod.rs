@@ -16,7 +16,7 @@ use std::{fmt, io, iter};
 
 use self::tree::Tree;
 use self::version::Version;
-use crate::{Changes, Entries, Reader, Slice, Store};
+use crate::{Changes, Reader, Records, Slice, Store};
 
 /// A [`Store`] in a directory: a log-structured merge tree with checksums and compression.
 ///
@@ -79,7 +79,7 @@ impl Reader for LsmStore {
         self.latest()?.get(key)
     }
 
-    fn range(&self, from: &[u8], to: &[u8]) -> Entries<'_> {
+    fn records(&self, from: &[u8], to: &[u8]) -> Records<'_> {
         View(self.latest().ok()).entries(from, to)
     }
 }
@@ -120,9 +120,9 @@ impl fmt::Debug for LsmStore {
 struct View(Option<Arc<Version>>);
 
 impl View {
-    fn entries(&self, from: &[u8], to: &[u8]) -> Entries<'static> {
+    fn entries(&self, from: &[u8], to: &[u8]) -> Records<'static> {
         match &self.0 {
-            Some(version) => Arc::clone(version).range(from, to),
+            Some(version) => Arc::clone(version).records(from, to),
             None => Box::new(iter::once(Err(not_open()))),
         }
     }
@@ -133,7 +133,7 @@ impl Reader for View {
         self.0.as_ref().ok_or_else(not_open)?.get(key)
     }
 
-    fn range(&self, from: &[u8], to: &[u8]) -> Entries<'_> {
+    fn records(&self, from: &[u8], to: &[u8]) -> Records<'_> {
         self.entries(from, to)
     }
 }

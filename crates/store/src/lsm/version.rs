@@ -19,7 +19,7 @@ use varint_rs::VarintReader;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::damage::Health;
-use crate::{Entries, Slice};
+use crate::{Records, Slice};
 
 /// The files of the tree after one commit or compaction. They exist as long as this value does.
 pub(super) struct Version {
@@ -74,7 +74,7 @@ impl Version {
         Ok((key.len() + item.value.len() + blob_bytes) as u64)
     }
 
-    pub(super) fn range(self: Arc<Self>, from: &[u8], to: &[u8]) -> Entries<'static> {
+    pub(super) fn records(self: Arc<Self>, from: &[u8], to: &[u8]) -> Records<'static> {
         let bounds = lsm_tree::Slice::new(from)..lsm_tree::Slice::new(to);
         let runs = self.runs.iter().filter(|_| from < to).map(|run| {
             let start = run.partition_point(|table| **table.metadata.key_range.max() < *from);
@@ -84,12 +84,10 @@ impl Version {
         });
         let mut items = Some(MvccStream::new(Merger::new(runs.collect())));
         Box::new(std::iter::from_fn(move || {
-            let is_deleted = |item: &lsm_tree::Result<InternalValue>| {
-                item.as_ref().is_ok_and(InternalValue::is_tombstone)
-            };
-            let item = items.as_mut()?.find(|item| !is_deleted(item))?;
-            let entry =
-                item.and_then(|item| Ok((Slice::new(&item.key.user_key), self.value(&item)?)));
+            let entry = items.as_mut()?.next()?.and_then(|item| {
+                let value = (!item.is_tombstone()).then(|| self.value(&item)).transpose()?;
+                Ok((Slice::new(&item.key.user_key), value))
+            });
             Some(entry.map_err(|error| {
                 items = None;
                 self.health.report(error)

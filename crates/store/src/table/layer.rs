@@ -79,6 +79,10 @@ impl Write {
         }
     }
 
+    pub(super) fn is_delete(&self) -> bool {
+        matches!(self, Write::Change(entry) if entry.is_tombstone)
+    }
+
     fn resolve(self, old: Option<&Entry>, bytes: &mut u64) -> Option<Entry> {
         let new = match self {
             Write::Change(entry) => entry.replacing(old),

@@ -5,13 +5,21 @@ use std::iter::Peekable;
 use std::sync::Arc;
 
 use super::layer::{Entry, Layer, hashed_sorted, ordered_from};
-use crate::{Entries, Slice};
+use crate::{Records, Slice};
 
 /// The newest change to each key, in key order.
 pub(super) struct Merged {
     /// Newest first, each with its next entry.
     sources: Vec<(Entry, Box<dyn Iterator<Item = Entry>>)>,
     to: Option<Slice>,
+}
+
+/// Whether keys under the hashed prefix can be in the range `from <= key < to`.
+pub(super) fn has_hashed(hashed_prefix: Option<u8>, from: &[u8], to: Option<&[u8]>) -> bool {
+    hashed_prefix.is_some_and(|prefix| {
+        from.first().is_none_or(|&first| first <= prefix)
+            && to.is_none_or(|to| [prefix].as_slice() < to)
+    })
 }
 
 impl Merged {
@@ -22,10 +30,7 @@ impl Merged {
         from: &[u8],
         to: Option<&[u8]>,
     ) -> Merged {
-        let has_hashed = hashed_prefix.is_some_and(|prefix| {
-            from.first().is_none_or(|&first| first <= prefix)
-                && to.is_none_or(|to| [prefix].as_slice() < to)
-        });
+        let has_hashed = has_hashed(hashed_prefix, from, to);
         let mut sources = Vec::new();
         let mut add = |mut source: Box<dyn Iterator<Item = Entry>>| {
             sources.extend(source.next().map(|first| (first, source)));
@@ -51,7 +56,7 @@ impl Merged {
     }
 
     /// Applies the changes to `stored`.
-    pub(super) fn over(self, stored: Entries<'_>) -> Overlay<'_> {
+    pub(super) fn over(self, stored: Records<'_>) -> Overlay<'_> {
         Overlay(Some((self.peekable(), stored.peekable())))
     }
 }
@@ -74,25 +79,21 @@ impl Iterator for Merged {
     }
 }
 
-/// The entries of a store with changes applied. It is `None` after an error.
-pub(super) struct Overlay<'a>(Option<(Peekable<Merged>, Peekable<Entries<'a>>)>);
+/// The records of a store with changes applied, including tombstones. It is `None` after an error.
+pub(super) struct Overlay<'a>(Option<(Peekable<Merged>, Peekable<Records<'a>>)>);
 
 impl Iterator for Overlay<'_> {
-    type Item = io::Result<(Slice, Slice)>;
+    type Item = io::Result<(Slice, Option<Slice>)>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let (changes, stored) = self.0.as_mut()?;
-        loop {
-            match (changes.peek(), stored.peek()) {
-                (_, Some(Err(_))) => return self.0.take()?.1.next(),
-                (None, _) => return stored.next(),
-                (Some((changed, _)), Some(Ok((key, _)))) if key < changed => return stored.next(),
-                (Some((changed, _)), Some(Ok((key, _)))) if key == changed => drop(stored.next()),
-                (Some(_), _) => {}
-            }
-            if let (key, Some(value)) = changes.next()? {
-                return Some(Ok((key, value)));
-            }
+        match (changes.peek(), stored.peek()) {
+            (_, Some(Err(_))) => return self.0.take()?.1.next(),
+            (None, _) => return stored.next(),
+            (Some((changed, _)), Some(Ok((key, _)))) if key < changed => return stored.next(),
+            (Some((changed, _)), Some(Ok((key, _)))) if key == changed => drop(stored.next()),
+            (Some(_), _) => {}
         }
+        changes.next().map(Ok)
     }
 }

@@ -4,6 +4,7 @@
 //! at the cache, and then at the store. Each step holds newer data than the next, so it does not
 //! matter whether the store already contains a checkpoint that is still in progress.
 
+mod gaps;
 mod layer;
 mod merge;
 mod stream;
@@ -16,9 +17,10 @@ use std::{fmt, io, iter};
 use quorate_raft::types::EntryId;
 use quorate_replica::state_machine::{Checkpoint, OnDisk, Snapshot};
 
+use self::gaps::{GapCache, Range};
 use self::layer::{Entry, Hashed, Layer, Write};
-use self::merge::Merged;
-use crate::{Entries, Reader, Slice, Store};
+use self::merge::{Merged, Overlay, has_hashed};
+use crate::{Reader, Records, Slice, Store};
 
 /// Holds the term and index of the last checkpoint. A store without it counts as empty.
 const LAST_KEY: &[u8] = b"\0last";
@@ -69,6 +71,7 @@ pub struct Table {
     hashed_prefix: Option<u8>,
     hasher: foldhash::fast::RandomState,
     cache_bytes: u64,
+    gaps: GapCache,
 }
 
 /// The layers that no longer change, newest first.
@@ -107,6 +110,7 @@ impl Table {
             hashed_prefix: None,
             hasher: foldhash::fast::RandomState::default(),
             cache_bytes: 0,
+            gaps: GapCache::default(),
         }
     }
 
@@ -157,23 +161,28 @@ impl Table {
     /// Iterates over the entries with `from <= key < to` in ascending order. An error ends the
     /// iteration, and has the same effect as in [`get`](Self::get).
     ///
-    /// It has to step over recently deleted keys. To consume a queue, start from the last key taken
-    /// rather than from the start of the queue.
+    /// Deleted keys cost little: the table remembers long runs of them and jumps over those, so a
+    /// queue can be searched from its start each time. This does not apply under the hashed prefix.
     pub fn range(
         &self,
         from: &[u8],
         to: &[u8],
     ) -> impl Iterator<Item = io::Result<(Slice, Slice)>> + use<'_> {
         let from = from.max(FIRST_USER_KEY);
+        let cache = (!has_hashed(self.hashed_prefix, from, Some(to))).then_some(&self.gaps);
+        Range::new(self, cache, from, to)
+    }
+
+    fn overlay(&self, from: &[u8], to: &[u8]) -> Overlay<'_> {
         // The layers come first: one that is missing from them is already in the store.
         let frozen = Arc::clone(&self.frozen());
         let layers = iter::once(&self.live).chain(&frozen.unsaved);
         let changes = Merged::new(layers, self.hashed_prefix, from, Some(to));
-        let stored: Entries<'_> = match self.reader() {
-            Some(reader) if from < to => reader.range(from, to),
-            _ => Box::new(iter::empty()),
+        let stored: Records<'_> = match self.reader() {
+            Some(reader) => reader.records(from, to),
+            None => Box::new(iter::empty()),
         };
-        changes.over(stored).map(|entry| entry.inspect_err(|error| self.record(error)))
+        changes.over(stored)
     }
 
     /// Sets the value of `key`.
@@ -236,6 +245,11 @@ impl Table {
             Base::Store(store) => Base::Pinned(store.view()),
             Base::Pinned(reader) => Base::Pinned(Arc::clone(reader)),
         };
+        let mut gaps = self.gaps.for_view(&self.live);
+        if self.has_savepoint {
+            // A rollback brings keys back without an entry in the live layer.
+            gaps.disconnect();
+        }
         Table {
             live: Arc::clone(&self.live),
             frozen: Arc::new(RwLock::new(frozen)),
@@ -246,6 +260,7 @@ impl Table {
             hashed_prefix: self.hashed_prefix,
             hasher: self.hasher.clone(),
             cache_bytes: 0,
+            gaps,
         }
     }
 
@@ -298,6 +313,10 @@ impl Table {
 
     fn write(&mut self, write: Write) -> Option<Entry> {
         let hash = self.hash(write.key());
+        self.gaps.stop_reporting();
+        if hash.is_none() && !write.is_delete() {
+            self.gaps.on_write(write.key());
+        }
         let live = Arc::make_mut(&mut self.live);
         match hash {
             Some(hash) => live.hashed.write(hash, write),
@@ -336,7 +355,7 @@ impl Table {
     }
 
     fn forget_memory(&mut self) {
-        (self.live, self.frozen, self.failure) = Default::default();
+        (self.live, self.frozen, self.failure, self.gaps) = Default::default();
         self.release();
     }
 }
@@ -378,6 +397,7 @@ impl OnDisk for Table {
         };
         if self.live.bytes() > 0 {
             let live = std::mem::take(&mut self.live);
+            self.gaps.disconnect();
             replace(&self.frozen, |old| Frozen {
                 unsaved: iter::once(live).chain(old.unsaved.iter().cloned()).collect(),
                 cache: old.cache.clone(),

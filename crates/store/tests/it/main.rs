@@ -5,3 +5,4 @@
 mod lsm;
 mod model;
 mod table;
+mod tombstones;

@@ -1,0 +1,255 @@
+//! Remembers key ranges that hold only tombstones, so that an iteration can jump over them.
+//!
+//! A queue deletes at its front, and the tombstones stay until a compaction drops them. Without
+//! this cache, every search for the front would step over all of them again. With it, a tombstone
+//! is visited a few times at most. The cache changes only the speed of reads, never their results.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use super::Table;
+use super::layer::{Layer, ordered_from};
+use super::merge::Overlay;
+use crate::Slice;
+
+/// Stepping over fewer tombstones is cheaper than a jump.
+const MIN_TOMBSTONES: u64 = 16;
+/// At this many gaps, the half with the fewest tombstones is forgotten.
+const MAX_GAPS: usize = 1_024;
+const MAX_REPORTS: usize = 64;
+
+type Key = Arc<[u8]>;
+
+/// The keys with `start <= key < end`, none of which has a value.
+#[derive(Clone)]
+struct Gap {
+    start: Key,
+    end: Key,
+    /// An estimate, which decides what is forgotten first.
+    tombstones: u64,
+    /// Whether it starts where a write has split a gap.
+    is_remainder: bool,
+}
+
+/// Disjoint gaps by their start.
+#[derive(Clone, Default)]
+struct Gaps(BTreeMap<Key, Gap>);
+
+impl Gaps {
+    fn containing(&self, key: &[u8]) -> Option<&Gap> {
+        let (_, gap) = self.0.range::<[u8], _>((Unbounded, Included(key))).next_back()?;
+        (*key < *gap.end).then_some(gap)
+    }
+
+    /// Adds a gap, merged with those that it overlaps.
+    fn merge(&mut self, mut new: Gap) {
+        while let Some((_, old)) =
+            self.0.range::<[u8], _>((Unbounded, Excluded(&*new.end))).next_back()
+            && old.end > new.start
+        {
+            let old = old.clone();
+            self.0.remove(&old.start);
+            new.tombstones = new.tombstones.saturating_add(old.tombstones);
+            (new.start, new.end) = (new.start.min(old.start), new.end.max(old.end));
+        }
+        self.insert(new);
+    }
+
+    /// Takes `key` out of `gap`.
+    fn split(&mut self, gap: Gap, key: &[u8]) {
+        self.0.remove(&gap.start);
+        // Splits in a row come from appends, which have no tombstones between them.
+        let before = if gap.is_remainder { 0 } else { gap.tombstones / 2 };
+        self.insert(Gap { end: key.into(), tombstones: before, ..gap.clone() });
+        let tombstones = gap.tombstones - before;
+        self.insert(Gap { start: successor(key), tombstones, is_remainder: true, ..gap });
+    }
+
+    fn insert(&mut self, gap: Gap) {
+        if gap.start >= gap.end {
+            return;
+        }
+        if self.0.len() >= MAX_GAPS {
+            let mut all: Vec<Gap> = std::mem::take(&mut self.0).into_values().collect();
+            all.sort_by_key(|gap| gap.tombstones);
+            // Halving lets gaps go whose tombstones were compacted long ago.
+            let kept = all.into_iter().skip(MAX_GAPS / 2);
+            let aged = kept.map(|gap| Gap { tombstones: gap.tombstones / 2, ..gap });
+            self.0.extend(aged.map(|gap| (Arc::clone(&gap.start), gap)));
+        }
+        self.0.insert(Arc::clone(&gap.start), gap);
+    }
+}
+
+/// The gaps that one table knows.
+#[derive(Default)]
+pub(super) struct GapCache {
+    /// Shared with views until either side changes them.
+    gaps: Mutex<Arc<Gaps>>,
+    /// What views have found. Without this, readers that take a new view each time would never
+    /// learn. It is replaced whenever the live layer is, so every key that was written since one of
+    /// these views was taken is in the live layer.
+    reports: Arc<Mutex<Vec<Gap>>>,
+    /// Whether the table is a view that has not been written to.
+    is_reporter: bool,
+}
+
+impl GapCache {
+    /// Must precede each write that may give `key` a value.
+    pub(super) fn on_write(&mut self, key: &[u8]) {
+        let gaps = self.gaps.get_mut().unwrap_or_else(PoisonError::into_inner);
+        if let Some(gap) = gaps.containing(key).cloned() {
+            Arc::make_mut(gaps).split(gap, key);
+        }
+    }
+
+    /// Must precede each write. A view that diverges from its table has nothing to tell it.
+    pub(super) fn stop_reporting(&mut self) {
+        if self.is_reporter {
+            self.disconnect();
+        }
+    }
+
+    /// Stops exchanging gaps with existing views, or with the table that this one is a view of.
+    pub(super) fn disconnect(&mut self) {
+        (self.reports, self.is_reporter) = Default::default();
+    }
+
+    /// Returns the cache for a new view of the table whose live layer is `live`.
+    pub(super) fn for_view(&self, live: &Arc<Layer>) -> GapCache {
+        if !self.is_reporter {
+            let reports = std::mem::take(&mut *lock(&self.reports));
+            for gap in reports {
+                let gap = self.still_empty(gap, live);
+                Arc::make_mut(&mut lock(&self.gaps)).merge(gap);
+            }
+        }
+        let gaps = Mutex::new(Arc::clone(&lock(&self.gaps)));
+        GapCache { gaps, reports: Arc::clone(&self.reports), is_reporter: true }
+    }
+
+    /// Ends a reported gap at the first key that has been written since.
+    fn still_empty(&self, gap: Gap, live: &Arc<Layer>) -> Gap {
+        let mut entries = ordered_from(Arc::clone(live), &gap.start);
+        while let Some(entry) = entries.next().filter(|entry| *entry.key < *gap.end) {
+            if entry.value().is_some() {
+                return Gap { end: Key::from(&*entry.key), ..gap };
+            }
+            if let Some(end) = self.end_of_gap(&entry.key) {
+                entries = ordered_from(Arc::clone(live), &end);
+            }
+        }
+        gap
+    }
+
+    fn end_of_gap(&self, key: &[u8]) -> Option<Key> {
+        lock(&self.gaps).containing(key).map(|gap| Arc::clone(&gap.end))
+    }
+
+    fn learn(&self, gap: Gap) {
+        if self.is_reporter {
+            let mut reports = lock(&self.reports);
+            if reports.len() < MAX_REPORTS {
+                reports.push(gap.clone());
+            }
+        }
+        Arc::make_mut(&mut lock(&self.gaps)).merge(gap);
+    }
+}
+
+/// Iterates over a range of a table. It jumps over known gaps, and records those that it finds.
+pub(super) struct Range<'a> {
+    table: &'a Table,
+    /// `None` if the range has hashed keys, whose writes do not update the cache.
+    cache: Option<&'a GapCache>,
+    from: Slice,
+    to: Slice,
+    /// The key that was returned last.
+    last: Option<Slice>,
+    source: Source<'a>,
+}
+
+enum Source<'a> {
+    NotOpen,
+    Open(Overlay<'a>),
+    Ended,
+}
+
+impl<'a> Range<'a> {
+    pub(super) fn new(
+        table: &'a Table,
+        cache: Option<&'a GapCache>,
+        from: &[u8],
+        to: &[u8],
+    ) -> Range<'a> {
+        let (from, to) = (Slice::new(from), Slice::new(to));
+        Range { table, cache, from, to, last: None, source: Source::NotOpen }
+    }
+
+    fn open(&self, from: &[u8]) -> Source<'a> {
+        if *from < *self.to {
+            Source::Open(self.table.overlay(from, &self.to))
+        } else {
+            Source::Ended
+        }
+    }
+
+    fn end_of_gap(&self, key: &[u8]) -> Option<Key> {
+        self.cache?.end_of_gap(key)
+    }
+}
+
+impl Iterator for Range<'_> {
+    type Item = io::Result<(Slice, Slice)>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let (mut tombstones, mut jumps, mut last_tombstone) = (0, 0, None);
+        if matches!(self.source, Source::NotOpen) {
+            let end = self.end_of_gap(&self.from);
+            jumps += u32::from(end.is_some());
+            self.source = self.open(end.as_deref().unwrap_or(&self.from));
+        }
+        let entry = loop {
+            let Source::Open(source) = &mut self.source else { break None };
+            match source.next() {
+                None => self.source = Source::Ended,
+                Some(Ok((key, Some(value)))) => break Some((key, value)),
+                Some(Ok((key, None))) => {
+                    if let Some(end) = self.end_of_gap(&key) {
+                        jumps += 1;
+                        self.source = self.open(&end);
+                    }
+                    tombstones += 1;
+                    last_tombstone = Some(key);
+                }
+                Some(Err(error)) => {
+                    self.source = Source::Ended;
+                    self.table.record(&error);
+                    return Some(Err(error));
+                }
+            }
+        };
+        if let (Some(cache), Some(last_tombstone)) = (self.cache, last_tombstone)
+            && (tombstones >= MIN_TOMBSTONES || jumps > 1)
+        {
+            // It ends at the last tombstone, so that appending to a queue does not split it.
+            let start = self.last.as_deref().map_or_else(|| Key::from(&*self.from), successor);
+            let end = successor(&last_tombstone);
+            cache.learn(Gap { start, end, tombstones, is_remainder: false });
+        }
+        let (key, value) = entry?;
+        self.last = self.cache.map(|_| key.clone());
+        Some(Ok((key, value)))
+    }
+}
+
+/// The least key that is greater than `key`.
+fn successor(key: &[u8]) -> Key {
+    key.iter().copied().chain([0]).collect()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

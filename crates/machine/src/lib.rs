@@ -44,6 +44,7 @@ pub use command::{
 };
 pub use limits::{Limits, MAX_STATES_IN_USE};
 pub use query::QueryError;
+pub use query::count::Tally;
 pub use query::feed::{FeedEvent, FeedPage};
 pub use query::instances::{Filter, MAX_LIST_SCAN};
 pub use query::take::{Changes, Offers, Scan, Waiter};

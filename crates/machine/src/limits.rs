@@ -23,6 +23,8 @@ pub struct Limits {
     /// The size at which a block of the event log is full, in bytes. Blocks are the unit of
     /// reading, compression and eviction.
     pub event_block_bytes: usize,
+    /// The maximum number of instances that one log entry adds to a new index. At least 1.
+    pub max_instances_per_build_step: usize,
 }
 
 impl Default for Limits {
@@ -34,6 +36,7 @@ impl Default for Limits {
             max_rejections_per_instance: 100,
             max_rejection_bytes_per_instance: 1 << 20,
             event_block_bytes: 16 << 10,
+            max_instances_per_build_step: 1_000,
         }
     }
 }

@@ -198,8 +198,8 @@ impl StateMachine for Registry {
 
     fn wake_at_ms(&self) -> Option<u64> {
         let deadline = self.next_deadline().map(|(at_ms, _)| at_ms);
-        let retention = self.has_retention_backlog().then_some(self.head.now_ms);
-        deadline.into_iter().chain(retention).min()
+        let has_backlog = self.has_retention_backlog() || self.has_index_backlog();
+        deadline.into_iter().chain(has_backlog.then_some(self.head.now_ms)).min()
     }
 
     fn wake(&mut self, context: &Context) {
@@ -207,6 +207,7 @@ impl StateMachine for Registry {
         self.fire_due_timeouts(context);
         self.finish();
         self.view.sweep();
+        self.view.maintain_indexes();
     }
 
     fn snapshot(&self, _level: u16) -> Snapshot {

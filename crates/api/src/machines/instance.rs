@@ -81,6 +81,9 @@ pub struct InstanceSummary {
     pub changed_ms: u64,
     /// Identifies the instance's last change, for `expect.etag`.
     pub etag: Etag,
+    /// The data of the instance. Present only if the request asked for it with `context=true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub context: Option<Map<String, Value>>,
 }
 
 /// The response to `GET /v1/machines/{machine}/instances`: one page of instances, by default sorted
@@ -112,7 +115,7 @@ pub struct Count {
     pub machine: String,
     /// The newest version of the machine.
     pub version: u64,
-    /// The number of all instances.
+    /// The number of all instances, or of those that satisfy `where`.
     pub total: u64,
     /// The number of instances in each state: every state of the newest version, and the states of
     /// older versions that have instances.

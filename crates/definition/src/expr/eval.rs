@@ -172,6 +172,11 @@ impl Expression {
         found
     }
 
+    /// Whether the whole expression is one of its [equalities](Self::equalities).
+    pub fn is_equality(&self) -> bool {
+        self.root.equality().is_some()
+    }
+
     /// Whether the expression is constant and does not evaluate to true.
     pub(crate) fn is_always_false(&self) -> bool {
         fn is_constant(node: &Node) -> bool {

@@ -10,6 +10,8 @@ pub(crate) const TRANSITION_COST: usize = 2;
 pub(crate) const VERSION_COST: usize = 2;
 /// Writing an instance, with its history, its index entries and its feed event.
 pub(crate) const WRITE_COST: usize = 40;
+/// Writing or deleting one entry of a declared index.
+pub(crate) const INDEX_ENTRY_COST: usize = 4;
 /// Starting to read a range of the table.
 pub(crate) const SEEK_COST: usize = 40;
 /// The context values and list items that one unit decodes.
@@ -100,6 +102,6 @@ mod tests {
             Command::Delete { machine: "m".into(), id: "1".into(), force: true },
         ]
         .map(|command| apply(registry, command).1);
-        assert_eq!(costs, [55, 107, 40, 214, 234, 157, 222]);
+        assert_eq!(costs, [55, 107, 40, 214, 238, 157, 222]);
     }
 }

@@ -24,6 +24,7 @@ impl Registry {
                     let event = Event::new(context, &definition, EventKind::Defined);
                     let details = Details::of(context, None);
                     self.view.append(Event { details, ..event }, |bytes| bytes);
+                    self.view.plan_indexes(&name);
                 }
                 (outcome, name, version)
             }

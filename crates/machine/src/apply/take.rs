@@ -147,13 +147,14 @@ impl Registry {
         meter: &Meter,
     ) -> Result<bool, Reason> {
         let (take, mut after) = (search.take, None);
+        if self.is_held(take) {
+            return Ok(false);
+        }
         while batch.room(take, meter) > 0 {
             let machine = &self.head.machines[take.machine.as_str()];
             let mut queue = search.queue(self, machine, after.take(), meter);
             let walk = self.walk(machine, search, &mut queue, batch, meter);
-            for (slot, oldest) in queue.into_oldest() {
-                self.view.head.machine_mut(&take.machine).set_oldest(slot, oldest);
-            }
+            drop(queue);
             let (run, effect) = match walk {
                 Walk::Found(run, effect) => (run, effect),
                 Walk::Exhausted => return Ok(true),
@@ -187,7 +188,7 @@ impl Registry {
     ) -> Walk {
         for _ in 0..=MAX_MISSES {
             let Some((cursor, id)) = queue.next() else {
-                return if queue.stopped_at().is_none() { Walk::Exhausted } else { Walk::GaveUp };
+                return Walk::Exhausted;
             };
             if meter.is_exhausted() {
                 break;
@@ -310,6 +311,7 @@ impl<'a> Search<'a> {
         if loaded.state_name() != self.take.state
             || instance.deadline_ms.is_some_and(|deadline_ms| deadline_ms <= self.now_ms)
             || !self.condition.holds(loaded, meter)
+            || !view.is_in_turn(machine, loaded, meter)
         {
             return None;
         }

@@ -2,6 +2,7 @@
 
 use quorate_api::history::HistoryPage;
 use quorate_api::instance::{Instance, InstanceSummary};
+use quorate_definition::expr::{Data, Expression};
 use quorate_definition::field;
 use quorate_definition::meter::Meter;
 
@@ -16,8 +17,10 @@ use crate::store::{View, decode, key};
 /// The maximum number of instances that one call of [`View::list`] looks at.
 pub const MAX_LIST_SCAN: usize = 100_000;
 
-/// What it costs a list by age to read an instance. Unlike a list by id, it reads them one by one.
+/// What it costs to read an instance that an index refers to, rather than the next one by id.
 const RANDOM_READ_COST: usize = 8;
+/// A page ends when its contexts reach this size as JSON, in bytes.
+const PAGE_CONTEXT_BYTES: usize = 1 << 20;
 
 /// Selects the instances that a list query returns.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -31,39 +34,45 @@ pub struct Filter {
     pub condition: Option<String>,
     /// The value of `now` in `condition`, in milliseconds since the Unix epoch.
     pub now_ms: u64,
+    /// Whether each row includes the context of its instance.
+    pub with_context: bool,
 }
 
-/// A page of a list that is being filled.
-struct Page<'a> {
-    view: &'a View,
-    rows: Vec<InstanceSummary>,
-    limit: usize,
+/// A filter in parsed form, with the budget of one page.
+pub(super) struct Selection<'a> {
     state: Option<&'a str>,
     condition: Condition<'a>,
+    pub(super) equalities: Vec<(&'a str, Data)>,
+    /// Whether the condition is nothing but one equality.
+    pub(super) is_equality: bool,
     meter: &'a Meter,
 }
 
-impl Page<'_> {
-    fn is_complete(&self) -> bool {
-        self.rows.len() >= self.limit || self.meter.is_exhausted()
+impl<'a> Selection<'a> {
+    pub(super) fn new(
+        machine: &'a Machine,
+        filter: &'a Filter,
+        meter: &'a Meter,
+    ) -> Result<Selection<'a>, QueryError> {
+        let (state, text) = (filter.state.as_deref(), filter.condition.as_deref());
+        state.map_or(Ok(()), |state| machine.check_state(state))?;
+        let condition =
+            Condition::new(text, machine, filter.now_ms, &Meter::default()).map_err(|error| {
+                QueryError::Condition { what: error.describe(text.unwrap_or_default()) }
+            })?;
+        let (latest, parsed) = (machine.latest(), condition.parsed(machine.latest().version()));
+        let equalities = parsed.map(|it| it.equalities(latest.context())).unwrap_or_default();
+        let is_equality = parsed.is_some_and(Expression::is_equality);
+        Ok(Selection { state, condition, equalities, is_equality, meter })
     }
 
-    /// Adds an instance if it matches the filter.
-    fn offer(&mut self, loaded: &Loaded<'_>) {
-        let (instance, state) = (&loaded.instance, loaded.state_name());
+    /// Passes an instance to `accept` if it matches. Returns whether to go on.
+    fn offer(&mut self, loaded: &Loaded<'_>, accept: impl FnOnce(&Loaded<'_>) -> bool) -> bool {
         self.meter.charge(1);
         self.meter.start_instance();
-        if self.state.is_none_or(|it| it == state) && self.condition.holds(loaded, self.meter) {
-            self.rows.push(InstanceSummary {
-                id: loaded.id.to_owned(),
-                state: state.to_owned(),
-                revision: instance.revision,
-                version: instance.version,
-                since_ms: instance.since_ms,
-                changed_ms: instance.changed_ms,
-                etag: self.view.etag(instance),
-            });
-        }
+        let is_match = self.state.is_none_or(|state| state == loaded.state_name())
+            && self.condition.holds(loaded, self.meter);
+        (!is_match || accept(loaded)) && !self.meter.is_exhausted()
     }
 }
 
@@ -96,7 +105,8 @@ impl View {
     /// `Filter::before_ms` is set. If more instances may follow, also returns the value of `after`
     /// for the next page. A page may be shorter than `limit`, because one call scans at most
     /// [`MAX_LIST_SCAN`] instances, and fewer if they are large, the condition is expensive or the
-    /// order is by age.
+    /// order is by age. In id order, an equality on an indexed field limits the scan to the
+    /// instances that satisfy it.
     ///
     /// # Errors
     /// If the machine or the state does not exist, the condition is not valid, or the store fails.
@@ -108,68 +118,87 @@ impl View {
         after: Option<&str>,
     ) -> Result<(Vec<InstanceSummary>, Option<String>), QueryError> {
         let found = self.machine(machine)?;
-        let (state, text) = (filter.state.as_deref(), filter.condition.as_deref());
-        state.map_or(Ok(()), |state| found.check_state(state))?;
-        let condition =
-            Condition::new(text, found, filter.now_ms, &Meter::default()).map_err(|error| {
-                QueryError::Condition { what: error.describe(text.unwrap_or_default()) }
-            })?;
         let meter = &Meter::new(MAX_LIST_SCAN);
-        let mut page = Page { view: self, rows: Vec::new(), limit, state, condition, meter };
+        let selection = &mut Selection::new(found, filter, meter)?;
+        let (mut rows, mut json) = (Vec::new(), Vec::new());
+        let accept = |loaded: &Loaded<'_>| {
+            let Loaded { id, instance, definition, .. } = loaded;
+            let context = filter.with_context.then(|| {
+                field::write_json(definition.context(), &instance.context, &mut json);
+                field::to_json(definition.context(), &instance.context)
+            });
+            rows.push(InstanceSummary {
+                id: (*id).to_owned(),
+                state: loaded.state_name().to_owned(),
+                revision: instance.revision,
+                version: instance.version,
+                since_ms: instance.since_ms,
+                changed_ms: instance.changed_ms,
+                etag: self.etag(instance),
+                context,
+            });
+            rows.len() < limit && json.len() < PAGE_CONTEXT_BYTES
+        };
         let next = reading(|| match filter.before_ms {
-            Some(before_ms) => Ok(self.list_by_age(found, &mut page, before_ms, after)),
-            None => Ok(self.list_by_id(found, &mut page, after)),
+            _ if limit == 0 => Ok(after.map(str::to_owned)),
+            Some(before_ms) => Ok(self.select_by_age(found, selection, before_ms, after, accept)),
+            None => Ok(self.select_by_id(found, selection, after, accept)),
         })?;
-        Ok((page.rows, next))
+        Ok((rows, next))
     }
 
-    /// Fills a page, and returns the cursor for the next one.
-    fn list_by_id(
+    /// Passes the matching instances to `accept`, until it returns false or the budget is spent.
+    /// Returns the cursor for the next page.
+    pub(super) fn select_by_id(
         &self,
         machine: &Machine,
-        page: &mut Page<'_>,
+        selection: &mut Selection<'_>,
         after: Option<&str>,
+        mut accept: impl FnMut(&Loaded<'_>) -> bool,
     ) -> Option<String> {
-        let (from, to) = key::instances(machine.handle, after);
-        let mut last = None;
-        for (key, record) in self.range(&from, &to) {
-            if page.is_complete() {
-                return last.as_deref().map(key::id_of).or(after).map(str::to_owned);
-            }
-            page.offer(&machine.decode_instance(
-                key::id_of(&key),
-                key.clone(),
-                &record,
-                page.meter,
-            ));
-            last = Some(key);
+        let meter = selection.meter;
+        if let Some(mut found) =
+            self.find_equal(machine, &selection.equalities, selection.state, after)
+        {
+            let (last, _) = found.find(|(id, _)| {
+                meter.charge(RANDOM_READ_COST);
+                !selection.offer(&self.load_indexed(machine, id, meter), &mut accept)
+            })?;
+            return found.next().map(|_| last);
         }
-        None
+        let (from, to) = key::instances(machine.handle, after);
+        let mut all = self.range(&from, &to);
+        let (last, _) = all.find(|(key, record)| {
+            let loaded = machine.decode_instance(key::id_of(key), key.clone(), record, meter);
+            !selection.offer(&loaded, &mut accept)
+        })?;
+        all.next().map(|_| key::id_of(&last).to_owned())
     }
 
-    /// Like `list_by_id`, for the instances that entered their state at or before `before_ms`.
-    fn list_by_age(
+    /// Like `select_by_id`, for the instances that entered their state at or before `before_ms`.
+    fn select_by_age(
         &self,
         machine: &Machine,
-        page: &mut Page<'_>,
+        selection: &mut Selection<'_>,
         before_ms: u64,
         after: Option<&str>,
+        mut accept: impl FnMut(&Loaded<'_>) -> bool,
     ) -> Option<String> {
-        let slots = page.state.map_or_else(|| machine.all_occupied(), |it| machine.occupied(it));
-        let mut last = after.and_then(|cursor| cursor.parse().ok()).map(EventId);
+        let slots =
+            selection.state.map_or_else(|| machine.all_occupied(), |it| machine.occupied(it));
+        let after = after.and_then(|cursor| cursor.parse().ok()).map(EventId);
         // Opening the indexes does not count, or a page might end before its first instance.
-        let seeks = Meter::default();
-        for (entered, id) in self.by_age(machine, &slots, last, &seeks) {
-            let loaded = self.load_indexed(machine, &id, page.meter);
+        let (seeks, mut next) = (Meter::default(), None);
+        for (entered, id) in self.by_age(machine, &slots, after, &seeks) {
+            let loaded = self.load_indexed(machine, &id, selection.meter);
             if loaded.instance.since_ms > before_ms {
                 break;
             }
-            if page.is_complete() {
-                return last.map(|last| last.0.to_string());
+            if next.is_some() {
+                return next;
             }
-            page.meter.charge(RANDOM_READ_COST);
-            page.offer(&loaded);
-            last = Some(entered);
+            selection.meter.charge(RANDOM_READ_COST);
+            next = (!selection.offer(&loaded, &mut accept)).then(|| entered.0.to_string());
         }
         None
     }

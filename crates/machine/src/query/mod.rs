@@ -3,6 +3,7 @@
 //! This file has those that need no disk. [`instances`], [`feed`] and [`take`] read the table,
 //! and [`describe`] completes rejections.
 
+pub(crate) mod count;
 pub(crate) mod describe;
 pub(crate) mod feed;
 pub(crate) mod instances;
@@ -194,6 +195,12 @@ impl View {
         })
     }
 
+    /// Returns whether the `indexes`, `order`, `sequence` or per-key limits of the machine's newest
+    /// version are still being built. False if the machine does not exist.
+    pub fn is_building_indexes(&self, machine: &str) -> bool {
+        self.head.machines.get(machine).is_some_and(|machine| machine.indexes.is_building())
+    }
+
     /// Returns the number of instances in each state, from counters rather than by a scan.
     ///
     /// # Errors
@@ -244,7 +251,7 @@ impl View {
 impl Machine {
     /// Whether `state` exists in the newest version of the machine, or in an older version that
     /// still has instances.
-    fn has_state(&self, state: &str) -> bool {
+    pub(crate) fn has_state(&self, state: &str) -> bool {
         let mut versions = std::iter::once(self.latest()).chain(self.versions_in_use());
         versions.any(|definition| definition.state(state).is_some())
     }

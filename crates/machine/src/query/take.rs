@@ -100,7 +100,8 @@ impl View {
     /// Continues a search for instances that `take` could take at `now_ms` (Unix time). It stops
     /// after about `budget` units of work, or when it has enough candidates.
     ///
-    /// Returns `false` if the command would be rejected; propose it to learn why.
+    /// Returns `false` if the command would be rejected; propose it to learn why. It finds nothing
+    /// while the queue [is held](Self::is_held).
     ///
     /// ```
     /// use quorate_machine::{Registry, Scan, TakeCommand};
@@ -133,8 +134,7 @@ impl View {
             let mut queue = search.queue(self, machine, scan.after.clone(), &meter);
             while scan.candidates.len() < enough.min(MAX_CANDIDATES) {
                 let Some((cursor, id)) = queue.next() else {
-                    scan.after = queue.stopped_at();
-                    scan.is_complete = scan.after.is_none();
+                    scan.is_complete = true;
                     break;
                 };
                 scan.after = Some(cursor);
@@ -148,6 +148,13 @@ impl View {
             scan.cost += meter.spent();
             Ok(true)
         })
+    }
+
+    /// Returns whether `take` has to wait until a change to the machine's `sequence` has been built.
+    /// Until then, it is not known which instances can be taken.
+    pub fn is_held(&self, take: &TakeCommand) -> bool {
+        let machine = self.head.machines.get(take.machine.as_str());
+        machine.is_some_and(|machine| machine.indexes.holds(&take.state))
     }
 
     /// Returns whether an instance may become available to `take` by the passing of time alone,
@@ -234,9 +241,9 @@ impl View {
                 .map(|waiter| (&waiter.take.state, &waiter.take.event))
                 .collect();
             for (state, event) in queues {
-                let mut queue = self.queue(machine, state, event, &[], None, meter);
-                let front: Vec<_> = queue.by_ref().take(MAX_FRONT).map(|(_, id)| id).collect();
-                offers.is_partial |= front.len() == MAX_FRONT || queue.stopped_at().is_some();
+                let queue = self.queue(machine, state, event, &[], None, meter);
+                let front: Vec<_> = queue.take(MAX_FRONT).map(|(_, id)| id).collect();
+                offers.is_partial |= front.len() == MAX_FRONT;
                 ids.extend(front);
             }
             let (mut seen, mut admitted) = (BTreeSet::new(), Vec::new());

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::epochs::Epochs;
 use super::feed::Feed;
+use super::index::build::{IndexWork, Indexes};
 use super::log::Log;
 use super::machine::{Handle, Population, Version};
 use super::retention::Sweep;
@@ -33,14 +34,15 @@ const TRAILER_BYTES: usize = 2 * size_of::<u64>() + MAGIC.len();
 /// because they are large and never change.
 #[derive(Serialize, Deserialize)]
 struct HeadRecord {
-    /// For each machine, its size in bytes and its populations.
-    machines: BTreeMap<Arc<str>, (u64, BTreeMap<u64, Population>)>,
+    /// For each machine, its size in bytes, its populations and its indexes.
+    machines: BTreeMap<Arc<str>, (u64, BTreeMap<u64, Population>, Indexes)>,
     /// The principals and the webhooks, in the encoding that commands use for them.
     tables: Vec<u8>,
     epochs: Epochs,
     log: Log,
     feed: Feed,
     sweep: Sweep,
+    index_work: Arc<IndexWork>,
     settings: StorageSettings,
     totals: Totals,
     next_handle: Handle,
@@ -79,7 +81,10 @@ impl View {
     pub(crate) fn save_head(&mut self) {
         let head = self.head.clone();
         let machines = head.machines.iter().map(|(name, machine)| {
-            (Arc::clone(name), (machine.bytes, machine.populations.clone()))
+            (
+                Arc::clone(name),
+                (machine.bytes, machine.populations.clone(), machine.indexes.clone()),
+            )
         });
         let record = HeadRecord {
             machines: machines.collect(),
@@ -88,6 +93,7 @@ impl View {
             log: head.log,
             feed: head.feed,
             sweep: head.sweep,
+            index_work: head.index_work,
             settings: head.settings,
             totals: head.totals,
             next_handle: head.next_handle,
@@ -156,9 +162,9 @@ pub(crate) fn load_head(table: &Table) -> io::Result<Head> {
     if !head.machines.keys().eq(record.machines.keys()) {
         return Err(invalid("the machines do not match their definitions"));
     }
-    for (name, (bytes, populations)) in record.machines {
+    for (name, (bytes, populations, indexes)) in record.machines {
         let machine = head.machine_mut(&name);
-        machine.bytes = bytes;
+        (machine.bytes, machine.indexes) = (bytes, indexes);
         if !machine.restore(populations) {
             return Err(invalid("the counts of a machine do not match its definitions"));
         }
@@ -172,6 +178,7 @@ pub(crate) fn load_head(table: &Table) -> io::Result<Head> {
         log: record.log,
         feed: record.feed,
         sweep: record.sweep,
+        index_work: record.index_work,
         settings: record.settings,
         totals: record.totals,
         next_handle: record.next_handle,

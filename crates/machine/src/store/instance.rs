@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::event::{Details, Event, EventKind};
 use super::history::History;
+use super::index::layout::Indexed;
 use super::log::EventId;
 use super::machine::{Handle, Machine};
 use super::{View, damaged, decode, encode, key};
@@ -38,6 +39,9 @@ pub(crate) struct Instance {
     pub(crate) since_ms: u64,
     /// The event with which it did. This orders the instances of a state.
     pub(crate) entered: EventId,
+    /// The event with which it last joined a `sequence`. `None` stands for its creation, which also
+    /// orders the instances that are older than the sequence.
+    pub(crate) joined: Option<EventId>,
     /// The time from which the timeout or retention period counts. It differs from `since_ms` only
     /// if a migration started the timer.
     pub(crate) timer_ms: u64,
@@ -68,6 +72,8 @@ pub(crate) struct Loaded<'a> {
     pub(crate) definition: Arc<Definition>,
     pub(super) machine: Handle,
     pub(super) version: Handle,
+    /// Whether the machine has declared indexes.
+    pub(super) has_indexes: bool,
     key: Slice,
 }
 
@@ -187,7 +193,8 @@ impl Machine {
         });
         let version = version.unwrap_or_else(|| damaged("an instance does not fit its definition"));
         let definition = Arc::clone(&version.definition);
-        Loaded { id, instance, definition, machine: self.handle, version: version.handle, key }
+        let (machine, has_indexes) = (self.handle, !self.indexes.is_empty());
+        Loaded { id, instance, definition, machine, version: version.handle, has_indexes, key }
     }
 }
 
@@ -210,6 +217,7 @@ impl Registry {
             created_ms: now_ms,
             since_ms: now_ms,
             entered: event,
+            joined: None,
             timer_ms: now_ms,
             deadline_ms,
             changed_ms: 0,
@@ -220,11 +228,19 @@ impl Registry {
             context: values.into(),
         };
         let (version, key) = (found.versions[&instance.version].handle, key::instance(machine, id));
-        let mut loaded =
-            Loaded { id, instance, definition: Arc::clone(&definition), machine, version, key };
+        let has_indexes = !found.indexes.is_empty();
+        let mut loaded = Loaded {
+            id,
+            instance,
+            definition: Arc::clone(&definition),
+            machine,
+            version,
+            has_indexes,
+            key,
+        };
         let kind = EventKind::Created { to: definition.state_name(definition.initial()) };
         self.record(context, &mut loaded, kind, Details::of(context, None), meter);
-        self.reindex(id, None, Some(&loaded.index_entries()));
+        self.reindex(id, None, Some(&loaded.index_entries()), meter);
         self.view.head.resize(definition.name(), 0, loaded.size());
         self.view.head.totals.instances += 1;
         let record = self.encode_instance(&loaded);
@@ -301,8 +317,18 @@ impl Registry {
         meter.charge(loaded.index_cost());
         let (entries, size) = (loaded.index_entries(), loaded.size());
         change(loaded);
+        // A migration keeps the order of instances, even if it renames their states or keys.
+        if let Some(old) = &entries.declared
+            && !matches!(kind, EventKind::Migrated { .. })
+            && let Some(sequence) =
+                self.head.machines[loaded.definition.name()].indexes.newest_sequence()
+            && let Some(key) = Indexed::of(loaded).key_in(sequence)
+            && old.key_in(sequence) != Some(key)
+        {
+            loaded.instance.joined = Some(self.head.log.next_id());
+        }
         self.record(context, loaded, kind, details, meter);
-        self.reindex(loaded.id, Some(&entries), Some(&loaded.index_entries()));
+        self.reindex(loaded.id, Some(&entries), Some(&loaded.index_entries()), meter);
         self.save(loaded, size);
     }
 
@@ -359,7 +385,7 @@ impl Registry {
     ) {
         meter.charge(WRITE_COST + loaded.index_cost());
         let Loaded { id, instance, definition, .. } = &loaded;
-        self.reindex(id, Some(&loaded.index_entries()), None);
+        self.reindex(id, Some(&loaded.index_entries()), None, meter);
         self.view.head.resize(definition.name(), loaded.size(), 0);
         self.view.head.totals.instances -= 1;
         let kind = EventKind::Deleted { from: loaded.state_name() };

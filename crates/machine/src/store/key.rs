@@ -7,12 +7,13 @@
 //! | `INSTANCE` machine, id | the [`Instance`](super::instance::Instance) |
 //! | `AGE` version, state, event | the id of the instance that entered the state with the event |
 //! | `DEADLINE` time, event | the machine and the id of that instance |
-//! | `GROUP` machine, hash of a state and a value | the number of instances, for `limit.per` |
+//! | `GROUP` machine, state, value | the number of instances, for `limit.per` |
 //! | `BLOCK` number | a block of the event log |
 //! | `SEGMENT` machine's name, block | a [`Segment`](super::feed::Segment) of the feed |
 //! | `LANDMARK` instance, revision | the event with that revision |
 //! | `REJECTION` instance, number | a rejected proposal |
 //! | `SIGNATURE` expiry time, hash | nothing |
+//! | `INDEX` generation, … | an entry of a [declared index](super::index::keys) |
 //! | `PARKED` webhook, position | a copy of an event that the webhook has [parked](super::parked) |
 //!
 //! Machines and versions are given by their [`Handle`], and an instance by the event that created
@@ -38,6 +39,7 @@ const SEGMENT: u8 = 8;
 const LANDMARK: u8 = 9;
 const REJECTION: u8 = 10;
 const SIGNATURE: u8 = 11;
+pub(super) const INDEX: u8 = 16;
 const PARKED: u8 = 20;
 
 /// Fits the longest key, that of an instance.
@@ -82,8 +84,9 @@ pub(crate) fn deadline((at_ms, entered): (u64, EventId)) -> Slice {
     join(DEADLINE, &[&at_ms.to_be_bytes(), &entered.0.to_be_bytes()])
 }
 
-pub(crate) fn group(machine: Handle, state_and_value: Hash) -> Slice {
-    join(GROUP, &[&machine.to_be_bytes(), &state_and_value.0])
+/// `value` is [encoded](super::index::keys::value).
+pub(crate) fn group(machine: Handle, state: &str, value: &[u8]) -> Slice {
+    join(GROUP, &[&machine.to_be_bytes(), state.as_bytes(), &[0], value])
 }
 
 pub(crate) fn block(number: u64) -> Slice {

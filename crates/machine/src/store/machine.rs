@@ -6,6 +6,7 @@ use std::sync::Arc;
 use quorate_definition::{Definition, StateId};
 use serde::{Deserialize, Serialize};
 
+use super::index::build::Indexes;
 use super::log::EventId;
 
 /// A number that stands for a version in keys. A machine has the handle of its first version.
@@ -27,8 +28,9 @@ pub(crate) struct Machine {
     /// the number of versions.
     totals: BTreeMap<Arc<str>, u64>,
     instances: u64,
-    /// The logical size of the instances, with their histories.
+    /// The logical size of the instances, with their histories and index entries.
     pub(crate) bytes: u64,
+    pub(crate) indexes: Indexes,
 }
 
 #[derive(Clone, Debug)]
@@ -51,16 +53,16 @@ pub(crate) struct Population {
 #[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Occupants {
     pub(crate) count: u64,
-    /// None of them entered the state before this event. A search starts here, because the store
-    /// would have to step over each deleted index entry before it.
+    /// None of them entered the state before this event. A search across many versions need not
+    /// read their index before it gets there.
     pub(crate) oldest: EventId,
 }
 
 impl Machine {
     /// Creates a machine, to which the caller must add a version.
     pub(super) fn new(handle: Handle) -> Machine {
-        let (versions, populations, totals) = Default::default();
-        Machine { handle, versions, populations, totals, instances: 0, bytes: 0 }
+        let (versions, populations, totals, indexes) = Default::default();
+        Machine { handle, versions, populations, totals, instances: 0, bytes: 0, indexes }
     }
 
     /// Adds a version that is newer than all others.
@@ -145,11 +147,6 @@ impl Machine {
         }
         self.instances -= 1;
         *self.totals.get_mut(definition.state_name(state)).expect("it was counted") -= 1;
-    }
-
-    /// Records which instance has been in a state for the longest time.
-    pub(crate) fn set_oldest(&mut self, (version, state): Slot, entered: EventId) {
-        self.population_mut(version).states[usize::from(state.0)].oldest = entered;
     }
 
     fn population_mut(&mut self, version: u64) -> &mut Population {

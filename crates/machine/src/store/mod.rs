@@ -44,6 +44,7 @@ use serde::{Deserialize, Serialize};
 
 use self::epochs::Epochs;
 use self::feed::Feed;
+use self::index::build::IndexWork;
 use self::log::Log;
 use self::machine::{Handle, Machine, Version};
 use self::principals::Principals;
@@ -81,6 +82,7 @@ pub(crate) struct Head {
     pub(crate) log: Log,
     pub(crate) feed: Feed,
     pub(crate) sweep: Sweep,
+    pub(crate) index_work: Arc<IndexWork>,
     pub(crate) settings: StorageSettings,
     pub(crate) totals: Totals,
     /// The handle of the next definition. Handles are never reused.
@@ -190,6 +192,10 @@ pub(crate) fn to_slice(record: &impl Serialize) -> Slice {
 
 pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> T {
     postcard::from_bytes(bytes).unwrap_or_else(|error| damaged(&error.to_string()))
+}
+
+pub(crate) fn id_from(bytes: &[u8]) -> String {
+    str::from_utf8(bytes).unwrap_or_else(|_| damaged("invalid instance id")).to_owned()
 }
 
 /// Reports that the table holds something that this crate cannot have written.

@@ -1,59 +1,303 @@
 //! The instances of a state in the order in which `take` gives them out.
+//!
+//! There are three ways to read a queue. Without declarations, it is the age index. With an
+//! `order`, a `sequence` or an equality on an indexed field, it is one range of the declared
+//! indexes. If a `limit.per` can block the event, it is a merge of the lanes that are not blocked;
+//! see [`index`](super::index).
+
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, BinaryHeap};
+use std::iter::{self, Peekable};
 
 use quorate_definition::expr::Data;
 use quorate_definition::meter::Meter;
+use quorate_definition::{Definition, Handler, StateId, Transition};
 
-use super::View;
-use super::index::ByAge;
+use super::index::build::IndexSet;
+use super::index::keys::{self, Bytes, Generation, Kind, NO_FILTER};
+use super::index::layout::{Gate, Indexed, gated_target};
+use super::instance::Loaded;
 use super::log::EventId;
 use super::machine::{Machine, Slot};
+use super::{View, decode, id_from, key};
+use crate::apply::cost::{LOOKUP_COST, SEEK_COST, VERSION_COST};
 
-/// A place in a queue. It stays valid when the queue changes.
+/// After passing this many heads that are blocked or lie before the cursor, a queue continues in
+/// plain order. That bounds the work between two items.
+const MAX_PASSED_HEADS: usize = 256;
+
+/// A place in a queue. It stays valid when instances change. After a build has replaced the
+/// indexes, it stands for the start.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct QueueCursor(EventId);
+pub(crate) struct QueueCursor {
+    generation: Option<Generation>,
+    rank: Bytes,
+}
+
+/// Ranks and ids, in ascending order.
+type Ranked<'a> = Box<dyn Iterator<Item = (Bytes, String)> + 'a>;
 
 /// Yields the place and the id of each instance, in take order.
 pub(crate) struct Queue<'a> {
-    by_age: ByAge<'a>,
-    is_from_start: bool,
-}
-
-impl View {
-    /// Iterates over the instances in `state`, of all versions, that come after `after`.
-    ///
-    /// It may leave out instances that cannot take `event` or that violate one of the `equalities`
-    /// on context fields. Callers must still check each instance.
-    pub(crate) fn queue<'a>(
-        &'a self,
-        machine: &'a Machine,
-        state: &str,
-        _event: &str,
-        _equalities: &[(String, Data)],
-        after: Option<QueueCursor>,
-        meter: &'a Meter,
-    ) -> Queue<'a> {
-        let (slots, after) = (machine.occupied(state), after.map(|cursor| cursor.0));
-        Queue { by_age: self.by_age(machine, &slots, after, meter), is_from_start: after.is_none() }
-    }
-}
-
-impl Queue<'_> {
-    /// After the iterator has ended: the place from which to continue if it ran out of budget, or
-    /// `None` if the queue is exhausted.
-    pub(crate) fn stopped_at(&self) -> Option<QueueCursor> {
-        None
-    }
-
-    /// Returns the oldest instance of each slot that the iterator has reached.
-    pub(crate) fn into_oldest(self) -> Vec<(Slot, EventId)> {
-        if self.is_from_start { self.by_age.into_first_seen() } else { Vec::new() }
-    }
+    generation: Option<Generation>,
+    ranked: Ranked<'a>,
 }
 
 impl Iterator for Queue<'_> {
     type Item = (QueueCursor, String);
 
     fn next(&mut self) -> Option<(QueueCursor, String)> {
-        self.by_age.next().map(|(entered, id)| (QueueCursor(entered), id))
+        let (rank, id) = self.ranked.next()?;
+        Some((QueueCursor { generation: self.generation, rank }, id))
+    }
+}
+
+impl View {
+    /// Iterates over the instances in `state`, of all versions, that come after `after`.
+    ///
+    /// It leaves out the instances that wait for their predecessor in a sequence. It may also leave
+    /// out those that cannot take `event` or that violate one of the `equalities` on context
+    /// fields, so callers must still check each instance. They must also check
+    /// [`holds`](super::index::build::Indexes::holds) first.
+    pub(crate) fn queue<'a>(
+        &'a self,
+        machine: &'a Machine,
+        state: &str,
+        event: &str,
+        equalities: &[(String, Data)],
+        after: Option<QueueCursor>,
+        meter: &'a Meter,
+    ) -> Queue<'a> {
+        let set = machine.indexes.active.as_ref();
+        let generation = set.map(|set| set.generation);
+        let after = after.filter(|after| after.generation == generation).map(|after| after.rank);
+        let mut slots = machine.occupied(state);
+        slots.retain(|slot| machine.may_take(*slot, event, meter));
+        let filter = set.and_then(|set| set.layout.filter(equalities));
+        let filter = filter.unwrap_or_else(|| NO_FILTER.to_vec());
+        let source = Source { view: self, machine, state: state.to_owned(), slots, filter, meter };
+        let ranked = match set {
+            _ if source.slots.is_empty() => Box::new(iter::empty()),
+            Some(set) => source.indexed(set, event, equalities, after),
+            None => source.plain(after.as_deref()),
+        };
+        Queue { generation, ranked }
+    }
+
+    /// Whether no `sequence` keeps `take` from giving out an instance.
+    pub(crate) fn is_in_turn(&self, machine: &Machine, loaded: &Loaded<'_>, meter: &Meter) -> bool {
+        if machine.indexes.holds(loaded.state_name()) {
+            return false;
+        }
+        let Some(IndexSet { generation, layout, .. }) = &machine.indexes.active else {
+            return true;
+        };
+        let Some(sequence) = layout.sequence_in(loaded.state_name()) else { return true };
+        meter.charge(LOOKUP_COST);
+        Indexed::of(loaded).key_in(sequence).is_none_or(|key| {
+            let first = self.first_in(*generation, &keys::sequence_lane(key));
+            first.is_some_and(|first| first.id == loaded.id)
+        })
+    }
+}
+
+fn transitions<'a>(definition: &'a Definition, state: StateId, event: &str) -> &'a [Transition] {
+    match definition.event(event).and_then(|event| definition.handler(state, event)) {
+        Some(Handler::Transitions(all)) => all,
+        Some(Handler::Ignore) | None => &[],
+    }
+}
+
+impl Machine {
+    /// Whether `event` has a transition that no full `limit` without `per` rules out.
+    fn may_take(&self, (version, state): Slot, event: &str, meter: &Meter) -> bool {
+        let definition = self.definition(version);
+        let is_full = |to| match definition.declared_limit(to) {
+            Some((max, None)) => to != state && self.count_in(definition.state_name(to)) >= max,
+            Some((_, Some(_))) | None => false,
+        };
+        meter.charge(VERSION_COST);
+        transitions(definition, state, event).iter().any(|transition| !is_full(transition.target))
+    }
+}
+
+/// What a queue is read from.
+struct Source<'a> {
+    view: &'a View,
+    machine: &'a Machine,
+    state: String,
+    /// The versions of the state whose instances may take the event.
+    slots: Vec<Slot>,
+    filter: Bytes,
+    meter: &'a Meter,
+}
+
+impl<'a> Source<'a> {
+    /// All instances that pass the filter, including those that a limit blocks.
+    fn plain(&self, after: Option<&[u8]>) -> Ranked<'a> {
+        let is_sorted =
+            |set: &&IndexSet| self.filter != NO_FILTER || set.layout.reorders(&self.state);
+        if let Some(set) = self.machine.indexes.active.as_ref().filter(is_sorted) {
+            return self.open(&set.generation.queue(&self.state, &self.filter, &[]), after);
+        }
+        let after = after.map(|rank| EventId(key::last_number(rank)));
+        let by_age = self.view.by_age(self.machine, &self.slots, after, self.meter);
+        Box::new(by_age.map(|(entered, id)| (entered.0.to_be_bytes().to_vec(), id)))
+    }
+
+    fn open(&self, prefix: &[u8], after: Option<&[u8]>) -> Ranked<'a> {
+        self.meter.charge(SEEK_COST);
+        Box::new(self.view.under(prefix, after).map(|(rank, id)| (rank, id_from(&id))))
+    }
+
+    fn indexed(
+        self,
+        set: &'a IndexSet,
+        event: &str,
+        equalities: &[(String, Data)],
+        after: Option<Bytes>,
+    ) -> Ranked<'a> {
+        let fixed = |field: &str| equalities.iter().find(|(name, _)| name == field).map(|it| &it.1);
+        let key = set.layout.sequence_in(&self.state).and_then(|sequence| fixed(&sequence.per));
+        if let Some(key) = key.filter(|key| **key != Data::Null) {
+            let first = self.first_of_sequence(set, key);
+            return Box::new(first.filter(|(rank, _)| Some(rank) > after.as_ref()).into_iter());
+        }
+        let mut gates = (0..).zip(&set.layout.gates).filter(|(_, gate)| gate.from == self.state);
+        let Some((number, gate)) = gates.find(|(_, gate)| self.must_pass(gate, event)) else {
+            return self.plain(after.as_deref());
+        };
+        // An equality on the `per` field names the lanes, one for each `max` that is in use.
+        let group = |(version, _): &Slot| {
+            let definition = self.machine.definition(*version);
+            let (max, per) = definition.declared_limit(definition.state(&gate.to)?)?;
+            let value = fixed(&definition.context()[per?].name)?;
+            Some((max, value))
+        };
+        let groups: Option<BTreeSet<_>> = self.slots.iter().map(group).collect();
+        let groups = groups.filter(|groups| groups.len() <= MAX_PASSED_HEADS);
+        let heads: Heads<'a> = if groups.is_some() {
+            Box::new(iter::empty())
+        } else {
+            self.meter.charge(SEEK_COST);
+            let prefix = set.generation.key(Kind::Head, &[&[number], &self.filter]);
+            Box::new(self.view.under(&prefix, None).map(|(rank, head)| (rank, decode(&head))))
+        };
+        let mut merge = Merge {
+            source: self,
+            set,
+            heads: heads.peekable(),
+            passed: 0,
+            after,
+            lanes: Vec::new(),
+            fronts: BinaryHeap::new(),
+            last_lane: None,
+            plain: None,
+        };
+        for (max, value) in groups.into_iter().flatten() {
+            let group = keys::group(number, max, &keys::value(value));
+            if !merge.is_full(&group) {
+                merge.lanes.push((group, None));
+                merge.advance(merge.lanes.len() - 1);
+            }
+        }
+        Box::new(merge)
+    }
+
+    fn first_of_sequence(&self, set: &IndexSet, key: &Data) -> Option<(Bytes, String)> {
+        self.meter.charge(2 * LOOKUP_COST);
+        let first = self.view.first_in(set.generation, &keys::sequence_lane(key))?;
+        let loaded = self.view.load_indexed(self.machine, &first.id, self.meter);
+        let rank =
+            (loaded.state_name() == self.state).then(|| set.layout.rank(&Indexed::of(&loaded)));
+        Some((rank?, first.id))
+    }
+
+    /// Whether an instance cannot take `event` while its group at `gate` is full. That does not
+    /// hold if a transition has a fallback or changes the group, for example. Instances whose
+    /// version has no such limit are in a group that is never full.
+    fn must_pass(&self, gate: &Gate, event: &str) -> bool {
+        let mut is_used = false;
+        let is_sound = self.slots.iter().all(|&(version, state)| {
+            let definition = self.machine.definition(version);
+            let is_per_key = |to: &_| matches!(definition.declared_limit(*to), Some((_, Some(_))));
+            let to = definition.state(&gate.to).filter(is_per_key);
+            is_used |= to.is_some();
+            self.meter.charge(VERSION_COST);
+            to.is_none()
+                || to == gated_target(definition, state, transitions(definition, state, event))
+        });
+        is_sound && is_used
+    }
+}
+
+/// The rank of each head, with its group and its id.
+type Heads<'a> = Box<dyn Iterator<Item = (Bytes, (Bytes, String))> + 'a>;
+
+/// Merges the lanes at a gate whose group is not full. A lane is opened only when its head has been
+/// yielded and more is wanted.
+struct Merge<'a> {
+    source: Source<'a>,
+    set: &'a IndexSet,
+    heads: Peekable<Heads<'a>>,
+    passed: usize,
+    /// The rank that was yielded last, or that of the cursor.
+    after: Option<Bytes>,
+    /// The group of each lane that has been reached, and its remaining members if it is open.
+    lanes: Vec<(Bytes, Option<Ranked<'a>>)>,
+    /// The next member of each open lane.
+    fronts: BinaryHeap<Reverse<(Bytes, String, usize)>>,
+    /// The lane whose member was yielded last.
+    last_lane: Option<usize>,
+    /// Replaces all of the above after too many heads were passed.
+    plain: Option<Ranked<'a>>,
+}
+
+impl Merge<'_> {
+    fn is_full(&self, group: &[u8]) -> bool {
+        let Source { view, machine, meter, .. } = self.source;
+        meter.charge(LOOKUP_COST);
+        view.is_full(machine, &self.set.layout, group)
+    }
+
+    fn advance(&mut self, lane: usize) {
+        let (group, members) = &mut self.lanes[lane];
+        let members = members.get_or_insert_with(|| {
+            let prefix = self.set.generation.key(Kind::Member, &[group, &self.source.filter]);
+            self.source.open(&prefix, self.after.as_deref())
+        });
+        self.fronts.extend(members.next().map(|(rank, id)| Reverse((rank, id, lane))));
+    }
+}
+
+impl Iterator for Merge<'_> {
+    type Item = (Bytes, String);
+
+    fn next(&mut self) -> Option<(Bytes, String)> {
+        if let Some(lane) = self.last_lane.take() {
+            self.advance(lane);
+        }
+        let (rank, id, lane) = loop {
+            if let Some(plain) = &mut self.plain {
+                return plain.next();
+            }
+            let front = self.fronts.peek().map(|Reverse((rank, ..))| rank);
+            let head = self.heads.next_if(|(rank, _)| front.is_none_or(|front| rank < front));
+            let Some((rank, (group, id))) = head else { break self.fronts.pop()?.0 };
+            if !self.is_full(&group) {
+                let lane = self.lanes.len();
+                self.lanes.push((group, None));
+                if Some(&rank) > self.after.as_ref() {
+                    break (rank, id, lane);
+                }
+                self.advance(lane);
+            }
+            self.passed += 1;
+            if self.passed == MAX_PASSED_HEADS {
+                self.plain = Some(self.source.plain(self.after.as_deref()));
+            }
+        };
+        (self.after, self.last_lane) = (Some(rank.clone()), Some(lane));
+        Some((rank, id))
     }
 }

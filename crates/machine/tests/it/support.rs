@@ -57,10 +57,15 @@ impl Driver {
         // `now_ms() + 1_000` is the timestamp of the next log entry: the test clock advances by one
         // second for each entry.
         while self.registry.wake_at_ms().is_some_and(|at_ms| at_ms <= self.now_ms() + 1_000) {
-            let context = self.next_entry();
-            self.registry.wake(&context);
+            self.wake();
         }
         self.index - begin
+    }
+
+    /// Applies one timer entry.
+    pub(crate) fn wake(&mut self) {
+        let context = self.next_entry();
+        self.registry.wake(&context);
     }
 
     /// The instances that a complete scan nominates, in steps of `budget`.

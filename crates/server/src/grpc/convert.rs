@@ -326,10 +326,13 @@ impl From<Instance> for pb::Instance {
 
 impl From<ListPage> for pb::InstanceList {
     fn from(ListPage { machine, instances, cursor, position }: ListPage) -> Self {
-        let row = |InstanceSummary { id, version, state, revision, since_ms, changed_ms, etag }| {
-            let etag = etag.to_string();
-            pb::instance_list::Row { id, version, state, revision, since_ms, changed_ms, etag }
-        };
+        let row =
+            |InstanceSummary {
+                 id, version, state, revision, since_ms, changed_ms, etag, ..
+             }| {
+                let etag = etag.to_string();
+                pb::instance_list::Row { id, version, state, revision, since_ms, changed_ms, etag }
+            };
         let position = position.map(|position| position.to_string());
         pb::InstanceList {
             machine,

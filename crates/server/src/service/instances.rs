@@ -68,7 +68,7 @@ impl Service {
         let min_age_ms = min_age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
         let query = move |view: &View, now_ms: u64| {
             let before_ms = min_age_ms.map(|age_ms| now_ms.saturating_sub(age_ms));
-            let filter = Filter { state, before_ms, condition, now_ms };
+            let filter = Filter { state, before_ms, condition, now_ms, with_context: false };
             let (instances, next) = view.list(&machine, &filter, limit, after.as_deref())?;
             Ok(ListPage {
                 machine,

@@ -34,6 +34,8 @@ const FIRST_STEP_COST: usize = 5_000;
 const STEP_COST: usize = 100_000;
 /// How long a scan pauses while expired timeouts are being fired.
 const TIMEOUTS_PAUSE: Duration = Duration::from_millis(20);
+/// How long it pauses while a `sequence` is being built.
+const BUILD_PAUSE: Duration = Duration::from_millis(100);
 /// The largest `after`. It leaves room to count up: a repeated attempt would get its cached reply
 /// forever.
 const MAX_AFTER: u64 = 1 << 53;
@@ -206,7 +208,8 @@ impl Call<'_> {
             Err(ApiError::new(
                 ProblemCode::TimedOut,
                 "the search for an instance ran out of time; nothing was taken",
-                "raise the timeout, or add the field that `where` compares to the machine's `indexes`",
+                "raise the timeout, or add the field that `where` compares to the machine's `indexes`; \
+                 after a change to `sequence`, wait until it is built",
             ))
         })
     }
@@ -223,6 +226,11 @@ impl Call<'_> {
         loop {
             let pinned = self.pin(began_ms).await?;
             began_ms.get_or_insert(pinned.now_ms);
+            if pinned.view.is_held(&self.command) {
+                drop(pinned);
+                sleep(BUILD_PAUSE).await;
+                continue;
+            }
             let Some(scan) = self.advance(&pinned, Scan::default()).await? else {
                 return Ok(Next::Propose(None));
             };

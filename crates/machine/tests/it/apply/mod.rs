@@ -4,6 +4,7 @@ mod bounds;
 pub(crate) mod contexts;
 mod edge_cases;
 mod fire;
+mod indexes;
 mod json_features;
 mod metering;
 mod migration;

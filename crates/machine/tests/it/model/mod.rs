@@ -4,4 +4,5 @@ mod event_log;
 mod fuzz;
 mod incidents;
 mod properties;
+mod queues;
 mod xstate;

@@ -1,5 +1,22 @@
-//! The secondary indexes: instances by age within their state, instances by deadline, and the
-//! counts for `limit.per`. All are key ranges of the table.
+//! The secondary indexes. All are key ranges of the table.
+//!
+//! Every machine has those in this file: instances by age within their state, instances by
+//! deadline, and the counts for `limit.per`. The *declared* indexes exist only if a machine has
+//! `indexes`, an `order`, a `sequence`, or an event that a `limit.per` can block (ADR 48):
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`layout`] | what is declared, and which entries follow from that for an instance |
+//! | [`keys`] | how the entries are stored |
+//! | [`writer`] | how a change to an instance changes them |
+//! | [`build`] | how they are replaced for a new version |
+//!
+//! [`queue`](super::queue) reads them for `take`.
+
+pub(crate) mod build;
+pub(crate) mod keys;
+pub(crate) mod layout;
+mod writer;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -7,14 +24,15 @@ use std::sync::Arc;
 
 use quorate_definition::expr::Data;
 use quorate_definition::meter::Meter;
-use quorate_definition::{Definition, Hash, StateId};
+use quorate_definition::{Definition, MAX_ID_BYTES, StateId};
 use quorate_store::Slice;
 
+use self::build::Which;
+use self::layout::{Indexed, Layout};
 use super::instance::Loaded;
-use super::instance::values::Value;
 use super::log::EventId;
 use super::machine::{Handle, Machine, Slot};
-use super::{View, damaged, decode, key, to_slice};
+use super::{View, damaged, decode, id_from, key, to_slice};
 use crate::apply::cost::SEEK_COST;
 use crate::registry::Registry;
 
@@ -32,12 +50,20 @@ pub(super) struct IndexEntries {
     state: StateId,
     entered: EventId,
     deadline: Option<DeadlineKey>,
-    group: Option<Slice>,
+    /// The encoded value of the `limit.per` field.
+    group: Option<keys::Bytes>,
+    machine: Handle,
+    /// `None` if the machine has no declared indexes.
+    pub(super) declared: Option<Indexed>,
 }
 
 impl IndexEntries {
     fn age(&self) -> (Handle, StateId, EventId) {
         (self.version, self.state, self.entered)
+    }
+
+    fn group(&self) -> Option<(&str, &[u8])> {
+        self.group.as_deref().map(|value| (self.definition.state_name(self.state), value))
     }
 }
 
@@ -51,14 +77,11 @@ impl Loaded<'_> {
             state: instance.state,
             entered: instance.entered,
             deadline: instance.deadline_ms.map(|at_ms| (at_ms, instance.entered)),
-            group: group.map(|value| group_key(self.machine, self.state_name(), &value)),
+            group: group.map(|value| keys::value(&value)),
+            machine: self.machine,
+            declared: self.has_indexes.then(|| Indexed::of(self)),
         }
     }
-}
-
-/// A value can be longer than a key, so the key has its hash.
-fn group_key(machine: Handle, state: &str, value: &Data) -> Slice {
-    key::group(machine, Hash::of(&[&to_slice(&(state, Value::from(value)))]))
 }
 
 impl Registry {
@@ -69,6 +92,7 @@ impl Registry {
         id: &str,
         old: Option<&IndexEntries>,
         new: Option<&IndexEntries>,
+        meter: &Meter,
     ) {
         let Some(name) = old.or(new).map(|entries| entries.definition.name()) else { return };
         let View { table, head, .. } = &mut self.view;
@@ -97,10 +121,18 @@ impl Registry {
             }
         }
 
-        let [before, after] = [old, new].map(|entries| entries?.group.as_ref());
-        if before != after {
-            before.inspect(|key| self.view.count_in_group(key, -1));
-            after.inspect(|key| self.view.count_in_group(key, 1));
+        if old.and_then(IndexEntries::group) != new.and_then(IndexEntries::group) {
+            old.inspect(|old| self.view.count_in_group(old, -1, meter));
+            new.inspect(|new| self.view.count_in_group(new, 1, meter));
+        }
+
+        let declared = [old, new].map(|entries| entries?.declared.as_ref());
+        if declared.iter().any(Option::is_some) {
+            for which in [Which::Active, Which::Pending] {
+                let indexes = &self.head.machines[name].indexes;
+                let [old, new] = declared.map(|it| it.filter(|it| indexes.covers(which, it)));
+                self.view.write_indexes(name, which, meter, |writer| writer.update(id, old, new));
+            }
         }
     }
 
@@ -148,17 +180,70 @@ impl View {
 
     /// The number of instances in `state` whose `limit.per` field has the value `group`.
     pub(crate) fn group_count(&self, machine: &Machine, state: &str, group: &Data) -> u64 {
-        self.get(&group_key(machine.handle, state, group)).map_or(0, |count| decode(&count))
+        self.count_at(&key::group(machine.handle, state, &keys::value(group)))
     }
 
-    fn count_in_group(&mut self, key: &Slice, change: i64) {
-        let before: u64 = self.get(key).map_or(0, |count| decode(&count));
-        match before.checked_add_signed(change) {
-            None => damaged("an instance is not counted in its group"),
-            Some(0) => self.table.delete(key.clone()),
-            Some(count) if before == 0 => self.table.insert(key.clone(), to_slice(&count)),
-            Some(count) => self.table.put(key.clone(), to_slice(&count)),
+    fn count_at(&self, key: &[u8]) -> u64 {
+        self.get(key).map_or(0, |count| decode(&count))
+    }
+
+    /// Whether the instances that wait in a [group](keys::group) are at their limit.
+    pub(crate) fn is_full(&self, machine: &Machine, layout: &Layout, group: &[u8]) -> bool {
+        let (gate, max, value) = keys::split_group(group);
+        self.count_at(&key::group(machine.handle, &layout.gates[gate].to, value)) >= max
+    }
+
+    fn count_in_group(&mut self, entries: &IndexEntries, change: i64, meter: &Meter) {
+        let Some((state, value)) = entries.group() else { return };
+        let key = key::group(entries.machine, state, value);
+        let before = self.count_at(&key);
+        let after = before.checked_add_signed(change);
+        let after = after.unwrap_or_else(|| damaged("an instance is not counted in its group"));
+        match (before, after) {
+            (_, 0) => self.table.delete(key),
+            (0, _) => self.table.insert(key, to_slice(&after)),
+            _ => self.table.put(key, to_slice(&after)),
         }
+        if entries.declared.is_some() {
+            for which in [Which::Active, Which::Pending] {
+                self.write_indexes(entries.definition.name(), which, meter, |writer| {
+                    writer.set_full(state, value, before.max(after), after > before);
+                });
+            }
+        }
+    }
+
+    /// Iterates in id order over the instances that satisfy the first of the `equalities` that is
+    /// on an indexed field, and yields each with its state. Returns `None` if there is no such
+    /// equality.
+    pub(crate) fn find_equal<'a>(
+        &'a self,
+        machine: &'a Machine,
+        equalities: &[(&str, Data)],
+        state: Option<&str>,
+        after: Option<&str>,
+    ) -> Option<impl Iterator<Item = (String, &'a str)> + use<'a>> {
+        let set = machine.indexes.active.as_ref()?;
+        let filter = set.layout.filter(equalities)?;
+        let slots = state.map_or_else(|| machine.all_occupied(), |state| machine.occupied(state));
+        let name = |(version, state): Slot| machine.definition(version).state_name(state);
+        let states: BTreeSet<&str> = slots.into_iter().map(name).collect();
+        let after = after.map(|after| &after.as_bytes()[..after.len().min(MAX_ID_BYTES)]);
+        let (mut ranges, mut fronts) = (Vec::new(), BinaryHeap::new());
+        for state in states {
+            let range = self.under(&set.generation.field(&filter, state, ""), after);
+            let mut ids = range.map(|(id, _)| id_from(&id));
+            if let Some(id) = ids.next() {
+                fronts.push(Reverse((id, ranges.len())));
+                ranges.push((state, ids));
+            }
+        }
+        Some(std::iter::from_fn(move || {
+            let Reverse((id, number)) = fronts.pop()?;
+            let (state, ids) = &mut ranges[number];
+            fronts.extend(ids.next().map(|next| Reverse((next, number))));
+            Some((id, *state))
+        }))
     }
 
     /// Iterates over the instances in `slots`, starting with the one that has been in its state for
@@ -178,7 +263,6 @@ impl View {
             meter,
             order: slots.iter().copied().enumerate().map(start).collect(),
             cursors: slots.iter().map(|slot| (*slot, None)).collect(),
-            first_seen: Vec::new(),
         }
     }
 }
@@ -193,14 +277,6 @@ pub(crate) struct ByAge<'a> {
     order: BinaryHeap<Reverse<(EventId, usize)>>,
     /// Opening a cursor reads the disk, so each is opened only when its turn comes.
     cursors: Vec<(Slot, Option<Cursor<'a>>)>,
-    first_seen: Vec<(Slot, EventId)>,
-}
-
-impl ByAge<'_> {
-    /// Returns the first event that was found in each slot that the search has reached.
-    pub(crate) fn into_first_seen(self) -> Vec<(Slot, EventId)> {
-        self.first_seen
-    }
 }
 
 type Cursor<'a> = std::iter::Peekable<Box<dyn Iterator<Item = (EventId, String)> + 'a>>;
@@ -211,8 +287,7 @@ impl Iterator for ByAge<'_> {
     fn next(&mut self) -> Option<(EventId, String)> {
         loop {
             let Reverse((from, number)) = self.order.pop()?;
-            let (slot @ (version, state), cursor) =
-                (self.cursors[number].0, &mut self.cursors[number].1);
+            let ((version, state), cursor) = (self.cursors[number].0, &mut self.cursors[number].1);
             let item = cursor.as_mut().and_then(Iterator::next);
             let cursor = cursor.get_or_insert_with(|| {
                 self.meter.charge(SEEK_COST);
@@ -222,7 +297,6 @@ impl Iterator for ByAge<'_> {
             });
             if let Some((next, _)) = cursor.peek() {
                 self.order.push(Reverse((*next, number)));
-                self.first_seen.extend(item.is_none().then_some((slot, *next)));
             } else {
                 self.cursors[number].1 = None;
             }
@@ -234,6 +308,5 @@ impl Iterator for ByAge<'_> {
 }
 
 fn age_entry((key, id): (Slice, Slice)) -> (EventId, String) {
-    let id = str::from_utf8(&id).unwrap_or_else(|_| damaged("invalid instance id"));
-    (EventId(key::last_number(&key)), id.to_owned())
+    (EventId(key::last_number(&key)), id_from(&id))
 }

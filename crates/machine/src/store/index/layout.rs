@@ -1,0 +1,228 @@
+//! Which indexes a machine declares, and where an instance appears in them.
+//!
+//! States and fields are given by name, so that one layout covers the instances of all versions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_definition::expr::Data;
+use quorate_definition::{Definition, Handler, StateId, Transition, field};
+use serde::{Deserialize, Serialize};
+
+use super::keys::{self, Bytes};
+use crate::store::instance::Loaded;
+use crate::store::log::EventId;
+use crate::store::machine::Machine;
+
+/// Bounds the work of one transition. Beyond it, `take` has to scan past blocked instances.
+const MAX_GATES: usize = 16;
+
+/// The declarations from which the entries of an instance follow.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Layout {
+    /// The fields in `indexes`.
+    pub(crate) fields: Vec<String>,
+    /// For each state with an `order`, its fields and whether each is descending.
+    orders: BTreeMap<String, Vec<(String, bool)>>,
+    pub(crate) sequence: Option<Sequence>,
+    pub(crate) gates: Vec<Gate>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Sequence {
+    pub(crate) per: String,
+    pub(crate) states: BTreeSet<String>,
+}
+
+/// Two states with an event that leads from one only to the other, which has a `limit.per`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Gate {
+    pub(crate) from: String,
+    pub(crate) to: String,
+}
+
+/// Returns the state whose `limit.per` alone can rule out all of these transitions from `from`.
+pub(crate) fn gated_target(
+    definition: &Definition,
+    from: StateId,
+    all: &[Transition],
+) -> Option<StateId> {
+    let to = all.first()?.target;
+    let per = definition.declared_limit(to)?.1?;
+    let keeps_group = |transition: &Transition| {
+        transition.target == to && transition.assign.iter().all(|(field, _)| *field != per)
+    };
+    (to != from && all.iter().all(keeps_group)).then_some(to)
+}
+
+impl Layout {
+    /// The layout of the newest version. A state that it lacks keeps what the last version that had
+    /// the state declares for it.
+    pub(super) fn of(machine: &Machine) -> Layout {
+        let latest = machine.latest();
+        let name = |field: &usize| latest.context()[*field].name.clone();
+        let sequence = latest.sequence().map(|sequence| name(&sequence.per));
+        let mut layout = Layout {
+            fields: latest.indexes().iter().map(name).collect(),
+            sequence: sequence.map(|per| Sequence { per, states: BTreeSet::new() }),
+            ..Layout::default()
+        };
+        let mut seen = BTreeSet::new();
+        for definition in std::iter::once(latest).chain(machine.versions_in_use().rev()) {
+            let is_per_key = |state| matches!(definition.declared_limit(state), Some((_, Some(_))));
+            let has_gates = definition.states().any(is_per_key);
+            for state in definition.states().filter(|it| seen.insert(definition.state_name(*it))) {
+                layout.add_state(latest, definition, state);
+                if has_gates && layout.gates.len() < MAX_GATES {
+                    layout.add_gates(definition, state);
+                }
+            }
+        }
+        layout.gates.truncate(MAX_GATES);
+        layout
+    }
+
+    fn add_state(&mut self, latest: &Definition, definition: &Definition, state: StateId) {
+        let name = definition.state_name(state);
+        let order = definition.order(state).iter();
+        let order = order.map(|it| (definition.context()[it.field].name.clone(), it.is_descending));
+        if order.len() > 0 {
+            self.orders.insert(name.to_owned(), order.collect());
+        }
+        let is_listed = |definition: &Definition, state| {
+            definition.sequence().is_some_and(|it| it.states.binary_search(&state).is_ok())
+        };
+        let renamed = latest.migration().and_then(|migration| migration.states.get(name));
+        let renamed = renamed.filter(|_| latest.state(name).is_none());
+        let joins = renamed.and_then(|to| latest.state(to)).is_some_and(|to| is_listed(latest, to));
+        if let Some(sequence) = &mut self.sequence
+            && (joins || is_listed(definition, state))
+        {
+            sequence.states.insert(name.to_owned());
+        }
+    }
+
+    fn add_gates(&mut self, definition: &Definition, from: StateId) {
+        let target = |(_, handler): (_, &Handler)| match handler {
+            Handler::Transitions(all) => gated_target(definition, from, all),
+            Handler::Ignore => None,
+        };
+        let targets: BTreeSet<StateId> = definition.handlers(from).filter_map(target).collect();
+        let name = |state| definition.state_name(state).to_owned();
+        self.gates.extend(targets.into_iter().map(|to| Gate { from: name(from), to: name(to) }));
+    }
+
+    /// Whether the queue of a state differs from its age index.
+    pub(crate) fn reorders(&self, state: &str) -> bool {
+        self.orders.contains_key(state) || self.sequence_in(state).is_some()
+    }
+
+    pub(crate) fn sequence_in(&self, state: &str) -> Option<&Sequence> {
+        self.sequence.as_ref().filter(|sequence| sequence.states.contains(state))
+    }
+
+    /// Returns the filter for the first of these equalities that is on an indexed field.
+    pub(crate) fn filter(&self, equalities: &[(impl AsRef<str>, Data)]) -> Option<Bytes> {
+        equalities.iter().find_map(|(name, value)| {
+            let number = (1..).zip(&self.fields).find(|(_, field)| *field == name.as_ref())?.0;
+            Some(keys::filter(number, value))
+        })
+    }
+
+    /// The place of an instance in the queue of its state.
+    pub(crate) fn rank(&self, instance: &Indexed) -> Bytes {
+        let mut rank = Vec::new();
+        for (name, is_descending) in self.orders.get(instance.state_name()).into_iter().flatten() {
+            keys::push_sort_key(&mut rank, instance.get(name), *is_descending);
+        }
+        rank.extend_from_slice(&instance.entered.0.to_be_bytes());
+        rank
+    }
+
+    pub(super) fn entries(&self, instance: &Indexed) -> Entries {
+        let (definition, state) = (&instance.definition, instance.state_name());
+        let filter =
+            |(number, name): (u8, &String)| Some(keys::filter(number, instance.get(name)?));
+        let filters = (1..).zip(&self.fields).filter_map(filter).collect();
+        let key = self.sequence.as_ref().and_then(|sequence| instance.key_in(sequence));
+        let gates = (0..).zip(&self.gates).filter(|(_, gate)| gate.from == state);
+        let group = |(number, gate): (u8, &Gate)| {
+            match definition.state(&gate.to).and_then(|to| definition.limit(to, &instance.context))
+            {
+                Some((max, Some(value))) => keys::group(number, max, &keys::value(&value)),
+                // This version has no such limit, so its instances are never blocked.
+                _ => keys::group(number, u64::MAX, &keys::value(&Data::Null)),
+            }
+        };
+        Entries {
+            state: definition.shared_state(instance.state),
+            filters,
+            sequence: key.map(|key| (keys::sequence_lane(key), instance.joined)),
+            rank: (!definition.is_final(instance.state)).then(|| self.rank(instance)),
+            groups: gates.map(group).collect(),
+        }
+    }
+}
+
+/// Where an instance appears in the indexes of a layout.
+#[derive(PartialEq, Eq)]
+pub(super) struct Entries {
+    pub(super) state: Arc<str>,
+    /// One for each indexed field that its version has.
+    pub(super) filters: Vec<Bytes>,
+    /// The lane of its sequence, and its place there.
+    pub(super) sequence: Option<(Bytes, EventId)>,
+    /// Its place in the queue of its state. A final state has no queue.
+    pub(super) rank: Option<Bytes>,
+    /// One for each gate out of its state.
+    pub(super) groups: Vec<Bytes>,
+}
+
+/// The parts of an instance on which its entries depend.
+pub(crate) struct Indexed {
+    definition: Arc<Definition>,
+    state: StateId,
+    pub(super) entered: EventId,
+    joined: EventId,
+    context: Box<[Data]>,
+}
+
+impl Indexed {
+    pub(crate) fn of(Loaded { instance, definition, .. }: &Loaded<'_>) -> Indexed {
+        Indexed {
+            definition: Arc::clone(definition),
+            state: instance.state,
+            entered: instance.entered,
+            joined: instance.joined.unwrap_or(instance.history.created),
+            context: instance.context.clone(),
+        }
+    }
+
+    fn state_name(&self) -> &str {
+        self.definition.state_name(self.state)
+    }
+
+    /// Returns the value of a field, unless this version lacks it or has a list there.
+    fn get(&self, name: &str) -> Option<&Data> {
+        let value = &self.context[field::position(self.definition.context(), name)?];
+        (!matches!(value, Data::List(_))).then_some(value)
+    }
+
+    /// Returns the key of the sequence that the instance is in.
+    pub(crate) fn key_in(&self, sequence: &Sequence) -> Option<&Data> {
+        let is_inside =
+            sequence.states.contains(self.state_name()) && !self.definition.is_final(self.state);
+        self.get(&sequence.per).filter(|key| is_inside && **key != Data::Null)
+    }
+
+    /// The size of the strings that are hashed or copied into keys, at most.
+    pub(super) fn key_bytes(&self, layout: &Layout) -> usize {
+        let names = layout.fields.iter().chain(layout.sequence.as_ref().map(|it| &it.per));
+        let gates = layout.gates.iter().filter(|gate| gate.from == self.state_name());
+        let limits = gates.filter_map(|gate| {
+            self.definition.limit(self.definition.state(&gate.to)?, &self.context)?.1
+        });
+        let fields: usize = names.filter_map(|name| self.get(name)).map(Data::bytes).sum();
+        fields + limits.map(|value| value.bytes()).sum::<usize>()
+    }
+}

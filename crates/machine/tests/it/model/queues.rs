@@ -1,0 +1,379 @@
+//! Compares queues, lists and counts with a brute-force model, while random versions change the
+//! indexes, the order, the sequence and the limits.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use fastrand::Rng;
+use quorate_machine::{Command, Filter, Limits, Registry, Reply, TakeCommand};
+use quorate_raft::types::EntryId;
+use quorate_replica::state_machine::{OnDisk, StateMachine};
+use quorate_store::{MemoryStore, Reader};
+use serde_json::{Map, Value, json};
+
+use crate::support::{Driver, propose};
+
+const IDS: u32 = 150;
+const STEPS: usize = 500;
+
+/// What one version declares.
+#[derive(Clone, Default)]
+struct Config {
+    indexes: Vec<&'static str>,
+    /// Fields, and whether each is descending.
+    order: &'static [(&'static str, bool)],
+    sequence: Option<(&'static str, &'static [&'static str])>,
+    limit: Option<(usize, Option<&'static str>)>,
+    has_fallback: bool,
+    moves_tenant: bool,
+    has_topic: bool,
+}
+
+impl Config {
+    fn random(rng: &mut Rng, previous: &Config) -> Config {
+        let has_topic = rng.u8(..5) > 0;
+        let fields = ["tenant", "customer", "topic"].into_iter().take(2 + usize::from(has_topic));
+        let orders: [&[_]; 3] = [&[], &[("rank", true)], &[("tenant", true), ("rank", false)]];
+        let sequences = [
+            None,
+            previous.sequence,
+            Some(("customer", &["Queued", "Running"][..])),
+            Some(("customer", &["Dead", "Queued", "Running"][..])),
+        ];
+        let per = [None, Some("tenant"), Some("tenant"), Some("tenant"), Some("rank")];
+        Config {
+            indexes: fields.filter(|_| rng.bool()).collect(),
+            order: orders[rng.usize(..3)],
+            sequence: sequences[rng.usize(..4) * usize::from(rng.u8(..3) > 0)],
+            limit: (rng.u8(..6) > 0).then(|| (rng.usize(1..4), per[rng.usize(..5)])),
+            has_fallback: rng.u8(..8) == 0,
+            moves_tenant: rng.u8(..8) == 0,
+            has_topic,
+        }
+    }
+
+    fn text(&self, version: usize) -> String {
+        let mut text = format!(
+            "format = 1\nmachine = 'm'\nversion = {version}\ninitial = 'Queued'
+            context.tenant = {{ type = 'string' }}
+            context.customer = {{ type = 'int', optional = true }}
+            context.rank = {{ type = 'int', optional = true }}
+            events.edit.payload.tenant = {{ type = 'string' }}
+            events.edit.payload.customer = {{ type = 'int', optional = true }}
+            events.edit.payload.rank = {{ type = 'int', optional = true }}
+            states.Queued.on.cancel = 'Done'
+            states.Running.on = {{ finish = 'Done', retry = 'Queued', bury = 'Dead' }}
+            states.Dead.on.retry = 'Queued'
+            states.Done.type = 'final'
+            [states.Queued.on.edit]
+            target = 'Queued'
+            assign = {{ tenant = 'event.tenant', customer = 'event.customer', rank = 'event.rank' }}"
+        );
+        let mut add = |line: String| text.insert_str(0, &format!("{line}\n"));
+        let indexes: Vec<_> = self.indexes.iter().map(|field| format!("ctx.{field}")).collect();
+        let key =
+            |(field, down): &(&str, bool)| format!("{}ctx.{field}", if *down { "-" } else { "" });
+        add(format!("indexes = {indexes:?}"));
+        add(format!("states.Queued.order = {:?}", self.order.iter().map(key).collect::<Vec<_>>()));
+        if let Some((per, states)) = self.sequence {
+            add(format!("sequence = {{ per = 'ctx.{per}', states = {states:?} }}"));
+        }
+        if let Some((max, per)) = self.limit {
+            let per = per.map(|per| format!(", per = 'ctx.{per}'")).unwrap_or_default();
+            add(format!("states.Running.limit = {{ max = {max}{per} }}"));
+        }
+        if self.has_topic {
+            add("context.topic = { type = 'bool', default = false }".to_owned());
+        }
+        let assign = if self.moves_tenant { ", assign.tenant = '\"t1\"'" } else { "" };
+        let fallback = if self.has_fallback { ", 'Dead'" } else { "" };
+        add(format!(
+            "states.Queued.on.start = [{{ target = 'Running', guard = 'true'{assign} }}{fallback}]"
+        ));
+        text
+    }
+}
+
+#[derive(Clone)]
+struct Job {
+    version: usize,
+    state: String,
+    context: Map<String, Value>,
+    entered: u64,
+    joined: u64,
+}
+
+impl Job {
+    fn get(&self, field: &str) -> &Value {
+        self.context.get(field).unwrap_or(&Value::Null)
+    }
+
+    fn key(&self, config: &Config) -> Option<&Value> {
+        let (per, _) = config.sequence.filter(|(_, states)| states.contains(&&*self.state))?;
+        self.context.get(per)
+    }
+}
+
+struct World {
+    rng: Rng,
+    store: MemoryStore,
+    driver: Driver,
+    /// By version, starting with a version 0 that declares nothing.
+    configs: Vec<Config>,
+    /// The version whose indexes are complete.
+    active: usize,
+    jobs: BTreeMap<String, Job>,
+    clock: u64,
+}
+
+fn registry(store: &MemoryStore) -> Registry {
+    let limits = Limits { max_instances_per_build_step: 16, ..Limits::default() };
+    let mut registry = Registry::with_store(store.clone(), 0, limits);
+    registry.open(Path::new("")).unwrap();
+    registry
+}
+
+/// Equalities on fields.
+type Condition = Vec<(&'static str, Value)>;
+
+fn text(condition: &Condition) -> Option<String> {
+    let parts: Vec<_> = condition.iter().map(|(name, it)| format!("ctx.{name} == {it}")).collect();
+    (!parts.is_empty()).then(|| parts.join(" && "))
+}
+
+impl World {
+    fn newest(&self) -> &Config {
+        self.configs.last().unwrap()
+    }
+
+    fn define(&mut self) {
+        let config = Config::random(&mut self.rng, &self.configs[self.active]);
+        let version = self.configs.len();
+        assert_eq!(self.driver.define(&config.text(version)), format!("m {version}: new"));
+        self.configs.push(config);
+    }
+
+    /// Copies an instance from the registry, and notes when it entered its state and its sequence.
+    fn observe(&mut self, id: &str, is_migration: bool) {
+        let Ok(found) = self.driver.registry.instance("m", id) else {
+            return drop(self.jobs.remove(id));
+        };
+        self.clock += 1;
+        let (version, now) = (usize::try_from(found.version).unwrap(), self.clock);
+        let (state, context) = (found.state, found.context);
+        let mut job = Job { version, state, context, entered: now, joined: now };
+        if let Some(old) = self.jobs.get(id) {
+            let config = Some(self.newest()).filter(|newest| newest.sequence.is_some());
+            let config = config.unwrap_or(&self.configs[self.active]);
+            if is_migration || job.key(config).is_none() || job.key(config) == old.key(config) {
+                job.joined = old.joined;
+            }
+            job.entered = if job.state == old.state { old.entered } else { now };
+        }
+        self.jobs.insert(id.to_owned(), job);
+    }
+
+    fn random_fields(&mut self) -> Map<String, Value> {
+        // The last tenant's name is too long for a key.
+        let tenant = ["t1", "t1", "t1", "t", "t2", &"t".repeat(50)][self.rng.usize(..6)].to_owned();
+        let mut fields = Map::from_iter([("tenant".to_owned(), json!(tenant))]);
+        for (name, range) in [("customer", 0..30), ("rank", -2..3)] {
+            if self.rng.u8(..8) > 0 {
+                fields.insert(name.to_owned(), json!(self.rng.i64(range)));
+            }
+        }
+        fields
+    }
+
+    fn random_step(&mut self, id: &str) -> Command {
+        let mut fields = self.random_fields();
+        let Some(job) = self.jobs.get(id) else {
+            fields.extend(self.newest().has_topic.then(|| ("topic".into(), json!(id.len() == 2))));
+            let context = Some(Value::Object(fields).to_string());
+            return Command::Create { machine: "m".into(), id: id.into(), context };
+        };
+        let edit = format!("edit data={}", Value::Object(fields));
+        let events = match job.state.as_str() {
+            "Queued" => [&*edit, &*edit, "start", "!Running"],
+            "Running" => ["finish", "retry", "retry", "bury"],
+            _ => ["retry", "retry", "!Queued", "!Queued"],
+        };
+        propose(&format!("m/{id} {}", events[self.rng.usize(..4)]))
+    }
+
+    fn random_condition(&mut self) -> Condition {
+        let mut fields = self.random_fields();
+        fields.extend(self.newest().has_topic.then_some(("topic".into(), json!(true))));
+        let names =
+            ["topic", "tenant", "customer"].into_iter().skip(usize::from(!self.newest().has_topic));
+        let names: Vec<_> = names.collect();
+        let chosen = names.into_iter().filter(|_| self.rng.u8(..4) == 0);
+        chosen.map(|name| (name, fields.get(name).cloned().unwrap_or_default())).collect()
+    }
+
+    fn matching(&self, condition: &Condition) -> impl Iterator<Item = (&String, &Job)> {
+        self.jobs.iter().filter(move |(_, job)| {
+            let has = |name: &str| name != "topic" || self.configs[job.version].has_topic;
+            condition.iter().all(|(name, value)| has(name) && job.get(name) == value)
+        })
+    }
+
+    fn can_start(&self, job: &Job) -> bool {
+        let config = &self.configs[job.version];
+        let Some((max, per)) = config.limit.filter(|_| !config.has_fallback) else { return true };
+        let moved = json!("t1");
+        let group = per
+            .map(|per| if config.moves_tenant && per == "tenant" { &moved } else { job.get(per) });
+        let counts = |other: &&Job| {
+            let per = self.configs[other.version].limit.and_then(|(_, per)| per);
+            other.state == "Running" && (group.is_none() || per.map(|it| other.get(it)) == group)
+        };
+        self.jobs.values().filter(counts).count() < max
+    }
+
+    fn eligible(&self, event: &str, condition: &Condition) -> Vec<String> {
+        let config = &self.configs[self.active];
+        let is_first = |job: &Job| {
+            let is_ahead =
+                |other: &Job| other.joined < job.joined && other.key(config) == job.key(config);
+            job.key(config).is_none() || !self.jobs.values().any(is_ahead)
+        };
+        let mut found: Vec<_> = (self.matching(condition))
+            .filter(|(_, job)| job.state == "Queued" && is_first(job))
+            .filter(|(_, job)| event == "cancel" || self.can_start(job))
+            .collect();
+        found.sort_by_key(|(_, job)| job.entered);
+        for (field, is_descending) in config.order.iter().rev() {
+            found.sort_by(|(_, a), (_, b)| {
+                let (a, b) = (a.get(field), b.get(field));
+                let order = (a.as_i64(), a.as_str()).cmp(&(b.as_i64(), b.as_str()));
+                a.is_null().cmp(&b.is_null()).then(if *is_descending {
+                    order.reverse()
+                } else {
+                    order
+                })
+            });
+        }
+        found.into_iter().map(|(id, _)| id.clone()).collect()
+    }
+
+    /// Returns whether the queue was held.
+    fn check_take(&mut self) -> bool {
+        let (event, condition) =
+            (["start", "start", "cancel"][self.rng.usize(..3)], self.random_condition());
+        let take =
+            TakeCommand { condition: text(&condition), ..TakeCommand::new("m", "Queued", event) };
+        if self.newest().sequence != self.configs[self.active].sequence {
+            let reply = self.driver.apply(&Command::Take(take));
+            assert!(matches!(reply, Reply::Undecided { .. }), "{reply:?}");
+            return true;
+        }
+        let expected = self.eligible(event, &condition);
+        let budget = [300, 100_000][self.rng.usize(..2)];
+        assert_eq!(self.driver.scan(&take, None, budget), expected, "{take:?}");
+        match self.driver.apply(&Command::Take(take.clone())) {
+            Reply::Taken(taken) => {
+                assert_eq!(Some(&taken.instances[0].id), expected.first(), "{take:?}");
+                self.observe(&expected[0], false);
+            }
+            Reply::NoMatch { .. } => assert_eq!(expected, [""; 0], "{take:?}"),
+            reply => assert!(matches!(reply, Reply::Undecided { .. }), "{reply:?}"),
+        }
+        false
+    }
+
+    fn check_list_and_count(&mut self) {
+        let (condition, state) =
+            (self.random_condition(), self.rng.bool().then(|| "Queued".to_owned()));
+        let Some(text) = text(&condition) else { return };
+        let view = self.driver.registry.view();
+        let mut tally = view.tally("m", text.clone(), 0).unwrap();
+        view.count_step(&mut tally).unwrap();
+        for (state, count) in tally.count.states {
+            let expected = self.matching(&condition).filter(|(_, job)| job.state == state);
+            assert_eq!(count, expected.count() as u64, "{text} in {state}");
+        }
+        let filter = Filter { state, condition: Some(text), ..Filter::default() };
+        let (mut rows, mut next) = view.list("m", &filter, 7, None).unwrap();
+        while let Some(after) = next {
+            let page;
+            (page, next) = view.list("m", &filter, 7, Some(&after)).unwrap();
+            rows.extend(page);
+        }
+        let in_state =
+            |(_, job): &(_, &Job)| filter.state.as_ref().is_none_or(|it| *it == job.state);
+        let expected = self.matching(&condition).filter(in_state).map(|(id, _)| id);
+        assert!(rows.iter().map(|row| &row.id).eq(expected), "{filter:?}");
+    }
+
+    fn change_some(&mut self) {
+        let running = self.jobs.iter().filter(|(_, job)| job.state == "Running");
+        let running = self.rng.choice(running.map(|(id, _)| id.clone()).collect::<Vec<_>>());
+        let mut ids: Vec<_> =
+            (0..3).map(|_| self.rng.u32(..IDS).to_string()).chain(running).collect();
+        ids.sort();
+        ids.dedup();
+        let steps = ids.iter().map(|id| self.random_step(id)).collect();
+        self.driver.apply(&Command::Transact(steps));
+        ids.iter().for_each(|id| self.observe(id, false));
+    }
+
+    fn delete(&mut self, id: &str) {
+        self.driver.apply(&Command::Delete { machine: "m".into(), id: id.into(), force: true });
+        self.observe(id, false);
+    }
+
+    fn checkpoint(&mut self) {
+        self.driver.registry.checkpoint(EntryId::new(1, self.driver.index))().unwrap();
+    }
+}
+
+#[test]
+fn queues_lists_and_counts_match_a_brute_force_model() {
+    let seeds = std::env::var("QUEUE_SEEDS").map_or(8, |seeds| seeds.parse().unwrap());
+    let (mut held, mut while_building) = (0, 0);
+    for seed in 0..seeds {
+        println!("seed {seed}");
+        let (store, mut driver) = (MemoryStore::new(), Driver::new(Limits::default()));
+        driver.registry = registry(&store);
+        let (rng, configs, jobs) = (Rng::with_seed(seed), vec![Config::default()], BTreeMap::new());
+        let mut world = World { rng, store, driver, configs, active: 0, jobs, clock: 0 };
+        world.define();
+        for _ in 0..STEPS {
+            let is_building = world.driver.registry.is_building_indexes("m");
+            world.active = if is_building { world.active } else { world.configs.len() - 1 };
+            match world.rng.u8(..100) {
+                0..2 => world.define(),
+                2 => {
+                    world.driver.apply(&Command::Migrate { machine: "m".into(), after: None });
+                    (0..IDS).for_each(|id| world.observe(&id.to_string(), true));
+                }
+                3 => {
+                    world.checkpoint();
+                    world.driver.registry = registry(&world.store);
+                }
+                4..8 => {
+                    let id = world.rng.u32(..IDS).to_string();
+                    world.delete(&id);
+                }
+                8..28 => world.driver.wake(),
+                28..34 => world.check_list_and_count(),
+                34..60 if world.check_take() => held += 1,
+                34..60 => while_building += u32::from(is_building),
+                _ => world.change_some(),
+            }
+        }
+        // Without instances, no entry of any generation is left, and none counts as used.
+        (0..IDS).for_each(|id| world.delete(&id.to_string()));
+        world.driver.fire_timeouts();
+        world.driver.apply(&Command::Drop { machine: "m".into() });
+        world.checkpoint();
+        assert_eq!(world.store.range(&[16], &[17]).count(), 0);
+        assert_eq!(
+            world.driver.registry.storage().used_bytes,
+            Registry::new().storage().used_bytes
+        );
+        assert!(world.driver.registry.wake_at_ms().is_none());
+    }
+    assert!(held > 0 && while_building > 0, "{held} held, {while_building} during a build");
+}

@@ -90,4 +90,7 @@ pub struct MachineDefinition {
     /// The definition in canonical form, from which the hash is computed.
     #[cfg_attr(feature = "openapi", schema(value_type = serde_json::Map<String, Value>))]
     pub definition: Value,
+    /// Whether the indexes of the machine's newest version are still being built. Absent if not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub building_indexes: bool,
 }

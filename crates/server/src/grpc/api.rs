@@ -137,15 +137,16 @@ impl Quorate for GrpcApi {
             state: message.state,
             older_than: message.older_than,
             condition: message.r#where,
+            with_context: message.context,
         };
         let page = Page { limit: message.limit.map(i64::from), cursor: message.cursor };
         read_reply(self.0.list_instances(&context, message.machine, filter, page).await?)
     }
 
-    async fn count(&self, request: Request<pb::MachineRequest>) -> Reply<pb::Counts> {
+    async fn count(&self, request: Request<pb::CountRequest>) -> Reply<pb::Counts> {
         let (context, message) = split(request)?;
         let context = context.with_options(message.timeout, message.consistency)?;
-        read_reply(self.0.count_instances(&context, message.machine).await?)
+        read_reply(self.0.count_instances(&context, message.machine, message.r#where).await?)
     }
 
     async fn history(&self, request: Request<pb::HistoryRequest>) -> Reply<pb::HistoryPage> {

@@ -326,13 +326,29 @@ impl From<Instance> for pb::Instance {
 
 impl From<ListPage> for pb::InstanceList {
     fn from(ListPage { machine, instances, cursor, position }: ListPage) -> Self {
-        let row =
-            |InstanceSummary {
-                 id, version, state, revision, since_ms, changed_ms, etag, ..
-             }| {
-                let etag = etag.to_string();
-                pb::instance_list::Row { id, version, state, revision, since_ms, changed_ms, etag }
-            };
+        let row = |row: InstanceSummary| {
+            let InstanceSummary {
+                id,
+                version,
+                state,
+                revision,
+                since_ms,
+                changed_ms,
+                etag,
+                context,
+            } = row;
+            let (etag, context) = (etag.to_string(), context.map(json_text));
+            pb::instance_list::Row {
+                id,
+                version,
+                state,
+                revision,
+                since_ms,
+                changed_ms,
+                etag,
+                context,
+            }
+        };
         let position = position.map(|position| position.to_string());
         pb::InstanceList {
             machine,
@@ -512,8 +528,10 @@ impl From<DefinitionApplied> for pb::Defined {
 }
 
 impl From<MachineDefinition> for pb::Machine {
-    fn from(MachineDefinition { machine, version, hash, definition }: MachineDefinition) -> Self {
-        pb::Machine { machine, version, hash, definition: definition.to_string() }
+    fn from(
+        MachineDefinition { machine, version, hash, definition, building_indexes }: MachineDefinition,
+    ) -> Self {
+        pb::Machine { machine, version, hash, definition: definition.to_string(), building_indexes }
     }
 }
 

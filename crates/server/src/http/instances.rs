@@ -53,6 +53,9 @@ struct FilterParams {
     /// Only instances for which this expression is true, such as `ctx.amount > 100`.
     #[serde(rename = "where")]
     condition: Option<String>,
+    /// Include the context of each instance.
+    #[serde(default, rename = "context", deserialize_with = "flag")]
+    with_context: bool,
     /// Reserved for a future version. Setting it fails with `not_supported`.
     label: Option<String>,
 }
@@ -70,7 +73,7 @@ async fn list_instances(
     Query(filter): Query<FilterParams>,
     Query(page): Query<PageParams>,
 ) -> Result<Read<ListPage>> {
-    let FilterParams { state, older_than, condition, label: None } = filter else {
+    let FilterParams { state, older_than, condition, with_context, label: None } = filter else {
         let detail = format!("version {} cannot filter by `label`", env!("CARGO_PKG_VERSION"));
         return Err(ApiError::new(
             ProblemCode::NotSupported,
@@ -82,23 +85,33 @@ async fn list_instances(
         .list_instances(
             &context,
             path.machine,
-            InstanceFilter { state, older_than, condition },
+            InstanceFilter { state, older_than, condition, with_context },
             page.into(),
         )
         .await
 }
 
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct CountParams {
+    /// Only instances for which this expression is true, such as `ctx.customer == "c7"`.
+    #[serde(rename = "where")]
+    condition: Option<String>,
+}
+
 /// Count instances by state
 #[utoipa::path(
-    get, path = "/v1/machines/{machine}/count", tag = "instances", params(MachinePath, ReadParams),
+    get, path = "/v1/machines/{machine}/count", tag = "instances",
+    params(MachinePath, CountParams, ReadParams),
     responses((status = 200, description = "The counts.", body = Count)),
 )]
 async fn count_instances(
     State(service): State<Service>,
     context: RequestContext,
     Path(path): Path<MachinePath>,
+    Query(query): Query<CountParams>,
 ) -> Result<Read<Count>> {
-    service.count_instances(&context, path.machine).await
+    service.count_instances(&context, path.machine, query.condition).await
 }
 
 /// Get an instance

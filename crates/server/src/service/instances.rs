@@ -1,19 +1,24 @@
 //! Creating, reading, listing and deleting instances.
 
+use std::sync::Arc;
+
 use quorate::RequestId;
 use quorate_api::access::Role;
 use quorate_api::history::HistoryPage;
 use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
 use quorate_api::outcome::Outcome;
+use quorate_api::problem::ProblemCode;
 use quorate_api::take::Deletion;
 use quorate_machine::{Command, Filter, Hash, Reply, View};
 use serde_json::Value;
+use tokio::time::timeout;
 
 use super::context::parse_duration;
 use super::read::{decode_cursor, encode_cursor, page_len};
 use super::{Page, Read, RequestContext, Service};
 use crate::error::{ApiError, Result};
 use crate::feed::decode_record;
+use crate::query;
 
 /// Selects instances for a list. An instance must match all fields that are set.
 pub(crate) struct InstanceFilter {
@@ -22,6 +27,8 @@ pub(crate) struct InstanceFilter {
     pub(crate) older_than: Option<String>,
     /// An expression, such as `ctx.amount > 100`.
     pub(crate) condition: Option<String>,
+    /// Whether each row includes the context.
+    pub(crate) with_context: bool,
 }
 
 impl Service {
@@ -63,12 +70,12 @@ impl Service {
     ) -> Result<Read<ListPage>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
         let (limit, after) = (page_len(page.limit)?, decode_cursor(page.cursor)?);
-        let InstanceFilter { state, older_than, condition } = filter;
+        let InstanceFilter { state, older_than, condition, with_context } = filter;
         let min_age = older_than.map(|text| parse_duration("older_than", &text)).transpose()?;
         let min_age_ms = min_age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
         let query = move |view: &View, now_ms: u64| {
             let before_ms = min_age_ms.map(|age_ms| now_ms.saturating_sub(age_ms));
-            let filter = Filter { state, before_ms, condition, now_ms, with_context: false };
+            let filter = Filter { state, before_ms, condition, now_ms, with_context };
             let (instances, next) = view.list(&machine, &filter, limit, after.as_deref())?;
             Ok(ListPage {
                 machine,
@@ -80,13 +87,38 @@ impl Service {
         self.scan(context, query).await
     }
 
+    /// Counts all instances from counters, or those that satisfy `condition` in bounded steps on
+    /// one view.
     pub(crate) async fn count_instances(
         &self,
         context: &RequestContext,
         machine: String,
+        condition: Option<String>,
     ) -> Result<Read<Count>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
-        self.scan(context, move |view, _| view.count(&machine)).await
+        let Some(condition) = condition else {
+            return self.scan(context, move |view, _| view.count(&machine)).await;
+        };
+        let start = move |view: &View, now_ms| {
+            Ok((Arc::new(view.clone()), view.tally(&machine, condition, now_ms)?))
+        };
+        let Read { value: (view, mut tally), headers } = self.scan(context, start).await?;
+        let steps = async {
+            while !tally.is_complete {
+                let (permit, view) = (self.acquire(context, &self.scans).await?, Arc::clone(&view));
+                let step = move || view.count_step(&mut tally).map(|()| tally);
+                tally = query::run(&self.node, permit, step).await?;
+            }
+            Ok(Read { value: tally.count, headers })
+        };
+        let limit = context.timeout.unwrap_or(self.timeouts.proposal);
+        timeout(limit, steps).await.unwrap_or_else(|_| {
+            Err(ApiError::new(
+                ProblemCode::TimedOut,
+                "the count ran out of time",
+                "raise the timeout, or add the field that `where` compares to the machine's `indexes`",
+            ))
+        })
     }
 
     /// Returns one page of an instance's history, starting at the revision `from`.

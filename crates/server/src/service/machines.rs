@@ -9,7 +9,7 @@ use quorate_api::problem::{HintCode, ProblemCode};
 use quorate_api::take::{DeletedMachine, Deletion};
 use quorate_machine::{
     BUILT_IN, Command, DefineOutcome, Defined, Definition, Format, MAX_STATES_IN_USE, Migrated,
-    Reply, diagram,
+    Registry, Reply, diagram,
 };
 
 use super::read::{decode_cursor, encode_cursor, page_len};
@@ -106,17 +106,19 @@ impl Service {
         version: Option<u64>,
     ) -> Result<Read<MachineDefinition>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
-        self.read(context, move |registry, _| registry.definition(&machine, version))
-            .await?
-            .try_map(|definition| {
-                Ok(MachineDefinition {
-                    machine: definition.name().to_owned(),
-                    version: definition.version(),
-                    hash: definition.hash().to_string(),
-                    definition: serde_json::from_str(definition.canonical_json())
-                        .map_err(ApiError::internal)?,
-                })
+        let query = move |registry: &Registry, _| {
+            Ok((registry.definition(&machine, version)?, registry.is_building_indexes(&machine)))
+        };
+        self.read(context, query).await?.try_map(|(definition, building_indexes)| {
+            Ok(MachineDefinition {
+                building_indexes,
+                machine: definition.name().to_owned(),
+                version: definition.version(),
+                hash: definition.hash().to_string(),
+                definition: serde_json::from_str(definition.canonical_json())
+                    .map_err(ApiError::internal)?,
             })
+        })
     }
 
     /// Deletes a machine that has no instances.
@@ -150,17 +152,21 @@ impl Service {
         let read = self.scan(context, move |view, _| {
             let definition = view.definition(&machine, version)?;
             let counts = view.count_version(&machine, definition.version())?;
-            Ok((definition, view.count(&machine)?.total - counts.total, counts.states))
+            let others = view.count(&machine)?.total - counts.total;
+            Ok((definition, others, counts.states, view.is_building_indexes(&machine)))
         });
-        Ok(read.await?.map(|(definition, others, counts)| match format {
+        Ok(read.await?.map(|(definition, others, counts, is_building)| match format {
             DiagramFormat::Svg => diagram::svg(&definition, &counts),
             DiagramFormat::Mermaid => diagram::mermaid(&definition, &counts),
-            DiagramFormat::Text if others == 0 => diagram::text(&definition, &counts),
             DiagramFormat::Text => {
-                format!(
-                    "{}\n{others} more instances use other versions\n",
-                    diagram::text(&definition, &counts)
-                )
+                let mut text = diagram::text(&definition, &counts);
+                if others > 0 {
+                    text = format!("{text}\n{others} more instances use other versions\n");
+                }
+                if is_building {
+                    text.push_str("\nindexes are being built\n");
+                }
+                text
             }
         }))
     }

@@ -21,6 +21,9 @@ pub(super) struct Job {
     state: String,
     revision: u64,
     owner: String,
+    priority: i64,
+    /// The key of its sequence.
+    account: Option<i64>,
     tries: i64,
     deadline_ms: Option<u64>,
     since_ms: u64,
@@ -33,6 +36,7 @@ pub(super) struct Observed {
     now_ms: u64,
     command: Option<(Command, Reply)>,
     jobs: Vec<Job>,
+    is_building: bool,
     /// The job events that the log entry added to the node's event feed. `None` if the node has no
     /// event feed yet.
     events: Option<Vec<FeedLine>>,
@@ -67,6 +71,8 @@ impl Observed {
                 state: found.state,
                 revision: found.revision,
                 owner,
+                priority: found.context["priority"].as_i64()?,
+                account: found.context.get("account").and_then(|account| account.as_i64()),
                 tries: found.context["tries"].as_i64()?,
                 deadline_ms: found.deadline_ms,
                 since_ms: found.since_ms,
@@ -86,6 +92,7 @@ impl Observed {
             now_ms,
             command,
             jobs: IDS.iter().filter_map(|id| job(id)).collect(),
+            is_building: registry.is_building_indexes(MACHINE),
             events: before.and_then(all),
             feed: feed.and_then(|start| Some((start, all(start)?))),
         }
@@ -100,14 +107,32 @@ pub(super) struct Jobs {
     newest: u64,
     /// All jobs, sorted by id.
     jobs: Vec<Job>,
-    /// The ids of all jobs that ever existed, in the order in which they last entered a state.
-    queue: Vec<String>,
+    queue: Arrivals,
+    /// Whether the indexes of version 2 were still being built after the last entry.
+    is_building: bool,
     /// The changes that the model expects from the current entry: one line for each change of a
     /// job.
     changes: Vec<String>,
     /// All job events so far, in the order of the event feed.
     feed: Vec<FeedLine>,
     leases: Leases,
+}
+
+/// The ids of all jobs that ever existed, in two orders.
+#[derive(Clone, Debug, Default)]
+struct Arrivals {
+    /// By when they last entered a state.
+    entered: Vec<String>,
+    /// By when they last joined the sequence.
+    joined: Vec<String>,
+    /// Whether failed jobs stay in the sequence, as they do once version 2 is defined.
+    keeps_failed: bool,
+}
+
+impl Arrivals {
+    fn is_in_sequence(&self, job: &Job) -> bool {
+        job.account.is_some() && job.state != "Done" && (job.state != "Failed" || self.keeps_failed)
+    }
 }
 
 impl Jobs {
@@ -144,6 +169,7 @@ impl Jobs {
                 self.leases.grant(reply)?;
             }
         }
+        self.is_building = observed.is_building;
         if self.jobs != observed.jobs {
             let (index, found) = (observed.index, &observed.jobs);
             return broken(format!(
@@ -193,6 +219,7 @@ impl Jobs {
         if let Command::Define { canonical_json, .. } = command {
             self.newest =
                 self.newest.max(if canonical_json.contains(r#""version":2"#) { 2 } else { 1 });
+            self.queue.keeps_failed = self.newest == 2;
             return Ok("defined".to_owned());
         }
         if self.newest == 0 {
@@ -252,10 +279,23 @@ impl Jobs {
         let (id, owner) = (id.to_owned(), context.split('"').nth(3).unwrap_or_default().to_owned());
         let (version, since_ms) = (self.newest, now_ms);
         let state = first(version).to_owned();
-        let job =
-            Job { id, version, state, revision: 1, owner, tries: 0, deadline_ms: None, since_ms };
+        let digit = |field| context.split_once(field)?.1.get(2..3)?.parse().ok();
+        let (priority, account) = (digit("priority").unwrap_or(0), digit("account"));
+        let job = Job {
+            id,
+            version,
+            state,
+            revision: 1,
+            owner,
+            priority,
+            account,
+            tries: 0,
+            deadline_ms: None,
+            since_ms,
+        };
         self.changes.push(job.text());
-        job.requeue(&mut self.queue);
+        job.move_to_end(&mut self.queue.entered);
+        job.move_to_end(&mut self.queue.joined);
         self.jobs.push(job);
         self.jobs.sort_by(|a, b| a.id.cmp(&b.id));
         Ok("created".to_owned())
@@ -289,9 +329,11 @@ impl Jobs {
             return Err("no_transition");
         }
         self.time_out_all(now_ms);
-        let fits =
-            |job: &&Job| job.state == take.state && (take.condition.is_none() || job.tries == 0);
-        let oldest: Vec<_> = self.oldest_first().filter(fits).map(|job| job.id.clone()).collect();
+        // Version 2 changes the sequence, so no job may be taken until that is built.
+        if self.is_building {
+            return Ok("undecided".to_owned());
+        }
+        let oldest = self.in_take_order(take);
         let mut taken = Vec::new();
         for id in take.candidates.as_ref().unwrap_or(&oldest) {
             if taken.len() < take.max as usize
@@ -306,6 +348,25 @@ impl Jobs {
             ([], Some(_)) => "undecided".to_owned(),
             _ => format!("took {}", taken.join(" ")),
         })
+    }
+
+    /// The ids of the jobs that satisfy the condition and are first in their sequence.
+    fn in_take_order(&self, take: &TakeCommand) -> Vec<String> {
+        let fits = |job: &&Job| match take.condition.as_deref() {
+            None => true,
+            Some(UNTRIED) => job.tries == 0,
+            Some(_) => job.owner == "ann",
+        };
+        let is_in_turn = |job: &&Job| {
+            let joined = self.queue.joined.iter().filter_map(|id| self.place(id).ok());
+            let is_rival =
+                |other: &&Job| other.account == job.account && self.queue.is_in_sequence(other);
+            joined.map(|place| &self.jobs[place]).find(is_rival).is_none_or(|first| first == *job)
+        };
+        let waiting = self.oldest_first().filter(|job| job.state == take.state);
+        let mut jobs: Vec<_> = waiting.filter(fits).filter(is_in_turn).collect();
+        jobs.sort_by_key(|job| if job.state == first(1) { -job.priority } else { job.priority });
+        jobs.into_iter().map(|job| job.id.clone()).collect()
     }
 
     fn migrate(&mut self, now_ms: u64) -> String {
@@ -387,7 +448,7 @@ impl Jobs {
     }
 
     fn oldest_first(&self) -> impl Iterator<Item = &Job> {
-        self.queue.iter().filter_map(|id| self.jobs.iter().find(|job| job.id == *id))
+        self.queue.entered.iter().filter_map(|id| self.jobs.iter().find(|job| job.id == *id))
     }
 
     fn time_out(&mut self, id: &str, now_ms: u64) {
@@ -432,14 +493,18 @@ impl Job {
         }
     }
 
-    fn requeue(&self, queue: &mut Vec<String>) {
+    fn move_to_end(&self, queue: &mut Vec<String>) {
         queue.retain(|id| *id != self.id);
         queue.push(self.id.clone());
     }
 
-    fn enter(&mut self, state: &str, now_ms: u64, queue: &mut Vec<String>) {
-        self.requeue(queue);
+    fn enter(&mut self, state: &str, now_ms: u64, queue: &mut Arrivals) {
+        self.move_to_end(&mut queue.entered);
+        let was_in_sequence = queue.is_in_sequence(self);
         state.clone_into(&mut self.state);
+        if !was_in_sequence && queue.is_in_sequence(self) {
+            self.move_to_end(&mut queue.joined);
+        }
         self.revision += 1;
         (self.since_ms, self.deadline_ms) =
             (now_ms, self.limit_ms().map(|limit_ms| now_ms + limit_ms));
@@ -532,7 +597,9 @@ pub(super) fn next_command(rng: &mut Rng, newest: u64) -> Command {
             machine,
             state: first(if rng.chance(100) { 3 - newest } else { newest }).to_owned(),
             event: "start".to_owned(),
-            condition: rng.chance(200).then(|| "ctx.tries == 0".to_owned()),
+            condition: rng
+                .chance(400)
+                .then(|| if rng.chance(500) { UNTRIED } else { OF_ANN }.to_owned()),
             data: None,
             roles: None,
             max: *rng.pick(&[1, 1, 2, 6]).expect("there are sizes"),
@@ -553,7 +620,10 @@ fn next_step(rng: &mut Rng) -> Command {
     let (machine, id) = (MACHINE.to_owned(), next_id(rng));
     if rng.chance(350) {
         let owner = if rng.chance(500) { "ann" } else { "bob" };
-        return Command::Create { machine, id, context: Some(format!(r#"{{"owner":"{owner}"}}"#)) };
+        let account = rng.chance(600).then(|| format!(r#","account":{}"#, rng.below(2)));
+        let (account, priority) = (account.unwrap_or_default(), rng.below(3));
+        let context = Some(format!(r#"{{"owner":"{owner}","priority":{priority}{account}}}"#));
+        return Command::Create { machine, id, context };
     }
     let event = *rng
         .pick(&["start", "start", "progress", "touch", "finish", "retry"])
@@ -594,6 +664,8 @@ fn define(version: u64) -> Command {
             "[migrate]\nfrom = 1\nstates.Queued = \"Waiting\"\nassign.tries = \"ctx.tries + 10\"",
         )
     };
+    let (index, sign, failed) =
+        if version == 1 { ("tries", "-", "") } else { ("owner", "", r#", "Failed""#) };
     let text = format!(
         r#"
         format = 1
@@ -601,9 +673,14 @@ fn define(version: u64) -> Command {
         version = {version}
         initial = "{first}"
         context.owner = {{ type = "string" }}
+        context.priority = {{ type = "int" }}
+        context.account = {{ type = "int", optional = true }}
+        indexes = ["ctx.{index}"]
+        sequence = {{ per = "ctx.account", states = ["{first}", "Running"{failed}] }}
         context.tries = {{ type = "int", default = 0 }}
         events.finish.payload.result = {{ type = "int" }}
         [states.{first}]
+        order = ["{sign}ctx.priority"]
         on.start = "Running"
         [states.Running]
         limit = {{ {limit} }}
@@ -629,5 +706,8 @@ fn define(version: u64) -> Command {
 
 /// The name of the declared machine whose instances are the test jobs.
 const MACHINE: &str = "jobs";
+/// The conditions of a `take`. Each version has an index for one of them.
+const UNTRIED: &str = "ctx.tries == 0";
+const OF_ANN: &str = "ctx.owner == 'ann'";
 /// The ids of all jobs. There are few, so that commands often hit the same job.
 const IDS: [&str; 6] = ["1", "2", "3", "4", "5", "6"];

@@ -38,7 +38,7 @@ impl ObservedRegistry {
 }
 
 fn limits() -> Limits {
-    Limits { event_block_bytes: 400, ..Limits::default() }
+    Limits { event_block_bytes: 400, max_instances_per_build_step: 1, ..Limits::default() }
 }
 
 impl ExtensionMachine for ObservedRegistry {

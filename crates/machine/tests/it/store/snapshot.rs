@@ -133,7 +133,7 @@ fn the_snapshot_format_is_pinned() {
     let hash = quorate_machine::Hash(sha2::Sha256::digest(snapshot_bytes(&full().registry)).into());
     assert_eq!(
         hash.to_string(),
-        "b1da29b28fccd130fa8c01850e3b85c8c06e902e60b26a12bb274757d083f6e3"
+        "847d9e7105d61f12fe2a789714eb31a159552610baf75bb53da0c883632ce1b8"
     );
 }
 

@@ -117,14 +117,24 @@ async fn instance_lifecycle() {
     let instance = stub.get(get).await.unwrap();
     assert!(instance.metadata().contains_key("quorate-applied-ms"));
     assert_eq!((instance.get_ref().r#final, instance.get_ref().context.as_str()), (true, context));
-    let counts = stub.count(machine("bill")).await.unwrap().into_inner();
+    let count = |condition| pb::CountRequest {
+        machine: "bill".into(),
+        r#where: condition,
+        ..Default::default()
+    };
+    for (condition, total) in [("ctx.n > 0", 1), ("ctx.n < 0", 0)] {
+        assert_eq!(stub.count(count(text(condition))).await.unwrap().into_inner().total, total);
+    }
+    let counts = stub.count(count(None)).await.unwrap().into_inner();
     assert_eq!(json!(counts.states), json!({ "New": 0, "Paid": 1 }));
     let list = pb::ListRequest {
         machine: "bill".into(),
         r#where: text("ctx.n > 0"),
+        context: true,
         ..Default::default()
     };
-    assert_eq!(stub.list(list).await.unwrap().into_inner().instances[0].id, "a/1");
+    let rows = stub.list(list).await.unwrap().into_inner().instances;
+    assert_eq!((rows[0].id.as_str(), rows[0].context()), ("a/1", context));
     let history =
         pb::HistoryRequest { machine: "bill".into(), id: "a/1".into(), ..Default::default() };
     let records = stub.history(history).await.unwrap().into_inner().records;
@@ -313,7 +323,7 @@ async fn no_method_hides_a_rejection() {
         stub.watch(pb::WatchRequest { machine: Some(name()), ..Default::default() })
             .await
             .unwrap_err(),
-        stub.count(machine(&name())).await.unwrap_err(),
+        stub.count(pb::CountRequest { machine: name(), ..Default::default() }).await.unwrap_err(),
         stub.get(pb::InstanceRequest { machine: name(), id: id(), ..Default::default() })
             .await
             .unwrap_err(),

@@ -234,3 +234,43 @@ async fn a_stale_read_reports_its_age() {
 fn owned((a, b): (&str, &str)) -> (String, String) {
     (a.to_owned(), b.to_owned())
 }
+
+/// Enough instances that the build outlasts the entry that defines the version.
+#[tokio::test]
+async fn a_new_index_and_sequence_are_built_while_the_cluster_serves() {
+    let cluster = Cluster::one().await;
+    let version = |number: u32, keys: &str| {
+        let text = format!(
+            "format = 1\nmachine = 'job'\nversion = {number}\ninitial = 'Queued'\n{keys}
+            context.customer = {{ type = 'int' }}
+            states.Queued.on.start = 'Running'
+            states.Running.on.retry = 'Queued'"
+        );
+        put_toml("/v1/machines/job", &text)
+    };
+    assert_eq!(cluster.check(version(1, "")).await.0, 201);
+    for batch in 0..20 {
+        let step = |n| json!({ "machine": "job", "id": format!("{batch:02}-{n}"), "context": { "customer": n } });
+        let steps = json!({ "steps": (0..100).map(step).collect::<Vec<_>>() });
+        assert_eq!(cluster.post("/v1/transactions", &steps.to_string()).await.0, 200);
+    }
+    let count = "/v1/machines/job/count?where=ctx.customer==7&timeout=1m";
+    assert_eq!(cluster.check(get(count)).await.1["states"], json!({ "Queued": 20, "Running": 0 }));
+
+    let keys = "indexes = ['ctx.customer']
+        sequence = { per = 'ctx.customer', states = ['Queued', 'Running'] }";
+    assert_eq!(cluster.check(version(2, keys)).await.0, 201);
+    let take = r#"{"state":"Queued","event":"start","where":"ctx.customer == 7","max":5}"#;
+    let (_, taken) = cluster.post("/v1/machines/job/take?timeout=1m", take).await;
+    let ids: Vec<_> = taken["instances"].as_array().unwrap().iter().map(|it| &it["id"]).collect();
+    assert_eq!(ids, ["00-7"]);
+    assert_eq!(cluster.check(get("/v1/machines/job")).await.1.get("building_indexes"), None);
+    assert_eq!(cluster.check(get(count)).await.1["states"], json!({ "Queued": 19, "Running": 1 }));
+
+    let list = "/v1/machines/job/instances?where=ctx.customer==7&state=Queued&limit=1";
+    let row = cluster.check(get(&format!("{list}&context=true"))).await.1["instances"][0].clone();
+    assert_eq!((&row["id"], &row["context"]), (&json!("01-7"), &json!({ "customer": 7 })));
+    assert_eq!(cluster.check(get(list)).await.1["instances"][0].get("context"), None);
+    let (status, problem) = cluster.check(get("/v1/machines/job/count?where=ctx.custmer==7")).await;
+    assert_eq!(status, 400, "{problem}");
+}

@@ -148,3 +148,22 @@ groups:
           summary: "Deliveries to a webhook have been failing for five minutes. Events are lost once they age out of the feed."
           cause: "The receiver is down or returning errors, the cluster was restored, or the next event has already aged out."
           action: "Run `quorate webhook list` to see the error. Fix the receiver, or resume the webhook with `quorate webhook set`."
+
+      - alert: QuorateWebhookParked
+        expr: "max by (job, webhook) (quorate_webhook_parked_events) > 0"
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A webhook has parked events, which its receiver has not accepted."
+          cause: "The receiver failed on these events more often than the webhook's `max_attempts`."
+          action: "Run `quorate webhook parked NAME` to see the errors. Fix the receiver, then run `quorate webhook redeliver NAME --all`, or `discard` them."
+
+      # The last term selects queues: in other states, instances may pile up for good.
+      - alert: QuorateBacklogGrowing
+        expr: "max by (job, machine, state) (quorate_state_oldest_age_seconds) > 600 and max by (job, machine, state) (quorate_state_instances) > max by (job, machine, state) (quorate_state_instances offset 15m) and max by (job, machine, state) (max_over_time(quorate_taken_instances_total[1d]))"
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A queue keeps growing, and its oldest job has waited for more than ten minutes. A queue is a state that `take` was used on within a day."
+          cause: "Workers are down or too slow, or the jobs are held back by a `limit`, a guard or the order of their key."
+          action: "Compare the rates of `quorate_taken_instances_total` and of new jobs, and run `quorate count MACHINE`. Start more workers, or raise the limit."

@@ -27,6 +27,14 @@ tests:
       - { series: 'quorate_webhook_failing{job="a", instance="1", webhook="mail"}', values: "1x60" }
       - { series: 'quorate_webhook_failing{job="a", instance="2", webhook="mail"}', values: "1x60" }
       - { series: 'quorate_voters{job="b", instance="4"}', values: "2x60" }
+      - { series: 'quorate_webhook_parked_events{job="a", instance="1", webhook="mail"}', values: "2x60" }
+      - { series: 'quorate_webhook_parked_events{job="a", instance="2", webhook="mail"}', values: "2x60" }
+      # The workers are gone, and a restart has removed the counter.
+      - { series: 'quorate_state_instances{job="a", instance="1", machine="job", state="Queued"}', values: "0+10x60" }
+      - { series: 'quorate_state_oldest_age_seconds{job="a", instance="1", machine="job", state="Queued"}', values: "0+60x60" }
+      - { series: 'quorate_taken_instances_total{job="a", instance="1", machine="job", state="Queued"}', values: "5x3 stale" }
+      - { series: 'quorate_state_instances{job="a", instance="2", machine="job", state="Queued"}', values: "0+10x60" }
+      - { series: 'quorate_state_oldest_age_seconds{job="a", instance="2", machine="job", state="Queued"}', values: "0+60x60" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 40m
@@ -49,6 +57,8 @@ tests:
           - { labels: '{alertname="QuorateCertificateExpiresSoon"}', value: 2 }
           - { labels: '{alertname="QuorateCertificateExpiresNow"}', value: 1 }
           - { labels: '{alertname="QuorateWebhookFailing"}', value: 1 }
+          - { labels: '{alertname="QuorateWebhookParked"}', value: 1 }
+          - { labels: '{alertname="QuorateBacklogGrowing"}', value: 1 }
 
   - interval: 1m
     input_series:
@@ -77,6 +87,16 @@ tests:
       - { series: 'quorate_peer_connected{job="a", instance="1", peer="2"}', values: "1x4 0x2 1x50" }
       - { series: 'quorate_webhook_failing{job="a", instance="1", webhook="mail"}', values: "0x4 1x2 0x50" }
       - { series: 'quorate_certificate_expiry_timestamp_seconds{job="a", instance="1", certificate="node"}', values: "1296000x60" }
+      - { series: 'quorate_webhook_parked_events{job="a", instance="1", webhook="mail"}', values: "0x4 1x2 0x50" }
+      # A queue that drains, one that grows but is fast, and a state that is not a queue.
+      - { series: 'quorate_state_instances{job="a", instance="1", machine="job", state="Draining"}', values: "900-10x60" }
+      - { series: 'quorate_state_oldest_age_seconds{job="a", instance="1", machine="job", state="Draining"}', values: "900+60x60" }
+      - { series: 'quorate_taken_instances_total{job="a", instance="1", machine="job", state="Draining"}', values: "0+10x60" }
+      - { series: 'quorate_state_instances{job="a", instance="1", machine="job", state="Fast"}', values: "0+10x60" }
+      - { series: 'quorate_state_oldest_age_seconds{job="a", instance="1", machine="job", state="Fast"}', values: "30x60" }
+      - { series: 'quorate_taken_instances_total{job="a", instance="1", machine="job", state="Fast"}', values: "0+900x60" }
+      - { series: 'quorate_state_instances{job="a", instance="1", machine="job", state="Active"}', values: "0+10x60" }
+      - { series: 'quorate_state_oldest_age_seconds{job="a", instance="1", machine="job", state="Active"}', values: "900+60x60" }
     promql_expr_test:
       - { expr: 'ALERTS{alertstate="firing"}', eval_time: 7m, exp_samples: [] }
       - { expr: ALERTS, eval_time: 12m, exp_samples: [] }

@@ -47,6 +47,7 @@ pub use query::QueryError;
 pub use query::count::Tally;
 pub use query::feed::{FeedEvent, FeedPage};
 pub use query::instances::{Filter, MAX_LIST_SCAN};
+pub use query::metrics::StateUsage;
 pub use query::take::{Changes, Offers, Scan, Waiter};
 pub use quorate_api::feed::{EventFilter, LogPosition, Position};
 pub use quorate_api::history::HistoryKind;
@@ -65,6 +66,7 @@ pub use quorate_definition::{
 pub use registry::{ApplyObserver, MAX_FEATURE_LEVEL, Registry};
 pub use store::View;
 pub use store::checkpoint::snapshot_totals;
+pub use store::counters::{Counted, MAX_SERIES, MAX_SERIES_PER_MACHINE, OVERFLOW_LABEL, Series};
 pub use store::instance::StateChange;
 pub use store::parked::{MAX_PARKED_BYTES, MAX_PARKED_EVENTS, Parked, ParkedEvents};
 pub use store::principals::{

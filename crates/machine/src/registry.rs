@@ -163,6 +163,26 @@ impl Registry {
         head.feed.begin(context);
     }
 
+    /// Counts from the reply, because a rollback would also undo the count of its own rejection.
+    fn dispatch_and_count(&mut self, context: &Context, command: Command) -> Reply {
+        let source = if let Command::Take(take) = &command {
+            self.head.take_source(&take.machine, &take.state)
+        } else {
+            None
+        };
+        let reply = self.dispatch(context, command, &Meter::default());
+        let head = &mut self.view.head;
+        if let Some(source) = source {
+            let len = if let Reply::Taken(taken) = &reply { taken.instances.len() } else { 0 };
+            head.counters.count_taken(source, len);
+        }
+        let first = if let Reply::Transacted(all) = &reply { all.replies.first() } else { None };
+        if let Reply::Rejected(rejected) = first.unwrap_or(&reply) {
+            head.count_rejection(&rejected.machine, rejected.reason.code());
+        }
+        reply
+    }
+
     fn finish(&mut self) {
         self.view.evict();
         self.view.expire_signatures();
@@ -188,7 +208,7 @@ impl StateMachine for Registry {
             observer.before();
         }
         self.begin(context);
-        let reply = self.dispatch(context, command, &Meter::default());
+        let reply = self.dispatch_and_count(context, command);
         if let Some(observer) = &mut self.observers.apply {
             observer.after(context);
         }

@@ -68,6 +68,7 @@ impl View {
 
     /// Removes a machine without instances, and returns its definitions.
     pub(crate) fn remove_machine(&mut self, name: &str) -> Vec<Arc<Definition>> {
+        self.head.counters.forget(name);
         let machine = Arc::make_mut(&mut self.head.machines).remove(name);
         let versions = machine.iter().flat_map(|machine| machine.versions.values());
         let remove = |Version { definition, handle, .. }: &Version| {
@@ -181,6 +182,7 @@ pub(crate) fn load_head(table: &Table) -> io::Result<Head> {
         index_work: record.index_work,
         settings: record.settings,
         totals: record.totals,
+        counters: head.counters,
         next_handle: record.next_handle,
         signatures_expire_ms: record.signatures_expire_ms,
         now_ms: record.now_ms,

@@ -107,7 +107,7 @@ pub(crate) enum Deadline {
 }
 
 /// The cause of a transition.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Cause {
     /// A proposed event, given by its position in the definition.
     Event(u16),
@@ -266,6 +266,8 @@ impl Registry {
             Cause::Timeout => EventKind::TimedOut { from, to },
             Cause::Force => EventKind::Forced { from, to },
         };
+        let (counters, version) = (&mut self.view.head.counters, (loaded.version, &*definition));
+        counters.count_transition(version, loaded.instance.state, cause, change.to);
         let (event, now_ms) = (self.head.log.next_id(), context.timestamp_ms);
         let LogPosition { index, sub } = self.head.feed.next_position(context.entry.index.0);
         self.change(context, loaded, (kind, details), meter, |Loaded { instance, .. }| {

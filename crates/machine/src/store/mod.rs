@@ -15,6 +15,7 @@
 //! [`QueryError::Storage`](crate::QueryError::Storage) in a query.
 
 pub(crate) mod checkpoint;
+pub(crate) mod counters;
 pub(crate) mod epochs;
 pub(crate) mod event;
 pub(crate) mod feed;
@@ -42,6 +43,7 @@ use quorate_replica::state_machine::storage_failed;
 use quorate_store::{Slice, Table};
 use serde::{Deserialize, Serialize};
 
+use self::counters::Counters;
 use self::epochs::Epochs;
 use self::feed::Feed;
 use self::index::build::IndexWork;
@@ -85,6 +87,8 @@ pub(crate) struct Head {
     pub(crate) index_work: Arc<IndexWork>,
     pub(crate) settings: StorageSettings,
     pub(crate) totals: Totals,
+    /// Local to this node.
+    pub(crate) counters: Counters,
     /// The handle of the next definition. Handles are never reused.
     pub(crate) next_handle: Handle,
     /// No remembered signature expires before this time. `None` if there is none.

@@ -1,5 +1,6 @@
 //! Operations on this node: backups, settings, the log level and metrics.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +14,7 @@ use tokio::sync::mpsc;
 
 use super::{RequestContext, Service, Subscription};
 use crate::error::{ApiError, Result};
+use crate::query;
 use crate::telemetry::{self, SetLogLevelError};
 
 /// How long the metrics wait for the node, so that they are still served if it hangs.
@@ -85,7 +87,8 @@ impl Service {
     /// Returns the metrics in the OpenMetrics text format.
     pub(crate) async fn metrics(&self, context: &RequestContext) -> Result<String> {
         self.authorize_diagnosis(context)?;
-        let (usage, webhooks) = tokio::join!(
+        let (_, usage, webhooks) = tokio::join!(
+            tokio::time::timeout(METRICS_TIMEOUT, self.update_machine_metrics(context)),
             self.local_usage(METRICS_TIMEOUT),
             self.feed.webhooks(&context.client, METRICS_TIMEOUT)
         );
@@ -96,6 +99,14 @@ impl Service {
             self.telemetry.set_usage(instances, &storage);
         }
         self.telemetry.page().map_err(ApiError::internal)
+    }
+
+    /// If the scrape stops waiting for the disk, the next one gets the result.
+    async fn update_machine_metrics(&self, context: &RequestContext) -> Result<()> {
+        let permit = self.scrapes.acquire(context.client.clone()).await;
+        let view = query::local_view(&self.node).await?;
+        let metrics = Arc::clone(&self.telemetry.machines);
+        query::run(&self.node, permit, move || metrics.update(&view)).await
     }
 }
 

@@ -100,6 +100,8 @@ pub(crate) struct ServiceState {
     lookups: FairSemaphore,
     polls: FairSemaphore,
     parses: FairSemaphore,
+    /// One at a time, so that an older view never overwrites the counters of a newer one.
+    scrapes: FairSemaphore,
     apply_time: Arc<ApplyTime>,
     interrupts: interrupt::Interrupts,
     pub(crate) waiters: waiters::Waiters,
@@ -146,6 +148,7 @@ impl Service {
             lookups: FairSemaphore::new(MAX_CONCURRENT_LOOKUPS),
             polls: FairSemaphore::new(MAX_CONCURRENT_POLLS),
             parses: FairSemaphore::new(MAX_CONCURRENT_PARSES),
+            scrapes: FairSemaphore::new(1),
             apply_time,
             interrupts: interrupt::Interrupts::default(),
             waiters: waiters::Waiters::default(),

@@ -15,6 +15,7 @@ use quorate::Node;
 use quorate_api::storage::StorageUsage;
 
 use super::export::SPANS_DROPPED;
+use super::machines::MachineMetrics;
 use crate::feed::WebhookMetrics;
 
 /// The media type of [`Telemetry::page`].
@@ -33,6 +34,7 @@ pub(crate) struct Telemetry {
     durations: Family<RouteLabels, Histogram, fn() -> Histogram>,
     outcomes: Family<OutcomeLabels, Counter>,
     pub(crate) webhooks: Arc<WebhookMetrics>,
+    pub(crate) machines: Arc<MachineMetrics>,
     instances: Gauge,
     storage_used: Gauge,
     storage_quota: Gauge,
@@ -67,6 +69,8 @@ impl Telemetry {
         node.register_metrics(&mut root);
         let webhooks = Arc::<WebhookMetrics>::default();
         root.register_collector(Box::new(Arc::clone(&webhooks)));
+        let machines = Arc::<MachineMetrics>::default();
+        root.register_collector(Box::new(Arc::clone(&machines)));
 
         let registry = root.sub_registry_with_prefix("quorate");
         let durations: Family<RouteLabels, Histogram, fn() -> Histogram> =
@@ -128,6 +132,7 @@ impl Telemetry {
             feed,
             feed_max,
             webhooks,
+            machines,
             registry: root,
         }
     }

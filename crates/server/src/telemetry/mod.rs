@@ -13,6 +13,7 @@
 mod baggage;
 mod export;
 mod log;
+mod machines;
 mod metrics;
 mod proposal;
 mod request;

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::support::{Cluster, get, send};
+use crate::support::{Cluster, DEADLINE, get, post, put_toml, send};
 
 const INTRO: &str = "# Metrics and alerts
 
@@ -28,6 +28,31 @@ Prometheus, run `quorate doctor`.
 
 This page is generated. After changing a metric or an alert, run
 `QUORATE_PAGE_UPDATE=1 cargo test -p quorate-server --test it metrics`.
+
+## Machines and queues
+
+`quorate_state_*`, `quorate_transitions_total`, `quorate_taken_instances_total`,
+`quorate_rejections_total` and the metrics with the label `webhook` describe the replicated state.
+Every node reports the whole cluster, so combine nodes with `max`, never with `sum`:
+
+```promql
+max by (machine, state) (quorate_state_instances)
+max by (machine, from, event, to) (rate(quorate_transitions_total[5m]))
+```
+
+- The counters of machines start at zero when a node starts or installs a snapshot. The node then
+  counts the entries that it replays or catches up on, so its rate has a brief peak; `min` hides it.
+  `quorate_webhook_failures_total` is replicated, and does not start again.
+- Steps of a transaction that is rolled back do not count, nor do retries that get a cached reply.
+  Requests that are refused before they reach the log are not in `quorate_rejections_total`.
+- The event is `(timeout)` for a timeout, and `(force)` for a forced transition.
+- About 1,000 states have gauges, those of the oldest machines first. The three counters together
+  have about 1,000 series, in the order of first use. One machine gets 200 of each. The rest are
+  summed up under the label value `(other)`, as are rejections for unknown machines.
+- The series of a machine or a webhook disappear when it is deleted.
+
+A scrape reads at most one instance per state, and not on the thread that applies commands. If that
+takes more than a second, it returns the previous values.
 ";
 
 /// Reads `/metrics` from a node. Returns a map from each metric's name to its type and description.
@@ -128,6 +153,91 @@ async fn page_is_current_and_alerts_use_only_existing_metrics() {
             assert!(exists, "{name} does not exist: {expression}");
         }
     }
+}
+
+const JOB: &str = r#"format = 1
+machine = "job"
+version = 1
+initial = "Queued"
+states.Queued.on.start = "Done"
+states.Done.type = "final"
+"#;
+
+async fn with_jobs() -> Cluster {
+    let cluster = Cluster::one().await;
+    cluster.check(put_toml("/v1/machines/job", JOB)).await;
+    for id in ["a", "b"] {
+        cluster.post("/v1/machines/job/instances", &format!(r#"{{"id":"{id}"}}"#)).await;
+    }
+    // The second round gets cached replies.
+    for _ in 0..2 {
+        let take = post("/v1/machines/job/take", r#"{"state":"Queued","event":"start"}"#);
+        assert_eq!(cluster.check(take.header("idempotency-key", "t")).await.0, 200);
+        let again = post("/v1/machines/job/instances/a/proposals", r#"{"event":"start"}"#);
+        assert_eq!(cluster.check(again.header("idempotency-key", "p")).await.0, 409);
+    }
+    cluster
+}
+
+/// Scrapes until the page has `text`, or lacks it. On a busy host, a scrape may have old values.
+pub(crate) async fn page_when(cluster: &Cluster, text: &str, is_present: bool) -> String {
+    let begin = std::time::Instant::now();
+    loop {
+        let page = send(cluster.address(), get("/metrics")).await.body;
+        let page = String::from_utf8(page.to_vec()).unwrap();
+        if page.contains(text) == is_present {
+            return page;
+        }
+        assert!(begin.elapsed() < DEADLINE, "{page}");
+    }
+}
+
+#[tokio::test]
+async fn machines_have_series_until_they_are_deleted_and_retries_do_not_count() {
+    let cluster = with_jobs().await;
+    let page = page_when(&cluster, "quorate_state_oldest_age_seconds{", true).await;
+    let lines = page.lines().filter(|line| line.contains(r#"machine="job""#));
+    let (ages, mut lines): (Vec<_>, Vec<_>) = lines.partition(|line| line.contains("_age_"));
+    lines.sort_unstable();
+    assert_eq!(
+        lines,
+        [
+            r#"quorate_rejections_total{machine="job",code="final"} 1"#,
+            r#"quorate_state_instances{machine="job",state="Done"} 1"#,
+            r#"quorate_state_instances{machine="job",state="Queued"} 1"#,
+            r#"quorate_taken_instances_total{machine="job",state="Queued"} 1"#,
+            r#"quorate_transitions_total{machine="job",from="Queued",event="start",to="Done"} 1"#,
+        ]
+    );
+    assert!(matches!(ages[..], [age] if age.contains("Queued")), "{ages:?}");
+    cluster.post("/v1/machines/job/instances/b/proposals", r#"{"event":"start"}"#).await;
+    for path in ["/instances/a", "/instances/b", ""] {
+        let delete = get(&format!("/v1/machines/job{path}")).method("DELETE");
+        assert_eq!(cluster.check(delete).await.0, 200);
+    }
+    page_when(&cluster, r#"machine="job""#, false).await;
+    cluster.stop().await;
+}
+
+/// Backfilling is the one command of promtool that parses OpenMetrics, as a scrape does. It needs a
+/// time for each sample.
+#[tokio::test]
+#[ignore = "needs promtool"]
+async fn prometheus_parses_a_page_with_machines_and_webhooks() {
+    let cluster = with_jobs().await;
+    cluster.check(post("/v1/webhooks/h", r#"{"url":"http://127.0.0.1:1/"}"#).method("PUT")).await;
+    cluster.post("/v1/machines/unknown/instances", "{}").await;
+    page_when(&cluster, "quorate_webhook_parked_events{", true).await;
+    let page = page_when(&cluster, r#"machine="(other)""#, true).await;
+    let with_time =
+        |line: &str| format!("{line}{}\n", if line.starts_with('#') { "" } else { " 1" });
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("page"), page.lines().map(with_time).collect::<String>())
+        .unwrap();
+    let mut promtool = Command::new("promtool");
+    promtool.args(["tsdb", "create-blocks-from", "openmetrics", "page"]).current_dir(&directory);
+    let output = promtool.output().expect("promtool runs");
+    assert!(output.status.success(), "{output:?}");
 }
 
 /// `promtool check metrics` lints names, units and suffixes. It reads the classic text format, in

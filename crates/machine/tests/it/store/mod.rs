@@ -2,6 +2,7 @@
 
 mod failures;
 mod feed;
+mod metrics;
 mod principals;
 mod quota;
 pub(crate) mod snapshot;

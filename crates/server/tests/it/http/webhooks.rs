@@ -205,9 +205,8 @@ async fn a_poison_event_is_parked_and_redelivered_as_the_same_message() {
         [&json!(2), &json!(4), &Value::Null]
     );
     assert_eq!(receiver.attempts("b", 1).await[0].json()["type"], "instance.created");
-    let metrics = text(&cluster, "/metrics").await;
     for line in [r#"parked_events{webhook="h"} 2"#, r#"failures_total{webhook="h"} 4"#] {
-        assert!(metrics.contains(&format!("quorate_webhook_{line}\n")), "{metrics}");
+        crate::metrics::page_when(&cluster, &format!("quorate_webhook_{line}\n"), true).await;
     }
 
     let page = cluster.get("/v1/webhooks/h/parked?limit=1").await.1;

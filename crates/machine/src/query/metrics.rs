@@ -1,0 +1,95 @@
+//! Queries for metrics. The number of their results is bounded, whatever users define or send.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_definition::meter::Meter;
+
+use super::{QueryError, reading};
+use crate::apply::cost::SEEK_COST;
+use crate::store::View;
+use crate::store::counters::{MAX_SERIES, MAX_SERIES_PER_MACHINE, OVERFLOW_LABEL, Series};
+use crate::store::machine::Machine;
+
+/// The budget for finding the oldest instances. A state needs one seek for each version in use.
+const AGE_BUDGET: usize = 4 * MAX_SERIES * SEEK_COST;
+
+/// The instances in one state of a machine, in all versions.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StateUsage {
+    /// The machine's name, or [`OVERFLOW_LABEL`].
+    pub machine: Arc<str>,
+    /// The state's name, or [`OVERFLOW_LABEL`].
+    pub state: Arc<str>,
+    /// The number of instances.
+    pub instances: u64,
+    /// When the oldest of them entered the state, in milliseconds since the Unix epoch. `None` if
+    /// there is none, if the state is final, or if it was not looked up.
+    pub oldest_since_ms: Option<u64>,
+}
+
+impl View {
+    /// Returns what this registry has counted since it was opened or restored. Nodes may differ.
+    pub fn counters(&self) -> impl Iterator<Item = (&Series, u64)> {
+        self.head.counters.iter()
+    }
+
+    /// Returns the instances per state, starting with the machine that was defined first. States
+    /// beyond [`MAX_SERIES_PER_MACHINE`] and [`MAX_SERIES`] are summed up.
+    ///
+    /// Reads one instance for each state that has some and is not final.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn state_usage(&self) -> Result<Vec<StateUsage>, QueryError> {
+        let mut machines: Vec<_> = self.head.machines.iter().collect();
+        machines.sort_unstable_by_key(|(_, machine)| machine.handle);
+        let (mut usage, meter) = (Vec::new(), Meter::new(AGE_BUDGET));
+        let overflow = |machine, instances| StateUsage {
+            machine,
+            state: OVERFLOW_LABEL.into(),
+            instances,
+            oldest_since_ms: None,
+        };
+        reading(|| {
+            let mut unlisted = self.instances();
+            for (name, machine) in machines {
+                let room = MAX_SERIES.saturating_sub(usage.len()).min(MAX_SERIES_PER_MACHINE);
+                if room == 0 {
+                    usage.push(overflow(OVERFLOW_LABEL.into(), unlisted));
+                    break;
+                }
+                unlisted -= machine.total();
+                let (states, mut rest) = (states_in_use(machine), machine.total());
+                let has_overflow = states.len() > room;
+                for (state, is_final) in states.into_iter().take(room) {
+                    let instances = machine.count_in(&state);
+                    rest -= instances;
+                    let has_age = instances > 0 && !is_final && !meter.is_exhausted();
+                    let oldest_since_ms =
+                        has_age.then(|| self.oldest_since_ms(machine, &state, &meter)).flatten();
+                    let machine = Arc::clone(name);
+                    usage.push(StateUsage { machine, state, instances, oldest_since_ms });
+                }
+                usage.extend(has_overflow.then(|| overflow(Arc::clone(name), rest)));
+            }
+            Ok(usage)
+        })
+    }
+
+    fn oldest_since_ms(&self, machine: &Machine, state: &str, meter: &Meter) -> Option<u64> {
+        let (_, id) = self.by_age(machine, &machine.occupied(state), None, meter).next()?;
+        Some(self.load_indexed(machine, &id, meter).instance.since_ms)
+    }
+}
+
+/// The states of the newest version and the occupied ones of older versions, and whether each is
+/// final in the newest of those.
+fn states_in_use(machine: &Machine) -> BTreeMap<Arc<str>, bool> {
+    let latest = machine.latest();
+    let old = machine.all_occupied().into_iter();
+    old.map(|(version, state)| (machine.definition(version), state))
+        .chain(latest.states().map(|state| (latest, state)))
+        .map(|(definition, state)| (definition.shared_state(state), definition.is_final(state)))
+        .collect()
+}

@@ -1,0 +1,95 @@
+//! The metrics of declared machines. They are built from lists, so that a deleted machine leaves no
+//! series behind.
+
+use std::fmt;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Unit;
+use quorate_machine::{Counted, QueryError, Series, StateUsage, View};
+
+use crate::service::now_ms;
+
+/// Label values are the names in definitions, which need no escaping.
+#[derive(Debug, Default)]
+pub(crate) struct MachineMetrics {
+    states: Mutex<Vec<StateUsage>>,
+    counters: Mutex<Vec<(Series, u64)>>,
+}
+
+impl MachineMetrics {
+    /// Takes all values from `view`. This may read the disk.
+    pub(crate) fn update(&self, view: &View) -> Result<(), QueryError> {
+        let counters = view.counters().map(|(series, value)| (series.clone(), value)).collect();
+        *self.counters.lock().unwrap_or_else(PoisonError::into_inner) = counters;
+        let states = view.state_usage()?;
+        *self.states.lock().unwrap_or_else(PoisonError::into_inner) = states;
+        Ok(())
+    }
+
+    fn encode_states(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
+        let (name, help) = ("quorate_state_instances", "Instances, by machine and state");
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        for StateUsage { machine, state, instances, .. } in &*states {
+            let labels = [("machine", &**machine), ("state", &**state)];
+            let gauge = ConstGauge::new(i64::try_from(*instances).unwrap_or(i64::MAX));
+            gauge.encode(family.encode_family(&labels)?)?;
+        }
+        let mut family = encoder.encode_descriptor(
+            "quorate_state_oldest_age",
+            "Time since the oldest instance entered its state, by machine and state; absent for empty and final states",
+            Some(&Unit::Seconds),
+            MetricType::Gauge,
+        )?;
+        for StateUsage { machine, state, oldest_since_ms, .. } in &*states {
+            let Some(since_ms) = oldest_since_ms else { continue };
+            let age = Duration::from_millis(now_ms().saturating_sub(*since_ms));
+            let labels = [("machine", &**machine), ("state", &**state)];
+            ConstGauge::new(age.as_secs_f64()).encode(family.encode_family(&labels)?)?;
+        }
+        Ok(())
+    }
+}
+
+const TRANSITIONS: &str = "quorate_transitions";
+const TAKEN: &str = "quorate_taken_instances";
+const REJECTIONS: &str = "quorate_rejections";
+
+/// Returns the name of the metric and the labels.
+fn describe(Series { machine, counted }: &Series) -> (&'static str, Vec<(&str, &str)>) {
+    let machine = ("machine", &**machine);
+    match counted {
+        Counted::Transitions { from, event, to } => {
+            (TRANSITIONS, vec![machine, ("from", from), ("event", event), ("to", to)])
+        }
+        Counted::Taken { state } => (TAKEN, vec![machine, ("state", state)]),
+        Counted::Rejections(code) => (REJECTIONS, vec![machine, ("code", code.as_str())]),
+    }
+}
+
+impl Collector for MachineMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        self.encode_states(&mut encoder)?;
+        let counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
+        for (name, help) in [
+            (TRANSITIONS, "Transitions applied, by machine, from, event and to"),
+            (TAKEN, "Instances given out by `take`, by machine and state"),
+            (REJECTIONS, "Commands that the state machine rejected, by machine and code"),
+        ] {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+            for (series, value) in &*counters {
+                let (metric, labels) = describe(series);
+                if metric == name {
+                    ConstCounter::new(*value).encode(family.encode_family(&labels)?)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -73,7 +73,7 @@ fn run_jobs(registry: &mut Registry, mut index: u64) {
                 trigger: Trigger::Event((*event).to_owned()),
                 data: Some(r#"{"by":"ann"}"#.to_owned()),
                 expect: Expect::default(),
-                roles: None,
+                roles: None, create: None,
             })
         });
         for command in std::iter::once(create).chain(proposals) {

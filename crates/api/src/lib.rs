@@ -25,6 +25,6 @@ mod protocol;
 mod writes;
 
 pub use admin::{access, cluster, diagnosis, log, storage, webhooks};
-pub use machines::{definition, feed, history, instance, migration};
+pub use machines::{definition, feed, history, instance, migration, wait};
 pub use protocol::{header, problem, status_codes, strict, text};
-pub use writes::{batch, outcome, proposal, signed, take, token, transaction};
+pub use writes::{batch, bulk, outcome, proposal, signed, take, token, transaction};

@@ -53,6 +53,7 @@ pub use operations::options::{
     random_id,
 };
 pub use operations::pipeline::Pipeline;
+pub use operations::wait::WaitQuery;
 pub use operations::watch::Watch;
 /// Request and response types.
 pub use quorate_api as api;

@@ -73,6 +73,7 @@ fn propose(id: u64, event: &str, data: Option<&str>) -> Command {
         data: data.map(str::to_owned),
         expect: Expect::default(),
         roles: None,
+        create: None,
     })
 }
 

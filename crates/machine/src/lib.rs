@@ -25,6 +25,7 @@ mod wire;
 
 pub use apply::fire::{Decision, EvalContext, fire};
 pub use apply::payload::Payload;
+pub use command::bulk::{BulkAction, BulkCommand, BulkReply};
 pub use command::error::CheckError;
 pub use command::reason::{FieldSource, Reason};
 pub use command::reply::{

@@ -5,3 +5,4 @@ pub mod feed;
 pub mod history;
 pub mod instance;
 pub mod migration;
+pub mod wait;

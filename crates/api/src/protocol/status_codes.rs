@@ -35,6 +35,8 @@ pub enum Exit {
     Applied = 8,
     /// `take` found no instance.
     Empty = 9,
+    /// The instance did not reach the state within the time to wait.
+    TimedOut = 10,
 }
 
 impl Exit {

@@ -34,6 +34,9 @@ pub struct Mutation {
     /// For a proposal: the state or revision that the instance must have before the transition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expect: Option<Expect>,
+    /// For a proposal: creates the instance first, with `context`, if it does not exist.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub create: bool,
     /// Batches only: the idempotency key of this line, as in the `Idempotency-Key` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,

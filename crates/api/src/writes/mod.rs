@@ -1,6 +1,7 @@
 //! Requests that change instances, and their outcomes.
 
 pub mod batch;
+pub mod bulk;
 pub mod outcome;
 pub mod proposal;
 pub mod signed;

@@ -39,6 +39,8 @@ pub(crate) struct ResponseFields {
     to: Option<String>,
     state: Option<String>,
     allowed: Option<Vec<String>>,
+    #[serde(default)]
+    created: bool,
     revision: Option<u64>,
     version: Option<u64>,
     index: Option<u64>,
@@ -82,6 +84,7 @@ impl ResponseFields {
                 event: event?,
                 from: from?,
                 to: to?,
+                created: self.created,
                 revision: revision?,
                 version: version?,
                 index: index?,
@@ -91,6 +94,7 @@ impl ResponseFields {
             OutcomeKind::Ignored => Outcome::Ignored(Ignored {
                 event: event?,
                 state: state?,
+                created: self.created,
                 revision: revision?,
                 version: version?,
                 index: index?,
@@ -155,6 +159,9 @@ pub struct Committed {
     pub to: String,
     /// The instance's revision after the transition: one more than before.
     pub revision: u64,
+    /// Whether the proposal had `create`, and has created the instance.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub created: bool,
     /// The definition version that was used.
     pub version: u64,
     /// The log index of the proposal.
@@ -175,6 +182,9 @@ pub struct Ignored {
     pub state: String,
     /// The instance's revision, unchanged.
     pub revision: u64,
+    /// Whether the proposal had `create`, and has created the instance.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub created: bool,
     /// The definition version that was used.
     pub version: u64,
     /// The log index of the proposal.

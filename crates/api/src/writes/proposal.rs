@@ -27,6 +27,13 @@ pub struct Propose {
     /// Preconditions on the instance, which are checked before anything else.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expect: Option<Expect>,
+    /// Creates the instance first if it does not exist. If the proposal is then rejected, nothing
+    /// is created.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub create: bool,
+    /// With `create`: the context values of the new instance. An existing one keeps its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub context: Option<Map<String, Value>>,
 }
 
 /// A precondition of a proposal. If the lease does not hold, the proposal is rejected as

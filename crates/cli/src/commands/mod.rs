@@ -32,7 +32,7 @@ Examples:
 
 const EXIT_CODES: &str = "\
 Exit codes: 0 ok, 1 error, 2 usage, 3 rejected, 4 conflict, 5 not found, 6 unavailable, 7 outcome unknown, \
-8 applied, but the response was lost, 9 nothing to take";
+8 applied, but the response was lost, 9 nothing to take, 10 timed out waiting";
 
 /// Replicated state machines on Raft
 #[derive(Parser, Debug)]
@@ -102,6 +102,11 @@ pub(crate) enum Command {
     Transact(instance::transact::TransactArgs),
     /// Delete a finished instance, or a machine that has no instances
     Delete(instance::delete::DeleteArgs),
+    /// Propose an event to, or delete, all instances that match a filter (resumable)
+    #[command(subcommand, arg_required_else_help = true)]
+    Bulk(instance::bulk::BulkCommand),
+    /// Wait until an instance reaches a state, and show its context
+    Wait(instance::wait::WaitArgs),
     /// Show an instance
     Get(instance::get::GetArgs),
     /// List the instances of a machine
@@ -166,6 +171,8 @@ pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, C
         Command::Take(args) => instance::take::run(&mut context()?, args).await,
         Command::Transact(args) => instance::transact::run(&mut context()?, args).await,
         Command::Delete(args) => instance::delete::run(&mut context()?, args).await,
+        Command::Bulk(command) => instance::bulk::run(&mut context()?, command).await,
+        Command::Wait(args) => instance::wait::run(&mut context()?, args).await,
         Command::Get(args) => instance::get::run(&mut context()?, args).await,
         Command::List(args) => instance::list::run(&mut context()?, args).await,
         Command::Count(args) => instance::count::run(&mut context()?, args).await,

@@ -70,7 +70,7 @@ impl RowFields {
         let some = |text: String| (!text.is_empty()).then_some(text);
         Ok((
             self.id,
-            Propose { event: some(self.event), to: some(self.to), force: None, data, expect: None },
+            Propose { event: some(self.event), to: some(self.to), data, ..Propose::default() },
         ))
     }
 }

@@ -54,7 +54,7 @@ impl Session {
     /// Builds the request that proposes `row`. It moves the proposal out of `row.propose`, which is
     /// empty afterwards.
     pub(crate) fn proposal(&self, row: &mut Row, acknowledged: u64) -> Mutation {
-        let Propose { event, to, data, expect, force: _ } = std::mem::take(&mut row.propose);
+        let Propose { event, to, data, expect, .. } = std::mem::take(&mut row.propose);
         Mutation { event, to, data, expect, ..self.line(row, 2 * row.number, acknowledged) }
     }
 

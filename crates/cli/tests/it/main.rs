@@ -3,6 +3,7 @@
 
 mod access;
 mod backup;
+mod bulk;
 mod deploy;
 mod dev;
 mod documentation;

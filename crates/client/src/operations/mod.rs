@@ -4,11 +4,13 @@
 mod access;
 pub(crate) mod backup;
 pub(crate) mod batch;
+mod bulk;
 mod cluster;
 mod instances;
 mod machines;
 pub(crate) mod options;
 pub(crate) mod pipeline;
 mod storage;
+pub(crate) mod wait;
 pub(crate) mod watch;
 mod webhooks;

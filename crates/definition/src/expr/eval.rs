@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::expr::backoff::{BACKOFF_COST, backoff};
 use crate::expr::data::{Data, Type};
 use crate::expr::parser::{CompileError, Declarations};
 use crate::field::Field;
@@ -47,6 +48,8 @@ pub(crate) enum Operation {
     BinaryOp(BinaryOp, Box<[Node; 2]>),
     If(Box<[Node; 3]>),
     List(Vec<Node>),
+    /// `backoff(attempt, base, cap)`, with all three as integers.
+    Backoff(Box<[Node; 3]>),
 }
 
 /// The operations with two operands.
@@ -187,7 +190,8 @@ impl Expression {
                 | Operation::State
                 | Operation::Now
                 | Operation::Id
-                | Operation::Actor => false,
+                | Operation::Actor
+                | Operation::Backoff(_) => false,
                 Operation::Not(operand)
                 | Operation::Negate(operand)
                 | Operation::Has(operand)
@@ -311,6 +315,13 @@ impl Evaluator<'_> {
                 let items =
                     items.iter().map(|item| self.value(item)).collect::<Result<Vec<_>, _>>()?;
                 Data::List(items.into())
+            }
+            Operation::Backoff(arguments) => {
+                let [attempt, base, cap] = &**arguments;
+                let (attempt, base_ms, cap_ms) =
+                    (self.number(attempt)?, self.number(base)?, self.number(cap)?);
+                self.charge(BACKOFF_COST, node)?;
+                Data::Int(backoff(attempt, base_ms, cap_ms, self.scope.now_ms, self.scope.id))
             }
             Operation::BinaryOp(operator, operands) => self.binary(node, *operator, operands)?,
         })

@@ -5,6 +5,7 @@
 //! computes its [`Data`]. Evaluation is deterministic and charged to a
 //! [`Meter`](crate::meter::Meter), so every node gets the same result or the same error.
 
+mod backoff;
 pub(crate) mod data;
 pub(crate) mod eval;
 pub(crate) mod parser;

@@ -5,9 +5,10 @@
 //! binary  = || , && , == != < <= > >= in , + - , * / %   (each level binds tighter than the one before)
 //! unary   = "!" unary | "-" unary | primary { "." method "(" expr ")" | "[" expr "]" }
 //! primary = number | string | true | false | null | ctx.NAME | event.NAME | state | now | id | actor
-//!         | size(expr) | has(expr) | "[" expr, … "]" | "(" expr ")"
+//!         | size(expr) | has(expr) | backoff(expr, expr, expr) | "[" expr, … "]" | "(" expr ")"
 //! ```
 
+use crate::check::transitions::duration_ms;
 use crate::expr::data::{Data, Type};
 use crate::expr::eval::{BinaryOp, MAX_EXPRESSION_BYTES, MAX_EXPRESSION_DEPTH, Node, Operation};
 use crate::field::Field;
@@ -326,10 +327,11 @@ impl<'a> Parser<'a, '_> {
                     Operation::Has(Box::new(operand.node)),
                 )
             }
+            Token::Ident("backoff") => self.backoff(at),
             Token::Ident(other) => {
                 let known = [
-                    "ctx", "event", "state", "now", "id", "actor", "size", "has", "true", "false",
-                    "null",
+                    "ctx", "event", "state", "now", "id", "actor", "size", "has", "backoff",
+                    "true", "false", "null",
                 ];
                 Err(Self::unknown(at, "name", other, &known))
             }
@@ -367,6 +369,48 @@ impl<'a> Parser<'a, '_> {
             items.push(item.node);
         }
         self.operation(at, kind, depth, Operation::List(items))
+    }
+
+    /// Parses the arguments of `backoff(attempt, base, cap)`.
+    fn backoff(&mut self, at: usize) -> Result<Typed, CompileError> {
+        self.expect("(")?;
+        let attempt = self.conditional()?;
+        self.require_type(&attempt, Type::Int, "the attempt of backoff()")?;
+        self.expect(",")?;
+        let (base, base_ms) = self.duration()?;
+        self.expect(",")?;
+        let (cap, cap_ms) = self.duration()?;
+        self.expect(")")?;
+        if base_ms.zip(cap_ms).is_some_and(|(base_ms, cap_ms)| cap_ms < base_ms) {
+            let what = "the cap of backoff() is shorter than its base".to_owned();
+            return Err(self.error_at(cap.node.at, what));
+        }
+        let depth = attempt.depth.max(base.depth).max(cap.depth);
+        let arguments = Box::new([attempt.node, base.node, cap.node]);
+        self.operation(at, Type::Int, depth, Operation::Backoff(arguments))
+    }
+
+    /// Parses an integer expression in milliseconds, or a literal such as `'1m30s'`. Also returns
+    /// the milliseconds of a literal.
+    fn duration(&mut self) -> Result<(Typed, Option<i64>), CompileError> {
+        let span = self.start..self.end;
+        let mut value = self.conditional()?;
+        let literal_ms = if let Operation::Value(Data::String(text)) = &value.node.what {
+            duration_ms(text).and_then(|time_ms| i64::try_from(time_ms).ok())
+        } else if let Operation::Value(Data::Int(time_ms)) = value.node.what {
+            Some(time_ms)
+        } else if value.kind == Type::Int {
+            return Ok((value, None));
+        } else {
+            None
+        };
+        let Some(time_ms @ 1..) = literal_ms else {
+            let hint = "use a literal such as '500ms' or '1h30m', or an integer in milliseconds";
+            let error = CompileError::new(span, "expected a positive duration".to_owned());
+            return Err(CompileError { hint: Some(hint.to_owned()), ..error });
+        };
+        (value.node.what, value.kind) = (Operation::Value(Data::Int(time_ms)), Type::Int);
+        Ok((value, literal_ms))
     }
 
     fn size(&self, at: usize, operand: Typed) -> Result<Typed, CompileError> {

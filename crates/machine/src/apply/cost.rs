@@ -62,6 +62,7 @@ mod tests {
             data: Some(r#"{"by":2}"#.into()),
             expect: Expect::default(),
             roles: None,
+            create: None,
         })
     }
 

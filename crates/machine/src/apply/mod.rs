@@ -2,14 +2,16 @@
 //!
 //! [`fire`](mod@fire) decides a proposal without changing anything, with the help of [`payload`].
 //! [`define`], [`propose`], [`signed`], [`take`] (with [`condition`]), [`transaction`],
-//! [`migration`], [`delete`] and [`timeout`] carry commands out. All work is charged to a meter;
-//! see [`cost`].
+//! [`create_if_missing`], [`bulk`], [`migration`], [`delete`] and [`timeout`] carry commands out.
+//! All work is charged to a meter; see [`cost`].
 //!
 //! Every node runs this code and must store the same reply. Replies therefore hold data, never
 //! message text or suggestions.
 
+pub(crate) mod bulk;
 pub(crate) mod condition;
 pub(crate) mod cost;
+pub(crate) mod create_if_missing;
 pub(crate) mod define;
 pub(crate) mod delete;
 pub(crate) mod fire;
@@ -53,13 +55,14 @@ impl Registry {
             Command::Create { machine, id, context: given } => {
                 self.create(context, machine, id, given.as_deref(), meter)
             }
-            Command::Propose(proposal) => self.propose(context, &proposal, None, meter),
+            Command::Propose(proposal) => self.propose_alone(context, &proposal, None, meter),
             Command::Signed(signed) => self.propose_signed(context, &signed, meter),
             Command::Take(take) => self.take(context, &take, meter),
             Command::Transact(steps) => self.transact(context, steps, meter),
             Command::Delete { machine, id, force } => {
                 self.delete(context, machine, id, force, meter)
             }
+            Command::Bulk(bulk) => self.bulk(context, &bulk, meter),
             Command::Drop { machine } => self.drop_machine(context, &machine),
             Command::Migrate { machine, after } => {
                 self.migrate(context, &machine, after.as_deref(), meter)
@@ -109,6 +112,7 @@ fn reject_invalid(context: &Context, command: &Command, error: &CheckError) -> R
         | Command::Take(_)
         | Command::Transact(_)
         | Command::Delete { .. }
+        | Command::Bulk(_)
         | Command::Drop { .. }
         | Command::Migrate { .. } => reject(context, "", Reason::invalid(error), None),
     }

@@ -69,7 +69,7 @@ impl Registry {
         signed: Option<Signature<'_>>,
         meter: &Meter,
     ) -> Reply {
-        let ProposeCommand { machine: name, id, trigger, data, expect, roles } = proposal;
+        let ProposeCommand { machine: name, id, trigger, data, expect, roles, .. } = proposal;
         let loaded = self.load_current(context, name, id, meter);
         let Some(machine) = self.head.machines.get(name.as_str()) else {
             return machine_not_found(context, name);
@@ -105,6 +105,7 @@ impl Registry {
                 event: loaded.definition.event_name(event).to_owned(),
                 state: loaded.state_name().to_owned(),
                 revision: loaded.instance.revision,
+                created: false,
                 version: loaded.instance.version,
                 index: context.entry.index.0,
                 term: context.entry.term.0,
@@ -154,6 +155,7 @@ impl Registry {
             from: loaded.state_name().to_owned(),
             to: definition.state_name(change.to).to_owned(),
             revision: loaded.instance.revision + 1,
+            created: false,
             version: loaded.instance.version,
             index: context.entry.index.0,
             term: context.entry.term.0,

@@ -39,7 +39,7 @@ impl Registry {
         proposal.roles = Some(self.head.principals.roles(&by, &proposal.machine));
         let signed =
             Signature { text: &signed.text, signature: &signed.signature, public_key: &public_key };
-        self.propose(&context.clone().with_actor(Some(by)), &proposal, Some(signed), meter)
+        self.propose_alone(&context.clone().with_actor(Some(by)), &proposal, Some(signed), meter)
     }
 
     fn authenticate(

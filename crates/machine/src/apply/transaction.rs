@@ -17,22 +17,42 @@ impl Registry {
         steps: Vec<Command>,
         meter: &Meter,
     ) -> Reply {
-        let (index, term) = (context.entry.index.0, context.entry.term.0);
+        let transacted = self.atomically(
+            |registry| registry.apply_steps(context, steps, meter),
+            |transacted| transacted.failed.is_none(),
+        );
+        Reply::Transacted(transacted)
+    }
+
+    /// Runs `change`, and undoes it unless its result `is_success`. Calls must not be nested.
+    pub(crate) fn atomically<T>(
+        &mut self,
+        change: impl FnOnce(&mut Registry) -> T,
+        is_success: impl FnOnce(&T) -> bool,
+    ) -> T {
         let before = (self.head.clone(), self.next_deadlines.clone());
         self.view.table.savepoint();
+        let result = change(self);
+        if is_success(&result) {
+            self.view.table.release();
+        } else {
+            self.view.table.rollback();
+            (self.view.head, self.next_deadlines) = before;
+        }
+        result
+    }
+
+    fn apply_steps(&mut self, context: &Context, steps: Vec<Command>, meter: &Meter) -> Transacted {
+        let (index, term) = (context.entry.index.0, context.entry.term.0);
         let mut replies = Vec::new();
         for (number, step) in (0..).zip(steps) {
             let reply = self.apply_step(context, step, meter);
             if matches!(reply, Reply::Rejected(_)) {
-                self.view.table.rollback();
-                (self.view.head, self.next_deadlines) = before;
-                let (replies, failed) = (vec![reply], Some(number));
-                return Reply::Transacted(Transacted { replies, failed, index, term });
+                return Transacted { replies: vec![reply], failed: Some(number), index, term };
             }
             replies.push(reply);
         }
-        self.view.table.release();
-        Reply::Transacted(Transacted { replies, failed: None, index, term })
+        Transacted { replies, failed: None, index, term }
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "`Command::check` refuses other steps")]
@@ -41,6 +61,9 @@ impl Registry {
             _ if meter.is_exhausted() => reject(context, "", Reason::OverBudget, None),
             Command::Create { machine, id, context: given } => {
                 self.create(context, machine, id, given.as_deref(), meter)
+            }
+            Command::Propose(proposal) if self.must_create(context, &proposal, meter) => {
+                self.create_and_propose(context, &proposal, None, meter)
             }
             Command::Propose(proposal) => self.propose(context, &proposal, None, meter),
             _ => reject(context, "", Reason::Malformed, None),

@@ -2,8 +2,9 @@
 //!
 //! [`Command::check`] validates a command without the state and fails with an [`error`]. Applying
 //! it yields a [`reply`], which may carry the [`reason`] for a rejection or a [`table_outcome`].
-//! [`signed`] has the proposals that a principal signs.
+//! [`signed`] has the proposals that a principal signs, and [`bulk`] has bulk operations.
 
+pub(crate) mod bulk;
 pub(crate) mod error;
 pub(crate) mod reason;
 pub(crate) mod reply;
@@ -18,6 +19,7 @@ use quorate_definition::object::check_object;
 use quorate_definition::{BUILT_IN, Hash, check_id, check_name};
 use quorate_replica::state_machine::Codec;
 
+use crate::command::bulk::BulkCommand;
 use crate::command::error::{CheckError, at_most, malformed};
 use crate::command::signed::SignedProposal;
 use crate::command::webhook::WebhookChange;
@@ -75,6 +77,8 @@ pub enum Command {
         /// Whether to delete the instance even if its state is not final.
         force: bool,
     },
+    /// Proposes an event to, or deletes, some of the instances that match a filter.
+    Bulk(BulkCommand),
     /// Deletes a machine without instances, with all its versions.
     Drop {
         /// The machine's name.
@@ -161,6 +165,9 @@ pub struct ProposeCommand {
     /// The roles that the caller has for this machine. `None` if callers are not authenticated:
     /// then every caller has every role.
     pub roles: Option<Vec<String>>,
+    /// If set, a missing instance is first created with these context values, as in
+    /// [`Command::Create`]. A rejected proposal creates nothing.
+    pub create: Option<String>,
 }
 
 /// The event or the target state of a proposal.
@@ -193,6 +200,7 @@ impl Command {
             Command::Propose(proposal) => proposal.check(),
             Command::Take(take) => take.check(),
             Command::Transact(steps) => check_steps(steps),
+            Command::Bulk(bulk) => bulk.check(),
             Command::Delete { machine, id, .. } => check_instance(machine, id),
             Command::Drop { machine } if machine == BUILT_IN => Err(CheckError::Malformed {
                 detail: format!("cannot delete the built-in machine {BUILT_IN:?}"),
@@ -241,9 +249,15 @@ impl TakeCommand {
 
 impl ProposeCommand {
     /// Builds a proposal from the body of a request. `None` if the body names both an event and a
-    /// target state, or neither, or if it combines `force` with an event or with data.
+    /// target state, or neither, if it combines `force` with an event or with data, or if it has a
+    /// `context` without `create`.
     pub fn from_request(machine: String, id: String, propose: Propose) -> Option<ProposeCommand> {
-        let Propose { event, to, force, data, expect } = propose;
+        let Propose { event, to, force, data, expect, create, context } = propose;
+        if context.is_some() && !create {
+            return None;
+        }
+        let create =
+            create.then(|| serde_json::Value::Object(context.unwrap_or_default()).to_string());
         let (trigger, data) = match (event, to, force) {
             (Some(event), None, None) => (Trigger::Event(event), data),
             (None, Some(state), None) => (Trigger::State(state), data),
@@ -262,20 +276,29 @@ impl ProposeCommand {
             data,
             expect: expect.unwrap_or_default(),
             roles: None,
+            create,
         })
     }
 
     pub(crate) fn check(&self) -> Result<(), CheckError> {
         check_instance(&self.machine, &self.id)?;
-        let (what, name) = match &self.trigger {
-            Trigger::Event(name) => ("event", name),
-            Trigger::State(name) | Trigger::Force(name) => ("to", name),
-        };
-        check_name(name).map_err(malformed(what))?;
+        self.trigger.check()?;
+        self.create.as_ref().map_or(Ok(()), |context| check_json("context", context))?;
         if let Some(state) = &self.expect.state {
             check_name(state).map_err(malformed("expect.state"))?;
         }
         self.data.as_ref().map_or(Ok(()), |data| check_json("data", data))
+    }
+}
+
+impl Trigger {
+    fn check(&self) -> Result<(), CheckError> {
+        match self {
+            Trigger::Event(name) => check_name(name).map_err(malformed("event")),
+            Trigger::State(name) | Trigger::Force(name) => {
+                check_name(name).map_err(malformed("to"))
+            }
+        }
     }
 }
 

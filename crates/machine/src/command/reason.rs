@@ -108,7 +108,7 @@ pub enum Reason {
         /// What failed, and where.
         error: EvalError,
     },
-    /// The `where` expression of a `Take` command is invalid.
+    /// The `where` expression of a `Take` or `Bulk` command is invalid.
     InvalidCondition {
         /// The source text of the expression.
         condition: String,
@@ -140,6 +140,8 @@ pub enum Reason {
         /// The number of instances.
         instances: u64,
     },
+    /// The cursor of a bulk operation is from another cluster, or a restore has undone its start.
+    UnknownCursor,
     /// The command needs more work than one log entry may take.
     OverBudget,
     /// The instance does not have the expected lease, or no longer exists.
@@ -207,6 +209,7 @@ impl Reason {
             Reason::LeaseLost => RejectionCode::LeaseLost,
             Reason::Conflict { .. }
             | Reason::EtagChanged
+            | Reason::UnknownCursor
             | Reason::NotFinal { .. }
             | Reason::InUse { .. } => RejectionCode::Conflict,
             Reason::TooLarge => RejectionCode::TooLarge,
@@ -289,6 +292,9 @@ impl std::fmt::Display for Reason {
             }
             Reason::LeaseLost => f.write_str("the lease has ended; stop working on this instance"),
             Reason::EtagChanged => f.write_str("the instance has changed since it had this etag"),
+            Reason::UnknownCursor => {
+                f.write_str("the cursor is not from the history of this cluster; start the operation again")
+            }
             Reason::OverBudget => f.write_str(
                 "command exceeds the cost limit: it examines too many events, instances or versions",
             ),

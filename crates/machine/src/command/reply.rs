@@ -6,6 +6,7 @@ use quorate_api::take::Deleted;
 use quorate_api::token::Lease;
 use quorate_definition::Hash;
 
+use crate::command::bulk::BulkReply;
 use crate::command::reason::Reason;
 use crate::command::table_outcome::TableOutcome;
 
@@ -58,6 +59,8 @@ pub enum Reply {
     },
     /// The reply to `Migrate`.
     Migrated(Migrated),
+    /// The reply to `Bulk`.
+    Bulk(BulkReply),
 }
 
 /// The reply to `Migrate`.

@@ -108,6 +108,10 @@ struct RawProposal<'a> {
     #[serde(borrow)]
     data: Option<&'a RawValue>,
     expect: Option<Expect>,
+    #[serde(default)]
+    create: bool,
+    #[serde(borrow)]
+    context: Option<&'a RawValue>,
 }
 
 impl SignedProposal {
@@ -133,7 +137,12 @@ impl SignedProposal {
         };
         let (data, expect) =
             (proposal.data.map(|data| data.get().to_owned()), proposal.expect.unwrap_or_default());
-        let proposal = ProposeCommand { machine, id, trigger, data, expect, roles: None };
+        if proposal.context.is_some() && !proposal.create {
+            return Err(malformed(WHAT)("`context` requires `create`"));
+        }
+        let create =
+            proposal.create.then(|| proposal.context.map_or("{}", RawValue::get).to_owned());
+        let proposal = ProposeCommand { machine, id, trigger, data, expect, roles: None, create };
         proposal.check()?;
         Ok(Statement { by, cluster, key, until_ms, proposal })
     }

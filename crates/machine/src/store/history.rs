@@ -49,6 +49,11 @@ impl History {
         }
     }
 
+    /// The event of the last change to the instance.
+    pub(crate) fn last(&self) -> EventId {
+        self.last
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         self.event_bytes + self.rejection_bytes
     }

@@ -7,6 +7,7 @@ use quorate_api::storage::StorageChange;
 use quorate_api::token::{Etag, Lease};
 use quorate_replica::state_machine::{Codec, DecodeError};
 
+use super::bulk::BulkProto;
 use super::tables::AccessProto;
 use super::webhook::WebhookChangeProto;
 use super::{Strings, TokenProto, array, decode, decode_steps, encode, hash, required};
@@ -15,7 +16,7 @@ use crate::command::{Command, ProposeCommand, TakeCommand, Trigger};
 
 #[derive(Clone, PartialEq, Message)]
 struct CommandProto {
-    #[prost(oneof = "CommandKind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(oneof = "CommandKind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     kind: Option<CommandKind>,
     /// This must have the highest tag, so that it comes last; see [`without_hints`].
     #[prost(message, optional, tag = "100")]
@@ -66,6 +67,8 @@ enum CommandKind {
     Webhook(WebhookChangeProto),
     #[prost(message, tag = "12")]
     Configure(ConfigureProto),
+    #[prost(message, tag = "13")]
+    Bulk(BulkProto),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -116,10 +119,12 @@ struct ProposeProto {
     expect_lease: Option<TokenProto>,
     #[prost(message, optional, tag = "11")]
     expect_etag: Option<TokenProto>,
+    #[prost(string, optional, tag = "12")]
+    create: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
-enum TriggerKind {
+pub(super) enum TriggerKind {
     #[prost(string, tag = "7")]
     Event(String),
     #[prost(string, tag = "8")]
@@ -203,7 +208,8 @@ impl From<&Command> for CommandProto {
                 context: context.clone(),
             }),
             Command::Propose(proposal) => {
-                let ProposeCommand { machine, id, trigger, data, expect, roles } = proposal.clone();
+                let ProposeCommand { machine, id, trigger, data, expect, roles, create } =
+                    proposal.clone();
                 CommandKind::Propose(ProposeProto {
                     machine,
                     id,
@@ -214,6 +220,7 @@ impl From<&Command> for CommandProto {
                     expect_etag: expect.etag.map(|etag| TokenProto::new(etag.0, 0)),
                     roles: roles.map(|items| Strings { items }),
                     trigger: Some(trigger.into()),
+                    create,
                 })
             }
             Command::Signed(signed) => CommandKind::Signed(signed.into()),
@@ -251,6 +258,7 @@ impl From<&Command> for CommandProto {
                     feed_max_bytes,
                 })
             }
+            Command::Bulk(bulk) => CommandKind::Bulk(bulk.clone().into()),
             Command::Drop { machine } => CommandKind::Drop(machine.clone()),
             Command::Migrate { machine, after } => CommandKind::Migrate(MigrateProto {
                 machine: machine.clone(),
@@ -294,6 +302,7 @@ impl TryFrom<CommandProto> for Command {
                     etag: proposal.expect_etag.map(|token| Etag(token.at(0))),
                 },
                 roles: proposal.roles.map(|roles| roles.items),
+                create: proposal.create,
             }),
             CommandKind::Signed(signed) => Command::Signed(signed.try_into()?),
             CommandKind::Take(TakeProto { machine, state, event, condition, data, roles, max }) => {
@@ -331,6 +340,7 @@ impl TryFrom<CommandProto> for Command {
             }) => {
                 Command::Configure(StorageChange { quota_bytes, feed_max_age_ms, feed_max_bytes })
             }
+            CommandKind::Bulk(bulk) => Command::Bulk(bulk.try_into()?),
             CommandKind::Drop(machine) => Command::Drop { machine },
             CommandKind::Migrate(MigrateProto { machine, after }) => {
                 Command::Migrate { machine, after }

@@ -7,6 +7,7 @@
 //! Never reuse a tag. A new field needs a new feature level, because decoding refuses unknown
 //! fields.
 
+mod bulk;
 mod command;
 mod reason;
 mod reply;

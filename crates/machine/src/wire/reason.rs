@@ -13,7 +13,7 @@ use crate::command::signed::SignatureError;
 pub(super) struct ReasonProto {
     #[prost(
         oneof = "ReasonKind",
-        tags = "1, 2, 3, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25"
+        tags = "1, 2, 3, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26"
     )]
     kind: Option<ReasonKind>,
 }
@@ -68,6 +68,8 @@ enum ReasonKind {
     LeaseLost(()),
     #[prost(message, tag = "25")]
     EtagChanged(()),
+    #[prost(message, tag = "26")]
+    UnknownCursor(()),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -255,6 +257,7 @@ impl From<Reason> for ReasonProto {
             Reason::InvalidCondition { condition } => ReasonKind::InvalidCondition(condition),
             Reason::NotFinal { state } => ReasonKind::NotFinal(state),
             Reason::InUse { instances } => ReasonKind::InUse(instances),
+            Reason::UnknownCursor => ReasonKind::UnknownCursor(()),
             Reason::OverBudget => ReasonKind::OverBudget(()),
             Reason::LeaseLost => ReasonKind::LeaseLost(()),
             Reason::EtagChanged => ReasonKind::EtagChanged(()),
@@ -312,6 +315,7 @@ impl TryFrom<ReasonProto> for Reason {
             ReasonKind::InvalidCondition(condition) => Reason::InvalidCondition { condition },
             ReasonKind::NotFinal(state) => Reason::NotFinal { state },
             ReasonKind::InUse(instances) => Reason::InUse { instances },
+            ReasonKind::UnknownCursor(()) => Reason::UnknownCursor,
             ReasonKind::OverBudget(()) => Reason::OverBudget,
             ReasonKind::LeaseLost(()) => Reason::LeaseLost,
             ReasonKind::EtagChanged(()) => Reason::EtagChanged,

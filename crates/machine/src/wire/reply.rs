@@ -7,6 +7,7 @@ use quorate_api::take::Deleted;
 use quorate_api::token::{Etag, Lease};
 use quorate_replica::state_machine::{Codec, DecodeError};
 
+use super::bulk::BulkReplyProto;
 use super::reason::ReasonProto;
 use super::{Strings, TokenProto, decode, decode_steps, encode, hash, required, size};
 use crate::command::reply::{
@@ -21,7 +22,7 @@ struct ReplyProto {
     index: u64,
     #[prost(uint64, tag = "2")]
     term: u64,
-    #[prost(oneof = "ReplyKind", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
+    #[prost(oneof = "ReplyKind", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16")]
     kind: Option<ReplyKind>,
 }
 
@@ -54,6 +55,8 @@ enum ReplyKind {
     Migrated(Box<MigratedProto>),
     #[prost(fixed64, tag = "15")]
     Undecided(u64),
+    #[prost(message, tag = "16")]
+    Bulk(BulkReplyProto),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -132,6 +135,8 @@ struct CommittedProto {
     version: u64,
     #[prost(message, optional, tag = "6")]
     etag: Option<TokenProto>,
+    #[prost(bool, tag = "7")]
+    created: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -146,6 +151,8 @@ struct IgnoredProto {
     version: u64,
     #[prost(message, optional, tag = "5")]
     etag: Option<TokenProto>,
+    #[prost(bool, tag = "6")]
+    created: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -292,12 +299,12 @@ impl From<Reply> for ReplyProto {
             Reply::Committed(committed) => {
                 (committed.index, committed.term, ReplyKind::Committed(committed.into()))
             }
-            Reply::Ignored(Ignored { event, state, revision, version, index, term, etag }) => {
+            Reply::Ignored(Ignored { event, state, revision, created, version, index, term, etag }) => {
                 let etag = Some(TokenProto::new(etag.0, index));
                 (
                     index,
                     term,
-                    ReplyKind::Ignored(IgnoredProto { event, state, revision, version, etag }),
+                    ReplyKind::Ignored(IgnoredProto { event, state, revision, created, version, etag }),
                 )
             }
             Reply::Rejected(rejected) => {
@@ -325,6 +332,7 @@ impl From<Reply> for ReplyProto {
                     .collect();
                 (index, term, ReplyKind::Transacted(TransactedProto { replies, failed }))
             }
+            Reply::Bulk(bulk) => (bulk.index, bulk.term, ReplyKind::Bulk(bulk.into())),
             Reply::Dropped { index, term } => (index, term, ReplyKind::Dropped(())),
             Reply::Migrated(Migrated { version, moved, failed, failure, next, index, term }) => {
                 let failure = failure
@@ -367,9 +375,9 @@ impl TryFrom<ReplyProto> for Reply {
                 Reply::Created(Created { machine, id, state, revision, version, index, term, etag })
             }
             ReplyKind::Committed(committed) => Reply::Committed(committed.at(index, term)?),
-            ReplyKind::Ignored(IgnoredProto { event, state, revision, version, etag }) => {
+            ReplyKind::Ignored(IgnoredProto { event, state, revision, created, version, etag }) => {
                 let etag = Etag(required(etag, "etag")?.at(index));
-                Reply::Ignored(Ignored { event, state, revision, version, index, term, etag })
+                Reply::Ignored(Ignored { event, state, revision, created, version, index, term, etag })
             }
             ReplyKind::Rejected(rejected) => Reply::Rejected(rejected.at(index, term)?),
             ReplyKind::Table(table) => Reply::Table(TableChanged {
@@ -400,6 +408,7 @@ impl TryFrom<ReplyProto> for Reply {
                 let replies = replies.into_iter().map(Reply::try_from).collect::<Result<_, _>>()?;
                 Reply::Transacted(Transacted { replies, failed, index, term })
             }
+            ReplyKind::Bulk(bulk) => Reply::Bulk(bulk.at(index, term)?),
             ReplyKind::Dropped(()) => Reply::Dropped { index, term },
             ReplyKind::Migrated(migrated) => {
                 let MigratedProto { version, moved, failed, failure, next } = *migrated;
@@ -417,17 +426,17 @@ impl TryFrom<ReplyProto> for Reply {
 
 impl From<Committed> for CommittedProto {
     fn from(committed: Committed) -> CommittedProto {
-        let Committed { event, from, to, revision, version, index, term: _, etag } = committed;
+        let Committed { event, from, to, revision, created, version, index, term: _, etag } = committed;
         let etag = Some(TokenProto::new(etag.0, index));
-        CommittedProto { event, from, to, revision, version, etag }
+        CommittedProto { event, from, to, revision, created, version, etag }
     }
 }
 
 impl CommittedProto {
     fn at(self, index: u64, term: u64) -> Result<Committed, DecodeError> {
-        let CommittedProto { event, from, to, revision, version, etag } = self;
+        let CommittedProto { event, from, to, revision, created, version, etag } = self;
         let etag = Etag(required(etag, "etag")?.at(index));
-        Ok(Committed { event, from, to, revision, version, index, term, etag })
+        Ok(Committed { event, from, to, revision, created, version, index, term, etag })
     }
 }
 

@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use quorate_api::bulk::BulkCounts;
 use quorate_api::outcome::{Committed, Created, Ignored, Outcome, Rejection};
 use quorate_api::proposal::Expect;
 use quorate_api::take::Deleted;
 use quorate_machine::{
-    AccessChange, CheckError, Command, DefineOutcome, Defined, Definition, DeliveryFailure, Etag,
+    AccessChange, BulkAction, BulkCommand, BulkReply, CheckError, Command, DefineOutcome, Defined, Definition, DeliveryFailure, Etag,
     EvalError, EvalErrorKind, EventFilter, FailureKind, FieldError, FieldErrorKind, FieldSource,
     Hash, InstanceState, Lease, LogPosition, MAX_DATA_BYTES, MAX_DEFINITION_BYTES,
     MAX_TRANSACTION_STEPS, Migrated, Position, Principal, ProposeCommand, PublicKey, Reason,
@@ -35,6 +36,7 @@ fn proposal(trigger: Trigger) -> ProposeCommand {
             etag: Some(Etag(position(u64::MAX))),
         },
         roles: None,
+        create: None,
     }
 }
 
@@ -46,6 +48,18 @@ fn commands() -> Vec<Command> {
         ..proposal(Trigger::State("Done".to_owned()))
     };
     let webhook = |change| Command::Webhook { name: "audit".into(), change };
+    let bulk = |action| {
+        Command::Bulk(BulkCommand {
+            machine: "job".into(),
+            state: Some("Init".into()),
+            condition: Some("true".into()),
+            min_age_ms: 5,
+            action,
+            dry_run: true,
+            limit: 9,
+            cursor: Some("c".into()),
+        })
+    };
     let position = LogPosition { index: 3, sub: 1 };
     let filter = EventFilter {
         machine: Some("job".into()),
@@ -96,6 +110,16 @@ fn commands() -> Vec<Command> {
             quota_bytes: Some(0),
             feed_max_age_ms: None,
             feed_max_bytes: Some(9),
+        }),
+        Command::Propose(ProposeCommand {
+            create: Some("{}".into()),
+            ..proposal(Trigger::Event("start".into()))
+        }),
+        bulk(BulkAction::Delete { force: false }),
+        bulk(BulkAction::Propose {
+            trigger: Trigger::Event("start".into()),
+            data: Some("{}".into()),
+            roles: Some(vec!["a".into()]),
         }),
         Command::Drop { machine: "job".into() },
         Command::Migrate { machine: "job".into(), after: Some("1 2 a".into()) },
@@ -220,6 +244,7 @@ fn replies() -> Vec<Reply> {
             from: text("Init"),
             to: text("Running"),
             revision,
+            created: true,
             version,
             index,
             term,
@@ -227,6 +252,7 @@ fn replies() -> Vec<Reply> {
         }),
         Reply::Ignored(Ignored {
             event: text("noise"),
+            created: true,
             state: text("Init"),
             revision,
             version,
@@ -329,6 +355,14 @@ fn replies() -> Vec<Reply> {
     ];
     replies.extend(outcomes.map(|outcome| Reply::Table(TableChanged { outcome, index, term })));
     replies.push(rejected(Reason::AlreadyExists { id: text("7") }, None));
+    replies.push(Reply::Bulk(BulkReply {
+        counts: BulkCounts { scanned: 7, matched: 6, committed: 3, ignored: 2, rejected: 1 },
+        rejections: vec![(text("7"), Reason::UnknownCursor)],
+        total: 9,
+        cursor: Some(text("c")),
+        index,
+        term,
+    }));
     replies
 }
 

@@ -166,7 +166,7 @@ pub(crate) fn propose(line: &str) -> Command {
         (_, Some(state)) => Trigger::Force(state.to_owned()),
         (None, None) => Trigger::Event(trigger.to_owned()),
     };
-    let (mut expect, mut data) = (Expect::default(), None);
+    let (mut expect, mut data, mut create) = (Expect::default(), None, None);
     for word in words {
         match word.split_once('=').unwrap() {
             ("rev", revision) => expect.revision = Some(revision.parse().unwrap()),
@@ -174,6 +174,7 @@ pub(crate) fn propose(line: &str) -> Command {
             ("lease", lease) => expect.lease = Some(lease.parse().unwrap()),
             ("etag", etag) => expect.etag = Some(etag.parse().unwrap()),
             ("data", text) => data = Some(text.to_owned()),
+            ("create", text) => create = Some(text.to_owned()),
             other => panic!("no option {other:?}"),
         }
     }
@@ -184,6 +185,7 @@ pub(crate) fn propose(line: &str) -> Command {
         data,
         expect,
         roles: None,
+        create,
     })
 }
 
@@ -235,6 +237,7 @@ pub(crate) fn summary(reply: &Reply) -> String {
         }
         Reply::NoMatch { .. } => "nothing".to_owned(),
         Reply::Undecided { .. } => "undecided".to_owned(),
+        Reply::Bulk(bulk) => format!("{:?}", bulk.counts),
         Reply::Dropped { .. } => "dropped".to_owned(),
         Reply::Migrated(migrated) => {
             let why = |(id, rejected): &(String, Rejected)| format!("; {id}: {}", rejected.reason);

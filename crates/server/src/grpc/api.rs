@@ -7,6 +7,7 @@ use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
 use prost::Message;
 use quorate_api::access::AddPrincipal;
+use quorate_api::bulk::Bulk;
 use quorate_api::cluster::{AddMember, NodeId, OpenSession, Transfer};
 use quorate_api::feed::EventFilter;
 use quorate_api::header::QUORATE_SIGNATURE;
@@ -30,7 +31,7 @@ use crate::error::{ApiError, Result};
 use crate::middleware::{Interruptible, single_header};
 use crate::service::{
     BatchKind, BatchLine, InstanceFilter, Page, Read, RequestContext, Service, Subscription,
-    TakeOptions, parse_start,
+    TakeOptions, WaitOptions, parse_start,
 };
 
 pub(super) struct GrpcApi(pub(super) Service);
@@ -50,8 +51,18 @@ impl Quorate for GrpcApi {
 
     async fn propose(&self, request: Request<pb::ProposeRequest>) -> Reply<pb::Outcome> {
         let (context, message) = split(request)?;
-        let pb::ProposeRequest { machine, id, event, to, force, data, expect, explain, timeout } =
-            message;
+        let pb::ProposeRequest {
+            machine,
+            id,
+            event,
+            to,
+            force,
+            data,
+            expect,
+            explain,
+            timeout,
+            ..
+        } = message;
         let context = context.with_options(timeout, None)?;
         let request = Propose {
             event,
@@ -59,6 +70,8 @@ impl Quorate for GrpcApi {
             force,
             data: parse_object("data", data)?,
             expect: parse_expect(expect)?,
+            create: message.create.unwrap_or_default(),
+            context: parse_object("context", message.context)?,
         };
         reply(self.0.propose(&context, machine, id, request, explain.unwrap_or_default()).await?)
     }
@@ -122,6 +135,33 @@ impl Quorate for GrpcApi {
         let context = context.with_options(timeout, None)?;
         let force_reason = force.unwrap_or_default().then(|| reason.unwrap_or_default());
         reply(self.0.delete_instance(&context, machine, id, force_reason).await?)
+    }
+
+    async fn bulk(&self, request: Request<pb::BulkRequest>) -> Reply<pb::BulkOutcome> {
+        let (context, message) = split(request)?;
+        let context = context.with_options(message.timeout, None)?;
+        let request = Bulk {
+            state: message.state,
+            condition: message.r#where,
+            older_than: message.older_than,
+            all: message.all,
+            event: message.event,
+            to: message.to,
+            delete: message.delete,
+            force: message.force,
+            data: parse_object("data", message.data)?,
+            dry_run: message.dry_run,
+            limit: message.limit,
+            cursor: message.cursor,
+        };
+        reply(self.0.bulk(&context, message.machine, request).await?)
+    }
+
+    async fn wait(&self, request: Request<pb::WaitRequest>) -> Reply<pb::WaitOutcome> {
+        let (context, pb::WaitRequest { machine, id, states, wait, from, timeout }) =
+            split(request)?;
+        let context = context.with_options(timeout, None)?;
+        reply(self.0.wait(&context, machine, id, WaitOptions { states, wait, from }).await?)
     }
 
     async fn get(&self, request: Request<pb::InstanceRequest>) -> Reply<pb::Instance> {

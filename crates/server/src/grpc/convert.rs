@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use quorate_api::access::{PrincipalChanged, PrincipalList, PrincipalRow};
 use quorate_api::batch::{LineResponse, LineResult, Mutation};
+use quorate_api::bulk::{BulkCounts, BulkOutcome, BulkRejection, BulkStep};
 use quorate_api::cluster::{
     ClusterStatus, FailingWebhook, Member, MemberChanged, MemberFailure, NodeConfig, NodeId,
     SettingValue, StateChecksum,
@@ -26,6 +27,7 @@ use quorate_api::storage::{StorageSettings, StorageUsage};
 use quorate_api::take::{Deleted, DeletedMachine, Deletion, TakeOutcome, Taken};
 use quorate_api::token::TokenError;
 use quorate_api::transaction::TransactionOutcome;
+use quorate_api::wait::{Arrival, WaitOutcome};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -73,7 +75,7 @@ pub(super) fn parse_expect(expect: Option<pb::Expect>) -> Result<Option<Expect>>
 }
 
 pub(super) fn parse_line(line: pb::Line) -> Result<Mutation> {
-    let pb::Line { machine, id, event, to, context, data, expect, key, request } = line;
+    let pb::Line { machine, id, event, to, context, data, expect, create, key, request } = line;
     let (context, data) = (parse_object("context", context)?, parse_object("data", data)?);
     Ok(Mutation {
         machine,
@@ -83,6 +85,7 @@ pub(super) fn parse_line(line: pb::Line) -> Result<Mutation> {
         context,
         data,
         expect: parse_expect(expect)?,
+        create: create.unwrap_or_default(),
         key,
         request,
     })
@@ -125,6 +128,7 @@ impl From<Outcome> for pb::Outcome {
                 from,
                 to,
                 revision,
+                created,
                 version,
                 index,
                 term,
@@ -136,15 +140,17 @@ impl From<Outcome> for pb::Outcome {
                 to: Some(to),
                 revision: Some(revision),
                 version: Some(version),
+                created,
                 ..outcome("committed", index, term)
             },
-            Outcome::Ignored(Ignored { event, state, revision, version, index, term, etag }) => {
+            Outcome::Ignored(Ignored { event, state, revision, created, version, index, term, etag }) => {
                 pb::Outcome {
                     etag: Some(etag.to_string()),
                     event: Some(event),
                     state: Some(state),
                     revision: Some(revision),
                     version: Some(version),
+                    created,
                     ..outcome("ignored", index, term)
                 }
             }
@@ -281,6 +287,68 @@ impl From<Deletion<DeletedMachine>> for pb::Outcome {
                 pb::Outcome { machine: Some(machine), ..outcome("deleted", index, term) }
             }
             Deletion::Rejected(rejection) => rejection.into(),
+        }
+    }
+}
+
+impl From<BulkOutcome> for pb::BulkOutcome {
+    fn from(value: BulkOutcome) -> Self {
+        let BulkStep { counts, rejections, total, cursor, index, term } = match value {
+            BulkOutcome::Processed(step) => step,
+            BulkOutcome::Rejected(Rejection { code, detail, index, term, .. }) => {
+                return pb::BulkOutcome {
+                    outcome: "rejected".to_owned(),
+                    code: Some(code.as_str().to_owned()),
+                    detail: Some(detail),
+                    index,
+                    term,
+                    ..pb::BulkOutcome::default()
+                };
+            }
+        };
+        let BulkCounts { scanned, matched, committed, ignored, rejected } = counts;
+        let sample = |BulkRejection { id, code, detail }| pb::bulk_outcome::Rejection {
+            id,
+            code: code.as_str().to_owned(),
+            detail,
+        };
+        pb::BulkOutcome {
+            outcome: "processed".to_owned(),
+            code: None,
+            detail: None,
+            scanned,
+            matched,
+            committed,
+            ignored,
+            rejected,
+            rejections: rejections.into_iter().map(sample).collect(),
+            total,
+            cursor,
+            index: Some(index),
+            term: Some(term),
+        }
+    }
+}
+
+impl From<WaitOutcome> for pb::WaitOutcome {
+    fn from(value: WaitOutcome) -> Self {
+        let named = |name: &str| pb::WaitOutcome { outcome: name.to_owned(), ..Self::default() };
+        let arrived = |name, Arrival { state, is_final, revision, context }| pb::WaitOutcome {
+            state: Some(state),
+            r#final: Some(is_final),
+            revision: Some(revision),
+            context: Some(json_text(context)),
+            ..named(name)
+        };
+        match value {
+            WaitOutcome::Reached(arrival) => arrived("reached", arrival),
+            WaitOutcome::Ended(arrival) => arrived("ended", arrival),
+            WaitOutcome::Deleted { state } => {
+                pb::WaitOutcome { state: Some(state), ..named("deleted") }
+            }
+            WaitOutcome::TimedOut { position } => {
+                pb::WaitOutcome { position: Some(position.to_string()), ..named("timed_out") }
+            }
         }
     }
 }

@@ -2,11 +2,13 @@
 
 use axum::extract::State;
 use axum::response::Response;
+use quorate_api::bulk::{Bulk, BulkOutcome};
 use quorate_api::history::HistoryPage;
 use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::ProblemCode;
 use quorate_api::take::{Deleted, Deletion};
+use quorate_api::wait::WaitOutcome;
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
@@ -17,13 +19,15 @@ use super::extract::{InstancePath, Json, MachinePath, PageParams, Path, Query, f
 use super::openapi::Rejections;
 use super::response;
 use crate::error::{ApiError, Result};
-use crate::service::{InstanceFilter, Read, RequestContext, Service};
+use crate::service::{InstanceFilter, Read, RequestContext, Service, WaitOptions};
 
 pub(super) fn routes() -> OpenApiRouter<Service> {
     OpenApiRouter::default()
         .routes(routes!(create_instance, list_instances))
         .routes(routes!(get_instance, delete_instance))
         .routes(routes!(get_history))
+        .routes(routes!(wait))
+        .routes(routes!(bulk))
         .routes(routes!(count_instances))
 }
 
@@ -178,4 +182,50 @@ async fn get_history(
     Query(query): Query<HistoryParams>,
 ) -> Result<Read<HistoryPage>> {
     service.get_history(&context, path.machine, path.id, query.from, query.limit).await
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct WaitParams {
+    /// The states to wait for, separated by commas. Defaults to any final state.
+    state: Option<String>,
+    /// How long to wait, such as `5m`. Defaults to 30 seconds.
+    wait: Option<String>,
+    /// Also count the changes since this position in the feed, or since this RFC 3339 time.
+    from: Option<String>,
+}
+
+/// Wait until an instance reaches a state
+#[utoipa::path(
+    get, path = "/v1/machines/{machine}/instances/{id}/wait", tag = "instances",
+    params(InstancePath, WaitParams, Timeout),
+    responses((status = 200, description = "The outcome is `reached`, `ended`, `deleted` or `timed_out`.", body = WaitOutcome)),
+)]
+async fn wait(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<InstancePath>,
+    Query(query): Query<WaitParams>,
+) -> Result<Json<WaitOutcome>> {
+    let states = query.state.iter().flat_map(|text| text.split(',')).map(str::to_owned).collect();
+    let options = WaitOptions { states, wait: query.wait, from: query.from };
+    service.wait(&context, path.machine, path.id, options).await.map(Json)
+}
+
+/// Propose an event to, or delete, all instances that match a filter
+///
+/// Examines up to 1,000 instances. Repeat the request with each `cursor` until there is none.
+#[utoipa::path(
+    post, path = "/v1/machines/{machine}/bulk", tag = "instances", params(MachinePath, Timeout, WriteHeaders),
+    request_body = Bulk,
+    responses((status = 200, description = "The outcome is `processed`.", body = BulkOutcome), Rejections),
+)]
+async fn bulk(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+    Json(request): Json<Bulk>,
+) -> Result<Response> {
+    let outcome = service.bulk(&context, path.machine, request).await?;
+    Ok(response::outcome(outcome.status_codes(), &outcome))
 }

@@ -7,7 +7,9 @@
 //! - `instances`: create, read, list and delete instances
 //! - `proposals`: single and signed proposals, transactions and sessions
 //! - `batch`: many independent proposals in one request
+//! - `bulk`: operations on all instances that match a filter
 //! - `take`, `waiters`: job queues
+//! - `wait`: waiting until an instance reaches a state
 //! - `watch`, `webhooks`: the change feed
 //! - `storage`: the storage quota and the retention of the feed
 //! - `cluster`: status, membership and leadership
@@ -25,6 +27,7 @@
 mod admin;
 mod apply_time;
 mod batch;
+mod bulk;
 mod cluster;
 mod context;
 mod health;
@@ -36,6 +39,7 @@ mod proposals;
 mod read;
 mod storage;
 mod take;
+mod wait;
 mod waiters;
 mod watch;
 mod webhooks;
@@ -57,6 +61,7 @@ pub(crate) use self::interrupt::Interrupt;
 pub(crate) use self::machines::DiagramFormat;
 pub(crate) use self::read::{Consistency, Page, Read, now_ms};
 pub(crate) use self::take::TakeOptions;
+pub(crate) use self::wait::WaitOptions;
 pub(crate) use self::watch::{WatchItem, parse_start};
 use crate::auth::{AuditLog, Authenticator};
 use crate::config::{LimitSettings, MemberSettings, ServerConfig, TimeoutSettings};

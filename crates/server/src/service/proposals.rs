@@ -143,16 +143,26 @@ impl Service {
         context: &RequestContext,
         mutation: Mutation,
     ) -> Result<Command> {
-        let Mutation { machine, id, event, to, context: fields, data, expect, key, request } =
-            mutation;
+        let Mutation {
+            machine,
+            id,
+            event,
+            to,
+            context: fields,
+            data,
+            expect,
+            create,
+            key,
+            request,
+        } = mutation;
         self.authorize_machine(context, Role::Proposer, &machine)?;
         if key.is_some() || request.is_some() {
             let hint = "set one request id for the whole transaction";
             return Err(ApiError::invalid_argument("a step cannot have `key` or `request`", hint));
         }
         if event.is_none() && to.is_none() {
-            if data.is_some() || expect.is_some() {
-                let detail = "without `event` or `to` this creates an instance, which takes no `data` or `expect`";
+            if data.is_some() || expect.is_some() || create {
+                let detail = "without `event` or `to` this creates an instance, which takes no `data`, `expect` or `create`";
                 return Err(ApiError::invalid_argument(
                     detail,
                     "use `context` to set the fields of a new instance",
@@ -164,13 +174,8 @@ impl Service {
                 context: fields.map(|fields| Value::Object(fields).to_string()),
             });
         }
-        if fields.is_some() {
-            return Err(ApiError::invalid_argument(
-                "a proposal cannot have `context`",
-                "use `data` for its payload",
-            ));
-        }
-        propose_command(context, machine, id, Propose { event, to, force: None, data, expect })
+        let request = Propose { event, to, force: None, data, expect, create, context: fields };
+        propose_command(context, machine, id, request)
     }
 
     /// Opens a session. Opening it again has no effect.
@@ -205,6 +210,12 @@ fn propose_command(
     id: String,
     request: Propose,
 ) -> Result<Command> {
+    if request.context.is_some() && !request.create {
+        return Err(ApiError::invalid_argument(
+            "a proposal cannot have `context` without `create`",
+            "use `data` for its payload, or set `create` to create the instance if it is missing",
+        ));
+    }
     let roles = context.roles_for(&machine);
     let command = ProposeCommand::from_request(machine, id, request).ok_or_else(|| {
         ApiError::invalid_argument(

@@ -34,6 +34,8 @@ const OPERATIONS: &str = r#"
     reader   GET    /v1/machines/{machine}/instances                List
     reader   GET    /v1/machines/{machine}/instances/{id}           Get
     reader   GET    /v1/machines/{machine}/instances/{id}/history   History
+    reader   GET    /v1/machines/{machine}/instances/{id}/wait      Wait
+    proposer POST   /v1/machines/{machine}/bulk                     Bulk               {}
     proposer POST   /v1/machines/{machine}/instances                Create             {}
     proposer DELETE /v1/machines/{machine}/instances/{id}           Delete
     proposer POST   /v1/machines/{machine}/instances/{id}/proposals Propose            {}
@@ -215,6 +217,13 @@ async fn each_step_and_each_forced_change_is_authorized_separately() {
         "{text}"
     );
 
+    for action in [r#""to":"Stopped""#, r#""delete":true"#] {
+        let body = format!(r#"{{"all":true,{action},"force":"because"}}"#);
+        assert_eq!(
+            server.send("POST", "/v1/machines/lifecycle/bulk", &[token], &body).await.0,
+            403
+        );
+    }
     let instance = "/v1/machines/lifecycle/instances/a";
     let force = r#"{"to":"Stopped","force":"because"}"#;
     assert_eq!(server.send("POST", &format!("{instance}/proposals"), &[token], force).await.0, 403);
@@ -346,6 +355,9 @@ async fn a_transition_with_a_role_admits_only_callers_that_have_it_for_the_machi
         let grants = ["proposer", grant].map(|grant| grant.parse().unwrap()).to_vec();
         let principal = Principal { token: Some(Hash::of(&[name.as_bytes()])), grants, key: None };
         server.change_access(AccessChange::Add { name: name.to_owned(), principal }).await;
+        let bulk = r#"{"all":true,"event":"open","dry_run":true}"#;
+        let (_, body) = send(name, "POST", "/v1/machines/door/bulk", bulk).await;
+        assert_eq!(body.contains(r#""code":"forbidden""#), expected == 403, "{grant}: {body}");
         let path = "/v1/machines/door/instances/a/proposals";
         let (status, body) = send(name, "POST", path, r#"{"event":"open"}"#).await;
         assert_eq!(status, expected, "{grant}: {body}");

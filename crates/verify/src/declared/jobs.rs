@@ -645,6 +645,7 @@ fn next_step(rng: &mut Rng) -> Command {
         data,
         expect: Expect::default(),
         roles: None,
+        create: None,
     })
 }
 

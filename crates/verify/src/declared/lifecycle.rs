@@ -41,6 +41,7 @@ fn propose(id: String, event: &str, revision: Option<u64>) -> Command {
         data: None,
         expect: Expect { revision, ..Expect::default() },
         roles: None,
+        create: None,
     })
 }
 

@@ -1,5 +1,6 @@
 //! Commands that read and write instances. `write` holds what the writing commands share.
 
+pub(crate) mod bulk;
 pub(crate) mod count;
 pub(crate) mod create;
 pub(crate) mod delete;
@@ -9,4 +10,5 @@ pub(crate) mod list;
 pub(crate) mod propose;
 pub(crate) mod take;
 pub(crate) mod transact;
+pub(crate) mod wait;
 mod write;

@@ -14,7 +14,7 @@ use quorate_client::random_id;
 
 use crate::commands::auth::key;
 use crate::commands::instance::write::{
-    NEW_KEY_HINT, WriteArgs, print_rejection, report_rejection,
+    NEW_KEY_HINT, WriteArgs, outcome_name, print_rejection, report_rejection,
 };
 use crate::context::{Context, Vocabulary};
 use crate::error::CliError;
@@ -48,6 +48,12 @@ pub(crate) struct ProposeArgs {
     /// Event data as a JSON object; recorded in the history
     #[arg(long, value_name = "JSON")]
     data: Option<String>,
+    /// Create the instance first if it does not exist; a rejected proposal creates nothing
+    #[arg(long)]
+    create: bool,
+    /// Initial context for --create, as a JSON object
+    #[arg(long, value_name = "JSON", requires = "create")]
+    context: Option<String>,
     /// Reject the proposal unless the instance is at this revision
     #[arg(long, value_name = "N")]
     expect_revision: Option<u64>,
@@ -151,6 +157,8 @@ fn body(args: &ProposeArgs) -> Result<Propose, CliError> {
         force: args.reason.clone(),
         data: args.data.as_deref().map(|text| json_object("--data", text)).transpose()?,
         expect: expects.then_some(expect),
+        create: args.create,
+        context: args.context.as_deref().map(|text| json_object("--context", text)).transpose()?,
     })
 }
 
@@ -163,7 +171,7 @@ fn print_outcome(context: &mut Context, response: &ProposalResponse) -> Result<(
     match &response.outcome {
         Outcome::Committed(committed) => {
             let row = vec![
-                "committed".to_owned(),
+                outcome_name("committed", committed.created),
                 committed.event.clone(),
                 committed.from.clone(),
                 committed.to.clone(),
@@ -176,7 +184,7 @@ fn print_outcome(context: &mut Context, response: &ProposalResponse) -> Result<(
         }
         Outcome::Ignored(ignored) => {
             let row = vec![
-                "ignored".to_owned(),
+                outcome_name("ignored", ignored.created),
                 ignored.event.clone(),
                 ignored.state.clone(),
                 ignored.revision.to_string(),

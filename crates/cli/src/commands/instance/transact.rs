@@ -7,7 +7,7 @@ use quorate_api::outcome::Outcome;
 use quorate_api::status_codes::Exit;
 use quorate_api::transaction::{Transaction, TransactionOutcome};
 
-use crate::commands::instance::write::{WriteArgs, report_rejection, with_key};
+use crate::commands::instance::write::{WriteArgs, outcome_name, report_rejection, with_key};
 use crate::context::Context;
 use crate::error::CliError;
 
@@ -62,17 +62,16 @@ pub(crate) async fn run(context: &mut Context, args: TransactArgs) -> Result<Exi
 
 fn step_row((step, outcome): (&Mutation, &Outcome)) -> Vec<String> {
     let (what, state, revision) = match outcome {
-        Outcome::Created(created) => ("created", &created.state, created.revision),
-        Outcome::Committed(committed) => ("committed", &committed.to, committed.revision),
-        Outcome::Ignored(ignored) => ("ignored", &ignored.state, ignored.revision),
+        Outcome::Created(created) => ("created".to_owned(), &created.state, created.revision),
+        Outcome::Committed(committed) => {
+            (outcome_name("committed", committed.created), &committed.to, committed.revision)
+        }
+        Outcome::Ignored(ignored) => {
+            (outcome_name("ignored", ignored.created), &ignored.state, ignored.revision)
+        }
         Outcome::Rejected(_) => {
             return vec![format!("{}/{}", step.machine, step.id), "rejected".to_owned()];
         }
     };
-    vec![
-        format!("{}/{}", step.machine, step.id),
-        what.to_owned(),
-        state.clone(),
-        revision.to_string(),
-    ]
+    vec![format!("{}/{}", step.machine, step.id), what, state.clone(), revision.to_string()]
 }

@@ -55,6 +55,11 @@ pub(crate) fn with_key(failure: CliError, key: &str) -> CliError {
 /// The hint for an idempotency key that was already used for a different request.
 pub(crate) const NEW_KEY_HINT: &str = "this key was used for a different request; choose a new key";
 
+/// Names the outcome of a proposal that may have created its instance.
+pub(crate) fn outcome_name(outcome: &str, created: bool) -> String {
+    if created { format!("created, {outcome}") } else { outcome.to_owned() }
+}
+
 /// Prints a rejection to stdout, because it is a result rather than an error.
 pub(crate) fn print_rejection(
     context: &mut Context,

@@ -87,6 +87,7 @@ pub(super) fn run(
             data: data.map(str::to_owned),
             expect: Default::default(),
             roles: None,
+            create: None,
         };
         let name = step.strip_suffix(data.unwrap_or_default()).unwrap_or(step).trim();
         let reason = simulation.play(name, Command::Propose(proposal), &mut rows);

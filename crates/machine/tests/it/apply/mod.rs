@@ -1,7 +1,9 @@
 //! The effect of commands.
 
 mod bounds;
+pub(crate) mod bulk;
 pub(crate) mod contexts;
+mod create_if_missing;
 mod edge_cases;
 mod fire;
 mod indexes;
@@ -10,5 +12,6 @@ mod metering;
 mod migration;
 mod registry;
 mod rejections;
+mod retries;
 mod signed;
 mod take;

@@ -38,10 +38,9 @@ fn start() -> SignedText {
         id: "7".to_owned(),
         proposal: Propose {
             event: Some("start".to_owned()),
-            to: None,
-            force: None,
             data: Some(data),
             expect,
+            ..Propose::default()
         },
         key: "k1".to_owned(),
         until_ms: 100_000,

@@ -3,7 +3,7 @@
 
 use quorate_api::proposal::Expect;
 use quorate_machine::{
-    Command, Filter, Format, ProposeCommand, Registry, TakeCommand, Trigger, parse,
+    BulkCommand, Command, Filter, Format, ProposeCommand, Registry, TakeCommand, Trigger, parse,
 };
 use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::state_machine::{Context, StateMachine};
@@ -71,12 +71,22 @@ fn play(random: &mut Random) -> bool {
         let expect = Expect::default();
         apply(
             &mut registry,
-            Command::Propose(ProposeCommand { machine, id, trigger, data, expect, roles: None }),
+            Command::Propose(ProposeCommand {
+                machine,
+                id,
+                trigger,
+                data,
+                expect,
+                roles: None,
+                create: None,
+            }),
         );
     }
     let (machine, condition) = (definition.name().to_owned(), Some(expression(random, "bool", 4)));
     let filter = Filter { condition: condition.clone(), ..Filter::default() };
     let _ = registry.list(&machine, &filter, 10, None);
+    let bulk = BulkCommand { condition: condition.clone(), ..crate::apply::bulk::propose("go") };
+    apply(&mut registry, Command::Bulk(BulkCommand { machine: machine.clone(), ..bulk }));
     let (state, event, data) =
         ("A".to_owned(), "go".to_owned(), Some(json!({ "x": 1 }).to_string()));
     apply(
@@ -138,6 +148,7 @@ fn expression(random: &mut Random, kind: &str, depth: u32) -> String {
         ("int", 0) => format!("size({text})"),
         ("int", 1) => format!("{list}[{int}]"),
         ("int", 2) => format!("({bool} ? {int} : {other})"),
+        ("int", 3) => format!("backoff({int}, {other}, {})", random.pick(&["'1h'", "ctx.n"])),
         ("int", _) => format!("({int} {} {other})", random.pick(&["+", "-", "*", "/", "%"])),
         ("bool", 0) => format!("!{bool}"),
         ("bool", 1) => format!("{int} in {list}"),

@@ -44,6 +44,7 @@ fn check(rows: &Path, definition: &str) {
             data: None,
             expect: Expect::default(),
             roles: None,
+            create: None,
         };
         events += 1;
         match driver.apply(&Command::Propose(proposal)) {

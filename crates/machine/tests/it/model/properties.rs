@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use quorate_api::history::HistoryKind;
-use quorate_machine::{Filter, Limits, Registry};
+use quorate_machine::{BulkCommand, Command, Filter, Limits, Registry, Reply};
 use quorate_replica::state_machine::StateMachine;
 
+use crate::apply::bulk;
 use crate::store::snapshot::snapshot_bytes;
 use crate::support::Driver;
 
@@ -31,6 +32,8 @@ fn line(verb: u8, id: u8, rest: u8) -> String {
         ">D",
         "go rev=2",
         "back state=B",
+        "go create={}",
+        "back create={}",
         "stay data={\"a\":1}",
     ];
     let trigger = triggers[usize::from(rest) % triggers.len()];
@@ -98,13 +101,14 @@ proptest! {
 
     #[test]
     fn replicas_agree_and_counts_are_exact(
-        commands in prop::collection::vec((0..6u8, 0..4u8, any::<u8>()), 1..80),
+        commands in prop::collection::vec((0..7u8, 0..4u8, any::<u8>()), 1..80),
         restart in any::<prop::sample::Index>(),
     ) {
         let (mut one, mut other) = (Driver::new(limits()), Driver::new(limits()));
         for driver in [&mut one, &mut other] {
             driver.define(&format!("format = 1\nmachine = \"job\"\nversion = 1\nhistory = 4\ninitial = \"A\"\n{STATES}"));
         }
+        let mut operations = [bulk::propose("stay"), bulk::propose("go"), bulk::delete(true)];
         let restart = restart.index(commands.len());
         for (place, (verb, id, rest)) in commands.into_iter().enumerate() {
             if place == restart {
@@ -113,8 +117,18 @@ proptest! {
                 other.registry = Registry::with_limits(limits());
                 other.registry.restore(&mut &bytes[..]).unwrap();
             }
-            let line = line(verb, id, rest);
-            prop_assert_eq!(one.line(&line), other.line(&line));
+            if verb == 6 {
+                // The steps of several operations interleave, each with its own cursor.
+                let number = usize::from(rest) % operations.len();
+                let step = BulkCommand { limit: id.into(), ..operations[number].clone() };
+                let reply = one.apply(&Command::Bulk(step.clone()));
+                prop_assert_eq!(&reply, &other.apply(&Command::Bulk(step)));
+                let Reply::Bulk(reply) = reply else { panic!("{reply:?}") };
+                operations[number].cursor = reply.cursor;
+            } else {
+                let line = line(verb, id, rest);
+                prop_assert_eq!(one.line(&line), other.line(&line));
+            }
             check(&one.registry);
         }
         prop_assert!(snapshot_bytes(&one.registry) == snapshot_bytes(&other.registry));

@@ -173,6 +173,7 @@ fn play(definition: &Value, steps: &[Value]) -> Vec<String> {
                 data,
                 expect: Expect::default(),
                 roles: None,
+                create: None,
             };
             let reply = registry.apply(&next(now_ms), Command::Propose(proposal));
             assert!(matches!(reply, Reply::Committed(_) | Reply::Rejected(_)), "{reply:?}");

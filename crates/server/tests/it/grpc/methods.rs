@@ -485,3 +485,45 @@ async fn a_node_without_a_leader_is_not_serving() {
     }
     timeout(DEADLINE, wait_for(ServingStatus::NotServing)).await.unwrap();
 }
+
+#[tokio::test]
+async fn create_if_missing_bulk_and_wait() {
+    let (_cluster, mut stub) = start().await;
+    stub.define(define("bill", BILL)).await.unwrap();
+    let pay = pb::ProposeRequest {
+        machine: "bill".into(),
+        id: "1".into(),
+        event: text("pay"),
+        create: Some(true),
+        context: text(r#"{"n":1}"#),
+        ..Default::default()
+    };
+    assert!(stub.propose(pay).await.unwrap().get_ref().created);
+    let step = pb::Line { create: Some(true), ..line("bill", "2", Some("pay")) };
+    let transaction = pb::Transaction { steps: vec![step, line("bill", "3", None)], timeout: None };
+    assert!(stub.transact(transaction).await.unwrap().get_ref().steps[0].created);
+
+    let wait = |id: &str| pb::WaitRequest {
+        machine: "bill".into(),
+        id: id.into(),
+        wait: text("1ms"),
+        ..Default::default()
+    };
+    let paid = stub.wait(wait("1")).await.unwrap().into_inner();
+    assert_eq!((&*paid.outcome, paid.state(), paid.context()), ("reached", "Paid", r#"{"n":1}"#));
+    let pending = stub.wait(wait("3")).await.unwrap().into_inner();
+    assert_eq!(pending.outcome, "timed_out");
+
+    let bulk = pb::BulkRequest {
+        machine: "bill".into(),
+        r#where: text("ctx.n == 0"),
+        delete: true,
+        ..Default::default()
+    };
+    let step = stub.bulk(bulk.clone()).await.unwrap().into_inner();
+    assert_eq!((step.scanned, step.matched, step.committed, step.rejected), (3, 2, 1, 1));
+    assert_eq!((&*step.rejections[0].id, &*step.rejections[0].code), ("3", "conflict"));
+    stub.bulk(pb::BulkRequest { force: text("test"), ..bulk }).await.unwrap();
+    let deleted = stub.wait(pb::WaitRequest { from: pending.position, ..wait("3") }).await.unwrap();
+    assert_eq!((&*deleted.get_ref().outcome, deleted.get_ref().state()), ("deleted", "New"));
+}

@@ -3,6 +3,7 @@
 mod backups;
 mod bad_input;
 mod batches;
+mod bulk;
 mod cluster;
 mod definitions;
 mod docs;
@@ -15,5 +16,6 @@ mod proposals;
 mod proxies;
 mod routes;
 mod storage;
+mod wait;
 mod webhooks;
 mod workflows;

@@ -14,7 +14,12 @@ const HOUR: Duration = Duration::from_secs(3_600);
 /// Opens one request of each kind that waits or streams.
 async fn open_all(client: &H2) -> Vec<(&'static str, Open)> {
     let take = [(1, "lifecycle"), (2, "Stopped"), (3, "reset"), (6, "1h")];
+    // An election may make the first attempt fail.
+    while !matches!(client.post(INSTANCES, r#"{"id":"awaited"}"#).status().await, 201 | 409) {}
+    let wait = [(1, "lifecycle"), (2, "awaited"), (4, "1h")];
     let mut all = vec![
+        ("wait", client.get(&format!("{INSTANCES}/awaited/wait?wait=1h"))),
+        ("gRPC Wait", client.call("/quorate.v1.Quorate/Wait", &wait)),
         (
             "take",
             client.post(
@@ -30,7 +35,7 @@ async fn open_all(client: &H2) -> Vec<(&'static str, Open)> {
         ("gRPC reflection", client.open("POST", REFLECTION, GRPC, message(&[(7, "*")]))),
         ("gRPC health", client.call("/grpc.health.v1.Health/Watch", &[])),
     ];
-    for (what, stream) in &mut all[3..] {
+    for (what, stream) in &mut all[5..] {
         assert_eq!(stream.status().await, 200, "{what}");
     }
     all

@@ -1,0 +1,193 @@
+//! `quorate bulk`: proposes an event to, or deletes, all instances that match a filter.
+
+use std::time::Duration;
+
+use quorate_api::bulk::{Bulk, BulkCounts, BulkOutcome, BulkRejection, MAX_BULK_STEP};
+use quorate_api::status_codes::Exit;
+use quorate_client::WriteOptions;
+use serde::Serialize;
+
+use crate::context::Context;
+use crate::error::CliError;
+use crate::options::{duration, json_object};
+use crate::output::number;
+use crate::output::stderr::note;
+use crate::signals::Signals;
+
+const MAX_SHOWN_REJECTIONS: usize = 10;
+
+#[derive(clap::Subcommand, Debug)]
+pub(crate) enum BulkCommand {
+    /// Propose an event or a target state to all matching instances
+    Propose {
+        #[command(flatten)]
+        args: BulkArgs,
+        /// The event to propose
+        #[arg(required_unless_present = "to", conflicts_with = "to")]
+        event: Option<String>,
+        /// Propose a target state instead of an event
+        #[arg(long, value_name = "STATE")]
+        to: Option<String>,
+        /// Event data as a JSON object; recorded in each history
+        #[arg(long, value_name = "JSON")]
+        data: Option<String>,
+        /// Move to the --to state even if no transition leads there (operators only)
+        #[arg(long, requires = "to", requires = "reason", conflicts_with_all = ["event", "data"])]
+        force: bool,
+        /// Why --force is needed; recorded in each history
+        #[arg(long, value_name = "TEXT", requires = "force")]
+        reason: Option<String>,
+    },
+    /// Delete all matching instances that are in a final state
+    Delete {
+        #[command(flatten)]
+        args: BulkArgs,
+        /// Also delete instances that are not in a final state (operators only)
+        #[arg(long, requires = "reason")]
+        force: bool,
+        /// Why --force is needed; written to the node's log
+        #[arg(long, value_name = "TEXT", requires = "force")]
+        reason: Option<String>,
+    },
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct BulkArgs {
+    /// The machine name
+    machine: String,
+    /// Only instances in this state
+    #[arg(long)]
+    state: Option<String>,
+    /// Only instances that match this condition, e.g. 'ctx.tenant == "acme"'
+    #[arg(long = "where", value_name = "CONDITION")]
+    condition: Option<String>,
+    /// Only instances that have been in their state at least this long
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    older_than: Option<Duration>,
+    /// Every instance of the machine; required if there is no filter
+    #[arg(long, conflicts_with_all = ["state", "condition", "older_than"])]
+    all: bool,
+    /// Only count what would happen
+    #[arg(long)]
+    dry_run: bool,
+    /// Resume an interrupted operation from a cursor that it has printed
+    #[arg(long)]
+    cursor: Option<String>,
+    /// Maximum number of instances per log entry
+    #[arg(long, value_name = "N", default_value_t = MAX_BULK_STEP)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_BULK_STEP)))]
+    step_size: u32,
+    /// The user you are acting for, recorded in each history
+    #[arg(long, value_name = "NAME")]
+    actor: Option<String>,
+}
+
+/// The sum of the steps that this process has seen.
+#[derive(Default, Serialize)]
+struct Summary {
+    dry_run: bool,
+    #[serde(flatten)]
+    counts: BulkCounts,
+    rejections: Vec<BulkRejection>,
+    /// Set if the operation is not complete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cursor: Option<String>,
+}
+
+pub(crate) async fn run(context: &mut Context, command: BulkCommand) -> Result<Exit, CliError> {
+    let (args, action) = match command {
+        BulkCommand::Propose { args, event, to, data, reason, .. } => {
+            let data = data.as_deref().map(|text| json_object("--data", text)).transpose()?;
+            (args, Bulk { event, to, data, force: reason, ..Bulk::default() })
+        }
+        BulkCommand::Delete { args, reason, .. } => {
+            (args, Bulk { delete: true, force: reason, ..Bulk::default() })
+        }
+    };
+    let BulkArgs { machine, state, condition, older_than, all, dry_run, cursor, .. } = args;
+    if !all && state.is_none() && condition.is_none() && older_than.is_none() {
+        let hint = format!("add --state, --where or --older-than, or --all for all of {machine}");
+        return Err(CliError::usage("no filter was given").hint(hint));
+    }
+    let older_than = older_than.map(|age| format!("{}ms", age.as_millis()));
+    let limit = Some(args.step_size);
+    let bulk = Bulk { state, condition, older_than, all, dry_run, limit, ..action };
+    let mut options = WriteOptions::default();
+    options.actor = args.actor;
+
+    let mut summary = Summary { dry_run, cursor, ..Summary::default() };
+    let mut signals = Signals::new()?;
+    // A step that is abandoned may still be applied, but resuming will not repeat its changes.
+    let result = tokio::select! {
+        result = run_steps(context, &machine, bulk, &options, &mut summary) => result,
+        () = signals.stop_or_hang_up() => Err(CliError::new(Exit::Error, "interrupted")),
+    };
+    if result.is_ok() || summary.counts.scanned > 0 {
+        show(context, &summary)?;
+    }
+    match (result, summary.cursor) {
+        (Ok(()), _) => Ok(if summary.counts.rejected == 0 { Exit::Ok } else { Exit::Rejected }),
+        (Err(failure), Some(cursor)) if is_resumable(failure.exit) => {
+            // The other exit codes would say that nothing was changed.
+            let exit = if summary.counts.committed > 0 { Exit::Error } else { failure.exit };
+            let hint = format!("to resume, repeat the command with --cursor {cursor}");
+            Err(CliError { exit, ..failure }.hint(hint))
+        }
+        (Err(failure), _) => Err(failure),
+    }
+}
+
+fn is_resumable(exit: Exit) -> bool {
+    matches!(exit, Exit::Error | Exit::Unavailable | Exit::Unknown | Exit::Applied)
+}
+
+async fn run_steps(
+    context: &Context,
+    machine: &str,
+    mut bulk: Bulk,
+    options: &WriteOptions,
+    summary: &mut Summary,
+) -> Result<(), CliError> {
+    let (step_size, mut total) = (bulk.limit, None);
+    loop {
+        // The first step only fetches a cursor, so that there is one before anything changes.
+        bulk.limit = if summary.cursor.is_some() { step_size } else { Some(0) };
+        bulk.cursor.clone_from(&summary.cursor);
+        let step = match context.client.bulk(machine, &bulk, options).await? {
+            BulkOutcome::Processed(step) => step,
+            BulkOutcome::Rejected(rejection) => {
+                let message = format!("{}: {}", rejection.code.as_str(), rejection.detail);
+                return Err(CliError::new(rejection.code.status_codes().exit, message));
+            }
+        };
+        summary.counts += step.counts;
+        summary.rejections.extend(step.rejections);
+        summary.rejections.truncate(MAX_SHOWN_REJECTIONS);
+        summary.cursor = step.cursor;
+        let Some(cursor) = &summary.cursor else { return Ok(()) };
+        let BulkCounts { scanned, matched, .. } = summary.counts;
+        let total = *total.get_or_insert(step.total);
+        if scanned > 0 {
+            let [scanned, total, matched] = [scanned, total, matched].map(number);
+            note(&format!(
+                "scanned {scanned} of up to {total}, matched {matched}; cursor {cursor}"
+            ));
+        }
+    }
+}
+
+fn show(context: &mut Context, summary: &Summary) -> Result<(), CliError> {
+    if !context.output.is_table() {
+        return context.output.value(summary);
+    }
+    let BulkCounts { scanned, matched, committed, ignored, rejected } = summary.counts;
+    let row = [scanned, matched, committed, ignored, rejected].map(number).to_vec();
+    context.output.table(&["SCANNED", "MATCHED", "COMMITTED", "IGNORED", "REJECTED"], vec![row])?;
+    for BulkRejection { id, code, detail } in &summary.rejections {
+        note(&format!("{id}: {}: {detail}", code.as_str()));
+    }
+    if summary.dry_run {
+        note("this was a dry run; nothing was changed");
+    }
+    Ok(())
+}

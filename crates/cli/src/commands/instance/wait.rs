@@ -1,0 +1,55 @@
+//! `quorate wait`: waits until an instance reaches a state.
+
+use std::time::Duration;
+
+use quorate_api::feed::Start;
+use quorate_api::status_codes::Exit;
+use quorate_api::wait::WaitOutcome;
+use quorate_client::WaitQuery;
+
+use crate::context::Context;
+use crate::error::CliError;
+use crate::options::duration;
+use crate::target::Target;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct WaitArgs {
+    /// The instance
+    #[arg(value_name = "MACHINE/ID")]
+    target: String,
+    /// The states to wait for, separated by commas [default: any final state]
+    #[arg(long = "state", value_name = "STATE,...", value_delimiter = ',')]
+    states: Vec<String>,
+    /// Give up after this long, e.g. 5m [default: no limit]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    max_wait: Option<Duration>,
+    /// Also count the changes since this position in the feed, or since this UTC time
+    #[arg(long, value_name = "START")]
+    from: Option<Start>,
+}
+
+pub(crate) async fn run(context: &mut Context, args: WaitArgs) -> Result<Exit, CliError> {
+    let WaitArgs { target, states, max_wait, from } = args;
+    let Target { machine, id } = Target::parse(&target)?;
+    let mut query = WaitQuery::default();
+    (query.states, query.max_wait, query.from) = (states, max_wait, from);
+    let outcome = context.client.wait(&machine, &id, &query).await;
+    let outcome = outcome.map_err(|error| CliError::from_read(error, &machine))?;
+    if !context.output.is_table() {
+        context.output.value(&outcome)?;
+    } else if let WaitOutcome::Reached(arrival) | WaitOutcome::Ended(arrival) = &outcome {
+        let values = serde_json::Value::Object(arrival.context.clone()).to_string();
+        let row = vec![target.clone(), arrival.state.clone(), arrival.revision.to_string(), values];
+        context.output.table(&["INSTANCE", "STATE", "REVISION", "CONTEXT"], vec![row])?;
+    }
+    let failure = |message| CliError::new(outcome.status_codes().exit, message);
+    Err(match &outcome {
+        WaitOutcome::Reached(_) => return Ok(Exit::Ok),
+        WaitOutcome::Ended(arrival) => {
+            failure(format!("{target} has ended in the final state {}", arrival.state))
+        }
+        WaitOutcome::Deleted { state } => failure(format!("{target} was deleted in state {state}")),
+        WaitOutcome::TimedOut { position } => failure(format!("timed out waiting for {target}"))
+            .hint(format!("to go on without missing a change, add --from {position}")),
+    })
+}

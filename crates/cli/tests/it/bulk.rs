@@ -1,0 +1,88 @@
+//! `quorate bulk`, `quorate wait` and `quorate propose --create`.
+
+use std::io::{BufRead, BufReader, Read};
+use std::process::{Command, Stdio};
+
+use serde_json::json;
+
+use crate::support::dev::Dev;
+use crate::support::run::{Run, write};
+
+const JOB: &str = r#"
+format = 1
+machine = "job"
+version = 1
+initial = "Open"
+context.n = { type = "int", default = 0 }
+states.Open.on.touch = { target = "Open", assign.n = "ctx.n + 1" }
+states.Open.on.close = { target = "Closed", guard = "ctx.n > 0" }
+states.Closed.type = "final"
+"#;
+
+fn start() -> (tempfile::TempDir, Dev) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start(1, &dir.path().join("data"));
+    dev.run(&["apply", &write(dir.path(), "job.toml", JOB)]).check(0, &[]);
+    (dir, dev)
+}
+
+fn run(dev: &Dev, line: &str) -> Run {
+    dev.run(&line.split(' ').collect::<Vec<_>>())
+}
+
+#[test]
+fn each_outcome_has_its_exit_code() {
+    let (_dir, dev) = start();
+    let run = |line: &str| run(&dev, line);
+    run("propose job/1 close --create").check(3, &["err:guard_failed"]);
+    run("wait job/1").check(5, &["err:not found"]);
+    run(r#"propose job/1 touch --create --context {"n":4}"#).check(0, &["out:created, committed"]);
+    run("create job/2").check(0, &[]);
+    let timed_out = run("wait job/1 --max-wait 1s -o json");
+    let position = timed_out.check(10, &["err:--from"]).json()["position"].clone();
+
+    run("bulk propose job close").check(2, &["err:--all"]);
+    run("bulk propose job clsoe --all").check(3, &[r#"err:did you mean "close""#]);
+    run("bulk delete jobs --all").check(5, &[]);
+    run("bulk propose job close --all --dry-run").check(3, &["err:2: guard_failed", "err:dry run"]);
+    run("wait job/1 --state Open,Closed").check(0, &["out:Open"]);
+    let summary = run("bulk propose job close --where ctx.n>0 -o json").check(0, &[]).json();
+    assert_eq!((&summary["scanned"], &summary["committed"]), (&json!(2), &json!(1)));
+    run("wait job/1").check(0, &["out:Closed", r#"out:{"n":5}"#]);
+    run("wait job/1 --state Open").check(4, &["out:Closed", "err:has ended"]);
+
+    run("bulk delete job --all").check(3, &["err:not final"]);
+    run("bulk delete job --state Open --force --reason test").check(0, &[]);
+    let from = position.as_str().expect("a position");
+    run(&format!("wait job/2 --from {from}")).check(5, &["err:was deleted in state Open"]);
+}
+
+#[test]
+fn an_interrupted_operation_resumes_and_changes_no_instance_twice() {
+    // One progress line for each is more than a pipe holds, so the command cannot finish early.
+    const JOBS: u64 = 1_500;
+    let (dir, dev) = start();
+    for first in (0..JOBS).step_by(125) {
+        let step = |id: u64| json!({ "machine": "job", "id": id.to_string() });
+        let steps = json!({ "steps": (first..first + 125).map(step).collect::<Vec<_>>() });
+        dev.run(&["transact", &write(dir.path(), "steps.json", steps.to_string())]).check(0, &[]);
+    }
+    let mut command =
+        dev.command(&["bulk", "propose", "job", "touch", "--all", "--step-size", "1"]);
+    let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("it runs");
+    let mut stderr = BufReader::new(child.stderr.take().expect("stderr is piped"));
+    let mut lines = stderr.by_ref().lines().map_while(Result::ok);
+    let progress = lines.find(|line| line.starts_with("scanned ")).expect("it reports progress");
+    assert!(progress.starts_with("scanned 1 of up to 1,500, matched 1; cursor "), "{progress}");
+    Command::new("kill").args(["-INT", &child.id().to_string()]).status().expect("kill runs");
+    let hint = lines.last().expect("it prints a hint");
+    assert_eq!(child.wait().expect("it ends").code(), Some(1));
+    assert!(hint.starts_with("hint: to resume"), "{hint}");
+
+    for line in [hint, progress] {
+        let cursor = line.rsplit(' ').next().expect("the line ends with the cursor");
+        run(&dev, &format!("bulk propose job touch --all --cursor {cursor}")).check(0, &[]);
+        let once = run(&dev, "bulk propose job close --where ctx.n==1 --dry-run -o json").json();
+        assert_eq!(once["matched"], JOBS);
+    }
+}

@@ -1,0 +1,203 @@
+//! `Bulk`: one step of proposing an event to, or deleting, all instances that match a filter
+//! (ADR 50).
+
+use quorate_api::bulk::BulkCounts;
+use quorate_api::proposal::Expect;
+use quorate_definition::Definition;
+use quorate_definition::meter::{JSON_BYTES_PER_UNIT, Meter};
+use quorate_replica::state_machine::Context;
+
+use crate::apply::condition::Condition;
+use crate::apply::cost::{LOOKUP_COST, VERSION_COST};
+use crate::apply::fire::{Decision, EvalContext, Occupancy, fire};
+use crate::apply::payload::Payload;
+use crate::apply::{machine_not_found, reject};
+use crate::command::Trigger;
+use crate::command::bulk::{BulkAction, BulkCommand, BulkCursor, BulkReply};
+use crate::command::reason::Reason;
+use crate::command::reply::Reply;
+use crate::registry::Registry;
+use crate::store::View;
+use crate::store::event::Details;
+use crate::store::instance::Loaded;
+use crate::store::log::EventId;
+use crate::store::machine::Machine;
+
+/// The most rejections in a reply. Replies are cached for retries, so they stay small.
+const MAX_SAMPLED_REJECTIONS: usize = 3;
+
+enum Effect {
+    Committed,
+    Ignored,
+}
+
+impl Registry {
+    /// Handles the next instances, in the order in which they entered their states.
+    pub(crate) fn bulk(&mut self, context: &Context, bulk: &BulkCommand, meter: &Meter) -> Reply {
+        let name = bulk.machine.as_str();
+        let Some(machine) = self.head.machines.get(name) else {
+            return machine_not_found(context, name);
+        };
+        let (mut cursor, mut condition) = match self.prepare_bulk(context, machine, bulk, meter) {
+            Ok(prepared) => prepared,
+            Err(reason) => return reject(context, name, reason, None),
+        };
+        let mut reply = BulkReply {
+            counts: BulkCounts::default(),
+            rejections: Vec::new(),
+            total: bulk.state.as_ref().map_or(machine.total(), |state| machine.count_in(state)),
+            cursor: None,
+            index: context.entry.index.0,
+            term: context.entry.term.0,
+        };
+        let payload = Payload::new(bulk.action.data());
+        for (entered, id) in self.bulk_candidates(machine, bulk, cursor, meter) {
+            let counts = &mut reply.counts;
+            // The first instance is exempt from the budget, so that every step makes progress.
+            if counts.scanned == u64::from(bulk.limit) || counts.scanned > 0 && meter.is_exhausted()
+            {
+                reply.cursor = Some(cursor.to_string());
+                break;
+            }
+            counts.scanned += 1;
+            cursor.next = EventId(entered.0 + 1);
+            meter.charge(LOOKUP_COST);
+            let loaded = self.load_current(context, name, &id, meter);
+            let Some(loaded) = loaded.filter(|it| it.instance.history.last() < cursor.start) else {
+                continue;
+            };
+            // All further instances are younger.
+            if cursor.start_ms.saturating_sub(loaded.instance.since_ms) < bulk.min_age_ms {
+                break;
+            }
+            meter.start_instance();
+            if !condition.holds(&loaded, meter) {
+                continue;
+            }
+            counts.matched += 1;
+            match self.apply_action(context, loaded, bulk, &payload, meter) {
+                Ok(Effect::Committed) => counts.committed += 1,
+                Ok(Effect::Ignored) => counts.ignored += 1,
+                Err(reason) => {
+                    counts.rejected += 1;
+                    if reply.rejections.len() < MAX_SAMPLED_REJECTIONS {
+                        reply.rejections.push((id, reason));
+                    }
+                }
+            }
+        }
+        Reply::Bulk(reply)
+    }
+
+    /// Rejections are not added to histories: one mistaken operation would add millions.
+    fn apply_action(
+        &mut self,
+        context: &Context,
+        mut loaded: Loaded<'_>,
+        bulk: &BulkCommand,
+        payload: &Payload<'_>,
+        meter: &Meter,
+    ) -> Result<Effect, Reason> {
+        let details = Details::of(context, bulk.action.data());
+        match &bulk.action {
+            BulkAction::Delete { force } => {
+                if !force && !loaded.definition.is_final(loaded.instance.state) {
+                    return Err(Reason::NotFinal { state: loaded.state_name().to_owned() });
+                }
+                if !bulk.dry_run {
+                    self.delete_instance(context, loaded, details, meter);
+                }
+            }
+            BulkAction::Propose { trigger, roles, .. } => {
+                meter.start_instance();
+                let machine = &self.head.machines[bulk.machine.as_str()];
+                let occupancy = Occupancy { machine, view: self };
+                let eval = EvalContext::of(&loaded, context, roles.as_deref(), occupancy, meter);
+                match fire(&loaded.definition, &eval, trigger, payload, &Expect::default()) {
+                    Decision::Transition { .. } if bulk.dry_run => {}
+                    Decision::Transition { event, change } => {
+                        // Each history gets a copy of the data.
+                        meter.charge(details.data_bytes() / JSON_BYTES_PER_UNIT);
+                        self.transition(context, &mut loaded, (event, change), details, meter)?;
+                    }
+                    Decision::Ignore { .. } => return Ok(Effect::Ignored),
+                    Decision::Reject { reason } => return Err(reason),
+                }
+            }
+        }
+        Ok(Effect::Committed)
+    }
+}
+
+impl View {
+    /// Checks what does not depend on an instance, and starts the operation if it has no cursor.
+    fn prepare_bulk<'a>(
+        &self,
+        context: &Context,
+        machine: &Machine,
+        bulk: &'a BulkCommand,
+        meter: &Meter,
+    ) -> Result<(BulkCursor, Condition<'a>), Reason> {
+        meter.charge(VERSION_COST * machine.versions.len());
+        let cursor = match bulk.cursor.as_deref().and_then(BulkCursor::parse) {
+            // After a restore, the events of a cursor may stand for other changes.
+            Some(cursor) if self.head.epochs.contains(cursor.epoch, cursor.index) => cursor,
+            Some(_) => return Err(Reason::UnknownCursor),
+            None => BulkCursor {
+                operation: bulk.fingerprint(),
+                epoch: context.epoch,
+                index: context.entry.index.0,
+                start_ms: context.timestamp_ms,
+                start: self.head.log.next_id(),
+                next: EventId::default(),
+            },
+        };
+        check_names(machine, bulk)?;
+        let text = bulk.condition.as_deref();
+        let invalid = |_| Reason::InvalidCondition { condition: text.unwrap_or("").to_owned() };
+        Ok((cursor, Condition::new(text, machine, cursor.start_ms, meter).map_err(invalid)?))
+    }
+
+    /// Returns one more instance than fits in the step, to learn whether another step is needed.
+    fn bulk_candidates(
+        &self,
+        machine: &Machine,
+        bulk: &BulkCommand,
+        cursor: BulkCursor,
+        meter: &Meter,
+    ) -> Vec<(EventId, String)> {
+        let state = bulk.state.as_deref();
+        let slots = state.map_or_else(|| machine.all_occupied(), |state| machine.occupied(state));
+        let after = cursor.next.0.checked_sub(1).map(EventId);
+        let oldest = self.by_age(machine, &slots, after, meter);
+        let covered = oldest.take_while(|(entered, _)| *entered < cursor.start);
+        covered.take(bulk.limit as usize + 1).collect()
+    }
+}
+
+impl BulkAction {
+    fn data(&self) -> Option<&str> {
+        match self {
+            BulkAction::Propose { data, .. } => data.as_deref(),
+            BulkAction::Delete { .. } => None,
+        }
+    }
+}
+
+/// Fails if no version has the state of the filter, or the event or the target state.
+fn check_names(machine: &Machine, bulk: &BulkCommand) -> Result<(), Reason> {
+    let exists = |has: &dyn Fn(&Definition) -> bool| {
+        machine.versions.values().rev().any(|version| has(&version.definition))
+    };
+    let check_state = |name: &str| {
+        let is_known = exists(&|definition| definition.state(name).is_some());
+        is_known.then_some(()).ok_or_else(|| Reason::UnknownState { to: name.to_owned() })
+    };
+    bulk.state.as_deref().map_or(Ok(()), check_state)?;
+    let BulkAction::Propose { trigger, .. } = &bulk.action else { return Ok(()) };
+    match trigger {
+        Trigger::State(name) | Trigger::Force(name) => check_state(name),
+        Trigger::Event(name) if exists(&|definition| definition.event(name).is_some()) => Ok(()),
+        Trigger::Event(name) => Err(Reason::UnknownEvent { event: name.clone() }),
+    }
+}

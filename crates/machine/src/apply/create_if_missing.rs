@@ -1,0 +1,61 @@
+//! Proposals that first create their instance if it does not exist.
+
+use quorate_api::outcome::{Committed, Ignored};
+use quorate_definition::meter::Meter;
+use quorate_replica::state_machine::Context;
+
+use crate::command::ProposeCommand;
+use crate::command::reply::{Rejected, Reply};
+use crate::registry::Registry;
+use crate::store::event::Signature;
+
+impl Registry {
+    /// Applies a proposal outside a transaction. A rejected one leaves no new instance behind.
+    pub(crate) fn propose_alone(
+        &mut self,
+        context: &Context,
+        proposal: &ProposeCommand,
+        signed: Option<Signature<'_>>,
+        meter: &Meter,
+    ) -> Reply {
+        if !self.must_create(context, proposal, meter) {
+            return self.propose(context, proposal, signed, meter);
+        }
+        self.atomically(
+            |registry| registry.create_and_propose(context, proposal, signed, meter),
+            |reply| !matches!(reply, Reply::Rejected(_)),
+        )
+    }
+
+    /// Whether the proposal asks for its instance to be created, and there is none.
+    pub(crate) fn must_create(
+        &mut self,
+        context: &Context,
+        ProposeCommand { machine, id, create, .. }: &ProposeCommand,
+        meter: &Meter,
+    ) -> bool {
+        create.is_some() && self.load_current(context, machine, id, meter).is_none()
+    }
+
+    /// The caller must roll back if the reply is a rejection.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a proposal has no other replies")]
+    pub(crate) fn create_and_propose(
+        &mut self,
+        context: &Context,
+        proposal: &ProposeCommand,
+        signed: Option<Signature<'_>>,
+        meter: &Meter,
+    ) -> Reply {
+        let ProposeCommand { machine, id, create, .. } = proposal;
+        let creation = self.create(context, machine.clone(), id.clone(), create.as_deref(), meter);
+        if matches!(creation, Reply::Rejected(_)) {
+            return creation;
+        }
+        match self.propose(context, proposal, signed, meter) {
+            Reply::Committed(it) => Reply::Committed(Committed { created: true, ..it }),
+            Reply::Ignored(it) => Reply::Ignored(Ignored { created: true, ..it }),
+            Reply::Rejected(it) => Reply::Rejected(Rejected { instance: None, ..it }),
+            other => other,
+        }
+    }
+}

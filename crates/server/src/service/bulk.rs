@@ -1,0 +1,73 @@
+//! Bulk operations: proposing an event to, or deleting, all instances that match a filter.
+
+use quorate_api::access::Role;
+use quorate_api::bulk::{Bulk, BulkOutcome, BulkRejection, BulkStep, MAX_BULK_STEP};
+use quorate_api::proposal::Propose;
+use quorate_machine::{BulkAction, BulkCommand, BulkReply, Command, ProposeCommand, Reply};
+
+use super::context::parse_duration;
+use super::{RequestContext, Service};
+use crate::error::{ApiError, Result};
+
+impl Service {
+    /// Carries out one step. It needs the same roles as the proposals or deletions that it makes.
+    pub(crate) async fn bulk(
+        &self,
+        context: &RequestContext,
+        machine: String,
+        request: Bulk,
+    ) -> Result<BulkOutcome> {
+        self.authorize_machine(context, Role::Proposer, &machine)?;
+        if let Some(reason) = &request.force {
+            self.authorize_force(context, &machine, reason)?;
+        }
+        let audited = request.force.clone().filter(|_| request.delete && !request.dry_run);
+        let command = Command::Bulk(bulk_command(context, machine.clone(), request)?);
+        let result = self.execute(context.write_options()?, command).await?;
+        let BulkReply { counts, rejections, total, cursor, index, term } =
+            match result.map(|proposed| proposed.reply) {
+                Ok(Reply::Bulk(reply)) => reply,
+                Ok(_) => return Err(ApiError::unexpected_reply()),
+                Err(rejection) => return Ok(BulkOutcome::Rejected(rejection)),
+            };
+        if let Some(reason) = audited.filter(|_| counts.committed > 0) {
+            let (by, count) = (context.caller.as_ref().map(|it| &*it.name), counts.committed);
+            tracing::warn!(target: "audit", machine, count, index, by, reason, "instances were deleted by force");
+        }
+        let rejections = (rejections.into_iter())
+            .map(|(id, why)| BulkRejection { id, code: why.code(), detail: why.to_string() })
+            .collect();
+        Ok(BulkOutcome::Processed(BulkStep { counts, rejections, total, cursor, index, term }))
+    }
+}
+
+fn bulk_command(context: &RequestContext, machine: String, request: Bulk) -> Result<BulkCommand> {
+    let Bulk { state, condition, older_than, all, dry_run, limit, cursor, .. } = request;
+    let Bulk { event, to, delete, force, data, .. } = request;
+    if all == (state.is_some() || condition.is_some() || older_than.is_some()) {
+        return Err(ApiError::invalid_argument(
+            "a bulk operation needs either a filter or `all`",
+            r#"send `state`, `where` or `older_than`, or else {"all": true} for every instance"#,
+        ));
+    }
+    let action = if delete {
+        let is_alone = event.is_none() && to.is_none() && data.is_none();
+        is_alone.then_some(BulkAction::Delete { force: force.is_some() })
+    } else {
+        let (propose, roles) =
+            (Propose { event, to, force, data, ..Propose::default() }, context.roles_for(&machine));
+        ProposeCommand::from_request(String::new(), String::new(), propose).map(
+            |ProposeCommand { trigger, data, .. }| BulkAction::Propose { trigger, data, roles },
+        )
+    };
+    let action = action.ok_or_else(|| {
+        ApiError::invalid_argument(
+            "a bulk operation needs exactly one of `event`, `to` and `delete`; `force` excludes `event`, and both `force` and `delete` exclude `data`",
+            r#"send {"state": "Dead", "event": "redrive"} or {"state": "Done", "delete": true}"#,
+        )
+    })?;
+    let min_age = older_than.map(|text| parse_duration("older_than", &text)).transpose()?;
+    let min_age_ms = u64::try_from(min_age.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+    let limit = limit.unwrap_or(MAX_BULK_STEP);
+    Ok(BulkCommand { machine, state, condition, min_age_ms, action, dry_run, limit, cursor })
+}

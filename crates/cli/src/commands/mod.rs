@@ -55,8 +55,8 @@ pub(crate) fn command_line() -> clap::Command {
     };
     let (client_flags, all_flags) =
         (hidden(&["endpoint", "timeout"]), hidden(&["endpoint", "timeout", "certs"]));
-    let offline =
-        ["dev", "cert", "check", "log", "recover", "completions"].map(|name| (name, &all_flags));
+    let offline = ["dev", "cert", "init", "check", "log", "recover", "completions"]
+        .map(|name| (name, &all_flags));
     let nodes = ["server", "config"].map(|name| (name, &client_flags));
     let hide = |all: clap::Command, (name, flags): (&str, &Vec<clap::Arg>)| {
         all.mut_subcommand(name, |command| command.args(flags))
@@ -81,6 +81,8 @@ pub(crate) enum Command {
     /// Manage keys for signing proposals
     #[command(subcommand, arg_required_else_help = true)]
     Key(auth::key::KeyCommand),
+    /// Write a commented machine definition to start from
+    Init(machine::init::InitArgs),
     /// Validate machine definitions without a cluster
     Check(machine::check::CheckArgs),
     /// Upload machine definitions
@@ -161,6 +163,7 @@ pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, C
         Command::Cert(command) => auth::cert::run(output, command),
         Command::Token(command) => auth::token::run(&mut context()?, command).await,
         Command::Key(command) => auth::key::run(&mut context()?, command).await,
+        Command::Init(args) => machine::init::run(output, args),
         Command::Check(args) => machine::check::run(output, args),
         Command::Apply(args) => machine::apply::run(&mut context()?, args).await,
         Command::Machine(command) => machine::run(&mut context()?, command).await,

@@ -184,6 +184,32 @@ fn recipes_match_the_output() {
     run(examples, dir.path(), "");
 }
 
+#[test]
+fn the_templates_have_no_warnings_and_their_commands_work() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start(1, &dir.path().join("data"));
+    let sh = |script: &str| shell(script, dir.path(), &dev.endpoints);
+    for (template, expected) in [("queue", r#"out:"result":"ok""#), ("order", "out:Shipped")] {
+        let init = format!("quorate init {template} my-{template}");
+        let printed = sh(&init).check(0, &["out:Wrote my-"]).stdout.clone();
+        sh(&format!("quorate check --strict my-{template}.toml")).check(0, &[]);
+        let (_, commands) = printed.split_once("\n\n").expect("it prints commands");
+        sh(&format!("set -e\n{commands}")).check(0, &[expected]);
+
+        let file = write(dir.path(), &format!("my-{template}.toml"), "precious");
+        sh(&init).check(1, &["err:already exists"]);
+        assert_eq!(std::fs::read_to_string(file).expect("the file is still there"), "precious");
+    }
+    for name in ["../escape", "lifecycle"] {
+        sh(&format!("quorate init queue {name}")).check(2, &[]);
+    }
+    // The optional line must be valid too.
+    sh("quorate init queue q && sed 's/^# sequence/sequence/' q.toml > strict.toml").check(0, &[]);
+    let run =
+        r#"--context '{"tenant":"a","max_attempts":2}' --run 'start, +6m, start, fail, redrive'"#;
+    sh(&format!("quorate check strict.toml {run}")).check(0, &["out:Backoff", "out:Dead"]);
+}
+
 /// Every command in docs/lost-quorum.md must work, because an operator first uses that document in
 /// an emergency. Known bug T22.
 #[test]

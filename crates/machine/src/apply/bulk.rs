@@ -19,7 +19,7 @@ use crate::command::reply::Reply;
 use crate::registry::Registry;
 use crate::store::View;
 use crate::store::event::Details;
-use crate::store::instance::Loaded;
+use crate::store::instance::{Cause, Loaded};
 use crate::store::log::EventId;
 use crate::store::machine::Machine;
 
@@ -116,9 +116,10 @@ impl Registry {
                 match fire(&loaded.definition, &eval, trigger, payload, &Expect::default()) {
                     Decision::Transition { .. } if bulk.dry_run => {}
                     Decision::Transition { event, change } => {
+                        let cause = event.map_or(Cause::Force, Cause::Event);
                         // Each history gets a copy of the data.
                         meter.charge(details.data_bytes() / JSON_BYTES_PER_UNIT);
-                        self.transition(context, &mut loaded, (event, change), details, meter)?;
+                        self.transition(context, &mut loaded, (cause, change), details, meter)?;
                     }
                     Decision::Ignore { .. } => return Ok(Effect::Ignored),
                     Decision::Reject { reason } => return Err(reason),

@@ -299,12 +299,28 @@ impl From<Reply> for ReplyProto {
             Reply::Committed(committed) => {
                 (committed.index, committed.term, ReplyKind::Committed(committed.into()))
             }
-            Reply::Ignored(Ignored { event, state, revision, created, version, index, term, etag }) => {
+            Reply::Ignored(Ignored {
+                event,
+                state,
+                revision,
+                created,
+                version,
+                index,
+                term,
+                etag,
+            }) => {
                 let etag = Some(TokenProto::new(etag.0, index));
                 (
                     index,
                     term,
-                    ReplyKind::Ignored(IgnoredProto { event, state, revision, created, version, etag }),
+                    ReplyKind::Ignored(IgnoredProto {
+                        event,
+                        state,
+                        revision,
+                        created,
+                        version,
+                        etag,
+                    }),
                 )
             }
             Reply::Rejected(rejected) => {
@@ -377,7 +393,16 @@ impl TryFrom<ReplyProto> for Reply {
             ReplyKind::Committed(committed) => Reply::Committed(committed.at(index, term)?),
             ReplyKind::Ignored(IgnoredProto { event, state, revision, created, version, etag }) => {
                 let etag = Etag(required(etag, "etag")?.at(index));
-                Reply::Ignored(Ignored { event, state, revision, created, version, index, term, etag })
+                Reply::Ignored(Ignored {
+                    event,
+                    state,
+                    revision,
+                    created,
+                    version,
+                    index,
+                    term,
+                    etag,
+                })
             }
             ReplyKind::Rejected(rejected) => Reply::Rejected(rejected.at(index, term)?),
             ReplyKind::Table(table) => Reply::Table(TableChanged {
@@ -426,7 +451,8 @@ impl TryFrom<ReplyProto> for Reply {
 
 impl From<Committed> for CommittedProto {
     fn from(committed: Committed) -> CommittedProto {
-        let Committed { event, from, to, revision, created, version, index, term: _, etag } = committed;
+        let Committed { event, from, to, revision, created, version, index, term: _, etag } =
+            committed;
         let etag = Some(TokenProto::new(etag.0, index));
         CommittedProto { event, from, to, revision, created, version, etag }
     }

@@ -143,17 +143,24 @@ impl From<Outcome> for pb::Outcome {
                 created,
                 ..outcome("committed", index, term)
             },
-            Outcome::Ignored(Ignored { event, state, revision, created, version, index, term, etag }) => {
-                pb::Outcome {
-                    etag: Some(etag.to_string()),
-                    event: Some(event),
-                    state: Some(state),
-                    revision: Some(revision),
-                    version: Some(version),
-                    created,
-                    ..outcome("ignored", index, term)
-                }
-            }
+            Outcome::Ignored(Ignored {
+                event,
+                state,
+                revision,
+                created,
+                version,
+                index,
+                term,
+                etag,
+            }) => pb::Outcome {
+                etag: Some(etag.to_string()),
+                event: Some(event),
+                state: Some(state),
+                revision: Some(revision),
+                version: Some(version),
+                created,
+                ..outcome("ignored", index, term)
+            },
             Outcome::Rejected(rejection) => rejection.into(),
         }
     }

@@ -2,9 +2,13 @@
 //! it. Clients create, move, take, delete and migrate a few jobs. The model gets the same commands
 //! in log order, and must produce the same replies and jobs.
 
+mod bulk;
+
+use std::collections::BTreeMap;
+
 use quorate_machine::{
-    Command, EventFilter, Expect, FeedEvent, Format, HistoryKind, LogPosition, ProposeCommand,
-    Registry, Reply, TakeCommand, Trigger, parse,
+    Command, EventFilter, Expect, FeedEvent, Format, Hash, HistoryKind, LogPosition,
+    ProposeCommand, Registry, Reply, TakeCommand, Trigger, parse,
 };
 use quorate_raft::types::Index;
 
@@ -116,6 +120,11 @@ pub(super) struct Jobs {
     /// All job events so far, in the order of the event feed.
     feed: Vec<FeedLine>,
     leases: Leases,
+    /// The entry that last changed each job.
+    changed: BTreeMap<String, Index>,
+    /// The time of the first step of each bulk operation, by its entry.
+    bulk_starts_ms: BTreeMap<Index, u64>,
+    continuations: Vec<bulk::Continuation>,
 }
 
 /// The ids of all jobs that ever existed, in two orders.
@@ -136,11 +145,6 @@ impl Arrivals {
 }
 
 impl Jobs {
-    /// The newest defined version of the declared machine `jobs`; 0 if none is defined.
-    pub(super) fn newest(&self) -> u64 {
-        self.newest
-    }
-
     /// Checks an entry that a node has applied. The first node to apply it is compared with the
     /// model; later nodes are compared with the first.
     ///
@@ -170,6 +174,7 @@ impl Jobs {
             }
         }
         self.is_building = observed.is_building;
+        self.remember_for_bulk(observed.command.as_ref());
         if self.jobs != observed.jobs {
             let (index, found) = (observed.index, &observed.jobs);
             return broken(format!(
@@ -229,7 +234,11 @@ impl Jobs {
             Command::Create { id, context, .. } => {
                 self.create(id, context.as_deref().unwrap_or_default(), now_ms)
             }
+            Command::Propose(proposal) if proposal.create.is_some() => {
+                self.create_and_propose(proposal, now_ms)
+            }
             Command::Propose(proposal) => self.propose(proposal, now_ms),
+            Command::Bulk(bulk) => Ok(self.bulk(bulk, now_ms)),
             Command::Take(take) => self.take(take, now_ms),
             Command::Delete { id, force, .. } => {
                 self.time_out(id, now_ms);
@@ -299,6 +308,22 @@ impl Jobs {
         self.jobs.push(job);
         self.jobs.sort_by(|a, b| a.id.cmp(&b.id));
         Ok("created".to_owned())
+    }
+
+    fn create_and_propose(
+        &mut self,
+        proposal: &ProposeCommand,
+        now_ms: u64,
+    ) -> Result<String, &'static str> {
+        self.time_out(&proposal.id, now_ms);
+        let context = proposal.create.as_deref().unwrap_or_default();
+        let before = (self.jobs.clone(), self.queue.clone(), self.changes.clone());
+        let is_new = self.create(&proposal.id, context, now_ms).is_ok();
+        let moved = self.propose(proposal, now_ms);
+        if moved.is_err() {
+            (self.jobs, self.queue, self.changes) = before;
+        }
+        moved.map(|moved| if is_new { format!("created, {moved}") } else { moved })
     }
 
     fn propose(&mut self, proposal: &ProposeCommand, now_ms: u64) -> Result<String, &'static str> {
@@ -485,7 +510,13 @@ impl Job {
     /// The timeout or the retention period of the job's state.
     fn limit_ms(&self) -> Option<u64> {
         match (self.state.as_str(), self.version) {
-            ("Running", 1) => Some(300),
+            ("Running", 1) => {
+                let (attempt, ceiling) = (self.tries + 1, if self.tries == 0 { 300 } else { 500 });
+                let time = self.since_ms.to_be_bytes();
+                let hash = Hash::of(&[&time, &attempt.to_be_bytes(), self.id.as_bytes()]);
+                let jitter = i64::from_be_bytes(hash.first()).rem_euclid(ceiling / 2 + 1);
+                Some(ceiling.abs_diff(jitter))
+            }
             ("Running", _) => Some(500),
             ("Done", 1) => Some(900),
             ("Done", _) => Some(600),
@@ -506,8 +537,8 @@ impl Job {
             self.move_to_end(&mut queue.joined);
         }
         self.revision += 1;
-        (self.since_ms, self.deadline_ms) =
-            (now_ms, self.limit_ms().map(|limit_ms| now_ms + limit_ms));
+        self.since_ms = now_ms;
+        self.deadline_ms = self.limit_ms().map(|limit_ms| now_ms + limit_ms);
     }
 }
 
@@ -543,6 +574,10 @@ pub(super) fn reply_text(reply: &Reply) -> String {
     match reply {
         Reply::Defined(_) => "defined".to_owned(),
         Reply::Created(_) => "created".to_owned(),
+        Reply::Bulk(step) => {
+            bulk::step_text(step.counts.committed, step.counts.rejected, step.cursor.is_some())
+        }
+        Reply::Committed(it) if it.created => format!("created, moved to {}", it.to),
         Reply::Committed(committed) => format!("moved to {}", committed.to),
         Reply::Rejected(rejected) => rejected.reason.code().as_str().to_owned(),
         Reply::Taken(taken) => {
@@ -574,6 +609,7 @@ pub(super) fn is_job(command: &Command) -> bool {
         | Command::Migrate { machine, .. } => machine,
         Command::Propose(proposal) => &proposal.machine,
         Command::Take(take) => &take.machine,
+        Command::Bulk(bulk) => &bulk.machine,
         Command::Access(_)
         | Command::AccessBy { .. }
         | Command::Signed(_)
@@ -586,7 +622,8 @@ pub(super) fn is_job(command: &Command) -> bool {
 }
 
 /// The next command of a client.
-pub(super) fn next_command(rng: &mut Rng, newest: u64) -> Command {
+pub(super) fn next_command(rng: &mut Rng, model: &Jobs) -> Command {
+    let newest = model.newest;
     if newest == 0 || (newest == 1 && rng.chance(20)) {
         return define(newest + 1);
     }
@@ -608,6 +645,7 @@ pub(super) fn next_command(rng: &mut Rng, newest: u64) -> Command {
         }),
         60..70 => Command::Delete { machine, id: next_id(rng), force: rng.chance(300) },
         70..75 => Command::Migrate { machine, after: None },
+        75..85 => model.next_bulk(rng),
         _ => {
             let steps = rng.between(1, 3);
             Command::Transact((0..steps).map(|_| next_step(rng)).collect())
@@ -645,7 +683,7 @@ fn next_step(rng: &mut Rng) -> Command {
         data,
         expect: Expect::default(),
         roles: None,
-        create: None,
+        create: rng.chance(150).then(|| r#"{"owner":"ann","priority":1,"account":0}"#.to_owned()),
     })
 }
 
@@ -657,7 +695,7 @@ fn define(version: u64) -> Command {
     let (first, limit) =
         (first(version), if version == 1 { r#"max = 1, per = "ctx.owner""# } else { "max = 2" });
     let (timeout, retain, migration) = if version == 1 {
-        ("300ms", "900ms", "")
+        ("backoff(ctx.tries + 1, '300ms', '500ms')", "900ms", "")
     } else {
         (
             "500ms",

@@ -113,8 +113,7 @@ impl Extension for DeclaredMachines {
                 lifecycle::own_command(client.to_string(), append.value)
             } else {
                 let rng = &mut state.jobs_rng;
-                let mut command =
-                    can_define.then(|| jobs::next_command(rng, self.jobs.newest()))?;
+                let mut command = can_define.then(|| jobs::next_command(rng, &self.jobs))?;
                 state.leases.fence(&mut command, rng);
                 command
             }

@@ -15,6 +15,7 @@ fn declared_machines_match_their_models_under_faults() {
         ", moved to Running",
         ", took ",
         ", lease_lost",
+        " committed, ",
         ", no_transition",
     ] {
         assert!(

@@ -77,7 +77,8 @@ pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit,
                 | Exit::Unavailable
                 | Exit::Unknown
                 | Exit::Applied
-                | Exit::Empty => None,
+                | Exit::Empty
+                | Exit::TimedOut => None,
             };
             report_rejection(rejection, hint);
         }

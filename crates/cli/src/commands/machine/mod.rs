@@ -5,6 +5,7 @@ pub(crate) mod apply;
 pub(crate) mod check;
 pub(crate) mod diagram;
 mod file;
+pub(crate) mod init;
 pub(crate) mod migrate;
 mod simulate;
 

@@ -6,7 +6,7 @@ use std::process::Command;
 use quorate_api::token::{Etag, Lease};
 
 use crate::support::dev::{COMMAND_TIMEOUT, Dev};
-use crate::support::run::{Run, quorate};
+use crate::support::run::{Run, quorate, write};
 use crate::support::server::Server;
 
 /// A command in the documentation, and the output that the documentation shows for it.

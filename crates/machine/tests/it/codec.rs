@@ -7,13 +7,13 @@ use quorate_api::outcome::{Committed, Created, Ignored, Outcome, Rejection};
 use quorate_api::proposal::Expect;
 use quorate_api::take::Deleted;
 use quorate_machine::{
-    AccessChange, BulkAction, BulkCommand, BulkReply, CheckError, Command, DefineOutcome, Defined, Definition, DeliveryFailure, Etag,
-    EvalError, EvalErrorKind, EventFilter, FailureKind, FieldError, FieldErrorKind, FieldSource,
-    Hash, InstanceState, Lease, LogPosition, MAX_DATA_BYTES, MAX_DEFINITION_BYTES,
-    MAX_TRANSACTION_STEPS, Migrated, Position, Principal, ProposeCommand, PublicKey, Reason,
-    Rejected, Reply, Requester, SignatureError, SignedProposal, TableChanged, TableOutcome,
-    TakeCommand, TakenInstance, TakenReply, Transacted, Trigger, Type, WebhookChange,
-    WebhookSettings,
+    AccessChange, BulkAction, BulkCommand, BulkReply, CheckError, Command, DefineOutcome, Defined,
+    Definition, DeliveryFailure, Etag, EvalError, EvalErrorKind, EventFilter, FailureKind,
+    FieldError, FieldErrorKind, FieldSource, Hash, InstanceState, Lease, LogPosition,
+    MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, Migrated, Position, Principal,
+    ProposeCommand, PublicKey, Reason, Rejected, Reply, Requester, SignatureError, SignedProposal,
+    TableChanged, TableOutcome, TakeCommand, TakenInstance, TakenReply, Transacted, Trigger, Type,
+    WebhookChange, WebhookSettings,
 };
 use quorate_replica::state_machine::Codec;
 
@@ -354,7 +354,6 @@ fn replies() -> Vec<Reply> {
         TableOutcome::Selected { len: 2 },
     ];
     replies.extend(outcomes.map(|outcome| Reply::Table(TableChanged { outcome, index, term })));
-    replies.push(rejected(Reason::AlreadyExists { id: text("7") }, None));
     replies.push(Reply::Bulk(BulkReply {
         counts: BulkCounts { scanned: 7, matched: 6, committed: 3, ignored: 2, rejected: 1 },
         rejections: vec![(text("7"), Reason::UnknownCursor)],
@@ -363,6 +362,7 @@ fn replies() -> Vec<Reply> {
         index,
         term,
     }));
+    replies.push(rejected(Reason::AlreadyExists { id: text("7") }, None));
     replies
 }
 
@@ -505,11 +505,11 @@ fn outcomes_have_the_json_that_every_interface_shows() {
     for (position, expected) in [
         (
             8,
-            r#"{"outcome":"committed","event":"start","from":"Init","to":"Running","revision":300,"version":2,"index":1099511627776,"term":3,"etag":"e-00000000000000ab-1099511627776.2"}"#,
+            r#"{"outcome":"committed","event":"start","from":"Init","to":"Running","revision":300,"created":true,"version":2,"index":1099511627776,"term":3,"etag":"e-00000000000000ab-1099511627776.2"}"#,
         ),
         (
             9,
-            r#"{"outcome":"ignored","event":"noise","state":"Init","revision":300,"version":2,"index":1099511627776,"term":3,"etag":"e-00000000000000ab-4.2"}"#,
+            r#"{"outcome":"ignored","event":"noise","state":"Init","revision":300,"created":true,"version":2,"index":1099511627776,"term":3,"etag":"e-00000000000000ab-4.2"}"#,
         ),
         (
             10,

@@ -144,6 +144,7 @@ impl Client {
             .query("state", query.state.as_ref())
             .query("older_than", query.older_than.map(|age| format!("{}ms", age.as_millis())))
             .query("where", query.condition.as_ref())
+            .query("context", query.context.then_some(true))
             .query("limit", query.limit)
             .query("cursor", query.cursor.as_ref());
         self.call(&operation).await
@@ -152,6 +153,15 @@ impl Client {
     /// Counts the instances of a machine by state.
     pub async fn count(&self, machine: &str) -> Result<Count, ClientError> {
         self.call(&Operation::get(&["v1", "machines", machine, "count"])).await
+    }
+
+    /// Counts the instances that match an expression, e.g. `ctx.customer == "c7"`, by state.
+    ///
+    /// The count is exact at its `position`. Unless the expression has an equality on an indexed
+    /// field, the server reads every instance, and the call may fail with `timed_out`.
+    pub async fn count_where(&self, machine: &str, condition: &str) -> Result<Count, ClientError> {
+        let operation = Operation::get(&["v1", "machines", machine, "count"]);
+        self.call(&operation.query("where", Some(condition))).await
     }
 
     /// Returns one page of an instance's history, oldest first.

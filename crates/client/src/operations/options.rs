@@ -160,6 +160,8 @@ pub struct ListQuery {
     pub older_than: Option<Duration>,
     /// Only instances that match this expression, e.g. `ctx.amount > 100`.
     pub condition: Option<String>,
+    /// Whether each row includes the context of its instance.
+    pub context: bool,
     /// The maximum number of instances. Defaults to the server's page size.
     pub limit: Option<u32>,
     /// The `cursor` of the previous page.
@@ -178,6 +180,13 @@ impl ListQuery {
     #[must_use]
     pub fn with_condition(mut self, condition: impl Into<String>) -> ListQuery {
         self.condition = Some(condition.into());
+        self
+    }
+
+    /// Sets [`context`](Self::context).
+    #[must_use]
+    pub fn with_context(mut self, context: bool) -> ListQuery {
+        self.context = context;
         self
     }
 

@@ -10,12 +10,18 @@ use crate::output::number;
 pub(crate) struct CountArgs {
     /// The machine name
     machine: String,
+    /// Only count instances that match this condition, e.g. 'ctx.customer == "c7"'
+    #[arg(long = "where", value_name = "CONDITION")]
+    condition: Option<String>,
 }
 
 pub(crate) async fn run(context: &mut Context, args: CountArgs) -> Result<Exit, CliError> {
     let machine = &args.machine;
-    let count =
-        context.client.count(machine).await.map_err(|error| CliError::from_read(error, machine))?;
+    let count = match &args.condition {
+        Some(condition) => context.client.count_where(machine, condition).await,
+        None => context.client.count(machine).await,
+    };
+    let count = count.map_err(|error| CliError::from_read(error, machine))?;
     if !context.output.is_table() {
         context.output.value(&count)?;
         return Ok(Exit::Ok);

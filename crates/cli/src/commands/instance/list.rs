@@ -25,17 +25,21 @@ pub(crate) struct ListArgs {
     /// Only list instances that match this condition, e.g. 'ctx.amount > 100'
     #[arg(long = "where", value_name = "CONDITION")]
     condition: Option<String>,
+    /// Include the context of each instance
+    #[arg(long = "context")]
+    with_context: bool,
     /// Maximum number of instances to list
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
 }
 
 pub(crate) async fn run(context: &mut Context, args: ListArgs) -> Result<Exit, CliError> {
-    let ListArgs { machine, state, older_than, condition, limit } = args;
+    let ListArgs { machine, state, older_than, condition, with_context, limit } = args;
     let machine = &machine;
-    let mut query = ListQuery::default();
+    let mut query = ListQuery::default().with_context(with_context);
     (query.state, query.older_than, query.condition) = (state, older_than, condition);
-    let head = ["ID", "STATE", "REVISION", "VERSION", "SINCE"];
+    let mut head = vec!["ID", "STATE", "REVISION", "VERSION", "SINCE"];
+    head.extend(with_context.then_some("CONTEXT"));
     let request = async |context: &Context, page_len, cursor| {
         let mut page = query.clone().with_limit(page_len);
         page.cursor = cursor;
@@ -52,11 +56,13 @@ pub(crate) async fn run(context: &mut Context, args: ListArgs) -> Result<Exit, C
 }
 
 fn list_row(row: &InstanceSummary) -> Vec<String> {
-    vec![
+    let mut cells = vec![
         row.id.clone(),
         row.state.clone(),
         row.revision.to_string(),
         row.version.to_string(),
         timestamp(row.since_ms),
-    ]
+    ];
+    cells.extend(row.context.clone().map(|context| serde_json::Value::Object(context).to_string()));
+    cells
 }

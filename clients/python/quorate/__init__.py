@@ -351,7 +351,7 @@ class Client:
                     else:
                         age = {"Quorate-Age-Ms": str(int((now - call.begin) * 1000))}
                         request = (method, path, body, self._headers({**headers, **age}))
-                        in_flight[index] = _Attempt(index, self._connection(index), min(call.deadline - now, _IDLE_TIMEOUT), request, ended)
+                        in_flight[index] = _Attempt(index, self._connection(index), min(call.deadline - now, _IDLE_TIMEOUT + expected_silence), request, ended)
                         due = now + _HEDGE_AFTER + expected_silence
                 if not in_flight and due >= call.deadline:
                     break

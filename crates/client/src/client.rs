@@ -263,6 +263,10 @@ impl Client {
         attempts: &mut Attempts,
     ) -> Result<RawResponse, ClientError> {
         let _open = CallGuard::new(self);
+        if !call.wait.is_zero() {
+            // A call is not stalled while the server waits as it was asked to.
+            self.state().waiting_since = Instant::now() + call.wait;
+        }
         let last_received = LastReceived::default();
         let mut in_flight = InFlight::default();
         // When the next attempt starts. `None`: not before an open attempt ends.

@@ -16,7 +16,7 @@ use crate::command::{MAX_CANDIDATES, TakeCommand};
 use crate::store::View;
 use crate::store::event::EventKind;
 use crate::store::instance::Loaded;
-use crate::store::machine::Machine;
+use crate::store::machine::{Handle, Machine};
 use crate::store::queue::QueueCursor;
 
 /// How many more candidates a scan nominates than the worker wants. Workers with the same filter
@@ -45,7 +45,7 @@ pub struct Waiter {
     take: TakeCommand,
     actor: Option<String>,
     /// By version. `None`: the filter is invalid for the fields of that version.
-    filters: BTreeMap<u64, Option<Expression>>,
+    filters: BTreeMap<Handle, Option<Expression>>,
 }
 
 /// What has happened to a machine, as far as it concerns waiters; see [`View::changes`].
@@ -78,9 +78,11 @@ impl Waiter {
         Waiter { take, actor, filters: BTreeMap::new() }
     }
 
-    /// Forgets what it knows about the machine, which may have been deleted and defined again.
-    pub fn reset(&mut self) {
-        self.filters.clear();
+    /// Whether an instance that passes both filters has the same fate with both waiters.
+    fn proposes_like(&self, other: &Waiter) -> bool {
+        let (one, two) = (&self.take, &other.take);
+        (&one.event, &one.data, &one.roles, &self.actor)
+            == (&two.event, &two.data, &two.roles, &other.actor)
     }
 
     /// A quick test of the filter alone, which does not parse it again.
@@ -88,7 +90,7 @@ impl Waiter {
         let (Loaded { id, instance, definition, .. }, state) = (loaded, loaded.state_name());
         let Some(text) = &self.take.condition else { return true };
         let parse = || Expression::parse_filter(text, definition.context()).ok();
-        let filter = self.filters.entry(instance.version).or_insert_with(parse);
+        let filter = self.filters.entry(loaded.version).or_insert_with(parse);
         let context = &instance.context;
         let scope = Scope { context, event: &[], state, id, actor: None, now_ms, meter };
         meter.start_instance();
@@ -255,27 +257,33 @@ impl View {
                 }
                 meter.charge(LOOKUP_COST);
                 let Some(loaded) = self.load(machine, id, meter) else { continue };
+                let mut refused: Option<&Waiter> = None;
                 for (waiter, offered) in waiters.iter_mut().zip(&mut offers.ids) {
                     if meter.is_exhausted() {
                         offers.is_partial = true;
                         break;
                     }
+                    meter.charge(1);
                     if waiter.take.state != loaded.state_name()
                         || offered.len() >= waiter.take.max as usize
+                        || refused.is_some_and(|other| waiter.proposes_like(other))
                         || !waiter.may_want(&loaded, now_ms, meter)
                     {
                         continue;
                     }
-                    let effect =
+                    let is_available =
                         Search::new(machine, &waiter.take, waiter.actor.as_deref(), now_ms, meter)
                             .ok()
-                            .and_then(|mut search| search.decide(self, machine, &loaded, meter));
-                    let Some(effect) = effect else { continue };
-                    if self.admit_offer(machine, &loaded, &effect, &mut admitted) {
+                            .and_then(|mut search| search.decide(self, machine, &loaded, meter))
+                            .is_some_and(|it| {
+                                self.admit_offer(machine, &loaded, &it, &mut admitted)
+                            });
+                    if is_available {
                         offered.push(id.clone());
                         room -= 1;
+                        break;
                     }
-                    break;
+                    refused = Some(&**waiter);
                 }
             }
             offers.cost = meter.spent();

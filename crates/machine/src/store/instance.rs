@@ -71,7 +71,7 @@ pub(crate) struct Loaded<'a> {
     pub(crate) instance: Instance,
     pub(crate) definition: Arc<Definition>,
     pub(super) machine: Handle,
-    pub(super) version: Handle,
+    pub(crate) version: Handle,
     /// Whether the machine has declared indexes.
     pub(super) has_indexes: bool,
     key: Slice,

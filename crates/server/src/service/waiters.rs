@@ -18,7 +18,6 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Service;
-use super::read::now_ms;
 use crate::error::Result;
 use crate::query;
 
@@ -281,10 +280,6 @@ impl Line {
             if is_unknown || !ids.is_empty() {
                 let wake = if ids.is_empty() { Wake::Search } else { Wake::Offer };
                 entry.reserved = Some((ids, now));
-                if is_unknown {
-                    // A version number may now stand for other fields.
-                    lock(&entry.waiter).reset();
-                }
                 if let Some(parked) = entry.parked.take() {
                     let _ = parked.wake.send(wake);
                 }
@@ -353,6 +348,7 @@ pub(super) async fn dispatch(service: Service) {
 impl Service {
     /// Runs a round for each of the `lines` that needs one. Returns the cost.
     async fn run_rounds(&self, lines: Vec<(String, (LogPosition, bool))>) -> Result<usize> {
+        let needs_time = lines.iter().any(|(_, (_, is_due))| *is_due);
         // While a view exists, apply copies what it changes. So other machines' traffic gets none.
         let select = move |registry: &Registry| {
             let due = lines.into_iter().filter_map(|(machine, (seen, is_due))| {
@@ -361,9 +357,16 @@ impl Service {
             let due: Vec<String> = due.collect();
             (!due.is_empty()).then(|| (due, registry.view()))
         };
-        let read = self.node.read_stale(select).await?;
-        let Some((machines, view)) = read.value else { return Ok(0) };
-        let (now_ms, mut cost) = (now_ms().max(read.timestamp_ms), 0);
+        // This node's clock may disagree with the log's. The time of the last entry will do for the
+        // instances that have just changed.
+        let (selected, now_ms) = if needs_time {
+            self.node.read_with_time(move |registry, now_ms| (select(registry), now_ms)).await?
+        } else {
+            let read = self.node.read_stale(select).await?;
+            (read.value, read.timestamp_ms)
+        };
+        let Some((machines, view)) = selected else { return Ok(0) };
+        let mut cost = 0;
         for machine in machines {
             let begin = |line: &mut Line| line.begin_round(Instant::now());
             let Some(round) = lock(&self.waiters.lines).get_mut(&machine).and_then(begin) else {

@@ -53,6 +53,17 @@ fn sign(text: &SignedText, seed: u8) -> SignedProposal {
     SignedProposal { text, signature }
 }
 
+#[test]
+fn a_signed_proposal_can_expect_a_lease() {
+    let lease = Some("l-0000000000000007-9.0".parse().unwrap());
+    let mut text = start();
+    text.proposal.expect = Some(Expect { lease, ..Expect::default() });
+    let mut signed = sign(&text, 1);
+    assert_eq!(signed.parse().unwrap().proposal.expect.lease, lease);
+    signed.text = signed.text.replace("l-0", "e-0");
+    assert!(signed.parse().unwrap_err().to_string().contains("invalid lease"));
+}
+
 /// Applies a signed proposal. As on a real node, the request id is derived from the signer and the
 /// idempotency key in the signed text.
 fn apply(driver: &mut Driver, signed: &SignedProposal) -> String {

@@ -180,14 +180,38 @@ async fn transactions_takes_and_migrations() {
         machine: "bill".into(),
         state: "New".into(),
         event: "pay".into(),
+        max: Some(1),
         ..Default::default()
     };
+    let none = pb::TakeRequest { max: Some(0), ..take.clone() };
+    assert_eq!(stub.take(none).await.unwrap_err().code(), Code::InvalidArgument);
     let taken = stub.take(take).await.unwrap().into_inner();
     let [job] = &taken.instances[..] else { panic!("{taken:?}") };
     assert_eq!(
         (taken.outcome(), job.id(), job.to(), job.context()),
         ("taken", "a", "Paid", r#"{"n":0}"#)
     );
+    let expecting = |lease: &str, etag: &str| pb::ProposeRequest {
+        machine: "bill".into(),
+        id: "a".into(),
+        event: Some("none".into()),
+        expect: Some(pb::Expect {
+            lease: Some(lease.into()),
+            etag: Some(etag.into()),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let (lease, etag) = (job.lease(), job.etag());
+    for (request, code) in [
+        (expecting(lease, etag), "unknown_event"),
+        (expecting(&format!("{lease}1"), etag), "lease_lost"),
+        (expecting(lease, &format!("{etag}1")), "conflict"),
+    ] {
+        assert_eq!(stub.propose(request).await.unwrap().into_inner().code(), code);
+    }
+    let swapped = stub.propose(expecting(etag, lease)).await;
+    assert_eq!(swapped.unwrap_err().code(), Code::InvalidArgument);
 
     stub.define(define("bill", &BILL.replace(r#""version":1"#, r#""version":2"#))).await.unwrap();
     assert_eq!(

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 
 use crate::support::{Cluster, DEADLINE, TestRequest, get, post, put_toml, send};
 
-fn batch(lines: &[Value]) -> TestRequest {
+pub(super) fn batch(lines: &[Value]) -> TestRequest {
     let lines = lines.iter().map(|line| format!("{line}\n")).collect::<String>();
     batch_of(&lines)
 }
@@ -27,7 +27,7 @@ fn batch_of(text: &str) -> TestRequest {
 }
 
 /// The responses to a complete batch, without the end line.
-async fn batch_responses(address: SocketAddr, ask: TestRequest) -> Vec<Value> {
+pub(super) async fn batch_responses(address: SocketAddr, ask: TestRequest) -> Vec<Value> {
     let response = send(address, ask).await;
     assert_eq!(response.status, 200, "{response:?}");
     let text = String::from_utf8(response.body.to_vec()).unwrap();

@@ -3,8 +3,11 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
-use crate::support::{Cluster, TestRequest, get, post, put_toml, send};
+use super::feed::{batch, batch_responses};
+use crate::support::{Cluster, DEADLINE, TestRequest, get, post, put_toml, send};
 
 const JOB: &str = r#"
 format = 1
@@ -100,6 +103,76 @@ async fn a_take_sees_the_jobs_that_exist_when_it_begins() {
     let after = format!("?wait=10ms&after={}", none["after"]);
     let again = cluster.check(take("none", &after).header("Quorate-Age-Ms", "0")).await.1;
     assert_eq!(again, none, "a call that waits on writes nothing");
+}
+
+/// The candidates of a scan differ from call to call, but a retry must still be recognized.
+#[tokio::test]
+async fn a_take_that_has_scanned_is_not_repeated_after_a_leader_change() {
+    let cluster = three().await;
+    let lines: Vec<_> =
+        (100..200).map(|id| json!({ "machine": "job", "id": id.to_string() })).collect();
+    batch_responses(cluster.address(), batch(&lines)).await;
+    let body = r#"{"state":"Queued","event":"start","where":"id >= '190'","max":3}"#;
+    let take = post("/v1/machines/job/take", body).header("Idempotency-Key", "k");
+    let first = cluster.check(take.clone()).await.1;
+    let jobs = first["instances"].as_array().unwrap();
+    assert!(jobs.iter().map(|job| job["id"].as_str().unwrap()).eq(["190", "191", "192"]));
+    for node in 1..=3 {
+        cluster.hand_over(node).await;
+        assert_eq!(
+            cluster.check_on(usize::try_from(node).unwrap() % 3, take.clone()).await.1,
+            first
+        );
+    }
+    assert_eq!(cluster.get("/v1/machines/job/count").await.1["states"]["Running"], 3);
+}
+
+#[tokio::test]
+async fn batch_lines_are_fenced_and_malformed_tokens_are_errors() {
+    let cluster = Cluster::one().await;
+    cluster.check(put_toml("/v1/machines/job", JOB)).await;
+    create(&cluster, "1").await;
+    let job = cluster.check(take("k", "")).await.1["instances"][0].clone();
+    let instance = cluster.get("/v1/machines/job/instances/1").await.1;
+    assert_eq!((&instance["etag"], &instance["lease"]), (&job["etag"], &Value::Null));
+    for (name, token) in [("lease", &job["etag"]), ("etag", &job["lease"]), ("lease", &json!(""))] {
+        let body = json!({ "event": "finish", "expect": { name: token } }).to_string();
+        let (status, error) = cluster.post("/v1/machines/job/instances/1/proposals", &body).await;
+        assert_eq!(status, 400);
+        assert!(error["detail"].as_str().unwrap().contains(&format!("invalid {name}")), "{error}");
+    }
+    let expect = json!({ "lease": job["lease"] });
+    let line = json!({ "machine": "job", "id": "1", "event": "finish", "expect": expect });
+    let responses = batch_responses(cluster.address(), batch(&[line.clone(), line])).await;
+    assert_eq!(
+        (&responses[0]["to"], &responses[1]["code"]),
+        (&json!("Done"), &json!("lease_lost"))
+    );
+}
+
+#[tokio::test]
+async fn a_waiter_whose_client_has_gone_takes_nothing() {
+    let cluster = Cluster::one().await;
+    cluster.check(put_toml("/v1/machines/job", JOB)).await;
+    let node = cluster.servers[0].node();
+    node.wait(|status| status.feature_level >= Some(1)).await.unwrap();
+    let before = node.read_stale(|_| ()).await.unwrap().applied.index;
+    let body = r#"{"state":"Queued","event":"start"}"#;
+    let request = format!(
+        "POST /v1/machines/job/take?wait=1h HTTP/1.1\r\nHost: localhost\r\n\
+         Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let mut socket = TcpStream::connect(cluster.address()).await.unwrap();
+    socket.write_all(request.as_bytes()).await.unwrap();
+    // Its first attempt finds nothing.
+    node.wait(|status| status.applied_index > before).await.unwrap();
+    socket.shutdown().await.unwrap();
+    // The server closes its side when it has dropped the request.
+    let mut rest = Vec::new();
+    let _ = tokio::time::timeout(DEADLINE, socket.read_to_end(&mut rest)).await.unwrap();
+    create(&cluster, "1").await;
+    assert_eq!(cluster.check(take("k", "")).await.1["instances"][0]["id"], "1");
 }
 
 #[tokio::test]

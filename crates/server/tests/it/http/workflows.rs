@@ -156,7 +156,7 @@ async fn a_waiter_whose_client_has_gone_takes_nothing() {
     cluster.check(put_toml("/v1/machines/job", JOB)).await;
     let node = cluster.servers[0].node();
     node.wait(|status| status.feature_level >= Some(1)).await.unwrap();
-    let before = node.read_stale(|_| ()).await.unwrap().applied.index;
+    let before = node.read_stale(|_| ()).await.unwrap().applied.index.0;
     let body = r#"{"state":"Queued","event":"start"}"#;
     let request = format!(
         "POST /v1/machines/job/take?wait=1h HTTP/1.1\r\nHost: localhost\r\n\

@@ -253,6 +253,28 @@ async fn a_free_slot_wakes_a_waiter_also_behind_a_backlog() {
 }
 
 #[tokio::test]
+async fn the_successor_in_a_sequence_wakes_a_waiter() {
+    let sequence = "sequence = { per = 'ctx.kind', states = ['Queued', 'Running'] }";
+    let queue = Queue::start(&format!("{sequence}{JOB}")).await;
+    queue.create("a", 2, 0).await;
+    assert_eq!(queue.take(json!({ "event": "start", "max": 2 })).await, "a0");
+    let worker = queue.waiter("ann", json!({ "event": "start" })).await;
+    queue.propose("a0", "finish").await;
+    assert_eq!(ids(worker).await, "a1");
+}
+
+#[tokio::test]
+async fn a_scan_respects_the_order() {
+    let source = JOB.replace("[states.Queued]", "[states.Queued]\norder = ['ctx.due']");
+    let queue = Queue::start(&source).await;
+    for (kind, count, due) in [("late", 1, 9), ("big", 100, 0), ("soon", 1, 5)] {
+        queue.create(kind, count, due).await;
+    }
+    let body = json!({ "event": "start", "where": "ctx.kind != 'big'", "max": 5 });
+    assert_eq!(queue.take(body).await, "soon0 late0");
+}
+
+#[tokio::test]
 async fn timeouts_and_guards_on_the_time_wake_a_waiter() {
     let queue = Queue::start(JOB).await;
     queue.create("a", 1, 0).await;

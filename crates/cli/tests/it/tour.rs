@@ -141,6 +141,8 @@ fn queue_and_webhook_commands() {
     });
     let filters = vec![
         (r"whsec_\S{44}", "[secret]"),
+        (r"LEASE +", "LEASE    "),
+        (r"l-[0-9a-f]{16}-\d+\.\d+", "[lease]"),
         (r"(?m)\d+:\d+$", "[entry]"),
         (r"(?m)^waiting: .*\n", ""),
     ];

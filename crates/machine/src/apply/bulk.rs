@@ -8,7 +8,7 @@ use quorate_definition::meter::{JSON_BYTES_PER_UNIT, Meter};
 use quorate_replica::state_machine::Context;
 
 use crate::apply::condition::Condition;
-use crate::apply::cost::{LOOKUP_COST, VERSION_COST};
+use crate::apply::cost::{LOOKUP_COST, SEEK_COST, VERSION_COST};
 use crate::apply::fire::{Decision, EvalContext, Occupancy, fire};
 use crate::apply::payload::Payload;
 use crate::apply::{machine_not_found, reject};
@@ -25,6 +25,9 @@ use crate::store::machine::Machine;
 
 /// The most rejections in a reply. Replies are cached for retries, so they stay small.
 const MAX_SAMPLED_REJECTIONS: usize = 3;
+
+/// The work that a step may spend on sorting the instances that an index has found.
+const SORT_BUDGET: usize = 50_000;
 
 enum Effect {
     Committed,
@@ -51,7 +54,7 @@ impl Registry {
             term: context.entry.term.0,
         };
         let payload = Payload::new(bulk.action.data());
-        for (entered, id) in self.bulk_candidates(machine, bulk, cursor, meter) {
+        for (entered, id) in self.bulk_candidates(machine, bulk, cursor, &condition, meter) {
             let counts = &mut reply.counts;
             // The first instance is exempt from the budget, so that every step makes progress.
             if counts.scanned == u64::from(bulk.limit) || counts.scanned > 0 && meter.is_exhausted()
@@ -165,14 +168,48 @@ impl View {
         machine: &Machine,
         bulk: &BulkCommand,
         cursor: BulkCursor,
+        condition: &Condition<'_>,
         meter: &Meter,
     ) -> Vec<(EventId, String)> {
+        if let Some(mut found) = self.find_few(machine, bulk, condition, meter) {
+            found.retain(|(entered, _)| (cursor.next..cursor.start).contains(entered));
+            found.sort_unstable();
+            return found;
+        }
         let state = bulk.state.as_deref();
         let slots = state.map_or_else(|| machine.all_occupied(), |state| machine.occupied(state));
         let after = cursor.next.0.checked_sub(1).map(EventId);
         let oldest = self.by_age(machine, &slots, after, meter);
         let covered = oldest.take_while(|(entered, _)| *entered < cursor.start);
         covered.take(bulk.limit as usize + 1).collect()
+    }
+
+    /// Looks up an equality of the condition in an index. Returns `None` unless all its instances
+    /// fit in one step, because the index is in id order and the cursor is not.
+    fn find_few(
+        &self,
+        machine: &Machine,
+        bulk: &BulkCommand,
+        condition: &Condition<'_>,
+        meter: &Meter,
+    ) -> Option<Vec<(EventId, String)>> {
+        let (latest, limit) = (machine.latest(), bulk.limit as usize);
+        let equalities = condition.parsed(latest.version())?.equalities(latest.context());
+        let found = self.find_equal(machine, &equalities, bulk.state.as_deref(), None)?;
+        let ids: Vec<String> = found.take(limit + 1).map(|(id, _)| id).collect();
+        meter.charge(SEEK_COST + ids.len());
+        if ids.len() > limit {
+            return None;
+        }
+        let own = Meter::new(SORT_BUDGET);
+        let with_age = |id: String| {
+            own.charge(LOOKUP_COST);
+            let entered = self.load_indexed(machine, &id, &own).instance.entered;
+            (!own.is_exhausted()).then_some((entered, id))
+        };
+        let found = ids.into_iter().map(with_age).collect();
+        meter.charge(own.spent());
+        found
     }
 }
 

@@ -162,6 +162,26 @@ fn a_state_filter_scans_only_that_state_in_all_versions() {
     assert_eq!(run(driver, in_state("Dead", propose("redrive"))), [2, 2, 2, 0, 0]);
 }
 
+#[test]
+fn an_equality_on_an_indexed_field_scans_only_its_instances_if_they_fit_in_a_step() {
+    let driver = &mut Driver::new(Limits::default());
+    driver.define(&JOB.replace("[states.Queued]", "indexes = ['ctx.n']\n[states.Queued]"));
+    for id in 0..40 {
+        driver.line(&format!(r#"propose job/{id} touch create={{"n":{}}}"#, id % 10));
+    }
+    let bulk = BulkCommand { condition: Some("ctx.n == 7".into()), ..propose("touch") };
+    assert_eq!(run(driver, BulkCommand { limit: 4, ..bulk.clone() }), [4, 4, 4, 0, 0]);
+    assert_eq!(run(driver, BulkCommand { limit: 3, ..bulk.clone() }), [40, 4, 4, 0, 0]);
+
+    // A cursor from a scan is valid for a lookup too. The rejected job 7 is behind it.
+    let bulk = BulkCommand { action: propose("finish").action, limit: 3, ..bulk };
+    let mut cursor = None;
+    for _ in 0..3 {
+        cursor = step(driver, &BulkCommand { cursor, ..bulk.clone() }).cursor;
+    }
+    assert_eq!(run(driver, BulkCommand { cursor, limit: 9, ..bulk }), [3, 3, 0, 0, 3]);
+}
+
 /// The clock advances by one second with each entry.
 #[test]
 fn the_age_counts_at_the_first_step_and_younger_instances_are_not_scanned() {

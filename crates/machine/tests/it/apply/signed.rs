@@ -102,6 +102,15 @@ fn the_request_id_of_a_signed_proposal_never_changes() {
 }
 
 #[test]
+fn a_signed_proposal_can_create_its_instance() {
+    let (mut driver, mut text) = (cluster(), SignedText { id: "new".to_owned(), ..start() });
+    text.proposal.context = Some(serde_json::Map::new());
+    assert!(sign(&text, 1).parse().is_err(), "`context` requires `create`");
+    text.proposal.create = true;
+    assert_eq!(apply(&mut driver, &sign(&text, 1)), "Init -start-> Running r2");
+}
+
+#[test]
 fn tampered_proposals_have_no_effect() {
     let mut driver = cluster();
     let before = contents(&driver.registry);

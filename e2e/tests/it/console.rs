@@ -112,6 +112,8 @@ fn each_view_shows_the_cluster() {
     let [definition, rows] = files.map(|file| data(file).display().to_string());
     run(&dev, &["apply", &definition]);
     run(&dev, &["import", "--machine", "incident", &rows]);
+    // The cluster's own API serves as a receiver that refuses every event.
+    let url = format!("{}/nowhere", dev.endpoints.split(',').next().unwrap());
     browser.open(&dev.console).unwrap();
     for (name, view, shown) in [
         ("cluster", "", "leader"),
@@ -121,7 +123,11 @@ fn each_view_shows_the_cluster() {
         ("instance", "instance/order/1090", "pay"),
         ("feed", "feed", "Changes appear here as they happen."),
         ("webhooks", "webhooks", "No webhooks."),
+        ("failing-webhook", "webhooks", "the receiver responded"),
     ] {
+        if name == "failing-webhook" {
+            run(&dev, &["webhook", "set", "mail", &url, "--from", "oldest", "--max-attempts", "0"]);
+        }
         browser.value(&format!("location.hash = '#/{view}'")).unwrap();
         browser
             .wait(&format!("document.querySelector('main').innerText.includes('{shown}')"))

@@ -73,6 +73,11 @@ pub struct FieldError {
 }
 
 impl Field {
+    /// Whether the field has a `min` or a `max`.
+    pub fn is_bounded(&self) -> bool {
+        self.min.is_some() || self.max.is_some()
+    }
+
     /// Returns an error of the given kind for this field.
     pub fn error(&self, kind: FieldErrorKind) -> FieldError {
         FieldError { field: self.name.clone(), kind }

@@ -36,7 +36,8 @@ pub struct Take {
 pub enum TakeOutcome {
     /// At least one instance matched and made the transition.
     Taken {
-        /// The instances, in the order of the queue.
+        /// The instances, in the order of the queue. A retry may leave out large instances that have
+        /// been deleted since.
         instances: Vec<Taken>,
     },
     /// No instance can take the event, anywhere in the queue.

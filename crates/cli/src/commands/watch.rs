@@ -17,7 +17,7 @@ pub(crate) struct WatchArgs {
     /// Only show changes to this machine or instance
     #[arg(value_name = "MACHINE[/ID]")]
     target: Option<String>,
-    /// Only show changes that enter this state
+    /// Only show changes that end in this state
     #[arg(long)]
     state: Option<String>,
     /// Start after a feed position, at `oldest`, or at a UTC time such as 2026-01-31T08:00:00Z

@@ -28,7 +28,7 @@ pub(crate) enum WebhookCommand {
         /// Only send changes to this machine or instance
         #[arg(long, value_name = "MACHINE[/ID]")]
         of: Option<String>,
-        /// Only send changes that enter this state
+        /// Only send changes that end in this state
         #[arg(long)]
         state: Option<String>,
         /// Start after a feed position, at `oldest`, or at a UTC time [default: now]

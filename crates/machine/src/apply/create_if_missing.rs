@@ -1,5 +1,7 @@
 //! Proposals that first create their instance if it does not exist.
 
+use std::borrow::Cow;
+
 use quorate_api::outcome::{Committed, Ignored};
 use quorate_definition::meter::Meter;
 use quorate_replica::state_machine::Context;
@@ -47,11 +49,20 @@ impl Registry {
         meter: &Meter,
     ) -> Reply {
         let ProposeCommand { machine, id, create, .. } = proposal;
+        if proposal.expect.lease.is_some() {
+            // The instance that had the lease is gone, whatever a creation would do.
+            return self.propose(context, proposal, signed, meter);
+        }
         let creation = self.create(context, machine.clone(), id.clone(), create.as_deref(), meter);
         if matches!(creation, Reply::Rejected(_)) {
             return creation;
         }
-        match self.propose(context, proposal, signed, meter) {
+        // Revision 0 stands for a missing instance, as version 0 does in etcd.
+        let mut proposal = Cow::Borrowed(proposal);
+        if proposal.expect.revision == Some(0) {
+            proposal.to_mut().expect.revision = None;
+        }
+        match self.propose(context, &proposal, signed, meter) {
             Reply::Committed(it) => Reply::Committed(Committed { created: true, ..it }),
             Reply::Ignored(it) => Reply::Ignored(Ignored { created: true, ..it }),
             Reply::Rejected(it) => Reply::Rejected(Rejected { instance: None, ..it }),

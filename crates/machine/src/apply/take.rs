@@ -7,7 +7,7 @@ use quorate_api::proposal::Expect;
 use quorate_api::token::Lease;
 use quorate_definition::expr::{Data, Expression};
 use quorate_definition::meter::Meter;
-use quorate_definition::{Handler, field};
+use quorate_definition::{Definition, Handler, field};
 use quorate_replica::state_machine::Context;
 
 use crate::apply::condition::Condition;
@@ -339,25 +339,35 @@ fn check_take(
     payload: &Payload<'_>,
     meter: &Meter,
 ) -> Option<Reason> {
-    let (latest, TakeCommand { state, event, .. }) = (machine.latest(), take);
+    let TakeCommand { state, event, roles, .. } = take;
+    let check = |definition: &Definition| {
+        let Some(place) = definition.state(state) else {
+            return Some(Reason::UnknownState { to: state.clone() });
+        };
+        let Some(number) = definition.event(event) else {
+            return Some(Reason::UnknownEvent { event: event.clone() });
+        };
+        match definition.handler(place, number) {
+            Some(Handler::Transitions(all)) => {
+                check_static(definition, number, all, payload, roles.as_deref(), meter)
+            }
+            Some(Handler::Ignore) | None => {
+                Some(Reason::NotHandled { state: state.clone(), event: event.clone() })
+            }
+        }
+    };
+    let latest = machine.latest();
+    let mut reason = check(latest)?;
+    // Instances of older versions may still accept the event.
     let occupied = machine.occupied(state);
-    let Some(place) = latest.state(state) else {
-        return occupied.is_empty().then(|| Reason::UnknownState { to: state.clone() });
-    };
-    let Some(number) = latest.event(event) else {
-        return Some(Reason::UnknownEvent { event: event.clone() });
-    };
-    // The check below uses only the newest definition. Skip it if the state has instances of older
-    // versions, which may accept the event.
-    if occupied.iter().any(|(version, _)| *version != latest.version()) {
-        return None;
-    }
-    match latest.handler(place, number) {
-        Some(Handler::Transitions(all)) => {
-            check_static(latest, number, all, payload, take.roles.as_deref(), meter)
+    for (version, _) in occupied.iter().filter(|(version, _)| *version != latest.version()) {
+        if meter.is_exhausted() {
+            return Some(Reason::OverBudget);
         }
-        Some(Handler::Ignore) | None => {
-            Some(Reason::NotHandled { state: state.clone(), event: event.clone() })
+        let older = check(machine.definition(*version))?;
+        if matches!(reason, Reason::UnknownState { .. }) {
+            reason = older;
         }
     }
+    Some(reason)
 }

@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_api::feed::LogPosition;
+use quorate_api::outcome::Committed;
 use quorate_definition::expr::{Data, Expression, Scope};
 use quorate_definition::meter::Meter;
 use quorate_definition::{Definition, Handler};
+use serde_json::{Map, Value};
 
 use super::{QueryError, reading};
 use crate::apply::cost::LOOKUP_COST;
@@ -160,7 +162,7 @@ impl View {
     }
 
     /// Returns whether an instance may become available to `take` by the passing of time alone,
-    /// because the filter or a guard reads `now`.
+    /// because the filter, a guard or an assignment to a bounded field reads `now`.
     pub fn depends_on_time(&self, take: &TakeCommand) -> bool {
         // A field or a string that is spelled `now` only causes needless checks.
         let reads_now =
@@ -169,11 +171,36 @@ impl View {
             let handler = (definition.state(&take.state).zip(definition.event(&take.event)))
                 .and_then(|(state, event)| definition.handler(state, event));
             let Some(Handler::Transitions(all)) = handler else { return false };
-            all.iter().filter_map(|it| it.guard.as_ref()).any(|guard| reads_now(guard.text()))
+            let assignments = all.iter().flat_map(|it| &it.assign);
+            let bounded =
+                assignments.filter(|(field, _)| definition.context()[*field].is_bounded());
+            let guards = all.iter().filter_map(|it| it.guard.as_ref());
+            guards.chain(bounded.map(|(_, value)| value)).any(|it| reads_now(it.text()))
         };
         let machine = self.head.machines.get(take.machine.as_str());
         take.condition.as_deref().is_some_and(reads_now)
             || machine.is_some_and(|machine| machine.live_versions().any(has_guard))
+    }
+
+    /// Returns the context that an instance had after `transition`, or `None` if the instance or
+    /// that part of its history no longer exists.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn context_after(
+        &self,
+        machine: &str,
+        id: &str,
+        transition: &Committed,
+    ) -> Result<Option<Map<String, Value>>, QueryError> {
+        let records = match self.history(machine, id, Some(transition.revision), 1) {
+            Ok(page) => page.records,
+            Err(error @ QueryError::Storage { .. }) => return Err(error),
+            Err(_) => return Ok(None),
+        };
+        // The index tells the instance from a later one with the same id.
+        let record = records.into_iter().next().filter(|record| record.index == transition.index);
+        Ok(record.map(|record| record.context.unwrap_or_default()))
     }
 
     /// Returns whether a machine has events after `after`. This does not read the disk.

@@ -17,8 +17,7 @@ use quorate_api::access::Role;
 use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_api::take::{Take, TakeOutcome, Taken};
 use quorate_machine::{
-    Command, Hash, LogPosition, MAX_TAKE, QueryError, Registry, Reply, Scan, TakeCommand,
-    TakenInstance, View,
+    Command, Hash, LogPosition, MAX_TAKE, Registry, Reply, Scan, TakeCommand, TakenInstance, View,
 };
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -293,7 +292,8 @@ impl Call<'_> {
         }
     }
 
-    /// Builds the response. Contexts that were too large for the reply are read separately.
+    /// Builds the response. Contexts that were too large for the reply are read from the history,
+    /// because the instances may have changed since, above all if this call is a retry.
     async fn finish(self, taken: Vec<TakenInstance>) -> Result<TakeOutcome> {
         let Call { service, context, command, place, .. } = self;
         if let Some(place) = place {
@@ -313,13 +313,11 @@ impl Call<'_> {
             let view = service.node.read(Registry::view).await?;
             let permit = service.lookups.acquire(context.client.clone()).await;
             let read = move || {
-                for position in missing {
+                for position in missing.into_iter().rev() {
                     let taken = &mut instances[position];
-                    match view.instance(&command.machine, &taken.id) {
-                        Ok(instance) => taken.context = instance.context,
-                        Err(error @ QueryError::Storage { .. }) => return Err(error),
-                        // The instance has been deleted in the meantime.
-                        Err(_) => {}
+                    match view.context_after(&command.machine, &taken.id, &taken.committed)? {
+                        Some(context) => taken.context = context,
+                        None => drop(instances.remove(position)),
                     }
                 }
                 Ok(instances)

@@ -15,7 +15,7 @@ const PLACEHOLDER: &str = "NAME";
 
 const QUEUE_COMMANDS: &str = r#"quorate apply NAME.toml
 quorate create NAME/1 --context '{"tenant":"acme","priority":5,"payload":"hello"}'
-quorate propose NAME/2 delay --data '{"ms":3600000}' --create --context '{"tenant":"zeta"}'
+quorate propose NAME/2 delay --data '{"ms":3600000}' --create --expect-revision 0 --context '{"tenant":"zeta"}'
 lease=$(quorate take NAME --state Queued start | awk 'NR == 2 { print $3 }')
 quorate propose NAME/1 heartbeat --lease "$lease"
 quorate propose NAME/1 finish --data '{"result":"ok"}' --lease "$lease"

@@ -67,6 +67,15 @@ fn a_rejected_proposal_creates_nothing() {
 }
 
 #[test]
+fn revision_zero_requires_a_new_instance() {
+    let mut driver = driver();
+    let reply = driver.reply("propose cart/1 add create={} rev=0");
+    assert!(matches!(reply, Reply::Committed(Committed { created: true, .. })), "{reply:?}");
+    let repeated = driver.line("propose cart/1 add create={} rev=0");
+    assert!(repeated.starts_with("conflict: expected revision 0, found 2"), "{repeated}");
+}
+
+#[test]
 fn an_existing_instance_records_the_rejection() {
     let mut driver = driver();
     driver.line("create cart/1");

@@ -319,3 +319,44 @@ fn an_offer_costs_each_waiter_one_evaluation_of_its_filter() {
     let cost = offer(&with_kinds("x"), waiters()).1;
     assert!(cost < 10_000, "{cost} units");
 }
+
+#[test]
+fn an_event_is_rejected_only_if_no_version_in_the_queue_accepts_it() {
+    let mut driver = with_kinds("a");
+    let without_hold = JOB.replace("version = 1", "version = 2").replace("on.hold", "on.pause");
+    assert_eq!(driver.define(&without_hold), "job 2: new");
+    assert!(ids(&mut driver, &queued("touch", 1)).starts_with("no_transition"));
+    assert_eq!(ids(&mut driver, &queued("hold", 1)), "0");
+    assert!(ids(&mut driver, &queued("hold", 1)).starts_with("unknown_event"));
+}
+
+#[test]
+fn the_context_of_a_take_is_never_that_of_a_later_change_or_instance() {
+    let mut driver = with_kinds("a");
+    let committed = taken(&mut driver, &queued("start", 1)).remove(0).committed;
+    let kind = |driver: &Driver| {
+        let context = driver.registry.context_after("job", "0", &committed).unwrap();
+        context.map(|context| context["kind"].clone())
+    };
+    driver.line("propose job/0 touch");
+    assert_eq!(kind(&driver), Some(json!("a")));
+    driver.apply(&Command::Delete { machine: "job".into(), id: "0".into(), force: true });
+    assert_eq!(kind(&driver), None);
+    create(&mut driver, 0, &json!({ "kind": "b" }));
+    assert_eq!(kind(&driver), None);
+    assert_eq!(taken(&mut driver, &queued("start", 1))[0].committed.revision, committed.revision);
+    assert_eq!(kind(&driver), None);
+}
+
+#[test]
+fn an_assignment_depends_on_time_only_if_it_can_violate_a_bound() {
+    let mut driver = jobs();
+    for (version, bound, expected) in [(2, "", false), (3, ", min = 0", true)] {
+        let field =
+            format!("version = {version}\ncontext.at = {{ type = 'int', default = 0{bound} }}");
+        let start = "on.start = { target = 'Running', assign.at = 'now' }";
+        driver
+            .define(&JOB.replace("version = 1", &field).replace(r#"on.start = "Running""#, start));
+        assert_eq!(driver.registry.depends_on_time(&queued("start", 1)), expected);
+    }
+}

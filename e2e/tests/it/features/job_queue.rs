@@ -86,7 +86,7 @@ async fn finish(client: &Client, progress: &Progress, jobs: Vec<(String, Lease)>
     let finish = |(id, lease): &(String, Lease)| Mutation {
         event: Some("finish".to_owned()),
         expect: Some(Expect { lease: Some(*lease), ..Expect::default() }),
-        ..line(id.clone(), format!("finish {lease}"))
+        ..line(id.clone(), format!("finish-{lease}"))
     };
     let outcomes = send(client, &jobs.iter().map(finish).collect::<Vec<_>>()).await;
     let mut lost = 0;
@@ -147,7 +147,7 @@ async fn produce(client: Client, jobs: usize) {
     let create = |number: usize| {
         let context = serde_json::json!({ "tenant": number % 7, "priority": number % 3 });
         let context = context.as_object().cloned();
-        Mutation { context, ..line(number.to_string(), format!("create {number}")) }
+        Mutation { context, ..line(number.to_string(), format!("create-{number}")) }
     };
     for first in (0..jobs).step_by(200) {
         let lines: Vec<_> = (first..jobs.min(first + 200)).map(create).collect();

@@ -75,6 +75,8 @@ export interface Event {
   index: number;
   term: number;
   time_ms: number;
+  /** If the change was imported, when it happened in the system that it came from. */
+  original_time_ms?: number;
   actor?: string;
   data?: Record<string, unknown>;
   /** The context after the change. */

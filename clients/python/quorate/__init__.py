@@ -83,6 +83,7 @@ class Event(TypedDict, total=False):
     to: str
     revision: int
     time_ms: int
+    original_time_ms: int
     data: dict[str, Any]
     context: dict[str, Any]
     data: dict[str, Any]

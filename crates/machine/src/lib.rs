@@ -27,6 +27,7 @@ pub use apply::fire::{Decision, EvalContext, fire};
 pub use apply::payload::Payload;
 pub use command::bulk::{BulkAction, BulkCommand, BulkReply};
 pub use command::error::CheckError;
+pub use command::import::ImportCommand;
 pub use command::reason::{FieldSource, Reason};
 pub use command::reply::{
     DefineOutcome, Defined, InstanceState, Migrated, Rejected, Reply, TableChanged, TakenInstance,

@@ -114,7 +114,7 @@ export async function instance(signal, repeat, name, id) {
     const from = Math.max(1, now.revision - 49);
     // The definition may keep fewer transitions than that.
     const page = await request(`${path}/history?limit=200&from=${from}`).catch(() => request(`${path}/history?limit=200`));
-    const rows = page.records.reverse().map((record) => [dateTime(record.time_ms), record.revision, describeChange(record), record.actor, record.data && el("code", {}, breakable(JSON.stringify(record.data)))]);
+    const rows = page.records.reverse().map((record) => [record.original_time_ms === undefined ? dateTime(record.time_ms) : `${dateTime(record.original_time_ms)} (imported)`, record.revision, describeChange(record), record.actor, record.data && el("code", {}, breakable(JSON.stringify(record.data)))]);
     render(history, table(["Time", "#Revision", "Change", "Actor", "Data"], rows, ""));
   };
   events.addEventListener("submit", async (submitted) => {

@@ -7,6 +7,22 @@ use serde_json::{Map, Value};
 use crate::outcome::RejectionCode;
 use crate::signed::Proof;
 
+/// The latest `original_time_ms`: the end of the year 9999, after which RFC 3339 has no times.
+pub const MAX_ORIGINAL_TIME_MS: u64 = 253_402_300_799_999;
+
+/// The response to `GET /v1/machines/{machine}/histories`: the histories of some instances.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct HistoryList {
+    /// The first page of each history, sorted by id. If one has `next`, read its rest from the
+    /// instance's own history. The list may be short or empty even though more pages follow.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<HistoryPage>))]
+    pub histories: Vec<HistoryPage>,
+    /// The value of `?cursor=` for the next page; absent on the last page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+}
+
 /// One page of an instance's history, oldest record first.
 ///
 /// `D` is the type of a proposal's data. The HTTP interface uses a parsed JSON object. The state
@@ -54,6 +70,9 @@ pub struct HistoryRecord<D = Map<String, Value>> {
     pub term: u64,
     /// The timestamp of the entry, in milliseconds since the Unix epoch.
     pub time_ms: u64,
+    /// If the record was imported, when it happened in the system that it came from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub original_time_ms: Option<u64>,
     /// The caller, if the request named one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub actor: Option<String>,
@@ -168,6 +187,7 @@ impl<D> HistoryRecord<D> {
             index,
             term,
             time_ms,
+            original_time_ms,
             actor,
             request_id,
             data,
@@ -182,6 +202,7 @@ impl<D> HistoryRecord<D> {
             index,
             term,
             time_ms,
+            original_time_ms,
             actor,
             request_id,
             data,

@@ -19,6 +19,13 @@ pub struct CreateInstance {
     /// Values of the context that differ from the definition's defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub context: Option<Map<String, Value>>,
+    /// Operators only: imports the instance in this state, without running any assignment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<String>,
+    /// Operators only: when this happened in the system from which it is imported, in milliseconds
+    /// since the Unix epoch. The history records it beside the log time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub original_time_ms: Option<u64>,
 }
 
 /// An instance of a machine, with its current state and context.
@@ -47,7 +54,7 @@ pub struct Instance {
     /// absent without a timeout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline_ms: Option<u64>,
-    /// The creation time, in milliseconds since the Unix epoch.
+    /// The creation time, in milliseconds since the Unix epoch. An import can set it.
     pub created_ms: u64,
     /// The time at which the instance entered its state, in milliseconds since the Unix epoch, or 0
     /// if unknown.
@@ -73,6 +80,8 @@ pub struct InstanceSummary {
     pub state: String,
     /// The instance's revision: 1 at the creation, one more for each transition.
     pub revision: u64,
+    /// The creation time, in milliseconds since the Unix epoch.
+    pub created_ms: u64,
     /// The time at which the instance entered its state, in milliseconds since the Unix epoch, or 0
     /// if unknown.
     #[serde(default)]

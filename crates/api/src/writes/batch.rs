@@ -37,6 +37,13 @@ pub struct Mutation {
     /// For a proposal: creates the instance first, with `context`, if it does not exist.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub create: bool,
+    /// For a creation, and operators only: imports the instance in this state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<String>,
+    /// Operators only: when this happened in the system from which it is imported, in milliseconds
+    /// since the Unix epoch. The history records it beside the log time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub original_time_ms: Option<u64>,
     /// Batches only: the idempotency key of this line, as in the `Idempotency-Key` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,

@@ -85,7 +85,7 @@ fn instances() {
             "final":false,"context":{"attempt":0},"created_ms":1763690000000,"since_ms":1763690000001,"changed_ms":1763690000001,"index":5,"etag":"e-00000000000000ab-9.0"}"#,
     );
     check::<ListPage>(
-        r#"{"machine":"job","instances":[{"id":"a","version":1,"state":"Init","revision":1,"since_ms":3,"changed_ms":3,"etag":"e-00000000000000ab-9.0"}],
+        r#"{"machine":"job","instances":[{"id":"a","version":1,"state":"Init","revision":1,"created_ms":2,"since_ms":3,"changed_ms":3,"etag":"e-00000000000000ab-9.0"}],
             "cursor":"YQ","position":"00e0cd19137e2179-815.2"}"#,
     );
     check::<ListPage>(r#"{"machine":"job","instances":[]}"#);

@@ -82,7 +82,9 @@ fn line(event: &Event) -> String {
         (false, false) if name.is_empty() => format!("{from} ─▶ {to}  ({outcome})"),
         (false, false) => format!("{from} ─{name}─▶ {to}"),
     };
-    format!("{:24}  {instance:30}  {:<9}  {way}", timestamp(record.time_ms), record.revision)
+    let original = record.original_time_ms.map(|ms| format!("  (originally {})", timestamp(ms)));
+    let (time, original) = (timestamp(record.time_ms), original.unwrap_or_default());
+    format!("{time:24}  {instance:30}  {:<9}  {way}{original}", record.revision)
 }
 
 pub(super) fn filter(target: Option<&str>, state: Option<String>) -> Result<EventFilter, CliError> {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use quorate_api::cluster::{OpenSession, SessionOpened};
 use quorate_api::header::{QUORATE_SIGNATURE, format_session};
-use quorate_api::history::HistoryPage;
+use quorate_api::history::{HistoryList, HistoryPage};
 use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
 use quorate_api::outcome::{Outcome, ProposalResponse};
 use quorate_api::proposal::Propose;
@@ -173,6 +173,27 @@ impl Client {
     ) -> Result<HistoryPage, ClientError> {
         let operation = Operation::get(&["v1", "machines", machine, "instances", id, "history"]);
         self.call(&operation.query("from", query.from).query("limit", query.limit)).await
+    }
+
+    /// Returns the histories of some of the instances that match `query`, sorted by id. Its `limit`
+    /// counts records. If a history has `next`, read its rest with [`Client::history`].
+    ///
+    /// # Errors
+    /// Besides the usual errors, if `query` has `older_than`.
+    pub async fn histories(
+        &self,
+        machine: &str,
+        query: &ListQuery,
+    ) -> Result<HistoryList, ClientError> {
+        if query.older_than.is_some() {
+            return Err(ClientError::InvalidArgument("histories cannot be selected by age".into()));
+        }
+        let operation = Operation::get(&["v1", "machines", machine, "histories"])
+            .query("state", query.state.as_ref())
+            .query("where", query.condition.as_ref())
+            .query("limit", query.limit)
+            .query("cursor", query.cursor.as_ref());
+        self.call(&operation).await
     }
 
     /// Opens a session for [`RequestId::Session`](crate::RequestId::Session). Opening it again has

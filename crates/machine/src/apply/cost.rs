@@ -103,6 +103,6 @@ mod tests {
             Command::Delete { machine: "m".into(), id: "1".into(), force: true },
         ]
         .map(|command| apply(registry, command).1);
-        assert_eq!(costs, [55, 107, 40, 214, 238, 157, 222]);
+        assert_eq!(costs, [55, 107, 40, 214, 240, 157, 222]);
     }
 }

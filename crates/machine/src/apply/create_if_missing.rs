@@ -6,10 +6,10 @@ use quorate_api::outcome::{Committed, Ignored};
 use quorate_definition::meter::Meter;
 use quorate_replica::state_machine::Context;
 
+use crate::apply::propose::{Origin, Source};
 use crate::command::ProposeCommand;
 use crate::command::reply::{Rejected, Reply};
 use crate::registry::Registry;
-use crate::store::event::Signature;
 
 impl Registry {
     /// Applies a proposal outside a transaction. A rejected one leaves no new instance behind.
@@ -17,14 +17,14 @@ impl Registry {
         &mut self,
         context: &Context,
         proposal: &ProposeCommand,
-        signed: Option<Signature<'_>>,
+        source: Source<'_>,
         meter: &Meter,
     ) -> Reply {
         if !self.must_create(context, proposal, meter) {
-            return self.propose(context, proposal, signed, meter);
+            return self.propose(context, proposal, source, meter);
         }
         self.atomically(
-            |registry| registry.create_and_propose(context, proposal, signed, meter),
+            |registry| registry.create_and_propose(context, proposal, source, meter),
             |reply| !matches!(reply, Reply::Rejected(_)),
         )
     }
@@ -45,15 +45,17 @@ impl Registry {
         &mut self,
         context: &Context,
         proposal: &ProposeCommand,
-        signed: Option<Signature<'_>>,
+        source: Source<'_>,
         meter: &Meter,
     ) -> Reply {
         let ProposeCommand { machine, id, create, .. } = proposal;
         if proposal.expect.lease.is_some() {
             // The instance that had the lease is gone, whatever a creation would do.
-            return self.propose(context, proposal, signed, meter);
+            return self.propose(context, proposal, source, meter);
         }
-        let creation = self.create(context, machine.clone(), id.clone(), create.as_deref(), meter);
+        let origin = Origin { state: None, time_ms: source.original_time_ms() };
+        let creation =
+            self.create(context, machine.clone(), id.clone(), create.as_deref(), origin, meter);
         if matches!(creation, Reply::Rejected(_)) {
             return creation;
         }
@@ -62,7 +64,7 @@ impl Registry {
         if proposal.expect.revision == Some(0) {
             proposal.to_mut().expect.revision = None;
         }
-        match self.propose(context, &proposal, signed, meter) {
+        match self.propose(context, &proposal, source, meter) {
             Reply::Committed(it) => Reply::Committed(Committed { created: true, ..it }),
             Reply::Ignored(it) => Reply::Ignored(Ignored { created: true, ..it }),
             Reply::Rejected(it) => Reply::Rejected(Rejected { instance: None, ..it }),

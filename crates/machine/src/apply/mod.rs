@@ -27,8 +27,10 @@ pub(crate) mod webhook;
 use quorate_definition::meter::Meter;
 use quorate_replica::state_machine::Context;
 
+use crate::apply::propose::{Origin, Source};
 use crate::command::Command;
 use crate::command::error::CheckError;
+use crate::command::import::ImportCommand;
 use crate::command::reason::Reason;
 use crate::command::reply::{DefineOutcome, Defined, InstanceState, Rejected, Reply, TableChanged};
 use crate::command::table_outcome::TableOutcome;
@@ -53,9 +55,24 @@ impl Registry {
         match command {
             Command::Define { canonical_json, hash } => self.define(context, &canonical_json, hash),
             Command::Create { machine, id, context: given } => {
-                self.create(context, machine, id, given.as_deref(), meter)
+                self.create(context, machine, id, given.as_deref(), Origin::default(), meter)
             }
-            Command::Propose(proposal) => self.propose_alone(context, &proposal, None, meter),
+            Command::Propose(proposal) => {
+                self.propose_alone(context, &proposal, Source::Caller, meter)
+            }
+            Command::Import(ImportCommand::Event { proposal, original_time_ms }) => {
+                self.propose_alone(context, &proposal, Source::Import(original_time_ms), meter)
+            }
+            Command::Import(ImportCommand::Instance {
+                machine,
+                id,
+                context: given,
+                state,
+                original_time_ms,
+            }) => {
+                let origin = Origin { state: state.as_deref(), time_ms: original_time_ms };
+                self.create(context, machine, id, given.as_deref(), origin, meter)
+            }
             Command::Signed(signed) => self.propose_signed(context, &signed, meter),
             Command::Take(take) => self.take(context, &take, meter),
             Command::Transact(steps) => self.transact(context, steps, meter),
@@ -109,6 +126,7 @@ fn reject_invalid(context: &Context, command: &Command, error: &CheckError) -> R
         Command::Create { .. }
         | Command::Propose(_)
         | Command::Signed(_)
+        | Command::Import(_)
         | Command::Take(_)
         | Command::Transact(_)
         | Command::Delete { .. }

@@ -3,10 +3,10 @@
 use quorate_api::outcome::{Committed, Created, Ignored};
 use quorate_api::proposal::Expect;
 use quorate_api::token::Etag;
-use quorate_definition::Definition;
 use quorate_definition::expr::Data;
 use quorate_definition::field::read_values;
 use quorate_definition::meter::Meter;
+use quorate_definition::{Definition, StateId};
 use quorate_replica::state_machine::Context;
 
 use crate::apply::fire::{Decision, EvalContext, Occupancy, admit, deadline, fire};
@@ -23,6 +23,29 @@ use crate::store::quota::{MAX_DATA_BYTES_OVER_QUOTA, Work};
 /// The event name that is reported for a forced transition. No declared event can have this name.
 const FORCED: &str = "(force)";
 
+/// What an import knows about a new instance. Other creations use the default.
+#[derive(Copy, Clone, Debug, Default)]
+pub(crate) struct Origin<'a> {
+    /// The present state, in which the instance rests without any assignment.
+    pub(crate) state: Option<&'a str>,
+    pub(crate) time_ms: Option<u64>,
+}
+
+/// Where a proposal comes from.
+#[derive(Copy, Clone, Debug)]
+pub(crate) enum Source<'a> {
+    Caller,
+    Signed(Signature<'a>),
+    /// Another system, in which it happened at this time.
+    Import(u64),
+}
+
+impl Source<'_> {
+    pub(crate) fn original_time_ms(self) -> Option<u64> {
+        if let Source::Import(time_ms) = self { Some(time_ms) } else { None }
+    }
+}
+
 impl Registry {
     pub(crate) fn create(
         &mut self,
@@ -30,6 +53,7 @@ impl Registry {
         name: String,
         id: String,
         given: Option<&str>,
+        origin: Origin<'_>,
         meter: &Meter,
     ) -> Reply {
         if let Some(existing) = self.load_current(context, &name, &id, meter) {
@@ -40,13 +64,22 @@ impl Registry {
             return machine_not_found(context, &name);
         };
         let definition = machine.latest();
-        let (version, state) = (definition.version(), definition.state_name(definition.initial()));
+        let start = match origin.state.map(|name| definition.state(name).ok_or(name)) {
+            None => definition.initial(),
+            Some(Ok(state)) => state,
+            Some(Err(to)) => {
+                return reject(context, &name, Reason::UnknownState { to: to.to_owned() }, None);
+            }
+        };
+        let (version, state) = (definition.version(), definition.state_name(start));
         let (state, occupancy) = (state.to_owned(), Occupancy { machine, view: self });
         meter.start_instance();
         let entered = (self.head.check_quota(&name, Work::New))
-            .and_then(|()| initialize(definition, context, &id, given, occupancy, meter));
+            .and_then(|()| initialize(definition, context, (&id, start), given, occupancy, meter));
         match entered {
-            Ok(entered) => self.insert_instance(context, (&name, &id), entered, meter),
+            Ok(entered) => {
+                self.insert_instance(context, (&name, &id), entered, origin.time_ms, meter)
+            }
             Err(reason) => return reject(context, &name, reason, None),
         }
         Reply::Created(Created {
@@ -61,12 +94,11 @@ impl Registry {
         })
     }
 
-    /// Applies a proposal, which `signed` may vouch for.
     pub(crate) fn propose(
         &mut self,
         context: &Context,
         proposal: &ProposeCommand,
-        signed: Option<Signature<'_>>,
+        source: Source<'_>,
         meter: &Meter,
     ) -> Reply {
         let ProposeCommand { machine: name, id, trigger, data, expect, roles, .. } = proposal;
@@ -80,9 +112,12 @@ impl Registry {
                 None => instance_not_found(context, name, id.clone()),
             };
         };
-        let details = match signed {
-            Some(_) => Details { signed, ..Details::default() },
-            None => Details::of(context, data.as_deref()),
+        let details = match source {
+            Source::Signed(signed) => Details { signed: Some(signed), ..Details::default() },
+            Source::Caller | Source::Import(_) => Details {
+                original_time_ms: source.original_time_ms(),
+                ..Details::of(context, data.as_deref())
+            },
         };
         meter.start_instance();
         let occupancy = Occupancy { machine, view: self };
@@ -171,18 +206,18 @@ impl Registry {
 fn initialize(
     definition: &Definition,
     context: &Context,
-    id: &str,
+    (id, state): (&str, StateId),
     given: Option<&str>,
     occupancy: Occupancy<'_>,
     meter: &Meter,
-) -> Result<(Vec<Data>, Option<u64>), Reason> {
+) -> Result<(StateId, Vec<Data>, Option<u64>), Reason> {
     let object = read_object(given, meter)?;
     let values = read_values(definition.context(), &object, meter)
         .map_err(|error| Reason::InvalidField { source: FieldSource::Context, error })?;
     let (now_ms, occupancy) = (context.timestamp_ms, Some(occupancy));
-    let eval = EvalContext::at(definition.initial(), 0, meter);
+    let eval = EvalContext::at(state, 0, meter);
     let eval = EvalContext { id, context: &values, now_ms, occupancy, ..eval };
     admit(definition, &eval)?;
     let deadline_ms = deadline(definition, &eval)?;
-    Ok((values, deadline_ms))
+    Ok((state, values, deadline_ms))
 }

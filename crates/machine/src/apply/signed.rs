@@ -3,6 +3,7 @@
 use quorate_definition::meter::Meter;
 use quorate_replica::state_machine::Context;
 
+use crate::apply::propose::Source;
 use crate::apply::reject;
 use crate::command::reason::Reason;
 use crate::command::reply::Reply;
@@ -39,7 +40,12 @@ impl Registry {
         proposal.roles = Some(self.head.principals.roles(&by, &proposal.machine));
         let signed =
             Signature { text: &signed.text, signature: &signed.signature, public_key: &public_key };
-        self.propose_alone(&context.clone().with_actor(Some(by)), &proposal, Some(signed), meter)
+        self.propose_alone(
+            &context.clone().with_actor(Some(by)),
+            &proposal,
+            Source::Signed(signed),
+            meter,
+        )
     }
 
     fn authenticate(

@@ -3,10 +3,12 @@
 use quorate_definition::meter::Meter;
 use quorate_replica::state_machine::Context;
 
+use crate::apply::propose::{Origin, Source};
 use crate::apply::reject;
-use crate::command::Command;
+use crate::command::import::ImportCommand;
 use crate::command::reason::Reason;
 use crate::command::reply::{Reply, Transacted};
+use crate::command::{Command, ProposeCommand};
 use crate::registry::Registry;
 
 impl Registry {
@@ -60,13 +62,39 @@ impl Registry {
         match step {
             _ if meter.is_exhausted() => reject(context, "", Reason::OverBudget, None),
             Command::Create { machine, id, context: given } => {
-                self.create(context, machine, id, given.as_deref(), meter)
+                self.create(context, machine, id, given.as_deref(), Origin::default(), meter)
             }
-            Command::Propose(proposal) if self.must_create(context, &proposal, meter) => {
-                self.create_and_propose(context, &proposal, None, meter)
+            Command::Import(ImportCommand::Instance {
+                machine,
+                id,
+                context: given,
+                state,
+                original_time_ms,
+            }) => {
+                let origin = Origin { state: state.as_deref(), time_ms: original_time_ms };
+                self.create(context, machine, id, given.as_deref(), origin, meter)
             }
-            Command::Propose(proposal) => self.propose(context, &proposal, None, meter),
+            Command::Propose(proposal) => {
+                self.propose_step(context, &proposal, Source::Caller, meter)
+            }
+            Command::Import(ImportCommand::Event { proposal, original_time_ms }) => {
+                self.propose_step(context, &proposal, Source::Import(original_time_ms), meter)
+            }
             _ => reject(context, "", Reason::Malformed, None),
+        }
+    }
+
+    fn propose_step(
+        &mut self,
+        context: &Context,
+        proposal: &ProposeCommand,
+        source: Source<'_>,
+        meter: &Meter,
+    ) -> Reply {
+        if self.must_create(context, proposal, meter) {
+            self.create_and_propose(context, proposal, source, meter)
+        } else {
+            self.propose(context, proposal, source, meter)
         }
     }
 }

@@ -2,10 +2,12 @@
 //!
 //! [`Command::check`] validates a command without the state and fails with an [`error`]. Applying
 //! it yields a [`reply`], which may carry the [`reason`] for a rejection or a [`table_outcome`].
-//! [`signed`] has the proposals that a principal signs, and [`bulk`] has bulk operations.
+//! [`signed`] has the proposals that a principal signs, [`bulk`] has bulk operations, and
+//! [`import`] has what comes from other systems.
 
 pub(crate) mod bulk;
 pub(crate) mod error;
+pub(crate) mod import;
 pub(crate) mod reason;
 pub(crate) mod reply;
 pub(crate) mod signed;
@@ -21,6 +23,7 @@ use quorate_replica::state_machine::Codec;
 
 use crate::command::bulk::BulkCommand;
 use crate::command::error::{CheckError, at_most, malformed};
+use crate::command::import::ImportCommand;
 use crate::command::signed::SignedProposal;
 use crate::command::webhook::WebhookChange;
 use crate::store::principals::{AccessChange, Requester};
@@ -63,6 +66,8 @@ pub enum Command {
     Propose(ProposeCommand),
     /// Proposes a transition that a principal has signed.
     Signed(SignedProposal),
+    /// Creates an instance in its present state, or records a change with its original time.
+    Import(ImportCommand),
     /// Proposes an event to the first instances in the queue of a state.
     Take(TakeCommand),
     /// Applies several creations and proposals atomically: at most [`MAX_TRANSACTION_STEPS`] steps
@@ -198,6 +203,7 @@ impl Command {
                 context.as_ref().map_or(Ok(()), |context| check_json("context", context))
             }
             Command::Propose(proposal) => proposal.check(),
+            Command::Import(import) => import.check(),
             Command::Take(take) => take.check(),
             Command::Transact(steps) => check_steps(steps),
             Command::Bulk(bulk) => bulk.check(),
@@ -250,9 +256,10 @@ impl TakeCommand {
 impl ProposeCommand {
     /// Builds a proposal from the body of a request. `None` if the body names both an event and a
     /// target state, or neither, if it combines `force` with an event or with data, or if it has a
-    /// `context` without `create`.
+    /// `context` without `create`. The original time is for [`Command::proposal`].
     pub fn from_request(machine: String, id: String, propose: Propose) -> Option<ProposeCommand> {
-        let Propose { event, to, force, data, expect, create, context } = propose;
+        let Propose { event, to, force, data, expect, create, context, original_time_ms: _ } =
+            propose;
         if context.is_some() && !create {
             return None;
         }
@@ -319,7 +326,7 @@ fn check_steps(steps: &[Command]) -> Result<(), CheckError> {
             too_large @ CheckError::TooLarge { .. } => too_large,
         };
         step.check().map_err(in_step)?;
-        if !matches!(step, Command::Create { .. } | Command::Propose(_)) {
+        if !matches!(step, Command::Create { .. } | Command::Propose(_) | Command::Import(_)) {
             let detail = format!("step {index} must be a creation or a proposal");
             return Err(CheckError::Malformed { detail });
         }

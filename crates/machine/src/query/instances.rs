@@ -132,6 +132,7 @@ impl View {
                 state: loaded.state_name().to_owned(),
                 revision: instance.revision,
                 version: instance.version,
+                created_ms: instance.created_ms,
                 since_ms: instance.since_ms,
                 changed_ms: instance.changed_ms,
                 etag: self.etag(instance),
@@ -226,25 +227,34 @@ impl View {
         from_revision: Option<u64>,
         limit: usize,
     ) -> Result<HistoryPage<String>, QueryError> {
-        let Loaded { instance, .. } = self.find(machine, id)?;
-        let oldest_revision = instance.history.oldest_revision;
+        let loaded = self.find(machine, id)?;
+        let oldest_revision = loaded.instance.history.oldest_revision;
         let from = from_revision.unwrap_or(oldest_revision).max(1);
         if from < oldest_revision {
             return Err(QueryError::Compacted { from, oldest_revision });
         }
+        Ok(self.history_page(&loaded, (from, from_revision.is_none()), limit).0)
+    }
+
+    /// Reads a page that starts at the revision `from`, and returns it with the size of its data.
+    /// If it `is_first`, it also has the rejections that are older than that revision.
+    pub(super) fn history_page(
+        &self,
+        Loaded { id, instance, definition, .. }: &Loaded<'_>,
+        (from, is_first): (u64, bool),
+        limit: usize,
+    ) -> (HistoryPage<String>, usize) {
         let mut page = HistoryPage {
-            machine: machine.to_owned(),
-            id: id.to_owned(),
+            machine: definition.name().to_owned(),
+            id: (*id).to_owned(),
             records: Vec::new(),
-            oldest_revision,
+            oldest_revision: instance.history.oldest_revision,
             rejections_dropped: instance.history.first_rejection,
             next: None,
         };
         let rejections: Vec<_> = self.rejections(&instance.history).collect();
-        // If the caller gave no start revision, also include rejections that are older than the
-        // oldest transition in the history.
         let mut rejections = (rejections.iter().map(|record| decode::<Event<'_>>(record)))
-            .filter(|rejection| from_revision.is_none() || rejection.revision >= from)
+            .filter(|rejection| is_first || rejection.revision >= from)
             .peekable();
         let (mut run, mut bytes) = (Vec::new().into_iter(), 0);
         for revision in from..=instance.revision {
@@ -254,18 +264,21 @@ impl View {
             }
             if revision > from && (page.records.len() >= limit || bytes >= PAGE_BYTES) {
                 page.next = Some(revision);
-                return Ok(page);
+                return (page, bytes);
             }
             if run.as_slice().is_empty() {
-                run = self.history_run(&instance, revision).into_iter();
+                run = self.history_run(instance, revision).into_iter();
             }
             let record = run.next().expect("a run starts with the requested revision");
             let event: Event<'_> = decode(&record);
             bytes += event.payload_bytes();
             page.records.push(event.to_record());
         }
-        page.records.extend(rejections.map(|rejection| rejection.to_record()));
-        Ok(page)
+        for rejection in rejections {
+            bytes += rejection.payload_bytes();
+            page.records.push(rejection.to_record());
+        }
+        (page, bytes)
     }
 
     fn find<'a>(&self, machine: &str, id: &'a str) -> Result<Loaded<'a>, QueryError> {

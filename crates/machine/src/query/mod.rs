@@ -6,6 +6,7 @@
 pub(crate) mod count;
 pub(crate) mod describe;
 pub(crate) mod feed;
+pub(crate) mod histories;
 pub(crate) mod instances;
 pub(crate) mod metrics;
 pub(crate) mod take;

@@ -27,7 +27,7 @@ use crate::wire::tables;
 
 const MAGIC: [u8; 4] = *b"QREG";
 /// The format of all keys and records in the table.
-const FORMAT: u8 = 3;
+const FORMAT: u8 = 4;
 const TRAILER_BYTES: usize = 2 * size_of::<u64>() + MAGIC.len();
 
 /// The head as it is stored, after one byte with the format. Definitions have keys of their own,

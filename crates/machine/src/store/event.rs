@@ -87,6 +87,7 @@ pub(crate) struct Details<'a> {
     #[serde(borrow)]
     pub(crate) request_id: Option<Cow<'a, str>>,
     pub(crate) data: Option<&'a str>,
+    pub(crate) original_time_ms: Option<u64>,
     /// If this is set, the other fields are not, because the signed text contains their values.
     #[serde(borrow)]
     pub(crate) signed: Option<Signature<'a>>,
@@ -118,7 +119,7 @@ impl<'a> Details<'a> {
     /// Takes the actor and the request id from the log entry.
     pub(crate) fn of(context: &'a Context, data: Option<&'a str>) -> Details<'a> {
         let request_id = context.request_id.as_ref().map(format_request_id);
-        Details { actor: context.actor.as_deref(), request_id, data, signed: None }
+        Details { actor: context.actor.as_deref(), request_id, data, ..Details::default() }
     }
 
     /// The size of the proposal's data, or of its signed text.
@@ -168,7 +169,7 @@ impl<'a> Event<'a> {
 
     pub(crate) fn to_record(&self) -> HistoryRecord<String> {
         let Event { index, term, time_ms, version, revision, .. } = *self;
-        let Details { actor, request_id, data, signed } = &self.details;
+        let Details { actor, request_id, data, original_time_ms, signed } = &self.details;
         let context = self.context.map(|json| {
             serde_json::from_str(json).unwrap_or_else(|_| damaged("invalid context in an event"))
         });
@@ -184,6 +185,7 @@ impl<'a> Event<'a> {
             index,
             term,
             time_ms,
+            original_time_ms: *original_time_ms,
             actor: actor.map(str::to_owned),
             request_id: request_id.as_deref().map(str::to_owned),
             data: data.map(str::to_owned),

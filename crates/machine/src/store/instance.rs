@@ -199,12 +199,13 @@ impl Machine {
 }
 
 impl Registry {
-    /// Adds an instance in the initial state of the newest version. The id must be unused.
+    /// Adds an instance of the newest version. The id must be unused.
     pub(crate) fn insert_instance(
         &mut self,
         context: &Context,
         (machine, id): (&str, &str),
-        (values, deadline_ms): (Vec<Data>, Option<u64>),
+        (state, values, deadline_ms): (StateId, Vec<Data>, Option<u64>),
+        original_time_ms: Option<u64>,
         meter: &Meter,
     ) {
         let found = &self.head.machines[machine];
@@ -212,9 +213,9 @@ impl Registry {
         let (event, now_ms) = (self.head.log.next_id(), context.timestamp_ms);
         let instance = Instance {
             version: definition.version(),
-            state: definition.initial(),
+            state,
             revision: 0,
-            created_ms: now_ms,
+            created_ms: original_time_ms.unwrap_or(now_ms),
             since_ms: now_ms,
             entered: event,
             joined: None,
@@ -238,8 +239,9 @@ impl Registry {
             has_indexes,
             key,
         };
-        let kind = EventKind::Created { to: definition.state_name(definition.initial()) };
-        self.record(context, &mut loaded, kind, Details::of(context, None), meter);
+        let kind = EventKind::Created { to: definition.state_name(state) };
+        let details = Details { original_time_ms, ..Details::of(context, None) };
+        self.record(context, &mut loaded, kind, details, meter);
         self.reindex(id, None, Some(&loaded.index_entries()), meter);
         self.view.head.resize(definition.name(), 0, loaded.size());
         self.view.head.totals.instances += 1;

@@ -11,12 +11,13 @@ use super::bulk::BulkProto;
 use super::tables::AccessProto;
 use super::webhook::WebhookChangeProto;
 use super::{Strings, TokenProto, array, decode, decode_steps, encode, hash, required};
+use crate::command::import::ImportCommand;
 use crate::command::signed::SignedProposal;
 use crate::command::{Command, ProposeCommand, TakeCommand, Trigger};
 
 #[derive(Clone, PartialEq, Message)]
 struct CommandProto {
-    #[prost(oneof = "CommandKind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    #[prost(oneof = "CommandKind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
     kind: Option<CommandKind>,
     /// This must have the highest tag, so that it comes last; see [`without_hints`].
     #[prost(message, optional, tag = "100")]
@@ -69,6 +70,32 @@ enum CommandKind {
     Configure(ConfigureProto),
     #[prost(message, tag = "13")]
     Bulk(BulkProto),
+    #[prost(message, tag = "14")]
+    ImportInstance(ImportInstanceProto),
+    #[prost(message, tag = "15")]
+    ImportEvent(ImportEventProto),
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ImportInstanceProto {
+    #[prost(string, tag = "1")]
+    machine: String,
+    #[prost(string, tag = "2")]
+    id: String,
+    #[prost(string, optional, tag = "3")]
+    context: Option<String>,
+    #[prost(string, optional, tag = "4")]
+    state: Option<String>,
+    #[prost(uint64, optional, tag = "5")]
+    original_time_ms: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ImportEventProto {
+    #[prost(message, optional, tag = "1")]
+    proposal: Option<ProposeProto>,
+    #[prost(uint64, tag = "2")]
+    original_time_ms: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -207,22 +234,22 @@ impl From<&Command> for CommandProto {
                 id: id.clone(),
                 context: context.clone(),
             }),
-            Command::Propose(proposal) => {
-                let ProposeCommand { machine, id, trigger, data, expect, roles, create } =
-                    proposal.clone();
-                CommandKind::Propose(ProposeProto {
-                    machine,
-                    id,
-                    data,
-                    expect_revision: expect.revision,
-                    expect_state: expect.state,
-                    expect_lease: expect.lease.map(|lease| TokenProto::new(lease.0, 0)),
-                    expect_etag: expect.etag.map(|etag| TokenProto::new(etag.0, 0)),
-                    roles: roles.map(|items| Strings { items }),
-                    trigger: Some(trigger.into()),
-                    create,
-                })
-            }
+            Command::Propose(proposal) => CommandKind::Propose(proposal.clone().into()),
+            Command::Import(import) => match import.clone() {
+                ImportCommand::Instance { machine, id, context, state, original_time_ms } => {
+                    CommandKind::ImportInstance(ImportInstanceProto {
+                        machine,
+                        id,
+                        context,
+                        state,
+                        original_time_ms,
+                    })
+                }
+                ImportCommand::Event { proposal, original_time_ms } => {
+                    let proposal = Some(proposal.into());
+                    CommandKind::ImportEvent(ImportEventProto { proposal, original_time_ms })
+                }
+            },
             Command::Signed(signed) => CommandKind::Signed(signed.into()),
             Command::Take(take) => {
                 let TakeCommand {
@@ -290,20 +317,24 @@ impl TryFrom<CommandProto> for Command {
             CommandKind::Create(CreateProto { machine, id, context }) => {
                 Command::Create { machine, id, context }
             }
-            CommandKind::Propose(proposal) => Command::Propose(ProposeCommand {
-                machine: proposal.machine,
-                id: proposal.id,
-                trigger: required(proposal.trigger, "event or target state")?.into(),
-                data: proposal.data,
-                expect: Expect {
-                    revision: proposal.expect_revision,
-                    state: proposal.expect_state,
-                    lease: proposal.expect_lease.map(|token| Lease(token.at(0))),
-                    etag: proposal.expect_etag.map(|token| Etag(token.at(0))),
-                },
-                roles: proposal.roles.map(|roles| roles.items),
-                create: proposal.create,
+            CommandKind::Propose(proposal) => Command::Propose(proposal.try_into()?),
+            CommandKind::ImportInstance(ImportInstanceProto {
+                machine,
+                id,
+                context,
+                state,
+                original_time_ms,
+            }) => Command::Import(ImportCommand::Instance {
+                machine,
+                id,
+                context,
+                state,
+                original_time_ms,
             }),
+            CommandKind::ImportEvent(ImportEventProto { proposal, original_time_ms }) => {
+                let proposal = required(proposal, "proposal")?.try_into()?;
+                Command::Import(ImportCommand::Event { proposal, original_time_ms })
+            }
             CommandKind::Signed(signed) => Command::Signed(signed.try_into()?),
             CommandKind::Take(TakeProto { machine, state, event, condition, data, roles, max }) => {
                 let HintsProto { candidates, nonce } = required(command.hints, "hints")?;
@@ -352,6 +383,45 @@ impl TryFrom<CommandProto> for Command {
             CommandKind::Webhook(change) => {
                 change.into_parts().map(|(name, change)| Command::Webhook { name, change })?
             }
+        })
+    }
+}
+
+impl From<ProposeCommand> for ProposeProto {
+    fn from(proposal: ProposeCommand) -> ProposeProto {
+        let ProposeCommand { machine, id, trigger, data, expect, roles, create } = proposal;
+        ProposeProto {
+            machine,
+            id,
+            data,
+            expect_revision: expect.revision,
+            expect_state: expect.state,
+            expect_lease: expect.lease.map(|lease| TokenProto::new(lease.0, 0)),
+            expect_etag: expect.etag.map(|etag| TokenProto::new(etag.0, 0)),
+            roles: roles.map(|items| Strings { items }),
+            trigger: Some(trigger.into()),
+            create,
+        }
+    }
+}
+
+impl TryFrom<ProposeProto> for ProposeCommand {
+    type Error = DecodeError;
+
+    fn try_from(proposal: ProposeProto) -> Result<ProposeCommand, DecodeError> {
+        Ok(ProposeCommand {
+            machine: proposal.machine,
+            id: proposal.id,
+            trigger: required(proposal.trigger, "event or target state")?.into(),
+            data: proposal.data,
+            expect: Expect {
+                revision: proposal.expect_revision,
+                state: proposal.expect_state,
+                lease: proposal.expect_lease.map(|token| Lease(token.at(0))),
+                etag: proposal.expect_etag.map(|token| Etag(token.at(0))),
+            },
+            roles: proposal.roles.map(|roles| roles.items),
+            create: proposal.create,
         })
     }
 }

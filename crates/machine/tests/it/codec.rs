@@ -155,6 +155,8 @@ fn commands() -> Vec<Command> {
             delay_ms: 6,
         }),
         webhook(WebhookChange::Redelivered { generation: 4, event: position, failure: None }),
+        Command::creation("job".into(), "1".into(), Some("{}".into()), Some("A".into()), Some(0)),
+        Command::proposal(proposal(Trigger::Event("start".into())), Some(7)),
     ]
 }
 

@@ -44,8 +44,12 @@ impl Quorate for GrpcApi {
     async fn create(&self, request: Request<pb::CreateRequest>) -> Reply<pb::Outcome> {
         let (context, message) = split(request)?;
         let context = context.with_options(message.timeout, None)?;
-        let request =
-            CreateInstance { id: message.id, context: parse_object("context", message.context)? };
+        let request = CreateInstance {
+            id: message.id,
+            context: parse_object("context", message.context)?,
+            state: message.state,
+            original_time_ms: message.original_time_ms,
+        };
         reply(self.0.create_instance(&context, message.machine, request).await?)
     }
 
@@ -72,6 +76,7 @@ impl Quorate for GrpcApi {
             expect: parse_expect(expect)?,
             create: message.create.unwrap_or_default(),
             context: parse_object("context", message.context)?,
+            original_time_ms: message.original_time_ms,
         };
         reply(self.0.propose(&context, machine, id, request, explain.unwrap_or_default()).await?)
     }
@@ -194,6 +199,17 @@ impl Quorate for GrpcApi {
             split(request)?;
         let context = context.with_options(timeout, consistency)?;
         read_reply(self.0.get_history(&context, machine, id, from, limit.map(i64::from)).await?)
+    }
+
+    async fn list_histories(
+        &self,
+        request: Request<pb::HistoriesRequest>,
+    ) -> Reply<pb::HistoryList> {
+        let (context, message) = split(request)?;
+        let context = context.with_options(message.timeout, message.consistency)?;
+        let page = Page { limit: message.limit.map(i64::from), cursor: message.cursor };
+        let (machine, state, condition) = (message.machine, message.state, message.r#where);
+        read_reply(self.0.list_histories(&context, machine, state, condition, page).await?)
     }
 
     type WatchStream = Stream<pb::WatchResponse>;

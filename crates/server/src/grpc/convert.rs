@@ -15,7 +15,7 @@ use quorate_api::definition::{
     DefinitionApplied, DefinitionError, MachineDefinition, MachineList, MachineSummary,
 };
 use quorate_api::feed::Event;
-use quorate_api::history::{HistoryKind, HistoryPage, HistoryRecord};
+use quorate_api::history::{HistoryKind, HistoryList, HistoryPage, HistoryRecord};
 use quorate_api::instance::{Count, Instance, InstanceSummary, ListPage};
 use quorate_api::migration::{MigrationBatch, MigrationFailure, MigrationPlan, MigrationRow};
 use quorate_api::outcome::{
@@ -75,7 +75,20 @@ pub(super) fn parse_expect(expect: Option<pb::Expect>) -> Result<Option<Expect>>
 }
 
 pub(super) fn parse_line(line: pb::Line) -> Result<Mutation> {
-    let pb::Line { machine, id, event, to, context, data, expect, create, key, request } = line;
+    let pb::Line {
+        machine,
+        id,
+        event,
+        to,
+        context,
+        data,
+        expect,
+        create,
+        state,
+        original_time_ms,
+        key,
+        request,
+    } = line;
     let (context, data) = (parse_object("context", context)?, parse_object("data", data)?);
     Ok(Mutation {
         machine,
@@ -86,6 +99,8 @@ pub(super) fn parse_line(line: pb::Line) -> Result<Mutation> {
         data,
         expect: parse_expect(expect)?,
         create: create.unwrap_or_default(),
+        state,
+        original_time_ms,
         key,
         request,
     })
@@ -407,6 +422,7 @@ impl From<ListPage> for pb::InstanceList {
                 version,
                 state,
                 revision,
+                created_ms,
                 since_ms,
                 changed_ms,
                 etag,
@@ -418,6 +434,7 @@ impl From<ListPage> for pb::InstanceList {
                 version,
                 state,
                 revision,
+                created_ms,
                 since_ms,
                 changed_ms,
                 etag,
@@ -438,6 +455,12 @@ impl From<Count> for pb::Counts {
     fn from(Count { machine, version, total, states, position }: Count) -> Self {
         let position = position.map(|position| position.to_string());
         pb::Counts { machine, version, total, states, position }
+    }
+}
+
+impl From<HistoryList> for pb::HistoryList {
+    fn from(HistoryList { histories, cursor }: HistoryList) -> Self {
+        pb::HistoryList { histories: convert_all(histories), cursor }
     }
 }
 
@@ -465,6 +488,7 @@ impl From<HistoryRecord> for pb::Record {
             index,
             term,
             time_ms,
+            original_time_ms,
             actor,
             request_id,
             data,
@@ -483,6 +507,7 @@ impl From<HistoryRecord> for pb::Record {
             index,
             term,
             time_ms,
+            original_time_ms,
             actor,
             request_id,
             data,
@@ -533,6 +558,7 @@ impl From<Event> for pb::Event {
             index,
             term,
             time_ms,
+            original_time_ms,
             actor,
             request_id,
             data,
@@ -552,6 +578,7 @@ impl From<Event> for pb::Event {
             index,
             term,
             time_ms,
+            original_time_ms,
             actor,
             request_id,
             data,

@@ -3,7 +3,7 @@
 use axum::extract::State;
 use axum::response::Response;
 use quorate_api::bulk::{Bulk, BulkOutcome};
-use quorate_api::history::HistoryPage;
+use quorate_api::history::{HistoryList, HistoryPage};
 use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::ProblemCode;
@@ -26,6 +26,7 @@ pub(super) fn routes() -> OpenApiRouter<Service> {
         .routes(routes!(create_instance, list_instances))
         .routes(routes!(get_instance, delete_instance))
         .routes(routes!(get_history))
+        .routes(routes!(list_histories))
         .routes(routes!(wait))
         .routes(routes!(bulk))
         .routes(routes!(count_instances))
@@ -182,6 +183,36 @@ async fn get_history(
     Query(query): Query<HistoryParams>,
 ) -> Result<Read<HistoryPage>> {
     service.get_history(&context, path.machine, path.id, query.from, query.limit).await
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct HistoriesParams {
+    /// Only instances that are in this state now.
+    state: Option<String>,
+    /// Only instances for which this expression is true now, such as `ctx.amount > 100`.
+    #[serde(rename = "where")]
+    condition: Option<String>,
+}
+
+/// List the histories of many instances
+///
+/// A page ends with the instance that brings it to `limit` records.
+#[utoipa::path(
+    get, path = "/v1/machines/{machine}/histories", tag = "instances",
+    params(MachinePath, HistoriesParams, PageParams, ReadParams),
+    responses((status = 200, description = "The histories of some instances.", body = HistoryList)),
+)]
+async fn list_histories(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+    Query(filter): Query<HistoriesParams>,
+    Query(page): Query<PageParams>,
+) -> Result<Read<HistoryList>> {
+    service
+        .list_histories(&context, path.machine, filter.state, filter.condition, page.into())
+        .await
 }
 
 #[derive(Deserialize, IntoParams)]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate::RequestId;
 use quorate_api::access::Role;
-use quorate_api::history::HistoryPage;
+use quorate_api::history::{HistoryList, HistoryPage};
 use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::ProblemCode;
@@ -43,11 +43,10 @@ impl Service {
         let id =
             request.id.map_or_else(|| generate_id(&machine, options.request_id.as_ref()), Ok)?;
         let fields = request.context.filter(|fields| !fields.is_empty());
-        let command = Command::Create {
-            machine,
-            id,
-            context: fields.map(|fields| Value::Object(fields).to_string()),
-        };
+        let fields = fields.map(|fields| Value::Object(fields).to_string());
+        let command =
+            Command::creation(machine, id, fields, request.state, request.original_time_ms);
+        let command = self.authorize_import(context, command)?;
         self.record_outcome(self.execute(options, command).await?)
     }
 
@@ -135,6 +134,30 @@ impl Service {
         self.scan(context, move |view, _| view.history(&machine, &id, from, limit))
             .await?
             .try_map(|page| page.try_map_records(decode_record))
+    }
+
+    /// Returns the histories of some of the instances that match a state and a condition.
+    pub(crate) async fn list_histories(
+        &self,
+        context: &RequestContext,
+        machine: String,
+        state: Option<String>,
+        condition: Option<String>,
+        page: Page,
+    ) -> Result<Read<HistoryList>> {
+        self.authorize_machine(context, Role::Reader, &machine)?;
+        let (limit, after) = (page_len(page.limit)?, decode_cursor(page.cursor)?);
+        let query = move |view: &View, now_ms| {
+            let filter = Filter { state, condition, now_ms, ..Filter::default() };
+            view.histories(&machine, &filter, limit, after.as_deref())
+        };
+        self.scan(context, query).await?.try_map(|(pages, next)| {
+            let pages = pages.into_iter().map(|page| page.try_map_records(decode_record));
+            Ok(HistoryList {
+                histories: pages.collect::<Result<_>>()?,
+                cursor: encode_cursor(next),
+            })
+        })
     }
 
     /// Deletes an instance with its history. With a `force_reason`, an operator may delete an

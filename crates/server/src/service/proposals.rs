@@ -35,7 +35,8 @@ impl Service {
         if let Some(reason) = &request.force {
             self.authorize_force(context, &machine, reason)?;
         }
-        let command = propose_command(context, machine, id, request)?;
+        let command =
+            self.authorize_import(context, propose_command(context, machine, id, request)?)?;
         self.execute_proposal(context.write_options()?, command, explain).await
     }
 
@@ -152,6 +153,8 @@ impl Service {
             data,
             expect,
             create,
+            state,
+            original_time_ms,
             key,
             request,
         } = mutation;
@@ -168,14 +171,37 @@ impl Service {
                     "use `context` to set the fields of a new instance",
                 ));
             }
-            return Ok(Command::Create {
-                machine,
-                id,
-                context: fields.map(|fields| Value::Object(fields).to_string()),
-            });
+            let fields = fields.map(|fields| Value::Object(fields).to_string());
+            let command = Command::creation(machine, id, fields, state, original_time_ms);
+            return self.authorize_import(context, command);
         }
-        let request = Propose { event, to, force: None, data, expect, create, context: fields };
-        propose_command(context, machine, id, request)
+        if state.is_some() {
+            let hint = "use `to` for a target state, or `expect.state` for a precondition";
+            return Err(ApiError::invalid_argument("only a creation can have `state`", hint));
+        }
+        let request = Propose {
+            event,
+            to,
+            force: None,
+            data,
+            expect,
+            create,
+            context: fields,
+            original_time_ms,
+        };
+        self.authorize_import(context, propose_command(context, machine, id, request)?)
+    }
+
+    /// An import bypasses the definition or backdates the history, so it needs an operator.
+    pub(super) fn authorize_import(
+        &self,
+        context: &RequestContext,
+        command: Command,
+    ) -> Result<Command> {
+        if let Command::Import(import) = &command {
+            self.authorize_machine(context, Role::Operator, import.machine())?;
+        }
+        Ok(command)
     }
 
     /// Opens a session. Opening it again has no effect.
@@ -216,14 +242,14 @@ fn propose_command(
             "use `data` for its payload, or set `create` to create the instance if it is missing",
         ));
     }
-    let roles = context.roles_for(&machine);
+    let (roles, original_time_ms) = (context.roles_for(&machine), request.original_time_ms);
     let command = ProposeCommand::from_request(machine, id, request).ok_or_else(|| {
         ApiError::invalid_argument(
             "a proposal needs exactly one of `event` and `to`; `force` requires `to` and excludes `data`",
             r#"send {"event": "start"} or {"to": "Running"}"#,
         )
     })?;
-    Ok(Command::Propose(ProposeCommand { roles, ..command }))
+    Ok(Command::proposal(ProposeCommand { roles, ..command }, original_time_ms))
 }
 
 fn explain_step(step: &Step) -> ExplainStep {

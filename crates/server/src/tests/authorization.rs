@@ -31,6 +31,7 @@ const OPERATIONS: &str = r#"
     reader   GET    /v1/machines/{machine}/diagram                  -
     reader   GET    /v1/machines/{machine}/migration                PlanMigration
     reader   GET    /v1/machines/{machine}/count                    Count
+    reader   GET    /v1/machines/{machine}/histories                ListHistories
     reader   GET    /v1/machines/{machine}/instances                List
     reader   GET    /v1/machines/{machine}/instances/{id}           Get
     reader   GET    /v1/machines/{machine}/instances/{id}/history   History
@@ -332,6 +333,7 @@ async fn only_scans_wait_for_scans_and_only_when_all_permits_are_taken() {
     tokio::join!(
         scan("/v1/machines"),
         scan(instances),
+        scan("/v1/machines/lifecycle/histories"),
         scan("/v1/machines/lifecycle/count"),
         scan("/v1/machines/lifecycle/diagram"),
         scan("/v1/machines/lifecycle/migration"),

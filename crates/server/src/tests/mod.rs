@@ -2,6 +2,7 @@
 
 mod authorization;
 mod batches;
+mod import;
 mod revocation;
 mod signatures;
 mod storage;

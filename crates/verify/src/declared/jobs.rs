@@ -268,6 +268,7 @@ impl Jobs {
             | Command::Access(_)
             | Command::AccessBy { .. }
             | Command::Signed(_)
+            | Command::Import(_)
             | Command::Webhook { .. }
             | Command::Configure(_)
             | Command::Drop { .. } => {
@@ -608,6 +609,7 @@ pub(super) fn is_job(command: &Command) -> bool {
         | Command::Drop { machine }
         | Command::Migrate { machine, .. } => machine,
         Command::Propose(proposal) => &proposal.machine,
+        Command::Import(import) => import.machine(),
         Command::Take(take) => &take.machine,
         Command::Bulk(bulk) => &bulk.machine,
         Command::Access(_)

@@ -129,7 +129,7 @@ async fn a_node_that_is_behind_accepts_a_position_that_it_has_not_reached() {
 
 /// Creates an instance, and returns the position of that event.
 async fn create(client: &Client, id: &str) -> Position {
-    let create = CreateInstance { id: Some(id.to_owned()), context: None };
+    let create = CreateInstance { id: Some(id.to_owned()), ..CreateInstance::default() };
     client.create("lifecycle", &create, &WriteOptions::default()).await.unwrap();
     client.count("lifecycle").await.unwrap().position.unwrap()
 }

@@ -31,7 +31,7 @@ pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit,
     let (machine, id) = target::split(&target)?;
     let (key, options) = write.options();
     let initial = initial.map(|text| json_object("--context", &text)).transpose()?;
-    let body = CreateInstance { id, context: initial };
+    let body = CreateInstance { id, context: initial, ..CreateInstance::default() };
     let creation = match context.client.create(&machine, &body, &options).await {
         Ok(creation) => creation,
         Err(error) => {

@@ -159,6 +159,7 @@ fn body(args: &ProposeArgs) -> Result<Propose, CliError> {
         expect: expects.then_some(expect),
         create: args.create,
         context: args.context.as_deref().map(|text| json_object("--context", text)).transpose()?,
+        original_time_ms: None,
     })
 }
 

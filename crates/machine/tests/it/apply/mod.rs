@@ -6,6 +6,7 @@ pub(crate) mod contexts;
 mod create_if_missing;
 mod edge_cases;
 mod fire;
+mod import;
 mod indexes;
 mod json_features;
 mod metering;

@@ -133,7 +133,7 @@ fn the_snapshot_format_is_pinned() {
     let hash = quorate_machine::Hash(sha2::Sha256::digest(snapshot_bytes(&full().registry)).into());
     assert_eq!(
         hash.to_string(),
-        "847d9e7105d61f12fe2a789714eb31a159552610baf75bb53da0c883632ce1b8"
+        "a71d2442f7e94c72ec5bb997385bfe930ec8a11edbf65a9e3a419d0bbe933783"
     );
 }
 

@@ -67,6 +67,34 @@ fn code_of(status: &Status) -> (Code, &str) {
 }
 
 #[tokio::test]
+async fn imported_records_keep_their_original_times() {
+    let (_cluster, mut stub) = start().await;
+    let (state, original_time_ms) = (text("Running"), Some(5));
+    let import = pb::CreateRequest { state, original_time_ms, ..create("lifecycle", "a") };
+    assert_eq!(stub.create(import).await.unwrap().into_inner().state(), "Running");
+    let (machine, id, event) = ("lifecycle".to_owned(), "a".to_owned(), text("stop"));
+    let stop =
+        pb::ProposeRequest { machine, id, event, original_time_ms: Some(6), ..Default::default() };
+    stub.propose(stop).await.unwrap();
+    let steps =
+        vec![pb::Line { original_time_ms: Some(7), ..line("lifecycle", "a", Some("reset")) }];
+    stub.transact(pb::Transaction { steps, timeout: None }).await.unwrap();
+
+    let all = pb::HistoriesRequest { machine: "lifecycle".into(), ..Default::default() };
+    let histories = stub.list_histories(all).await.unwrap().into_inner().histories;
+    let times: Vec<_> = histories[0].records.iter().map(pb::Record::original_time_ms).collect();
+    assert_eq!(times, [5, 6, 7]);
+    let watch = pb::WatchRequest { from: text("oldest"), ..Default::default() };
+    let mut feed = stub.watch(watch).await.unwrap().into_inner();
+    let first = loop {
+        if let Some(event) = feed.message().await.unwrap().unwrap().event {
+            break event;
+        }
+    };
+    assert_eq!(first.original_time_ms, Some(5));
+}
+
+#[tokio::test]
 async fn instance_lifecycle() {
     let (_cluster, mut stub) = start().await;
     let defined = stub.define(define("bill", BILL)).await.unwrap().into_inner();

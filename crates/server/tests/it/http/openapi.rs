@@ -193,6 +193,7 @@ async fn each_response_matches_the_schema_of_its_status() {
         ("list_instances", 200, get(&job("/instances?limit=1"))),
         ("get_history", 200, get(&job("/instances/1/history"))),
         ("get_history", 200, get(&job("/instances/2/history"))),
+        ("list_histories", 200, get(&job("/histories"))),
         ("count_instances", 200, get(&job("/count"))),
         ("draw_machine", 200, get(&job("/diagram"))),
         ("draw_machine", 200, get(&job("/diagram?format=svg"))),

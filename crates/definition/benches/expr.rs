@@ -34,15 +34,7 @@ fn expressions(criterion: &mut Criterion) {
         Data::List((0..1_000).map(Data::Int).collect()),
     ];
     let meter = Meter::default();
-    let scope = Scope {
-        context: &context,
-        event: &[],
-        state: "New",
-        id: "1",
-        actor: None,
-        now_ms: 0,
-        meter: &meter,
-    };
+    let scope = Scope { context: &context, state: "New", id: "1", ..Scope::empty(&meter) };
     for (name, text) in EXPRESSIONS {
         let compile = || Expression::parse_filter(black_box(text), definition.context());
         criterion.bench_function(&format!("parse/{name}"), |bencher| bencher.iter(compile));

@@ -14,15 +14,19 @@ use quorate_api::strict::RESERVED_KEY_PREFIX;
 use crate::check::wording::quoted;
 use crate::diagnostic::Span;
 use crate::expr::data::Data;
+use crate::field::FieldErrorKind;
 use crate::meter::{JSON_BYTES_PER_UNIT, Meter};
 use crate::syntax::scanner::{Scanner, SyntaxError};
 
 /// The deepest nesting that serde_json reads.
 const MAX_NESTING: usize = 127;
 
-/// The members of a JSON object. A member is `None` if no field could hold it: a float, an object,
-/// or a nested or mixed list.
-pub type Object = BTreeMap<String, Option<Data>>;
+/// The deepest nesting of a `json` field. Responses add levels of their own around a context.
+pub(crate) const MAX_OPAQUE_DEPTH: usize = 32;
+
+/// The members of a JSON object, before a [`Field`](crate::field::Field) gives them a type: a list
+/// may be mixed, and a number other than a 64-bit integer is a [`Data::Json`] with its text.
+pub type Object = BTreeMap<String, Data>;
 
 /// The text is not an acceptable JSON object.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -58,6 +62,20 @@ pub fn parse_object(text: &str, meter: &Meter) -> Result<Object, JsonError> {
     Ok(object)
 }
 
+/// Parses any JSON value, like a member of an [`Object`].
+pub(crate) fn parse_value(text: &str) -> Option<Data> {
+    let mut scanner = Scanner::new(text, 0);
+    value(&mut scanner, 1).ok().filter(|_| scanner.finish().is_ok())
+}
+
+/// Checks the depth and the keys of a JSON text whose syntax is valid.
+pub(crate) fn check_opaque(text: &str) -> Result<(), FieldErrorKind> {
+    skip(&mut Scanner::new(text, 0), MAX_NESTING + 1 - MAX_OPAQUE_DEPTH).map_err(|error| {
+        let is_key = text[error.span.start..].starts_with('"');
+        if is_key { FieldErrorKind::ReservedKey } else { FieldErrorKind::TooDeep }
+    })
+}
+
 fn document(
     text: &str,
     read: impl FnOnce(&mut Scanner<'_>) -> Result<(), SyntaxError>,
@@ -70,25 +88,39 @@ fn document(
     result.map_err(|error| JsonError { message: error.message, offset: error.span.start })
 }
 
-fn value(scanner: &mut Scanner<'_>, depth: usize) -> Result<Option<Data>, SyntaxError> {
+fn value(scanner: &mut Scanner<'_>, depth: usize) -> Result<Data, SyntaxError> {
     Ok(match scanner.peek() {
-        Some(b'[') if depth <= MAX_NESTING => {
+        Some(b'[' | b'{') if depth > MAX_NESTING => return Err(too_deep(scanner)),
+        Some(b'[') => {
             let mut items = Vec::new();
             scanner.array(|scanner| value(scanner, depth + 1).map(|item| items.push(item)))?;
-            items.into_iter().collect::<Option<_>>().and_then(Data::list)
+            Data::List(items.into())
         }
-        Some(b'[' | b'{') => skip(scanner, depth).map(|()| None)?,
-        Some(b'"') => Some(Data::String(scanner.string()?.into())),
-        Some(b'-' | b'0'..=b'9') => number(scanner)?.map(Data::Int),
-        _ => Some(scanner.literal()?.map_or(Data::Null, Data::Bool)),
+        Some(b'{') => {
+            let mut entries = BTreeMap::new();
+            scanner.object(|scanner, key, span| {
+                check_key(&key, span)?;
+                entries.insert(key.into(), value(scanner, depth + 1)?);
+                Ok(())
+            })?;
+            Data::Map(entries.into_iter().collect())
+        }
+        Some(b'"') => Data::String(scanner.string()?.into()),
+        Some(b'-' | b'0'..=b'9') => match number(scanner)? {
+            (_, Some(integer)) => Data::Int(integer),
+            (text, None) => Data::Json(text.into()),
+        },
+        _ => scanner.literal()?.map_or(Data::Null, Data::Bool),
     })
+}
+
+fn too_deep(scanner: &Scanner<'_>) -> SyntaxError {
+    scanner.error(format!("nesting is too deep (limit {MAX_NESTING} levels)"))
 }
 
 fn skip(scanner: &mut Scanner<'_>, depth: usize) -> Result<(), SyntaxError> {
     match scanner.peek() {
-        Some(b'[' | b'{') if depth > MAX_NESTING => {
-            Err(scanner.error(format!("nesting is too deep (limit {MAX_NESTING} levels)")))
-        }
+        Some(b'[' | b'{') if depth > MAX_NESTING => Err(too_deep(scanner)),
         Some(b'[') => scanner.array(|scanner| skip(scanner, depth + 1)),
         Some(b'{') => scanner.object(|scanner, key, span| {
             check_key(&key, span)?;
@@ -100,13 +132,13 @@ fn skip(scanner: &mut Scanner<'_>, depth: usize) -> Result<(), SyntaxError> {
     }
 }
 
-/// Scans a number, and returns it if it is a 64-bit integer.
-fn number(scanner: &mut Scanner<'_>) -> Result<Option<i64>, SyntaxError> {
+/// Scans a number, and returns its text, and its value if it is a 64-bit integer.
+fn number<'a>(scanner: &mut Scanner<'a>) -> Result<(&'a str, Option<i64>), SyntaxError> {
     let start = scanner.at;
     let text = scanner.number()?;
     match text.parse() {
-        Ok(integer) => Ok(Some(integer)),
-        Err(_) if text.parse().is_ok_and(f64::is_finite) => Ok(None),
+        Ok(integer) => Ok((text, Some(integer))),
+        Err(_) if text.parse().is_ok_and(f64::is_finite) => Ok((text, None)),
         Err(_) => Err(scanner.error_from(start, "number out of range")),
     }
 }

@@ -104,7 +104,12 @@ fn format_number(root: &Item, members: &[Member], report: &mut Report) {
             let hint = format!("this release supports {}", assignment(report, "format", "1"));
             report.error(found.item.span, "format", message, Some(hint));
         }
-        Value::Null | Value::Bool(_) | Value::String(_) | Value::Array(_) | Value::Object(_) => {
+        Value::Null
+        | Value::Bool(_)
+        | Value::Double(_)
+        | Value::String(_)
+        | Value::Array(_)
+        | Value::Object(_) => {
             type_mismatch(&found.item, "format", "the integer 1", report);
         }
     }
@@ -136,7 +141,12 @@ fn version(root: &Item, members: &[Member], report: &mut Report) -> Option<u64> 
             None
         }
         Value::Invalid => None,
-        Value::Null | Value::Bool(_) | Value::String(_) | Value::Array(_) | Value::Object(_) => {
+        Value::Null
+        | Value::Bool(_)
+        | Value::Double(_)
+        | Value::String(_)
+        | Value::Array(_)
+        | Value::Object(_) => {
             type_mismatch(&found.item, "version", "a positive integer", report);
             None
         }

@@ -1,32 +1,80 @@
 //! Reads the field declarations of a context or a payload, and writes them back in canonical form.
 
-use crate::check::keys::{FIELD_KEYS, check_keys};
+use std::sync::Arc;
+
+use crate::check::keys::{FIELD_KEYS, ITEM_KEYS, check_keys};
 use crate::check::members::{boolean, find, object, string, type_mismatch};
-use crate::check::wording::{join, quoted};
-use crate::diagnostic::Report;
-use crate::expr::data::{Data, Type};
-use crate::field::{Field, FieldErrorKind, MAX_FIELDS, MAX_LENGTH};
+use crate::check::transitions::report_compile_error;
+use crate::check::wording::{assignment, join, quoted};
+use crate::diagnostic::{Report, Span};
+use crate::expr::{Data, Declarations, Expression, Kind, Type, types};
+use crate::field::{
+    Field, FieldError, MAX_FIELDS, MAX_LENGTH, MAX_TYPE_DEPTH, MAX_TYPE_PARTS, is_identifier,
+    position,
+};
+use crate::meter::Meter;
 use crate::names::MAX_NAME_BYTES;
-use crate::syntax::tree::{Member, Value, member};
+use crate::syntax::format::Format;
+use crate::syntax::json;
+use crate::syntax::tree::{Item, Member, Value, member};
+
+/// The values of `type`.
+const TYPES: [&str; 11] = [
+    "string",
+    "int",
+    "double",
+    "bool",
+    "timestamp",
+    "duration",
+    "enum",
+    "list",
+    "map",
+    "object",
+    "json",
+];
+/// The keys that only some types accept.
+const TYPED_KEYS: [(&str, &[&str]); 6] = [
+    ("min", &["int", "double", "timestamp", "duration"]),
+    ("max", &["int", "double", "timestamp", "duration"]),
+    ("maxLength", &["string", "list", "map"]),
+    ("values", &["enum"]),
+    ("items", &["list", "map"]),
+    ("fields", &["object"]),
+];
+/// The maximum number of `values` of an enum.
+const MAX_VALUES: usize = 256;
+/// What the defaults of its members may add to a default, beyond the most that its text could hold.
+/// Otherwise a short definition could describe huge values.
+const MAX_FILLED_BYTES: usize = 4 * 1024;
 
 impl Field {
     /// The declaration of the field in normalized form.
     fn to_value(&self) -> Value {
-        let keyword = |kind: Type| {
-            let found = TYPES.iter().find(|(_, known)| *known == kind);
-            Value::string(found.map_or("list", |(keyword, _)| keyword))
-        };
-        let mut members = vec![member("type", keyword(self.kind))];
-        members.extend(self.kind.item().map(|item| member("items", keyword(item))));
+        let keyword = if self.values.is_empty() { self.kind.kind().keyword() } else { "enum" };
+        let mut members = vec![member("type", Value::string(keyword))];
+        if let Some(item) = self.item() {
+            let declaration = item.to_value();
+            let is_plain = matches!(&declaration, Value::Object(keys) if keys.len() == 1);
+            let short = Value::string(item.kind.kind().keyword());
+            members.push(member("items", if is_plain { short } else { declaration }));
+        } else if let Type::Object(_) = self.kind {
+            members.push(member("fields", to_value(&self.parts)));
+        }
+        if !self.values.is_empty() {
+            let values = self.values.iter().map(|value| Value::string(value).into());
+            members.push(member("values", Value::Array(values.collect())));
+        }
         match &self.default {
             Some(Data::Null) => members.push(member("optional", Value::Bool(true))),
             Some(default) => members.push(member("default", source_of(default))),
             None => {}
         }
-        for (key, number) in [("min", self.min), ("max", self.max), ("maxLength", self.max_length)]
-        {
-            members.extend(number.map(|number| member(key, Value::Int(number))));
+        let computed = self.computed_default.as_ref();
+        members.extend(computed.map(|it| member("defaultExpr", Value::string(it.text()))));
+        for (key, bound) in [("min", &self.min), ("max", &self.max)] {
+            members.extend(bound.as_ref().map(|bound| member(key, source_of(bound))));
         }
+        members.extend(self.max_length.map(|length| member("maxLength", Value::Int(length))));
         Value::Object(members)
     }
 }
@@ -36,30 +84,32 @@ pub(crate) fn to_value(fields: &[Field]) -> Value {
     Value::Object(fields.iter().map(|field| member(&field.name, field.to_value())).collect())
 }
 
-/// Reads the field declarations in `found`, and sorts them by name.
+/// Reads the field declarations in `found`, and sorts them by name. Only those at the path
+/// `context` may have a `defaultExpr`.
 pub(crate) fn read(found: &Member, path: &str, report: &mut Report) -> Vec<Field> {
+    let mut fields = read_level(found, path, 1, report);
+    if let (Value::Object(members), "context") = (&found.item.value, path) {
+        computed_defaults(members, &mut fields, report);
+    }
+    fields
+}
+
+fn read_level(found: &Member, path: &str, depth: usize, report: &mut Report) -> Vec<Field> {
     let Some(members) = object(&found.item, path, report) else { return Vec::new() };
     if members.len() > MAX_FIELDS {
         let message = format!("too many fields: {} (limit {MAX_FIELDS})", members.len());
         report.error(found.key_span, path, message, None);
         return Vec::new();
     }
-    let mut fields: Vec<Field> = members
-        .iter()
-        .filter_map(|member| field(member, &join(path, &member.key), report))
-        .collect();
+    let mut fields: Vec<Field> =
+        members.iter().filter_map(|member| field(member, path, depth, report)).collect();
     fields.sort_by(|a, b| a.name.cmp(&b.name));
     fields
 }
 
-fn field(found: &Member, path: &str, report: &mut Report) -> Option<Field> {
-    let name = found.key.as_str();
-    let is_word = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-    if !is_word
-        || name.is_empty()
-        || name.len() > MAX_NAME_BYTES
-        || name.starts_with(|c: char| c.is_ascii_digit())
-    {
+fn field(found: &Member, parent: &str, depth: usize, report: &mut Report) -> Option<Field> {
+    let (name, path) = (found.key.as_str(), &join(parent, &found.key));
+    if !is_identifier(name) || name.len() > MAX_NAME_BYTES {
         let hint = Some(
             "use up to 64 ASCII letters, digits and `_`, and do not start with a digit".to_owned(),
         );
@@ -68,140 +118,269 @@ fn field(found: &Member, path: &str, report: &mut Report) -> Option<Field> {
     }
     let members = object(&found.item, path, report)?;
     check_keys(members, path, &FIELD_KEYS, report);
-    let Some(written) = find(members, "type") else {
-        report.error(found.key_span, path, "missing key `type`", Some(TYPES_HINT.to_owned()));
-        return None;
-    };
-    let kind = kind(members, written, path, report)?;
-    let mut number = |key: &str, fits: bool| {
-        let found = find(members, key)?;
-        let path = join(path, key);
-        match found.item.value {
-            _ if !fits => {
-                report.error(
-                    found.key_span,
-                    &path,
-                    format!("`{key}` does not apply to {}", kind.name()),
-                    None,
-                );
-                None
-            }
-            Value::Int(number) => Some(number),
-            Value::Null
-            | Value::Bool(_)
-            | Value::String(_)
-            | Value::Array(_)
-            | Value::Object(_)
-            | Value::Invalid => {
-                type_mismatch(&found.item, &path, "an integer", report);
-                None
-            }
-        }
-    };
-    let (min, max) = (number("min", kind == Type::Int), number("max", kind == Type::Int));
-    let has_length = kind == Type::String || kind.item().is_some();
-    let max_length = number("maxLength", has_length);
-    if let (Some(length), Some(found)) = (max_length, find(members, "maxLength"))
-        && !(1..=MAX_LENGTH).contains(&length)
-    {
-        let message = format!("`maxLength` must be between 1 and {MAX_LENGTH}");
-        report.error(found.item.span, &join(path, "maxLength"), message, None);
+    if let Some(found) = find(members, "defaultExpr").filter(|_| parent != "context") {
+        let message = "`defaultExpr` applies only to the top-level fields of the context";
+        let hint = Some("use `default`, or make the field optional and test it with has()".into());
+        report.error(found.key_span, &join(path, "defaultExpr"), message, hint);
     }
-    let mut field = Field { name: name.to_owned(), kind, default: None, min, max, max_length };
+    let mut field = declaration(name, (members, found.key_span), path, depth, report)?;
     default(members, path, &mut field, report);
     Some(field)
+}
+
+/// Reads a type and its constraints. The name of the items of a list or a map is empty.
+fn declaration(
+    name: &str,
+    (members, span): (&[Member], Span),
+    path: &str,
+    depth: usize,
+    report: &mut Report,
+) -> Option<Field> {
+    let Some(written) = find(members, "type") else {
+        report.error(span, path, "missing key `type`", Some(types_hint()));
+        return None;
+    };
+    let keyword = type_name(&written.item, &join(path, "type"), report)?;
+    for (key, types) in TYPED_KEYS.iter().filter(|(_, types)| !types.contains(&keyword)) {
+        if let Some(found) = find(members, key) {
+            let message = format!("`{key}` does not apply to the type {keyword:?}");
+            let hint = Some(format!("it applies to {}", types.join(", ")));
+            report.error(found.key_span, &join(path, key), message, hint);
+        }
+    }
+    let mut field = of_type(name, (keyword, written.item.span), members, path, depth, report)?;
+    if !field.kind.is_within(MAX_TYPE_DEPTH, &mut { MAX_TYPE_PARTS }) {
+        let message = format!("too many declarations in one field (limit {MAX_TYPE_PARTS})");
+        report.error(span, path, message, None);
+        return None;
+    }
+    let applies = |key: &str| {
+        let is_listed = TYPED_KEYS.iter().any(|it| it.0 == key && it.1.contains(&keyword));
+        find(members, key).filter(|_| is_listed)
+    };
+    let [min, max] = ["min", "max"]
+        .map(|key| applies(key).and_then(|it| literal(it, &field, path, "bound", report)));
+    (field.min, field.max) = (min, max);
+    if let Some(found) = applies("maxLength") {
+        let path = join(path, "maxLength");
+        if let Value::Int(length @ 1..=MAX_LENGTH) = found.item.value {
+            field.max_length = Some(length);
+        } else if found.item.value != Value::Invalid {
+            let message = format!("`maxLength` must be between 1 and {MAX_LENGTH}");
+            report.error(found.item.span, &path, message, None);
+        }
+    }
+    Some(field)
+}
+
+fn type_name<'i>(item: &'i Item, path: &str, report: &mut Report) -> Option<&'i str> {
+    let name = string(item, path, report)?;
+    if !TYPES.contains(&name) {
+        let hint = report.suggestion(name, TYPES).unwrap_or_else(types_hint);
+        report.error(item.span, path, format!("unknown type {}", quoted(name)), Some(hint));
+        return None;
+    }
+    Some(name)
+}
+
+fn types_hint() -> String {
+    format!("expected one of {}", TYPES.join(", "))
+}
+
+/// Builds a field of the type `keyword`, with the parameters of that type from `members`.
+fn of_type(
+    name: &str,
+    (keyword, span): (&str, Span),
+    members: &[Member],
+    path: &str,
+    depth: usize,
+    report: &mut Report,
+) -> Option<Field> {
+    let (key, example) = match keyword {
+        "string" => return Some(Field::new(name, Type::String)),
+        "int" => return Some(Field::new(name, Type::Int)),
+        "double" => return Some(Field::new(name, Type::Double)),
+        "bool" => return Some(Field::new(name, Type::Bool)),
+        "timestamp" => return Some(Field::new(name, Type::Timestamp)),
+        "duration" => return Some(Field::new(name, Type::Duration)),
+        "json" => return Some(Field::new(name, Type::Json)),
+        "enum" => ("values", r#"["low", "high"]"#),
+        "object" if report.format == Format::Toml => ("fields", r#"{ qty = { type = "int" } }"#),
+        "object" => ("fields", r#"{"qty": {"type": "int"}}"#),
+        _ => ("items", r#""string""#),
+    };
+    let Some(found) = find(members, key) else {
+        let hint = format!("declare this {keyword} as in {}", assignment(report, key, example));
+        report.error(span, path, format!("missing key `{key}`"), Some(hint));
+        return None;
+    };
+    let path = &join(path, key);
+    if keyword == "enum" {
+        return Some(Field {
+            values: values(found, path, report)?,
+            ..Field::new(name, Type::String)
+        });
+    }
+    if depth == MAX_TYPE_DEPTH {
+        let message = format!("types are nested too deeply (limit {MAX_TYPE_DEPTH} levels)");
+        report.error(found.key_span, path, message, Some("use the type \"json\"".to_owned()));
+        return None;
+    }
+    if keyword == "object" {
+        let parts = read_level(found, path, depth + 1, report);
+        let members = parts.iter().map(|part| types::Member {
+            name: part.name.as_str().into(),
+            kind: part.kind.clone(),
+            is_required: part.default.is_none(),
+        });
+        let field = Field::new(name, Type::Object(members.collect()));
+        let always_set = parts.iter().filter(|part| !part.is_optional()).count();
+        return Some(Field { parts, always_set, ..field });
+    }
+    let item = if let Value::Object(members) = &found.item.value {
+        check_keys(members, path, &ITEM_KEYS, report);
+        declaration("", (members, found.key_span), path, depth + 1, report)?
+    } else {
+        let keyword = (type_name(&found.item, path, report)?, found.item.span);
+        of_type("", keyword, &[], path, depth + 1, report)?
+    };
+    let container = if keyword == "list" { Type::List } else { Type::Map };
+    let field = Field::new(name, container(item.kind.clone().into()));
+    Some(Field { parts: vec![item], ..field })
+}
+
+/// Reads the `values` of an enum, and sorts them.
+fn values(found: &Member, path: &str, report: &mut Report) -> Option<Vec<String>> {
+    let Value::Array(items) = &found.item.value else {
+        type_mismatch(&found.item, path, "an array of strings", report);
+        return None;
+    };
+    if items.is_empty() || items.len() > MAX_VALUES {
+        let message = format!("expected 1 to {MAX_VALUES} values, found {}", items.len());
+        report.error(found.item.span, path, message, None);
+        return None;
+    }
+    let mut values: Vec<String> = Vec::new();
+    for item in items {
+        let Some(value) = string(item, path, report) else { continue };
+        match values.binary_search_by(|known| known.as_str().cmp(value)) {
+            _ if value.len() > MAX_NAME_BYTES => {
+                let message = format!("a value can be at most {MAX_NAME_BYTES} bytes long");
+                report.error(item.span, path, message, None);
+            }
+            Ok(_) => {
+                report.error(item.span, path, format!("duplicate value {}", quoted(value)), None)
+            }
+            Err(at) => values.insert(at, value.to_owned()),
+        }
+    }
+    Some(values)
 }
 
 /// Reads the keys `default` and `optional` of a field declaration.
 fn default(members: &[Member], path: &str, field: &mut Field, report: &mut Report) {
     let optional = find(members, "optional").is_some_and(|found| boolean(found, path, report));
-    if let Some(found) = find(members, "default") {
-        let path = join(path, "default");
-        let default = data_of(&found.item.value).filter(|data| *data != Data::Null);
-        let error = match &default {
-            Some(default) => field.check(default).err(),
-            None => Some(FieldErrorKind::WrongType(field.kind)),
-        };
-        match error {
-            _ if optional => {
-                report.error(found.key_span, &path, "an optional field cannot have a default", None)
-            }
-            Some(error) => {
-                report.error(found.item.span, &path, format!("default value {error}"), None)
-            }
-            None => {}
+    let mut defaults = ["default", "defaultExpr"].into_iter().filter_map(|key| find(members, key));
+    match (defaults.next(), defaults.next()) {
+        (Some(found), _) if optional => {
+            let message = "an optional field cannot have a default";
+            report.error(found.key_span, &join(path, &found.key), message, None);
         }
-        field.default = default;
-    } else if optional {
-        field.default = Some(Data::Null);
+        (_, Some(found)) => {
+            let message = "a field cannot have both `default` and `defaultExpr`";
+            report.error(found.key_span, &join(path, &found.key), message, None);
+        }
+        (Some(found), _) if found.key == "default" => {
+            field.default = literal(found, field, path, "default value", report);
+        }
+        _ => field.default = optional.then_some(Data::Null),
     }
 }
 
-fn kind(members: &[Member], written: &Member, path: &str, report: &mut Report) -> Option<Type> {
-    let named = |found: &Member, key: &str, known: &[(&str, Type)], report: &mut Report| {
-        let path = join(path, key);
-        let name = string(&found.item, &path, report)?;
-        let kind = known.iter().find(|(known, _)| *known == name).map(|(_, kind)| *kind);
-        if kind.is_none() {
-            let hint = report.suggestion(name, known.iter().map(|(name, _)| *name));
-            let hint = hint.unwrap_or_else(|| TYPES_HINT.to_owned());
-            report.error(
-                found.item.span,
-                &path,
-                format!("unknown type {}", quoted(name)),
-                Some(hint),
-            );
+/// Reads a value of `field` that is written in the definition. `what` names it in messages.
+fn literal(
+    found: &Member,
+    field: &Field,
+    path: &str,
+    what: &str,
+    report: &mut Report,
+) -> Option<Data> {
+    let (written, path) = (data_of(&found.item.value)?, join(path, &found.key));
+    let limit = written.to_string().len() * 8 + MAX_FILLED_BYTES;
+    let (message, hint) = match field.accept(written, &Meter::default()) {
+        Ok(value) if value.bytes() <= limit => {
+            return Some(value);
         }
-        kind
+        Ok(_) => (format!("{what} is too large with the defaults of its members"), None),
+        Err(FieldError { field: inner, kind }) if inner != field.name => {
+            (format!("invalid {what}: {inner} {kind}"), None)
+        }
+        Err(error) => {
+            let is_text = matches!(found.item.value, Value::String(_));
+            let is_expression =
+                found.key == "default" && is_text && field.kind.kind() != Kind::String;
+            let hint = is_expression.then(|| "for an expression, use `defaultExpr`".to_owned());
+            (format!("{what} {}", error.kind), hint)
+        }
     };
-    let kind = named(written, "type", &TYPES, report)?;
-    match (kind, find(members, "items")) {
-        (Type::EmptyList, Some(items)) => named(items, "items", &TYPES[..3], report)?.list(),
-        (Type::EmptyList, None) => {
-            let hint = Some("set `items` to \"string\", \"int\" or \"bool\"".to_owned());
-            report.error(written.item.span, path, "missing key `items`", hint);
-            None
+    report.error(found.item.span, &path, message, hint);
+    None
+}
+
+/// Reads each `defaultExpr` of the context. One can read the fields that do not have one.
+fn computed_defaults(members: &[Member], fields: &mut [Field], report: &mut Report) {
+    let written = |found: &'_ Member| -> Option<(usize, Item)> {
+        let Value::Object(keys) = &found.item.value else { return None };
+        Some((position(fields, &found.key)?, find(keys, "defaultExpr")?.item.clone()))
+    };
+    let written: Vec<(usize, Item)> = members.iter().filter_map(written).collect();
+    for (index, item) in &written {
+        let field = &fields[*index];
+        let path = join(&join("context", &field.name), "defaultExpr");
+        let Some(text) = string(item, &path, report) else { continue };
+        let parsed = Expression::parse(text, Declarations { context: fields, event: None });
+        match parsed.and_then(|it| it.check_enums(field).map(|()| it)) {
+            Err(error) => report_compile_error(report, item, text, &path, error),
+            Ok(found) if !field.kind.accepts(&found.kind) => {
+                let message =
+                    format!("expected {}, found {}", field.kind.name(), found.kind.name());
+                let hint = (field.kind == Type::Timestamp && found.kind == Type::Int)
+                    .then(|| "`now` is an integer; `time` is the same as a timestamp".to_owned());
+                report.error(item.span, &path, message, hint);
+            }
+            Ok(found) if found.reads_field(|read| written.iter().any(|it| it.0 == read)) => {
+                let message = "a `defaultExpr` cannot read a field that has one too";
+                report.error(item.span, &path, message, Some("repeat its expression".to_owned()));
+            }
+            Ok(found) => fields[*index].computed_default = Some(Arc::new(found)),
         }
-        (_, Some(items)) => {
-            report.error(
-                items.key_span,
-                &join(path, "items"),
-                "`items` applies only to lists",
-                None,
-            );
-            None
-        }
-        (kind, None) => Some(kind),
     }
 }
 
-/// The values of `type`. The first three are also the values of `items`.
-const TYPES: [(&str, Type); 4] =
-    [("string", Type::String), ("int", Type::Int), ("bool", Type::Bool), ("list", Type::EmptyList)];
-const TYPES_HINT: &str = "expected \"string\", \"int\", \"bool\" or \"list\"";
-
-/// Converts a value from the source of a definition into `Data`. `None` if no field can hold the
-/// value.
+/// Converts a value in a definition as the JSON reader would. `None` if a part of it is invalid,
+/// which has been reported.
 fn data_of(value: &Value) -> Option<Data> {
-    match value {
-        Value::Bool(value) => Some(Data::Bool(*value)),
-        Value::Int(number) => Some(Data::Int(*number)),
-        Value::String(text) => Some(Data::String(text.as_str().into())),
+    Some(match value {
+        Value::Invalid => return None,
+        Value::Null => Data::Null,
+        Value::Bool(value) => Data::Bool(*value),
+        Value::Int(number) => Data::Int(*number),
+        Value::Double(number) => Data::Json(number.to_string().into()),
+        Value::String(text) => Data::String(text.as_str().into()),
         Value::Array(items) => {
-            Data::list(items.iter().map(|item| data_of(&item.value)).collect::<Option<_>>()?)
+            Data::List(items.iter().map(|item| data_of(&item.value)).collect::<Option<_>>()?)
         }
-        Value::Null | Value::Object(_) | Value::Invalid => None,
-    }
+        Value::Object(members) => {
+            let entry = |it: &Member| Some((Arc::from(it.key.as_str()), data_of(&it.item.value)?));
+            let mut entries: Vec<(Arc<str>, Data)> =
+                members.iter().map(entry).collect::<Option<_>>()?;
+            entries.sort();
+            Data::Map(entries.into())
+        }
+    })
 }
 
 fn source_of(data: &Data) -> Value {
-    match data {
-        Data::Null => Value::Null,
-        Data::Bool(value) => Value::Bool(*value),
-        Data::Int(number) => Value::Int(*number),
-        Data::String(text) => Value::string(text),
-        Data::List(items) => {
-            Value::Array(items.iter().map(|item| source_of(item).into()).collect())
-        }
-    }
+    let item = json::read(&data.to_string(), &mut Report::new(Format::Json));
+    item.expect("a valid value is shallow enough to be read back").value
 }

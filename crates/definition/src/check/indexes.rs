@@ -123,16 +123,20 @@ impl StateReader<'_, '_> {
         None
     }
 
-    /// Resolves a text such as `ctx.customer` to the position of a field that is not a list.
+    /// Resolves a text such as `ctx.customer` to the position of a scalar field.
     fn scalar_field(&mut self, text: &str, span: Span, path: &str) -> Option<usize> {
         let name = text.strip_prefix("ctx.");
         let (message, hint) = match name.map(|name| (name, field::position(self.context, name))) {
-            Some((_, Some(field))) if self.context[field].kind.item().is_none() => {
+            Some((_, Some(field))) if self.context[field].kind.is_scalar() => {
                 return Some(field);
             }
-            Some((name, Some(_))) => (
-                format!("context field {} is a list", quoted(name)),
-                "use a field of type string, int or bool".to_owned(),
+            Some((name, Some(field))) => (
+                format!(
+                    "context field {} is {}",
+                    quoted(name),
+                    self.context[field].kind.kind().name()
+                ),
+                "use a string, an enum, a number, a boolean, a timestamp or a duration".to_owned(),
             ),
             Some((name, None)) => {
                 let names = self.context.iter().map(|field| field.name.as_str());

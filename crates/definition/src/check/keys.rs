@@ -118,8 +118,26 @@ pub(crate) const SEQUENCE_KEYS: Keys =
 /// The keys of a field declaration in a context or a payload.
 pub(crate) const FIELD_KEYS: Keys = Keys {
     what: "a field",
-    known: &["type", "items", "default", "optional", "min", "max", "maxLength"],
-    unsupported: &["enum", "format", "minLength", "pattern", "properties"],
+    known: &[
+        "type",
+        "items",
+        "fields",
+        "values",
+        "default",
+        "defaultExpr",
+        "optional",
+        "min",
+        "max",
+        "maxLength",
+    ],
+    unsupported: &["format", "minLength", "pattern"],
+};
+
+/// The keys of the `items` of a list or a map.
+pub(crate) const ITEM_KEYS: Keys = Keys {
+    what: "`items`",
+    known: &["type", "items", "fields", "values", "min", "max", "maxLength"],
+    unsupported: FIELD_KEYS.unsupported,
 };
 
 /// The keys of a transition.
@@ -133,12 +151,14 @@ pub(crate) const TRANSITION_KEYS: Keys = Keys {
 };
 
 /// Keys that other state machine tools use, each with the equivalent Quorate key.
-const OTHER_NAMES: [(&str, &str); 5] = [
+const OTHER_NAMES: [(&str, &str); 7] = [
     ("id", "machine"),
     ("name", "machine"),
     ("to", "target"),
     ("desc", "description"),
     ("cond", "guard"),
+    ("enum", "values"),
+    ("properties", "fields"),
 ];
 
 /// Reports every unknown key.

@@ -105,7 +105,12 @@ fn large_integers(item: &Item, key_path: &mut KeyPath, report: &mut Report) {
                 key_path.pop();
             }
         }
-        Value::Int(_) | Value::Null | Value::Bool(_) | Value::String(_) | Value::Invalid => {}
+        Value::Int(_)
+        | Value::Double(_)
+        | Value::Null
+        | Value::Bool(_)
+        | Value::String(_)
+        | Value::Invalid => {}
     }
 }
 

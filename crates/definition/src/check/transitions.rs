@@ -9,7 +9,7 @@ use crate::check::members::{boolean, find, object, string, type_mismatch};
 use crate::check::wording::{join, quoted};
 use crate::definition::TimeoutDuration;
 use crate::diagnostic::{Report, Span};
-use crate::expr::data::Type;
+use crate::expr::Type;
 use crate::expr::eval::Expression;
 use crate::expr::parser::{CompileError, Declarations};
 use crate::syntax::tree::{Item, Member, Value};
@@ -107,7 +107,12 @@ impl StateReader<'_, '_> {
                     .then(|| DraftTransition::to(target));
             }
             Value::Object(members) => members,
-            Value::Null | Value::Bool(_) | Value::Int(_) | Value::Array(_) | Value::Invalid => {
+            Value::Null
+            | Value::Bool(_)
+            | Value::Int(_)
+            | Value::Double(_)
+            | Value::Array(_)
+            | Value::Invalid => {
                 type_mismatch(item, path, "a state name, \"ignore\" or a transition", self.report);
                 return None;
             }
@@ -184,9 +189,14 @@ impl StateReader<'_, '_> {
             let value = self.expression(
                 &member.item,
                 &path,
-                &[self.context[index].kind, Type::Null],
+                &[self.context[index].kind.clone(), Type::Null],
                 names,
             );
+            if let Some(value) = &value
+                && let Err(error) = value.check_enums(&self.context[index])
+            {
+                report_compile_error(self.report, &member.item, value.text(), &path, error);
+            }
             assignments.extend(value.map(|value| (index, value)));
         }
         assignments.sort_by_key(|(index, _)| *index);
@@ -203,7 +213,7 @@ impl StateReader<'_, '_> {
     ) -> Option<Arc<Expression>> {
         let text = string(item, path, self.report)?;
         match Expression::parse(text, names) {
-            Ok(found) if expected.iter().any(|kind| found.kind.unify(*kind) == Some(*kind)) => {
+            Ok(found) if expected.iter().any(|kind| kind.accepts(&found.kind)) => {
                 Some(Arc::new(found))
             }
             Ok(found) => {
@@ -354,7 +364,7 @@ impl StateReader<'_, '_> {
                 None
             }
             None => self
-                .expression(&timeout.item, &timeout_path, &[Type::Int], names)
+                .expression(&timeout.item, &timeout_path, &[Type::Int, Type::Duration], names)
                 .map(TimeoutDuration::Computed),
         };
         draft.timeout = limit.map(|limit| Timeout { text: text.to_owned(), limit });
@@ -387,7 +397,7 @@ impl StateReader<'_, '_> {
 
 /// Reports an error in an expression at its position in the source. If the string has escape
 /// sequences, the whole string is marked.
-fn report_compile_error(
+pub(crate) fn report_compile_error(
     report: &mut Report,
     item: &Item,
     text: &str,

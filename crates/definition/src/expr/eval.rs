@@ -1,15 +1,16 @@
-//! The syntax tree of an expression, and its evaluation.
+//! Compiled expressions, and their evaluation.
 
 use std::sync::Arc;
 
-use crate::expr::backoff::{BACKOFF_COST, backoff};
-use crate::expr::data::{Data, Type};
+use crate::expr::function::Function;
 use crate::expr::parser::{CompileError, Declarations};
+use crate::expr::tree::{BinaryOp, Macro, Node, Operation};
+use crate::expr::{Data, Timestamp, Type};
 use crate::field::Field;
 use crate::meter::Meter;
 
 /// The maximum length of an expression and of each string that it computes, in bytes. Also the
-/// maximum number of items in a computed list.
+/// maximum number of items in a computed list or map.
 pub const MAX_EXPRESSION_BYTES: usize = 4 * 1024;
 /// The maximum number of nested operations.
 pub(crate) const MAX_EXPRESSION_DEPTH: u32 = 32;
@@ -18,62 +19,8 @@ pub(crate) const MAX_EXPRESSION_DEPTH: u32 = 32;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Expression {
     pub(crate) text: Arc<str>,
-    pub(crate) root: Node,
+    root: Node,
     pub(crate) kind: Type,
-}
-
-/// A node of the syntax tree of an expression.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Node {
-    /// The byte offset of the operation in the text of the expression, for error messages.
-    pub(crate) at: usize,
-    pub(crate) what: Operation,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Operation {
-    Value(Data),
-    /// A field of the context, by its number.
-    Context(usize),
-    /// A field of the payload.
-    Event(usize),
-    State,
-    Now,
-    Id,
-    Actor,
-    Not(Box<Node>),
-    Negate(Box<Node>),
-    Has(Box<Node>),
-    Size(Box<Node>),
-    BinaryOp(BinaryOp, Box<[Node; 2]>),
-    If(Box<[Node; 3]>),
-    List(Vec<Node>),
-    /// `backoff(attempt, base, cap)`, with all three as integers.
-    Backoff(Box<[Node; 3]>),
-}
-
-/// The operations with two operands.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) enum BinaryOp {
-    Or,
-    And,
-    Equal,
-    NotEqual,
-    Less,
-    LessOrEqual,
-    Greater,
-    GreaterOrEqual,
-    In,
-    Add,
-    Subtract,
-    Multiply,
-    Divide,
-    Remainder,
-    /// Indexing into a list: `list[index]`.
-    At,
-    StartsWith,
-    EndsWith,
-    Contains,
 }
 
 /// The variables that an expression can read, and the meter that pays for it.
@@ -89,10 +36,20 @@ pub struct Scope<'a> {
     pub id: &'a str,
     /// `actor`: the caller, if known.
     pub actor: Option<&'a str>,
-    /// `now`: the time of the log entry, in milliseconds since the Unix epoch.
+    /// `now` and `time`: the time of the log entry, in milliseconds since the Unix epoch.
     pub now_ms: u64,
-    /// Is charged one unit per operation, and one per 64 bytes of operands.
+    /// `created`: the time at which the instance was created, in milliseconds since the Unix epoch.
+    pub created_ms: u64,
+    /// Is charged one unit per operation, and one per 64 bytes that it reads or builds.
     pub meter: &'a Meter,
+}
+
+impl<'a> Scope<'a> {
+    /// Returns a scope without fields, names or a caller, at time 0.
+    pub fn empty(meter: &'a Meter) -> Scope<'a> {
+        let (context, event) = (&[][..], &[][..]);
+        Scope { context, event, state: "", id: "", actor: None, now_ms: 0, created_ms: 0, meter }
+    }
 }
 
 /// Why an evaluation failed. Replies store the discriminant, so add new variants at the end.
@@ -116,6 +73,27 @@ pub enum EvalErrorKind {
     /// Evaluating the expression would exceed the cost limit.
     #[error("expression exceeds the cost limit")]
     Cost,
+    /// A map does not have the key.
+    #[error("no such key (check it with `in`)")]
+    NoSuchKey,
+    /// A map literal has two equal keys.
+    #[error("duplicate key")]
+    DuplicateKey,
+    /// A string does not spell a value of the requested type.
+    #[error("cannot convert the string")]
+    Conversion,
+    /// A double would be NaN or infinite.
+    #[error("result is not a finite number")]
+    NotFinite,
+    /// A timestamp would be outside the years 1 to 9999, or a duration longer than 292 years.
+    #[error("timestamp or duration out of range")]
+    TimeOutOfRange,
+    /// A cron schedule is invalid or never fires, or a period in months is not positive.
+    #[error("invalid schedule")]
+    Schedule,
+    /// `math.least` or `math.greatest` got an empty list.
+    #[error("list is empty")]
+    EmptyList,
 }
 
 /// A failed evaluation.
@@ -152,6 +130,11 @@ impl Expression {
         Ok(filter)
     }
 
+    /// Returns the static type.
+    pub fn kind(&self) -> &Type {
+        &self.kind
+    }
+
     /// Returns the source text.
     pub fn text(&self) -> &str {
         &self.text
@@ -159,7 +142,7 @@ impl Expression {
 
     /// Returns the fields that must have a certain value for this boolean expression to be true:
     /// its conjuncts of the forms `ctx.f == literal`, `ctx.f`, `!ctx.f` and `!has(ctx.f)`. An index
-    /// can look them up. The values are never lists; [`Data::Null`] means that the field is not set.
+    /// can look them up. The values are scalars; [`Data::Null`] means that the field is not set.
     ///
     /// # Panics
     /// If `context` is not the context with which the expression was parsed.
@@ -180,38 +163,31 @@ impl Expression {
         self.root.equality().is_some()
     }
 
+    /// Whether the value may depend on the time of evaluation.
+    fn reads_time(&self) -> bool {
+        use Function::{Backoff, Cron, NextMonthly};
+        use Operation::{Call, Now, Time};
+        self.root.any(&|what| matches!(what, Now | Time | Call(Backoff | Cron | NextMonthly, _)))
+    }
+
+    /// Whether the expression reads a context field whose index passes `test`.
+    pub(crate) fn reads_field(&self, test: impl Fn(usize) -> bool) -> bool {
+        self.root.any(&|what| matches!(what, Operation::Context(field) if test(*field)))
+    }
+
     /// Whether the expression is constant and does not evaluate to true.
     pub(crate) fn is_always_false(&self) -> bool {
-        fn is_constant(node: &Node) -> bool {
-            match &node.what {
-                Operation::Value(_) => true,
-                Operation::Context(_)
-                | Operation::Event(_)
-                | Operation::State
-                | Operation::Now
-                | Operation::Id
-                | Operation::Actor
-                | Operation::Backoff(_) => false,
-                Operation::Not(operand)
-                | Operation::Negate(operand)
-                | Operation::Has(operand)
-                | Operation::Size(operand) => is_constant(operand),
-                Operation::BinaryOp(_, operands) => operands.iter().all(is_constant),
-                Operation::If(parts) => parts.iter().all(is_constant),
-                Operation::List(items) => items.iter().all(is_constant),
-            }
-        }
-        let meter = Meter::default();
-        let scope = Scope {
-            context: &[],
-            event: &[],
-            state: "",
-            id: "",
-            actor: None,
-            now_ms: 0,
-            meter: &meter,
-        };
-        is_constant(&self.root) && self.eval(&scope) != Ok(Data::Bool(true))
+        use Operation::{Actor, Context, Created, Event, Id, State};
+        let is_variable =
+            |what: &_| matches!(*what, Context(_) | Event(_) | State | Created | Id | Actor);
+        !self.reads_time()
+            && !self.root.any(&is_variable)
+            && self.eval(&Scope::empty(&Meter::default())) != Ok(Data::Bool(true))
+    }
+
+    /// Checks the string literals that an assignment to `field` would store in an enum.
+    pub(crate) fn check_enums(&self, field: &Field) -> Result<(), CompileError> {
+        self.root.check_enums(field)
     }
 
     /// Evaluates the expression.
@@ -222,7 +198,7 @@ impl Expression {
     /// # Panics
     /// If `scope` does not match the declarations with which the expression was parsed.
     pub fn eval(&self, scope: &Scope<'_>) -> Result<Data, EvalError> {
-        Evaluator { scope }.value(&self.root)
+        Evaluator { scope, local: None }.value(&self.root)
     }
 
     /// Like [`eval`](Self::eval), but yields [`Data::Null`] if the result is an optional field that
@@ -231,195 +207,217 @@ impl Expression {
     /// # Errors
     /// See [`EvalErrorKind`].
     pub fn eval_optional(&self, scope: &Scope<'_>) -> Result<Data, EvalError> {
-        Evaluator { scope }.any_value(&self.root)
-    }
-}
-
-impl Node {
-    /// Returns the field that this condition fixes, and its value.
-    fn equality(&self) -> Option<(usize, Data)> {
-        if let Operation::BinaryOp(BinaryOp::Equal, operands) = &self.what {
-            let [left, right] = &**operands;
-            return left.field().zip(right.literal()).or_else(|| right.field().zip(left.literal()));
-        }
-        let Operation::Not(operand) = &self.what else {
-            return Some((self.field()?, Data::Bool(true)));
-        };
-        if let Operation::Has(operand) = &operand.what {
-            return Some((operand.field()?, Data::Null));
-        }
-        Some((operand.field()?, Data::Bool(false)))
-    }
-
-    fn field(&self) -> Option<usize> {
-        if let Operation::Context(field) = self.what { Some(field) } else { None }
-    }
-
-    fn literal(&self) -> Option<Data> {
-        if let Operation::Negate(operand) = &self.what
-            && let Operation::Value(Data::Int(number)) = operand.what
-        {
-            return number.checked_neg().map(Data::Int);
-        }
-        if let Operation::Value(value) = &self.what { Some(value.clone()) } else { None }
+        Evaluator { scope, local: None }.any_value(&self.root)
     }
 }
 
 struct Evaluator<'a> {
     scope: &'a Scope<'a>,
+    /// The variable of the innermost macro, and the evaluator outside that macro.
+    local: Option<(&'a Data, &'a Evaluator<'a>)>,
 }
 
+#[expect(clippy::wildcard_enum_match_arm, reason = "the type check rules out other operands")]
 impl Evaluator<'_> {
+    #[inline]
     fn value(&self, node: &Node) -> Result<Data, EvalError> {
-        let value = self.any_value(node)?;
-        if value == Data::Null && !matches!(node.what, Operation::Value(_)) {
-            return Err(EvalError { at: node.at, kind: EvalErrorKind::Null });
+        match self.any_value(node) {
+            Ok(Data::Null) if !matches!(node.what, Operation::Value(_)) => {
+                Err(EvalError { at: node.at, kind: EvalErrorKind::Null })
+            }
+            result => result,
         }
-        Ok(value)
     }
 
     /// Evaluates the expression `node`. Returns null if `node` is an optional field that is not
     /// set.
     fn any_value(&self, node: &Node) -> Result<Data, EvalError> {
-        let fail = |kind| EvalError { at: node.at, kind };
         self.charge(1, node)?;
         Ok(match &node.what {
             Operation::Value(value) => value.clone(),
             Operation::Context(index) => self.scope.context[*index].clone(),
             Operation::Event(index) => self.scope.event[*index].clone(),
-            Operation::State => Data::String(self.scope.state.into()),
             Operation::Now => Data::Int(i64::try_from(self.scope.now_ms).unwrap_or(i64::MAX)),
+            Operation::Has(field) => Data::Bool(!matches!(self.any_value(field)?, Data::Null)),
+            Operation::Not(operand) => Data::Bool(!self.boolean(operand)?),
+            Operation::BinaryOp(operator @ (BinaryOp::Or | BinaryOp::And), operands) => {
+                let results = operands.iter().map(|operand| self.boolean(operand));
+                Data::Bool(decide(*operator == BinaryOp::Or, results)?)
+            }
+            Operation::BinaryOp(operator, operands) => {
+                return self.binary(node, *operator, operands);
+            }
+            _ => return self.less_common(node),
+        })
+    }
+
+    /// The rest of `any_value`, kept apart so that its frame does not slow down simple guards.
+    #[inline(never)]
+    fn less_common(&self, node: &Node) -> Result<Data, EvalError> {
+        let fail = |kind| EvalError { at: node.at, kind };
+        Ok(match &node.what {
+            Operation::Local(depth) => {
+                let mut locals = std::iter::successors(self.local, |(_, outer)| outer.local);
+                locals.nth(*depth).expect("the variable is in scope").0.clone()
+            }
+            Operation::State => Data::String(self.scope.state.into()),
+            Operation::Time => Data::Timestamp(Timestamp::from_ms(self.scope.now_ms)),
+            Operation::Created => Data::Timestamp(Timestamp::from_ms(self.scope.created_ms)),
             Operation::Id => Data::String(self.scope.id.into()),
             Operation::Actor => {
                 self.scope.actor.map_or(Data::Null, |actor| Data::String(actor.into()))
             }
-            Operation::Has(field) => Data::Bool(self.any_value(field)? != Data::Null),
-            Operation::Not(operand) => Data::Bool(!self.boolean(operand)?),
-            Operation::Negate(operand) => Data::Int(
-                self.number(operand)?.checked_neg().ok_or_else(|| fail(EvalErrorKind::Overflow))?,
-            ),
+            Operation::Negate(operand) => self.value(operand)?.negate().map_err(fail)?,
             Operation::Size(operand) => match self.value(operand)? {
                 Data::String(text) => {
                     self.charge(text.len() / COST_BYTES, node)?;
                     Data::Int(text.chars().count() as i64)
                 }
                 Data::List(items) => Data::Int(items.len() as i64),
-                Data::Null | Data::Bool(_) | Data::Int(_) => unreachable!("the type was checked"),
+                Data::Map(entries) => Data::Int(entries.len() as i64),
+                _ => unreachable!("the type was checked"),
             },
+            Operation::Member(object, name) => {
+                self.charge(name.len() / COST_BYTES, node)?;
+                self.value(object)?.get(name).cloned().unwrap_or(Data::Null)
+            }
             Operation::If(parts) => {
                 let [condition, yes, no] = &**parts;
-                let chosen = if self.boolean(condition)? { yes } else { no };
-                self.any_value(chosen)?
+                self.any_value(if self.boolean(condition)? { yes } else { no })?
             }
             Operation::List(items) => {
-                let items =
-                    items.iter().map(|item| self.value(item)).collect::<Result<Vec<_>, _>>()?;
-                Data::List(items.into())
+                let items = items.iter().map(|item| self.stored(self.value(item)?, node));
+                Data::List(items.collect::<Result<Vec<_>, _>>()?.into())
             }
-            Operation::Backoff(arguments) => {
-                let [attempt, base, cap] = &**arguments;
-                let (attempt, base_ms, cap_ms) =
-                    (self.number(attempt)?, self.number(base)?, self.number(cap)?);
-                self.charge(BACKOFF_COST, node)?;
-                Data::Int(backoff(attempt, base_ms, cap_ms, self.scope.now_ms, self.scope.id))
+            Operation::Map(parts) => self.map(node, parts)?,
+            Operation::Call(function, arguments) => {
+                let arguments = arguments.iter().map(|argument| self.value(argument));
+                let (arguments, mut cost) = (arguments.collect::<Result<Vec<_>, _>>()?, 0);
+                let result = function.call(&arguments, self.scope, &mut cost);
+                self.charge(cost, node)?;
+                result.map_err(fail)?
             }
-            Operation::BinaryOp(operator, operands) => self.binary(node, *operator, operands)?,
+            Operation::Macro(kind, parts) => self.comprehension(node, *kind, parts)?,
+            _ => unreachable!("`any_value` handles the other operations"),
         })
     }
 
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "each operator has the operands that its type check permits"
-    )]
     fn binary(
         &self,
         node: &Node,
         operator: BinaryOp,
-        operands: &[Node; 2],
+        [left, right]: &[Node; 2],
     ) -> Result<Data, EvalError> {
-        let fail = |kind| EvalError { at: node.at, kind };
-        let [left, right] = operands;
-        match operator {
-            BinaryOp::Or => return Ok(Data::Bool(self.boolean(left)? || self.boolean(right)?)),
-            BinaryOp::And => return Ok(Data::Bool(self.boolean(left)? && self.boolean(right)?)),
-            _ => {}
-        }
-        let compares = matches!(operator, BinaryOp::Equal | BinaryOp::NotEqual);
-        let operand = |node| if compares { self.any_value(node) } else { self.value(node) };
-        let (left, right) = (operand(left)?, operand(right)?);
-        self.charge((left.bytes() + right.bytes()) / COST_BYTES, node)?;
-        let order = |ordering: std::cmp::Ordering| match operator {
-            BinaryOp::Less => ordering.is_lt(),
-            BinaryOp::LessOrEqual => ordering.is_le(),
-            BinaryOp::Greater => ordering.is_gt(),
-            _ => ordering.is_ge(),
+        let (left, right) = match operator {
+            BinaryOp::Equal | BinaryOp::NotEqual => (self.any_value(left)?, self.any_value(right)?),
+            BinaryOp::In => (self.any_value(left)?, self.value(right)?),
+            _ => (self.value(left)?, self.value(right)?),
         };
-        Ok(match (operator, left, right) {
-            (BinaryOp::Equal, left, right) => Data::Bool(left == right),
-            (BinaryOp::NotEqual, left, right) => Data::Bool(left != right),
-            (BinaryOp::In, item, Data::List(items)) => Data::Bool(items.contains(&item)),
-            (BinaryOp::At, Data::List(items), Data::Int(index)) => {
-                let item = usize::try_from(index).ok().and_then(|index| items.get(index));
-                item.cloned().ok_or_else(|| fail(EvalErrorKind::IndexOutOfRange))?
+        let fail = |kind| EvalError { at: node.at, kind };
+        let cost = match (operator, &left, &right) {
+            (_, Data::Int(one), Data::Int(other)) => {
+                return operator.apply_to_ints(*one, *other).map_err(fail);
             }
-            (BinaryOp::StartsWith, Data::String(text), Data::String(part)) => {
-                Data::Bool(text.starts_with(&*part))
+            // A lookup compares its key with a few others, and reads nothing else.
+            (BinaryOp::At, _, key) | (BinaryOp::In, key, Data::Map(_)) => {
+                key.bytes() / KEY_COST_BYTES
             }
-            (BinaryOp::EndsWith, Data::String(text), Data::String(part)) => {
-                Data::Bool(text.ends_with(&*part))
+            (BinaryOp::Add, Data::Map(one), Data::Map(other)) => {
+                one.len() + other.len() + (left.bytes() + right.bytes()) / COST_BYTES
             }
-            (BinaryOp::Contains, Data::String(text), Data::String(part)) => {
-                Data::Bool(text.contains(&*part))
-            }
-            (BinaryOp::Add, Data::String(one), Data::String(other)) => {
-                if one.len() + other.len() > MAX_EXPRESSION_BYTES {
-                    return Err(fail(EvalErrorKind::TooLong));
-                }
-                Data::String([&*one, &*other].concat().into())
-            }
-            (BinaryOp::Add, Data::List(one), Data::List(other)) => {
-                if one.len() + other.len() > MAX_EXPRESSION_BYTES {
-                    return Err(fail(EvalErrorKind::TooLong));
-                }
-                Data::List(one.iter().chain(other.iter()).cloned().collect())
-            }
-            (operator, Data::Int(one), Data::Int(other)) => {
-                let result = match operator {
-                    BinaryOp::Add => one.checked_add(other),
-                    BinaryOp::Subtract => one.checked_sub(other),
-                    BinaryOp::Multiply => one.checked_mul(other),
-                    BinaryOp::Divide | BinaryOp::Remainder if other == 0 => {
-                        return Err(fail(EvalErrorKind::DivisionByZero));
-                    }
-                    BinaryOp::Divide => one.checked_div(other),
-                    BinaryOp::Remainder => one.checked_rem(other),
-                    _ => return Ok(Data::Bool(order(one.cmp(&other)))),
-                };
-                Data::Int(result.ok_or_else(|| fail(EvalErrorKind::Overflow))?)
-            }
-            (_, Data::String(one), Data::String(other)) => Data::Bool(order(one.cmp(&other))),
-            _ => unreachable!("the types were checked"),
-        })
+            _ => (left.bytes() + right.bytes()) / COST_BYTES,
+        };
+        self.charge(cost, node)?;
+        operator.apply(&left, &right).map_err(fail)
     }
 
-    fn boolean(&self, node: &Node) -> Result<bool, EvalError> {
-        Ok(self.value(node)? == Data::Bool(true))
-    }
-
-    fn number(&self, node: &Node) -> Result<i64, EvalError> {
-        match self.value(node)? {
-            Data::Int(number) => Ok(number),
-            Data::Null | Data::Bool(_) | Data::String(_) | Data::List(_) => {
+    fn map(&self, node: &Node, parts: &[Node]) -> Result<Data, EvalError> {
+        let entry = |entry: &[Node]| {
+            let Data::String(key) = self.stored(self.value(&entry[0])?, node)? else {
                 unreachable!("the type was checked")
+            };
+            Ok((key, self.stored(self.any_value(&entry[1])?, node)?))
+        };
+        let mut entries = parts.chunks(2).map(entry).collect::<Result<Vec<_>, EvalError>>()?;
+        entries.sort_by(|a, b| a.0.cmp(&b.0));
+        if entries.windows(2).any(|pair| pair[0].0 == pair[1].0) {
+            return Err(EvalError { at: node.at, kind: EvalErrorKind::DuplicateKey });
+        }
+        Ok(Data::Map(entries.into()))
+    }
+
+    fn comprehension(&self, node: &Node, kind: Macro, parts: &[Node]) -> Result<Data, EvalError> {
+        let range = self.value(&parts[0])?;
+        let (items, entries) = match &range {
+            Data::List(items) => (&items[..], &[][..]),
+            Data::Map(entries) => (&[][..], &entries[..]),
+            _ => unreachable!("the type was checked"),
+        };
+        let items =
+            items.iter().cloned().chain(entries.iter().map(|it| Data::String(it.0.clone())));
+        let with = |item: &Data, body: &Node| {
+            Evaluator { scope: self.scope, local: Some((item, self)) }.value(body)
+        };
+        let test = |item: &Data| Ok(matches!(with(item, &parts[1])?, Data::Bool(true)));
+        if let Macro::All | Macro::Exists = kind {
+            return decide(kind == Macro::Exists, items.map(|item| test(&item))).map(Data::Bool);
+        }
+        let (mut kept, mut count) = (Vec::new(), 0);
+        for item in items {
+            let has_test = kind != Macro::Map || parts.len() == 3;
+            if has_test && !test(&item)? {
+                continue;
             }
+            match kind {
+                Macro::Filter => kept.push(self.stored(item, node)?),
+                Macro::Map => kept.push(self.stored(with(&item, &parts[parts.len() - 1])?, node)?),
+                _ => count += 1,
+            }
+        }
+        Ok(if kind == Macro::ExistsOne { Data::Bool(count == 1) } else { Data::List(kept.into()) })
+    }
+
+    /// Charges for putting a value into a list or a map. The whole size counts, although the value
+    /// is shared and not copied: otherwise nested literals would build values of exponential size.
+    fn stored(&self, value: Data, node: &Node) -> Result<Data, EvalError> {
+        self.charge(value.item_bytes() / COST_BYTES, node).map(|()| value)
+    }
+
+    #[inline]
+    fn boolean(&self, node: &Node) -> Result<bool, EvalError> {
+        match self.any_value(node)? {
+            Data::Bool(value) => Ok(value),
+            _ => Err(EvalError { at: node.at, kind: EvalErrorKind::Null }),
         }
     }
 
+    #[inline]
     fn charge(&self, cost: usize, node: &Node) -> Result<(), EvalError> {
         let fail = EvalError { at: node.at, kind: EvalErrorKind::Cost };
         if self.scope.meter.charge_expression(cost) { Ok(()) } else { Err(fail) }
     }
 }
 
+/// Combines booleans with `||` if `decisive` is true, and with `&&` otherwise. As in CEL, a decisive
+/// operand absorbs the errors of all others. Running out of budget is not absorbed.
+#[inline]
+fn decide(
+    decisive: bool,
+    operands: impl Iterator<Item = Result<bool, EvalError>>,
+) -> Result<bool, EvalError> {
+    let mut outcome = Ok(!decisive);
+    for operand in operands {
+        match operand {
+            Ok(value) if value == decisive => return Ok(decisive),
+            Ok(_) => {}
+            Err(error) if error.kind == EvalErrorKind::Cost => return Err(error),
+            Err(error) => outcome = outcome.and(Err(error)),
+        }
+    }
+    outcome
+}
+
 /// The bytes of operands that cost one meter unit.
 const COST_BYTES: usize = 64;
+/// The bytes of a key that cost one meter unit to look up.
+const KEY_COST_BYTES: usize = 16;

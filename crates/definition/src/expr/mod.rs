@@ -1,15 +1,36 @@
-//! Expressions for guards, assignments, timeouts and `where` filters: a statically typed subset of
-//! [CEL](https://cel.dev).
+//! Expressions for guards, assignments, timers and `where` filters: a statically typed subset of
+//! [CEL](https://cel.dev), described in `docs/expressions.md`.
 //!
 //! [`Expression::parse`] compiles a text against the fields in scope, and [`Expression::eval`]
 //! computes its [`Data`]. Evaluation is deterministic and charged to a
 //! [`Meter`](crate::meter::Meter), so every node gets the same result or the same error.
+//!
+//! ```
+//! use quorate_definition::expr::{Declarations, Expression, Scope};
+//! use quorate_definition::meter::Meter;
+//!
+//! let text = "[1, 2].map(n, timestamp('2028-01-31T09:00:00Z').addMonths(n))";
+//! let expression = Expression::parse(text, Declarations { context: &[], event: None })?;
+//! let value = expression.eval(&Scope::empty(&Meter::default()))?;
+//! assert_eq!(value.to_string(), r#"["2028-02-29T09:00:00Z","2028-03-31T09:00:00Z"]"#);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
 mod backoff;
+mod cron;
 pub(crate) mod data;
+mod double;
 pub(crate) mod eval;
+mod function;
+mod lexer;
 pub(crate) mod parser;
+mod time;
+mod tree;
+pub(crate) mod types;
 
-pub use data::{Data, Type};
+pub use data::Data;
+pub use double::Double;
 pub use eval::{EvalError, EvalErrorKind, Expression, MAX_EXPRESSION_BYTES, Scope};
 pub use parser::{CompileError, Declarations};
+pub use time::{Duration, Timestamp};
+pub use types::{Kind, Member, Type};

@@ -2,16 +2,26 @@
 //!
 //! ```text
 //! expr    = binary [ "?" expr ":" expr ]
-//! binary  = || , && , == != < <= > >= in , + - , * / %   (each level binds tighter than the one before)
-//! unary   = "!" unary | "-" unary | primary { "." method "(" expr ")" | "[" expr "]" }
-//! primary = number | string | true | false | null | ctx.NAME | event.NAME | state | now | id | actor
-//!         | size(expr) | has(expr) | backoff(expr, expr, expr) | "[" expr, … "]" | "(" expr ")"
+//! binary  = || , && , == != < <= > >= in , + - , * / %   (each binds tighter than the one before)
+//! unary   = "!" unary | "-" unary | primary { "." NAME [ "(" expr, … ")" ] | "[" expr "]" }
+//! primary = literal | ctx.NAME | event.NAME | NAME | NAME "(" expr, … ")"
+//!         | "[" expr, … "]" | "{" expr ":" expr, … "}" | "(" expr ")"
 //! ```
 
+#![expect(clippy::wildcard_enum_match_arm, reason = "each rule accepts a few tokens and types")]
+
+use std::sync::Arc;
+
 use crate::check::transitions::duration_ms;
-use crate::expr::data::{Data, Type};
-use crate::expr::eval::{BinaryOp, MAX_EXPRESSION_BYTES, MAX_EXPRESSION_DEPTH, Node, Operation};
-use crate::field::Field;
+use crate::check::wording::quoted;
+use crate::expr::cron::Schedule;
+use crate::expr::eval::{MAX_EXPRESSION_BYTES, MAX_EXPRESSION_DEPTH};
+use crate::expr::function::{FUNCTIONS, Function, METHODS};
+use crate::expr::lexer::{self, Token};
+use crate::expr::tree::{BinaryOp, Macro, Node, Operation};
+use crate::expr::types::{self, Member, Type};
+use crate::expr::{Data, Duration, Timestamp};
+use crate::field::{Field, MAX_TYPE_DEPTH, MAX_TYPE_PARTS};
 use crate::suggest::did_you_mean;
 
 /// The fields that an expression can refer to.
@@ -41,6 +51,16 @@ impl CompileError {
         CompileError { start: span.start, end: span.end, what, hint: None, candidates: Vec::new() }
     }
 
+    /// An error that points to the single character at the byte offset `at` of `text`.
+    pub(super) fn at(text: &str, at: usize, what: impl Into<String>) -> CompileError {
+        let end = text[at..].chars().next().map_or(at, |c| at + c.len_utf8());
+        CompileError::new(at..end, what.into())
+    }
+
+    pub(super) fn with_hint(self, hint: impl Into<String>) -> CompileError {
+        CompileError { hint: Some(hint.into()), ..self }
+    }
+
     /// Formats the error with a hint, such as a similar name. `text` is the expression that failed
     /// to parse.
     pub fn describe(&self, text: &str) -> String {
@@ -54,35 +74,20 @@ impl CompileError {
 }
 
 /// Parses an expression. Returns its operations and its type.
-pub(crate) fn parse(text: &str, names: Declarations<'_>) -> Result<(Node, Type), CompileError> {
+pub(super) fn parse(text: &str, names: Declarations<'_>) -> Result<(Node, Type), CompileError> {
     if text.len() > MAX_EXPRESSION_BYTES {
         let what =
             format!("expression is too long: {} bytes (limit {MAX_EXPRESSION_BYTES})", text.len());
         return Err(CompileError::new(0..text.len(), what));
     }
-    let mut parser = Parser { text, names, start: 0, end: 0, token: Token::End, nesting: 0 };
-    parser.advance()?;
+    let (token, start, end) = lexer::next(text, 0)?;
+    let mut parser = Parser { text, names, locals: Vec::new(), start, end, token, nesting: 0 };
     let whole = parser.conditional()?;
     if parser.token != Token::End {
         return Err(parser.unexpected("an operator"));
     }
     Ok((whole.node, whole.kind))
 }
-
-#[derive(Clone, PartialEq, Debug)]
-enum Token<'a> {
-    Number(i64),
-    String(String),
-    Ident(&'a str),
-    Punct(&'static str),
-    End,
-}
-
-/// The operators and punctuation tokens. Longer tokens come first, so that `<=` is not read as `<`.
-const PUNCTUATION: [&str; 23] = [
-    "||", "&&", "==", "!=", "<=", ">=", "<", ">", "+", "-", "*", "/", "%", "!", "?", ":", "(", ")",
-    "[", "]", ",", ".", "=",
-];
 
 /// The binary operators by precedence, lowest first.
 const PRECEDENCE: [&[(&str, BinaryOp)]; 5] = [
@@ -101,9 +106,25 @@ const PRECEDENCE: [&[(&str, BinaryOp)]; 5] = [
     &[("*", BinaryOp::Multiply), ("/", BinaryOp::Divide), ("%", BinaryOp::Remainder)],
 ];
 
+const VARIABLES: [&str; 8] = ["ctx", "event", "state", "now", "time", "created", "id", "actor"];
+const STRING_METHODS: [(&str, BinaryOp); 3] = [
+    ("startsWith", BinaryOp::StartsWith),
+    ("endsWith", BinaryOp::EndsWith),
+    ("contains", BinaryOp::Contains),
+];
+const MACROS: [(&str, Macro); 5] = [
+    ("all", Macro::All),
+    ("exists", Macro::Exists),
+    ("exists_one", Macro::ExistsOne),
+    ("filter", Macro::Filter),
+    ("map", Macro::Map),
+];
+
 struct Parser<'a, 'n> {
     text: &'a str,
     names: Declarations<'n>,
+    /// The variables of the enclosing macros, innermost last.
+    locals: Vec<(&'a str, Type, Option<&'n Field>)>,
     /// The byte offset at which the current token starts.
     start: usize,
     end: usize,
@@ -112,14 +133,42 @@ struct Parser<'a, 'n> {
 }
 
 /// A node of the syntax tree, with its type and the depth of its subtree.
-struct Typed {
+struct Typed<'n> {
     node: Node,
     kind: Type,
     depth: u32,
+    /// The declaration of the value, if it is a field or a part of one.
+    field: Option<&'n Field>,
 }
 
-impl<'a> Parser<'a, '_> {
-    fn conditional(&mut self) -> Result<Typed, CompileError> {
+type Parsed<'n> = Result<Typed<'n>, CompileError>;
+
+impl<'n> Typed<'n> {
+    fn leaf(at: usize, kind: Type, what: Operation) -> Typed<'n> {
+        Typed { node: Node { at, what }, kind, depth: 1, field: None }
+    }
+
+    fn string(&self) -> Option<&Arc<str>> {
+        if let Operation::Value(Data::String(text)) = &self.node.what { Some(text) } else { None }
+    }
+
+    /// Before comparing `other` with this value: checks its literals against the declaration, and
+    /// converts an integer as the comparison would, so that an index can look it up.
+    fn adapt(&self, other: &mut Typed<'_>) -> Result<(), CompileError> {
+        let literal = match &mut other.node.what {
+            Operation::Negate(operand) => &mut operand.what,
+            what => what,
+        };
+        if let (Type::Double, Operation::Value(Data::Int(number))) = (&self.kind, &*literal) {
+            (*literal, other.kind) =
+                (Operation::Value(Data::Double((*number).into())), Type::Double);
+        }
+        self.field.map_or(Ok(()), |field| other.node.check_enums(field))
+    }
+}
+
+impl<'a, 'n> Parser<'a, 'n> {
+    fn conditional(&mut self) -> Parsed<'n> {
         self.descend()?;
         let condition = self.binary(0)?;
         let at = self.start;
@@ -127,22 +176,14 @@ impl<'a> Parser<'a, '_> {
             self.nesting -= 1;
             return Ok(condition);
         }
-        self.require_type(&condition, Type::Bool, "`? :`")?;
+        self.require_type(&condition, &Type::Bool, "`? :`")?;
         let yes = self.conditional()?;
         self.expect(":")?;
         let no = self.conditional()?;
-        let kind = match yes.kind.unify(no.kind) {
-            Some(kind) => kind,
-            None => {
-                return Err(self.error_at(
-                    at,
-                    format!(
-                        "the branches of `? :` have different types: {} and {}",
-                        yes.kind.name(),
-                        no.kind.name()
-                    ),
-                ));
-            }
+        let Some(kind) = yes.kind.unify(&no.kind) else {
+            let (yes, no) = (yes.kind.name(), no.kind.name());
+            let what = format!("the branches of `? :` have different types: {yes} and {no}");
+            return Err(self.error_at(at, what));
         };
         self.nesting -= 1;
         let depth = condition.depth.max(yes.depth).max(no.depth);
@@ -154,24 +195,23 @@ impl<'a> Parser<'a, '_> {
         )
     }
 
-    fn binary(&mut self, level: usize) -> Result<Typed, CompileError> {
-        let Some(operators) = PRECEDENCE.get(level) else { return self.unary() };
-        let mut left = self.binary(level + 1)?;
+    /// Parses operands that are joined by operators of at least the precedence `lowest`.
+    fn binary(&mut self, lowest: usize) -> Parsed<'n> {
+        let mut left = self.unary()?;
         loop {
             let punct = match &self.token {
                 Token::Punct(punct) => *punct,
                 Token::Ident("in") => "in",
-                Token::Ident(_) | Token::Number(_) | Token::String(_) | Token::End => {
-                    return Ok(left);
-                }
+                _ => return Ok(left),
             };
-            let Some((_, operator)) = operators.iter().find(|(known, _)| *known == punct) else {
-                return Ok(left);
-            };
+            let found = (lowest..PRECEDENCE.len()).find_map(|level| {
+                Some((level, PRECEDENCE[level].iter().find(|(known, _)| *known == punct)?.1))
+            });
+            let Some((level, operator)) = found else { return Ok(left) };
             let at = self.start;
             self.advance()?;
             let right = self.binary(level + 1)?;
-            left = self.binary_operation(at, *operator, left, right)?;
+            left = self.binary_operation(at, operator, left, right)?;
         }
     }
 
@@ -179,65 +219,53 @@ impl<'a> Parser<'a, '_> {
         &self,
         at: usize,
         operator: BinaryOp,
-        left: Typed,
-        right: Typed,
-    ) -> Result<Typed, CompileError> {
-        let both = left.kind.unify(right.kind);
-        let kind = match operator {
-            BinaryOp::Or | BinaryOp::And => both.filter(|kind| *kind == Type::Bool),
-            BinaryOp::Equal | BinaryOp::NotEqual => {
-                let with_null = left.kind == Type::Null || right.kind == Type::Null;
-                (with_null || both.is_some()).then_some(Type::Bool)
-            }
-            BinaryOp::Less
-            | BinaryOp::LessOrEqual
-            | BinaryOp::Greater
-            | BinaryOp::GreaterOrEqual => {
-                both.filter(|kind| matches!(kind, Type::Int | Type::String)).map(|_| Type::Bool)
-            }
-            BinaryOp::In => {
-                let item = right.kind.item();
-                item.filter(|item| *item == left.kind || *item == Type::Null).map(|_| Type::Bool)
-            }
-            BinaryOp::Add => both.filter(|kind| !matches!(kind, Type::Bool | Type::Null)),
-            BinaryOp::Subtract | BinaryOp::Multiply | BinaryOp::Divide | BinaryOp::Remainder => {
-                both.filter(|kind| *kind == Type::Int)
-            }
-            BinaryOp::At => {
-                left.kind.item().filter(|item| *item != Type::Null && right.kind == Type::Int)
-            }
-            BinaryOp::StartsWith | BinaryOp::EndsWith | BinaryOp::Contains => {
-                both.filter(|kind| *kind == Type::String).map(|_| Type::Bool)
-            }
+        mut left: Typed<'n>,
+        mut right: Typed<'n>,
+    ) -> Parsed<'n> {
+        let Some(kind) = operator.result(&left.kind, &right.kind) else {
+            let (one, other) = (left.kind.name(), right.kind.name());
+            let error =
+                self.error_at(at, format!("cannot apply this operator to {one} and {other}"));
+            return Err(match (&left.kind, &right.kind) {
+                (Type::Int, Type::Double) | (Type::Double, Type::Int) => {
+                    error.with_hint("convert one of them with int() or double()")
+                }
+                (Type::Int, Type::Timestamp | Type::Duration)
+                | (Type::Timestamp | Type::Duration, Type::Int) => error.with_hint(
+                    "`now` is an integer; use `time`, and durations such as duration('1h')",
+                ),
+                _ => error,
+            });
         };
-        let Some(kind) = kind else {
-            let what = format!(
-                "cannot apply this operator to {} and {}",
-                left.kind.name(),
-                right.kind.name()
-            );
-            return Err(self.error_at(at, what));
-        };
+        match (operator, &right.node.what) {
+            (BinaryOp::Equal | BinaryOp::NotEqual, _) => {
+                left.adapt(&mut right)?;
+                right.adapt(&mut left)?;
+            }
+            (BinaryOp::In, Operation::List(items)) => {
+                let check = |field| items.iter().try_for_each(|item| item.check_enums(field));
+                left.field.map_or(Ok(()), check)?;
+            }
+            (BinaryOp::In, _) if !right.kind.is_keyed() => {
+                right.field.and_then(Field::item).map_or(Ok(()), |it| left.node.check_enums(it))?;
+            }
+            _ => {}
+        }
+        let field = left.field.filter(|_| operator == BinaryOp::At).and_then(Field::item);
         let depth = left.depth.max(right.depth);
-        self.operation(
-            at,
-            kind,
-            depth,
-            Operation::BinaryOp(operator, Box::new([left.node, right.node])),
-        )
+        let what = Operation::BinaryOp(operator, Box::new([left.node, right.node]));
+        Ok(Typed { field, ..self.operation(at, kind, depth, what)? })
     }
 
-    fn unary(&mut self) -> Result<Typed, CompileError> {
+    fn unary(&mut self) -> Parsed<'n> {
         self.descend()?;
         let at = self.start;
         let operation = if self.eat("!")? {
             let operand = self.unary()?;
-            self.require_type(&operand, Type::Bool, "`!`")?;
+            self.require_type(&operand, &Type::Bool, "`!`")?;
             self.operation(at, Type::Bool, operand.depth, Operation::Not(Box::new(operand.node)))
         } else if self.eat("-")? {
-            let operand = self.unary()?;
-            self.require_type(&operand, Type::Int, "`-`")?;
-            self.operation(at, Type::Int, operand.depth, Operation::Negate(Box::new(operand.node)))
+            self.negation(at)
         } else {
             let primary = self.primary()?;
             self.postfix(primary)
@@ -246,215 +274,445 @@ impl<'a> Parser<'a, '_> {
         operation
     }
 
-    /// Parses the method calls and list indexes (`[i]`) that follow a value.
-    fn postfix(&mut self, mut value: Typed) -> Result<Typed, CompileError> {
+    /// Parses what follows the `-` at `at`.
+    fn negation(&mut self, at: usize) -> Parsed<'n> {
+        if self.token == Token::Int(i64::MIN.unsigned_abs()) {
+            self.advance()?;
+            return Ok(Typed::leaf(at, Type::Int, Operation::Value(Data::Int(i64::MIN))));
+        }
+        // As in CEL, `--x` is `x`, and so does not overflow.
+        let is_doubled = self.eat("-")?;
+        let operand = self.unary()?;
+        if operand.kind != Type::Double {
+            self.require_type(&operand, &Type::Int, "`-`")?;
+        }
+        if is_doubled {
+            return Ok(operand);
+        }
+        self.operation(at, operand.kind, operand.depth, Operation::Negate(Box::new(operand.node)))
+    }
+
+    /// Parses the members, method calls and indexes that follow a value.
+    fn postfix(&mut self, mut value: Typed<'n>) -> Parsed<'n> {
         loop {
             let at = self.start;
-            if self.eat("[")? {
+            value = if self.eat("[")? {
                 let index = self.conditional()?;
                 self.expect("]")?;
-                value = self.binary_operation(at, BinaryOp::At, value, index)?;
+                match (&value.kind, index.string()) {
+                    (Type::Object(_), Some(name)) => self.member(index.node.at, value, name)?,
+                    _ => self.binary_operation(at, BinaryOp::At, value, index)?,
+                }
             } else if self.eat(".")? {
-                let (at, method) = (self.start, self.ident("a method name")?);
-                let operator = match method {
-                    "startsWith" => BinaryOp::StartsWith,
-                    "endsWith" => BinaryOp::EndsWith,
-                    "contains" => BinaryOp::Contains,
-                    "size" => {
-                        self.expect("(")?;
-                        self.expect(")")?;
-                        value = self.size(at, value)?;
-                        continue;
-                    }
-                    other => {
-                        let known = ["startsWith", "endsWith", "contains", "size"];
-                        return Err(Self::unknown(at, "method", other, &known));
-                    }
-                };
-                self.expect("(")?;
-                let part = self.conditional()?;
-                self.expect(")")?;
-                value = self.binary_operation(at, operator, value, part)?;
+                let (at, name) = (self.start, self.ident("a member or a method")?);
+                if self.eat("(")? {
+                    self.method(at, value, name)
+                } else {
+                    self.member(at, value, name)
+                }?
             } else {
                 return Ok(value);
-            }
+            };
         }
     }
 
-    fn primary(&mut self) -> Result<Typed, CompileError> {
-        let (at, token) = (self.start, self.token.clone());
-        self.advance()?;
-        let leaf = |kind, what| Ok(Typed { node: Node { at, what }, kind, depth: 1 });
-        match token {
-            Token::Number(number) => leaf(Type::Int, Operation::Value(Data::Int(number))),
-            Token::String(text) => leaf(Type::String, Operation::Value(Data::String(text.into()))),
-            Token::Ident("true") => leaf(Type::Bool, Operation::Value(Data::Bool(true))),
-            Token::Ident("false") => leaf(Type::Bool, Operation::Value(Data::Bool(false))),
-            Token::Ident("null") => leaf(Type::Null, Operation::Value(Data::Null)),
-            Token::Ident("state") => leaf(Type::String, Operation::State),
-            Token::Ident("now") => leaf(Type::Int, Operation::Now),
-            Token::Ident("id") => leaf(Type::String, Operation::Id),
-            Token::Ident("actor") => leaf(Type::String, Operation::Actor),
-            Token::Ident("ctx") => {
-                let (index, kind) = self.field(self.names.context, "context", "context")?;
-                leaf(kind, Operation::Context(index))
+    fn member(&self, at: usize, value: Typed<'n>, name: &str) -> Parsed<'n> {
+        match &value.kind {
+            Type::Map(_) => {
+                let key =
+                    Typed::leaf(at, Type::String, Operation::Value(Data::String(name.into())));
+                self.binary_operation(at, BinaryOp::At, value, key)
             }
-            Token::Ident("event") => {
-                let Some(payload) = self.names.event else {
-                    return Err(self.error_at(at, "`event` is not available here".to_owned()));
+            Type::Object(members) => {
+                let Some(index) = types::position(members, name) else {
+                    let known = members.iter().map(|member| &*member.name);
+                    return Err(self.unknown(at, "member", name, known));
                 };
-                let (index, kind) = self.field(payload, "payload", "events.EVENT.payload")?;
-                leaf(kind, Operation::Event(index))
+                let Member { name, kind, .. } = members[index].clone();
+                let field = value.field.and_then(|field| field.member(&name));
+                let what = Operation::Member(Box::new(value.node), name);
+                Ok(Typed { field, ..self.operation(at, kind, value.depth, what)? })
             }
-            Token::Ident(function @ ("size" | "has")) => {
-                self.expect("(")?;
-                let operand = self.conditional()?;
-                self.expect(")")?;
-                if function == "size" {
-                    return self.size(at, operand);
-                }
-                if !matches!(
-                    operand.node.what,
-                    Operation::Context(_) | Operation::Event(_) | Operation::Actor
-                ) {
-                    return Err(self
-                        .error_at(at, "has() expects a field, such as has(ctx.owner)".to_owned()));
-                }
-                self.operation(
-                    at,
-                    Type::Bool,
-                    operand.depth,
-                    Operation::Has(Box::new(operand.node)),
-                )
+            Type::Json => Err(self
+                .error_at(at, "a JSON value is opaque")
+                .with_hint("declare the field as an \"object\" to read its members")),
+            other => Err(self.error_at(at, format!("{} has no members", other.name()))),
+        }
+    }
+
+    /// Parses a method call after its `(`.
+    fn method(&mut self, at: usize, receiver: Typed<'n>, name: &str) -> Parsed<'n> {
+        if let Some((_, kind)) = MACROS.iter().find(|(known, _)| *known == name) {
+            self.comprehension(at, (name, *kind), receiver)
+        } else if let Some((_, operator)) = STRING_METHODS.iter().find(|(known, _)| *known == name)
+        {
+            let part = self.last_argument()?;
+            self.binary_operation(at, *operator, receiver, part)
+        } else if let Some(method) = METHODS.iter().find(|(known, ..)| *known == name) {
+            let arguments = self.arguments(vec![receiver])?;
+            self.call(at, method, arguments)
+        } else if name == "size" {
+            self.expect(")")?;
+            self.size(at, receiver)
+        } else {
+            let known = STRING_METHODS.iter().map(|it| it.0).chain(["size"]);
+            let known = known.chain(MACROS.iter().map(|it| it.0));
+            Err(self.unknown(at, "method", name, known.chain(METHODS.iter().map(|it| it.0))))
+        }
+    }
+
+    fn comprehension(
+        &mut self,
+        at: usize,
+        (name, kind): (&str, Macro),
+        range: Typed<'n>,
+    ) -> Parsed<'n> {
+        let (item, field) = match &range.kind {
+            Type::List(item) => (Type::clone(item), range.field.and_then(Field::item)),
+            Type::Map(_) | Type::Object(_) => (Type::String, None),
+            other => {
+                let what = format!("{name}() expects a list or a map, found {}", other.name());
+                return Err(self.error_at(at, what));
             }
-            Token::Ident("backoff") => self.backoff(at),
-            Token::Ident(other) => {
-                let known = [
-                    "ctx", "event", "state", "now", "id", "actor", "size", "has", "backoff",
-                    "true", "false", "null",
-                ];
-                Err(Self::unknown(at, "name", other, &known))
-            }
-            Token::Punct("(") => {
-                let inner = self.conditional()?;
-                self.expect(")")?;
-                Ok(inner)
-            }
+        };
+        let variable = self.ident("the name of a variable")?;
+        self.expect(",")?;
+        self.locals.push((variable, item.clone(), field));
+        let mut parts = vec![range, self.conditional()?];
+        if kind == Macro::Map && self.eat(",")? {
+            parts.push(self.conditional()?);
+        }
+        self.locals.pop();
+        self.expect(")")?;
+        if kind != Macro::Map || parts.len() == 3 {
+            self.require_type(&parts[1], &Type::Bool, &format!("{name}()"))?;
+        }
+        let result = match kind {
+            Macro::Filter => Type::List(item.into()),
+            Macro::Map => Type::List(self.item_type(&Type::Never, &parts[parts.len() - 1])?.into()),
+            _ => Type::Bool,
+        };
+        let field = parts[0].field.filter(|it| kind == Macro::Filter && !it.kind.is_keyed());
+        Ok(Typed {
+            field,
+            ..self.combine(at, result, parts, |parts| Operation::Macro(kind, parts))?
+        })
+    }
+
+    fn primary(&mut self) -> Parsed<'n> {
+        let (at, token) = (self.start, std::mem::replace(&mut self.token, Token::End));
+        self.advance()?;
+        let literal = |kind, value| Ok(Typed::leaf(at, kind, Operation::Value(value)));
+        match token {
+            Token::Int(number) => match i64::try_from(number) {
+                Ok(number) => literal(Type::Int, Data::Int(number)),
+                Err(_) => Err(self.error_at(at, "invalid 64-bit integer")),
+            },
+            Token::Double(number) => literal(Type::Double, Data::Double(number)),
+            Token::String(text) => literal(Type::String, Data::String(text.into())),
+            Token::Ident("true") => literal(Type::Bool, Data::Bool(true)),
+            Token::Ident("false") => literal(Type::Bool, Data::Bool(false)),
+            Token::Ident("null") => literal(Type::Null, Data::Null),
+            Token::Ident(name) if self.eat("(")? => self.function(at, name),
+            Token::Ident(name) => self.variable(at, name),
+            Token::Punct("(") => self.last_argument(),
             Token::Punct("[") => self.list(at),
+            Token::Punct("{") => self.map(at),
             Token::Punct(punct) => {
                 Err(self.error_at(at, format!("expected a value, found `{punct}`")))
             }
-            Token::End => {
-                Err(self.error_at(at, "expected a value, found end of expression".to_owned()))
+            Token::End => Err(self.error_at(at, "expected a value, found end of expression")),
+        }
+    }
+
+    fn variable(&mut self, at: usize, name: &str) -> Parsed<'n> {
+        let leaf = |kind, what| Ok(Typed::leaf(at, kind, what));
+        let mut locals = self.locals.iter().rev().enumerate();
+        if let Some((depth, (_, kind, field))) = locals.find(|(_, local)| local.0 == name) {
+            return Ok(Typed { field: *field, ..leaf(kind.clone(), Operation::Local(depth))? });
+        }
+        match name {
+            "state" => leaf(Type::String, Operation::State),
+            "now" => leaf(Type::Int, Operation::Now),
+            "time" => leaf(Type::Timestamp, Operation::Time),
+            "created" => leaf(Type::Timestamp, Operation::Created),
+            "id" => leaf(Type::String, Operation::Id),
+            "actor" => leaf(Type::String, Operation::Actor),
+            "ctx" => self.field(at, self.names.context, ("context", "context"), Operation::Context),
+            "event" => match self.names.event {
+                Some(payload) => {
+                    self.field(at, payload, ("payload", "events.EVENT.payload"), Operation::Event)
+                }
+                None => Err(self.error_at(at, "`event` is not available here")),
+            },
+            "math" if self.eat(".")? => {
+                let name = format!("math.{}", self.ident("a function")?);
+                self.expect("(")?;
+                self.function(at, &name)
+            }
+            _ => {
+                let locals = self.locals.iter().map(|local| local.0);
+                let mut error = self.unknown(at, "name", name, locals.chain(VARIABLES));
+                error.hint =
+                    error.hint.map(|it| format!("{it}; to write a string, quote it: '{name}'"));
+                Err(error)
             }
         }
     }
 
-    fn list(&mut self, at: usize) -> Result<Typed, CompileError> {
-        let (mut items, mut kind, mut depth) = (Vec::new(), Type::EmptyList, 0);
-        while !self.eat("]")? {
-            if !items.is_empty() {
+    /// Parses a call after its `(`.
+    fn function(&mut self, at: usize, name: &str) -> Parsed<'n> {
+        if let "size" | "has" = name {
+            let operand = self.last_argument()?;
+            return if name == "size" { self.size(at, operand) } else { self.has(at, operand) };
+        }
+        let Some(function) = FUNCTIONS.iter().find(|(known, ..)| *known == name) else {
+            let known = ["size", "has"].into_iter().chain(FUNCTIONS.iter().map(|it| it.0));
+            return Err(self.unknown(at, "function", name, known));
+        };
+        let arguments = match function.1 {
+            Function::Backoff => self.backoff_arguments()?,
+            _ => self.arguments(Vec::new())?,
+        };
+        self.call(at, function, arguments)
+    }
+
+    /// Appends the arguments of a call, up to its `)`.
+    fn arguments(&mut self, mut all: Vec<Typed<'n>>) -> Result<Vec<Typed<'n>>, CompileError> {
+        let given = all.len();
+        while !self.eat(")")? {
+            if all.len() > given {
                 self.expect(",")?;
             }
-            let item = self.conditional()?;
-            let fits = item.kind.list().and_then(|list| kind.unify(list));
-            let Some(fits) = fits else {
-                let what = format!(
-                    "list items must be all booleans, all integers or all strings, found {}",
-                    item.kind.name()
-                );
-                return Err(self.error_at(item.node.at, what));
-            };
-            (kind, depth) = (fits, depth.max(item.depth));
-            items.push(item.node);
+            all.push(self.conditional()?);
         }
-        self.operation(at, kind, depth, Operation::List(items))
+        Ok(all)
+    }
+
+    fn last_argument(&mut self) -> Parsed<'n> {
+        let argument = self.conditional()?;
+        self.expect(")")?;
+        Ok(argument)
+    }
+
+    fn call(
+        &self,
+        at: usize,
+        &(name, function, expected): &(&str, Function, &str),
+        arguments: Vec<Typed<'n>>,
+    ) -> Parsed<'n> {
+        let kinds: Vec<Type> = arguments.iter().map(|argument| argument.kind.clone()).collect();
+        let Some(kind) = function.result(&kinds) else {
+            let found: Vec<_> = kinds.iter().take(4).map(Type::name).collect();
+            let found = if found.is_empty() { "nothing".to_owned() } else { found.join(" and ") };
+            return Err(self.error_at(at, format!("{name}() expects {expected}, found {found}")));
+        };
+        // A literal is checked now, rather than when an instance needs it.
+        let Some(last) = arguments.last() else { unreachable!("every function has an argument") };
+        let invalid = |what: &str, hint: &str| self.error_at(last.node.at, what).with_hint(hint);
+        let value = match (function, &last.node.what) {
+            (Function::Timestamp, Operation::Value(Data::String(text))) => {
+                let hint = "use RFC 3339, as in '2030-01-31T09:00:00Z'";
+                Data::Timestamp(
+                    Timestamp::parse(text).ok_or_else(|| invalid("invalid timestamp", hint))?,
+                )
+            }
+            (Function::Duration, Operation::Value(Data::String(text))) => {
+                let hint = "use numbers with units, as in '1h30m', up to 292 years";
+                Data::Duration(
+                    Duration::parse(text).ok_or_else(|| invalid("invalid duration", hint))?,
+                )
+            }
+            (Function::NextMonthly, Operation::Value(Data::Int(0))) => {
+                return Err(invalid("this schedule never fires", "the period is at least 1 month"));
+            }
+            (_, what) => {
+                if let (Function::Cron, Operation::Value(Data::String(text))) = (function, what) {
+                    let hint = "the fields are minute, hour, day of month, month and day of week";
+                    Schedule::parse(text).map_err(|error| invalid(&error.to_string(), hint))?;
+                }
+                return self.combine(at, kind, arguments, |all| Operation::Call(function, all));
+            }
+        };
+        Ok(Typed::leaf(at, kind, Operation::Value(value)))
+    }
+
+    fn list(&mut self, at: usize) -> Parsed<'n> {
+        let (mut items, mut kind) = (Vec::new(), Type::Never);
+        while !self.eat("]")? {
+            let item = self.conditional()?;
+            kind = self.item_type(&kind, &item)?;
+            items.push(item);
+            self.separator("]")?;
+        }
+        self.combine(at, Type::List(kind.into()), items, Operation::List)
+    }
+
+    /// The type of the items of a list after adding `item` to some of the type `others`.
+    fn item_type(&self, others: &Type, item: &Typed<'_>) -> Result<Type, CompileError> {
+        if item.kind == Type::Null {
+            return Err(self.error_at(item.node.at, "a list cannot contain null"));
+        }
+        let Some(kind) = others.unify(&item.kind) else {
+            let (others, found) = (others.name(), item.kind.name());
+            let what = format!("list items must have one type, found {others} and {found}");
+            return Err(self.error_at(item.node.at, what));
+        };
+        self.bounded(item.node.at, kind)
+    }
+
+    /// Parses a map literal. With constant keys it is an object, whose values may differ in type.
+    fn map(&mut self, at: usize) -> Parsed<'n> {
+        let (mut parts, mut members) = (Vec::new(), Vec::new());
+        while !self.eat("}")? {
+            let key = self.conditional()?;
+            self.require_type(&key, &Type::String, "a map key")?;
+            self.expect(":")?;
+            let value = self.conditional()?;
+            if let Some(name) = key.string().cloned() {
+                let Err(index) = members.binary_search_by(|it: &Member| it.name.cmp(&name)) else {
+                    return Err(
+                        self.error_at(key.node.at, format!("duplicate key {}", quoted(&name)))
+                    );
+                };
+                members
+                    .insert(index, Member { name, kind: value.kind.clone(), is_required: false });
+            }
+            parts.extend([key, value]);
+            self.separator("}")?;
+        }
+        if 2 * members.len() == parts.len() {
+            return self.combine(at, Type::Object(members.into()), parts, Operation::Map);
+        }
+        let mut values = parts.iter().skip(1).step_by(2);
+        let kind = values.try_fold(Type::Never, |all, value| {
+            let what = "the values of a map with computed keys must have one type";
+            let kind = all.unify(&value.kind).ok_or_else(|| self.error_at(value.node.at, what))?;
+            self.bounded(value.node.at, kind)
+        })?;
+        self.combine(at, Type::Map(kind.into()), parts, Operation::Map)
+    }
+
+    /// Skips the comma after an item, which is optional before `close`.
+    fn separator(&mut self, close: &'static str) -> Result<(), CompileError> {
+        if self.token == Token::Punct(close) { Ok(()) } else { self.expect(",") }
     }
 
     /// Parses the arguments of `backoff(attempt, base, cap)`.
-    fn backoff(&mut self, at: usize) -> Result<Typed, CompileError> {
-        self.expect("(")?;
+    fn backoff_arguments(&mut self) -> Result<Vec<Typed<'n>>, CompileError> {
         let attempt = self.conditional()?;
-        self.require_type(&attempt, Type::Int, "the attempt of backoff()")?;
+        self.require_type(&attempt, &Type::Int, "the attempt of backoff()")?;
         self.expect(",")?;
-        let (base, base_ms) = self.duration()?;
+        let (base, base_ms) = self.delay()?;
         self.expect(",")?;
-        let (cap, cap_ms) = self.duration()?;
+        let (cap, cap_ms) = self.delay()?;
         self.expect(")")?;
         if base_ms.zip(cap_ms).is_some_and(|(base_ms, cap_ms)| cap_ms < base_ms) {
-            let what = "the cap of backoff() is shorter than its base".to_owned();
-            return Err(self.error_at(cap.node.at, what));
+            return Err(self.error_at(cap.node.at, "the cap of backoff() is shorter than its base"));
         }
-        let depth = attempt.depth.max(base.depth).max(cap.depth);
-        let arguments = Box::new([attempt.node, base.node, cap.node]);
-        self.operation(at, Type::Int, depth, Operation::Backoff(arguments))
+        Ok(vec![attempt, base, cap])
     }
 
-    /// Parses an integer expression in milliseconds, or a literal such as `'1m30s'`. Also returns
-    /// the milliseconds of a literal.
-    fn duration(&mut self) -> Result<(Typed, Option<i64>), CompileError> {
+    /// Parses a duration, an integer in milliseconds, or a literal such as `'1m30s'`, which stands
+    /// for its milliseconds. Also returns the milliseconds of a literal.
+    fn delay(&mut self) -> Result<(Typed<'n>, Option<i64>), CompileError> {
         let span = self.start..self.end;
         let mut value = self.conditional()?;
-        let literal_ms = if let Operation::Value(Data::String(text)) = &value.node.what {
-            duration_ms(text).and_then(|time_ms| i64::try_from(time_ms).ok())
-        } else if let Operation::Value(Data::Int(time_ms)) = value.node.what {
-            Some(time_ms)
-        } else if value.kind == Type::Int {
-            return Ok((value, None));
-        } else {
-            None
+        let literal_ms = match (&value.node.what, &value.kind) {
+            (Operation::Value(Data::String(text)), _) => {
+                duration_ms(text).and_then(|time_ms| i64::try_from(time_ms).ok())
+            }
+            (Operation::Value(literal), Type::Int | Type::Duration) => Some(literal.as_delay_ms()),
+            (_, Type::Int | Type::Duration) => return Ok((value, None)),
+            _ => None,
         };
         let Some(time_ms @ 1..) = literal_ms else {
-            let hint = "use a literal such as '500ms' or '1h30m', or an integer in milliseconds";
+            let hint = "use a literal such as '1h30m', a duration, or an integer in milliseconds";
             let error = CompileError::new(span, "expected a positive duration".to_owned());
-            return Err(CompileError { hint: Some(hint.to_owned()), ..error });
+            return Err(error.with_hint(hint));
         };
-        (value.node.what, value.kind) = (Operation::Value(Data::Int(time_ms)), Type::Int);
+        if value.kind == Type::String {
+            (value.node.what, value.kind) = (Operation::Value(Data::Int(time_ms)), Type::Int);
+        }
         Ok((value, literal_ms))
     }
 
-    fn size(&self, at: usize, operand: Typed) -> Result<Typed, CompileError> {
-        if operand.kind != Type::String && operand.kind.item().is_none() {
-            let what = format!("size() expects a string or a list, found {}", operand.kind.name());
+    fn size(&self, at: usize, operand: Typed<'n>) -> Parsed<'n> {
+        if !matches!(operand.kind, Type::String | Type::List(_)) && !operand.kind.is_keyed() {
+            let found = operand.kind.name();
+            let what = format!("size() expects a string, a list or a map, found {found}");
             return Err(self.error_at(at, what));
         }
         self.operation(at, Type::Int, operand.depth, Operation::Size(Box::new(operand.node)))
     }
 
-    /// Parses `.NAME`. `scope` names the fields in messages, and `section` is where a definition
-    /// declares them.
-    fn field(
-        &mut self,
-        fields: &[Field],
-        scope: &str,
-        section: &str,
-    ) -> Result<(usize, Type), CompileError> {
-        self.expect(".")?;
-        let (at, name) = (self.start, self.ident("a field name")?);
-        match fields.iter().position(|field| field.name == name) {
-            Some(index) => Ok((index, fields[index].kind)),
-            None => Err(CompileError {
-                hint: Some(format!("declare it under `{section}`")),
-                candidates: fields.iter().map(|field| field.name.clone()).collect(),
-                ..CompileError::new(at..at + name.len(), format!("unknown {scope} field {name:?}"))
-            }),
-        }
+    fn has(&self, at: usize, operand: Typed<'n>) -> Parsed<'n> {
+        let contains = |map, key| Operation::BinaryOp(BinaryOp::In, Box::new([key, map]));
+        let what = match operand.node.what {
+            Operation::Context(_) | Operation::Event(_) | Operation::Actor => {
+                Operation::Has(Box::new(operand.node))
+            }
+            Operation::Member(object, name) => {
+                contains(*object, Node { at, what: Operation::Value(Data::String(name)) })
+            }
+            Operation::BinaryOp(BinaryOp::At, parts)
+                if matches!(parts[1].what, Operation::Value(Data::String(_))) =>
+            {
+                let [map, key] = *parts;
+                contains(map, key)
+            }
+            _ => return Err(self.error_at(at, "has() expects a field, such as has(ctx.owner)")),
+        };
+        self.operation(at, Type::Bool, operand.depth, what)
     }
 
-    fn operation(
+    /// Parses `.NAME` after the variable at `at`. `scope` names the fields in messages, and
+    /// `section` is where a definition declares them.
+    fn field(
+        &mut self,
+        at: usize,
+        fields: &'n [Field],
+        (scope, section): (&str, &str),
+        read: fn(usize) -> Operation,
+    ) -> Parsed<'n> {
+        self.expect(".")?;
+        let (start, name) = (self.start, self.ident("a field name")?);
+        let Some(index) = fields.iter().position(|field| field.name == name) else {
+            let known = fields.iter().map(|field| field.name.as_str());
+            let error = self.unknown(start, &format!("{scope} field"), name, known);
+            return Err(error.with_hint(format!("declare it under `{section}`")));
+        };
+        let field = &fields[index];
+        Ok(Typed { field: Some(field), ..Typed::leaf(at, field.kind.clone(), read(index)) })
+    }
+
+    fn combine(
         &self,
         at: usize,
         kind: Type,
-        below: u32,
-        what: Operation,
-    ) -> Result<Typed, CompileError> {
+        operands: Vec<Typed<'n>>,
+        what: impl FnOnce(Box<[Node]>) -> Operation,
+    ) -> Parsed<'n> {
+        let depth = operands.iter().map(|operand| operand.depth).max().unwrap_or(0);
+        self.operation(at, kind, depth, what(operands.into_iter().map(|it| it.node).collect()))
+    }
+
+    fn operation(&self, at: usize, kind: Type, below: u32, what: Operation) -> Parsed<'n> {
         if below >= MAX_EXPRESSION_DEPTH {
-            return Err(self.error_at(
-                at,
-                format!("expression is nested too deeply (limit {MAX_EXPRESSION_DEPTH} levels)"),
-            ));
+            let what =
+                format!("expression is nested too deeply (limit {MAX_EXPRESSION_DEPTH} levels)");
+            return Err(self.error_at(at, what));
         }
-        Ok(Typed { node: Node { at, what }, kind, depth: below + 1 })
+        Ok(Typed { depth: below + 1, ..Typed::leaf(at, self.bounded(at, kind)?, what) })
+    }
+
+    /// Each macro can double the size of a type, and checking takes time in proportion to it.
+    fn bounded(&self, at: usize, kind: Type) -> Result<Type, CompileError> {
+        if kind.is_within(2 * MAX_TYPE_DEPTH, &mut (2 * MAX_TYPE_PARTS)) {
+            Ok(kind)
+        } else {
+            Err(self.error_at(at, "the type of this value is too complex"))
+        }
     }
 
     /// Increments the nesting depth and fails above the limit, so that the recursive parser cannot
@@ -462,13 +720,18 @@ impl<'a> Parser<'a, '_> {
     fn descend(&mut self) -> Result<(), CompileError> {
         self.nesting += 1;
         if self.nesting > 2 * MAX_EXPRESSION_DEPTH {
-            return Err(self.error_at(self.start, "expression is nested too deeply".to_owned()));
+            return Err(self.error_at(self.start, "expression is nested too deeply"));
         }
         Ok(())
     }
 
-    fn require_type(&self, operand: &Typed, kind: Type, what: &str) -> Result<(), CompileError> {
-        if operand.kind == kind {
+    fn require_type(
+        &self,
+        operand: &Typed<'_>,
+        kind: &Type,
+        what: &str,
+    ) -> Result<(), CompileError> {
+        if operand.kind == *kind {
             return Ok(());
         }
         let what = format!("{what} expects {}, found {}", kind.name(), operand.kind.name());
@@ -493,66 +756,9 @@ impl<'a> Parser<'a, '_> {
         Ok(ident)
     }
 
-    /// Reads the next token.
     fn advance(&mut self) -> Result<(), CompileError> {
-        let rest = &self.text[self.end..];
-        let trimmed = rest.trim_start();
-        self.start = self.end + (rest.len() - trimmed.len());
-        let first = trimmed.chars().next();
-        let run = |fits: fn(char) -> bool| trimmed.find(|c| !fits(c)).unwrap_or(trimmed.len());
-        let (token, length) = match first {
-            None => (Token::End, 0),
-            Some('0'..='9') => {
-                let length = run(|c| c.is_ascii_alphanumeric() || c == '_');
-                let number = trimmed[..length]
-                    .parse()
-                    .map_err(|_| self.error_at(self.start, "invalid 64-bit integer".to_owned()))?;
-                (Token::Number(number), length)
-            }
-            Some(c) if c.is_ascii_alphabetic() || c == '_' => {
-                let length = run(|c| c.is_ascii_alphanumeric() || c == '_');
-                (Token::Ident(&trimmed[..length]), length)
-            }
-            Some(quote @ ('\'' | '"')) => self.string_literal(trimmed, quote)?,
-            Some(other) => match PUNCTUATION.iter().find(|punct| trimmed.starts_with(**punct)) {
-                Some(punct) if *punct != "=" => (Token::Punct(punct), punct.len()),
-                Some(_) => {
-                    let mut error =
-                        self.error_at(self.start, "`=` is not a comparison operator".to_owned());
-                    error.hint = Some("use `==`".to_owned());
-                    return Err(error);
-                }
-                None => {
-                    return Err(
-                        self.error_at(self.start, format!("unexpected character {other:?}"))
-                    );
-                }
-            },
-        };
-        self.end = self.start + length;
-        self.token = token;
+        (self.token, self.start, self.end) = lexer::next(self.text, self.end)?;
         Ok(())
-    }
-
-    fn string_literal(&self, text: &str, quote: char) -> Result<(Token<'a>, usize), CompileError> {
-        let mut value = String::new();
-        let mut chars = text.char_indices().skip(1);
-        while let Some((at, c)) = chars.next() {
-            match c {
-                c if c == quote => return Ok((Token::String(value), at + 1)),
-                '\\' => value.push(match chars.next() {
-                    Some((_, 'n')) => '\n',
-                    Some((_, 't')) => '\t',
-                    Some((_, c @ ('\\' | '\'' | '"'))) => c,
-                    _ => {
-                        let what = "invalid escape sequence; use \\n, \\t, \\', \\\" or \\\\";
-                        return Err(self.error_at(self.start + at, what.to_owned()));
-                    }
-                }),
-                c => value.push(c),
-            }
-        }
-        Err(self.error_at(self.start, "unterminated string".to_owned()))
     }
 
     fn unexpected(&self, expected: &str) -> CompileError {
@@ -564,20 +770,25 @@ impl<'a> Parser<'a, '_> {
         CompileError::new(self.start..self.end, format!("expected {expected}, found {found}"))
     }
 
-    fn unknown(at: usize, what: &str, name: &str, known: &[&str]) -> CompileError {
-        CompileError {
-            hint: Some(format!(
-                "expected one of {}; to write a string, quote it: '{name}'",
-                known.join(", ")
-            )),
-            candidates: known.iter().map(|name| (*name).to_owned()).collect(),
-            ..CompileError::new(at..at + name.len(), format!("unknown {what} {name:?}"))
+    fn unknown<'k>(
+        &self,
+        at: usize,
+        what: &str,
+        name: &str,
+        known: impl Iterator<Item = &'k str>,
+    ) -> CompileError {
+        let mut error = self.error_at(at, format!("unknown {what} {}", quoted(name)));
+        if self.text[at..].starts_with(name) {
+            error.end = at + name.len();
         }
+        error.candidates = known.map(str::to_owned).collect();
+        let known = error.candidates.join(", ");
+        error.hint =
+            (!known.is_empty()).then(|| format!("expected one of {}", known.escape_debug()));
+        error
     }
 
-    /// An error that points to the single character at the byte offset `at`.
-    fn error_at(&self, at: usize, what: String) -> CompileError {
-        let end = self.text[at..].chars().next().map_or(at, |c| at + c.len_utf8());
-        CompileError::new(at..end, what)
+    fn error_at(&self, at: usize, what: impl Into<String>) -> CompileError {
+        CompileError::at(self.text, at, what)
     }
 }

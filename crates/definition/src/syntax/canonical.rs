@@ -1,9 +1,9 @@
 //! Canonical JSON (RFC 8785): equal values have the same text, and so the same hash.
 //!
 //! Keys are sorted by UTF-16 code units (section 3.2.3), strings are escaped as in ECMAScript
-//! (3.2.2.2), and there is no white space. All numbers are integers in decimal digits. Up to 2^53
-//! this is the form of RFC 8785. The RFC would round larger numbers; this form keeps them exact,
-//! and the check of a definition warns of them.
+//! (3.2.2.2), and there is no white space. Integers are exact, where the RFC would round those
+//! beyond 2^53; the check of a definition warns of them. Floats have the digits of the RFC, but keep
+//! a fraction or an exponent, so that they are read back as floats.
 
 use std::fmt::Write as _;
 
@@ -24,6 +24,9 @@ fn write_value(out: &mut String, value: &Value) {
         Value::Bool(true) => out.push_str("true"),
         Value::Bool(false) => out.push_str("false"),
         Value::Int(number) => {
+            let _ = write!(out, "{number}");
+        }
+        Value::Double(number) => {
             let _ = write!(out, "{number}");
         }
         Value::String(text) => write_string(out, text),

@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use crate::check::wording::quoted;
 use crate::diagnostic::{Report, Span};
+use crate::expr::Double;
 use crate::syntax::scanner::{Scanner, SyntaxError};
 use crate::syntax::tree::{Item, KeyPath, MAX_DEPTH, Member, Value};
 
 /// Parses one JSON document. Returns `None` after a syntax error.
 ///
-/// Duplicate keys and numbers other than 64-bit integers are reported too, but parsing continues.
+/// Duplicate keys and numbers that are out of range are reported too, but parsing continues.
 pub(crate) fn read(source: &str, report: &mut Report) -> Option<Item> {
     let byte_order_mark = source.len() - source.strip_prefix('\u{feff}').unwrap_or(source).len();
     let mut scanner = Scanner::new(source, byte_order_mark);
@@ -41,13 +42,15 @@ impl Reader<'_> {
             Some(b'[') => self.array(scanner, depth)?,
             Some(b'"') => Value::String(scanner.string()?.into_owned()),
             Some(b'-' | b'0'..=b'9') => {
-                scanner.number()?.parse().map(Value::Int).unwrap_or_else(|_| {
+                let text = scanner.number()?;
+                let number = if text.contains(['.', 'e', 'E']) {
+                    text.parse().ok().and_then(Double::new).map(Value::Double)
+                } else {
+                    text.parse().ok().map(Value::Int)
+                };
+                number.unwrap_or_else(|| {
                     let span = Span { start, end: scanner.at };
-                    self.error(
-                        span,
-                        "numbers must be 64-bit integers",
-                        Some("use a string for other numbers"),
-                    );
+                    self.error(span, "number out of range", Some("use a string instead"));
                     Value::Invalid
                 })
             }

@@ -5,6 +5,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use crate::diagnostic::{Report, Span};
+use crate::expr::Double;
 use crate::syntax::tree::{Item, KeyPath, MAX_DEPTH, Member, Value};
 
 /// Parses a TOML document. Returns `None` after a syntax error, because validating a partial tree
@@ -68,10 +69,13 @@ impl Reader<'_> {
             DeValue::Integer(number) => {
                 match i64::from_str_radix(number.as_str(), number.radix()) {
                     Ok(number) => Value::Int(number),
-                    Err(_) => self.no_integer(span),
+                    Err(_) => self.out_of_range(span),
                 }
             }
-            DeValue::Float(_) => self.no_integer(span),
+            DeValue::Float(number) => match number.as_str().parse().ok().and_then(Double::new) {
+                Some(number) => Value::Double(number),
+                None => self.out_of_range(span),
+            },
             DeValue::Datetime(_) => {
                 self.report.error(
                     span,
@@ -100,14 +104,9 @@ impl Reader<'_> {
         Item { value, span }
     }
 
-    fn no_integer(&mut self, span: Span) -> Value {
-        let hint = Some("use a string for other numbers".to_owned());
-        self.report.error(
-            span,
-            &self.key_path.to_string(),
-            "numbers must be 64-bit integers",
-            hint,
-        );
+    fn out_of_range(&mut self, span: Span) -> Value {
+        let hint = Some("use a string instead".to_owned());
+        self.report.error(span, &self.key_path.to_string(), "number out of range", hint);
         Value::Invalid
     }
 

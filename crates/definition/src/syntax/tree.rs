@@ -3,6 +3,7 @@
 
 use crate::check::wording::join;
 use crate::diagnostic::Span;
+use crate::expr::Double;
 use crate::syntax::format::Format;
 
 /// The maximum nesting of arrays and objects.
@@ -20,6 +21,7 @@ pub(crate) enum Value {
     Null,
     Bool(bool),
     Int(i64),
+    Double(Double),
     String(String),
     Array(Vec<Item>),
     /// In source order. Keys are unique, because the parsers report and skip duplicates.
@@ -43,6 +45,7 @@ impl Value {
             Value::Null => "null",
             Value::Bool(_) => "a boolean",
             Value::Int(_) => "an integer",
+            Value::Double(_) => "a float",
             Value::String(_) => "a string",
             Value::Array(_) => "an array",
             Value::Object(_) => object_kind(format),

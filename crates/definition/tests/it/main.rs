@@ -9,6 +9,8 @@
 
 mod canonical;
 mod diagram;
+mod expr;
+mod fields;
 mod indexes;
 mod object;
 mod parse;

@@ -27,19 +27,21 @@ fn accepts_the_same_depth_as_serde_json() {
 }
 
 #[test]
-fn reads_only_values_that_a_field_can_hold() {
+fn only_64_bit_integers_are_converted_before_the_type_is_known() {
+    let text = |json: &str| Data::Json(json.into());
     for (json, expected) in [
-        ("-9223372036854775808", Some(Data::Int(i64::MIN))),
-        ("-0", Some(Data::Int(0))),
-        ("null", Some(Data::Null)),
-        ("[]", Data::list(Vec::new())),
-        ("9223372036854775808", None),
-        ("1.0", None),
-        ("1e2", None),
-        ("{}", None),
-        ("[1, true]", None),
-        ("[[1]]", None),
-        ("[null]", None),
+        ("-9223372036854775808", Data::Int(i64::MIN)),
+        ("-0", Data::Int(0)),
+        ("null", Data::Null),
+        ("[]", Data::List([].into())),
+        ("9223372036854775808", text("9223372036854775808")),
+        ("1.0", text("1.0")),
+        ("1e2", text("1e2")),
+        (
+            r#"{"b": 1, "a": 2, "b": 3}"#,
+            Data::Map([("a".into(), Data::Int(2)), ("b".into(), Data::Int(3))].into()),
+        ),
+        ("[1, true, null]", Data::List([Data::Int(1), Data::Bool(true), Data::Null].into())),
     ] {
         let object = parse_object(&format!("{{\"a\": {json}}}"), &Meter::default()).unwrap();
         assert_eq!(object["a"], expected, "{json}");
@@ -92,7 +94,7 @@ proptest! {
             prop_assert_eq!(ours.len(), theirs.len());
             // serde_json reads `-0` as a float.
             for (key, value) in ours.into_iter().filter(|_| !text.contains("-0")) {
-                prop_assert!(value.is_none_or(|value| value.to_json() == theirs[&key]), "{}", text);
+                prop_assert!(value.to_json() == theirs[&key], "{}", text);
             }
         }
     }

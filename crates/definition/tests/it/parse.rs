@@ -51,7 +51,7 @@ on.reset = "Init"
 #[test]
 fn reports_all_json_errors() {
     let source = r#"{
-  "format": 1.5, "machine": "job", "version": 1,
+  "format": 1e999, "machine": "job", "version": 1,
   "id": "job", "initial": "Init",
   "states": {
     "Init": {"on": {"start": "Running", "start": "Init"}},

@@ -70,6 +70,7 @@ impl<'a> Condition<'a> {
             id,
             actor: None,
             now_ms: self.now_ms,
+            created_ms: instance.created_ms,
             meter,
         };
         found.as_ref().is_some_and(|condition| condition.eval(&scope) == Ok(Data::Bool(true)))

@@ -29,6 +29,7 @@ pub struct EvalContext<'a> {
     /// The roles of the caller. `None`: every role.
     pub(crate) roles: Option<&'a [String]>,
     pub(crate) now_ms: u64,
+    pub(crate) created_ms: u64,
     pub(crate) meter: &'a Meter,
     /// The other instances of the machine, needed to check a state's limit on its number of
     /// instances.
@@ -54,7 +55,19 @@ impl<'a> EvalContext<'a> {
         let Instance { state, revision, context: values, .. } = instance;
         let (actor, now_ms) = (context.actor.as_deref(), context.timestamp_ms);
         let (state, revision, occupancy) = (*state, *revision, Some(occupancy));
-        EvalContext { id, state, revision, context: values, actor, roles, now_ms, meter, occupancy }
+        let created_ms = instance.created_ms;
+        EvalContext {
+            id,
+            state,
+            revision,
+            context: values,
+            actor,
+            roles,
+            now_ms,
+            created_ms,
+            meter,
+            occupancy,
+        }
     }
 
     /// Returns the context of an instance with no id and no fields, at time 0, for a caller that
@@ -69,6 +82,7 @@ impl<'a> EvalContext<'a> {
             actor,
             roles,
             now_ms: 0,
+            created_ms: 0,
             meter,
             occupancy: None,
         }
@@ -273,8 +287,17 @@ fn lacks_role(
 }
 
 fn scope<'a>(definition: &'a Definition, eval: &EvalContext<'a>, event: &'a [Data]) -> Scope<'a> {
-    let EvalContext { id, state, context, actor, now_ms, meter, .. } = *eval;
-    Scope { context, event, state: definition.state_name(state), id, actor, now_ms, meter }
+    let EvalContext { id, state, context, actor, now_ms, created_ms, meter, .. } = *eval;
+    Scope {
+        context,
+        event,
+        state: definition.state_name(state),
+        id,
+        actor,
+        now_ms,
+        created_ms,
+        meter,
+    }
 }
 
 fn permit(
@@ -339,7 +362,7 @@ pub(crate) fn admit(definition: &Definition, eval: &EvalContext<'_>) -> Result<(
     if count < max {
         return Ok(());
     }
-    let group = group.filter(|group| *group != Data::Null).map(|group| group.to_json().to_string());
+    let group = group.filter(|group| *group != Data::Null).map(|group| group.to_string());
     Err(Reason::StateLimit { state: state.to_owned(), max, group })
 }
 
@@ -360,10 +383,8 @@ fn assign(
     for (index, value) in &transition.assign {
         let value =
             value.eval_optional(scope).map_err(|error| Reason::eval_failed(value, error))?;
-        let field = &definition.context()[*index];
-        eval.meter.charge(value.check_cost());
-        field.check(&value).map_err(|error| invalid(field.error(error)))?;
-        context[*index] = value;
+        context[*index] =
+            definition.context()[*index].accept(value, eval.meter).map_err(invalid)?;
     }
     check_size(definition.context(), &context).map_err(invalid)?;
     Ok(Some(context))
@@ -398,14 +419,8 @@ pub(crate) fn deadline(
         Some((TimeoutDuration::Fixed(limit_ms), _)) => *limit_ms,
         Some((TimeoutDuration::Computed(limit), _)) => {
             let scope = scope(definition, eval, &[]);
-            match limit.eval(&scope).map_err(|error| Reason::eval_failed(limit, error))? {
-                Data::Int(limit_ms) => {
-                    u64::try_from(limit_ms).unwrap_or(0).clamp(1, MAX_TIMEOUT_MS)
-                }
-                Data::Null | Data::Bool(_) | Data::String(_) | Data::List(_) => {
-                    unreachable!("the type was checked")
-                }
-            }
+            let limit = limit.eval(&scope).map_err(|error| Reason::eval_failed(limit, error))?;
+            u64::try_from(limit.as_delay_ms()).unwrap_or(0).clamp(1, MAX_TIMEOUT_MS)
         }
     };
     Ok(Some(eval.now_ms.saturating_add(limit_ms)))

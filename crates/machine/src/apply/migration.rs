@@ -6,16 +6,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_api::migration::{MigrationPlan, MigrationRow};
-use quorate_definition::expr::{Data, Scope};
-use quorate_definition::field::{Field, FieldErrorKind, check_size};
-use quorate_definition::meter::{FIELD_COST, ITEMS_PER_UNIT, Meter};
-use quorate_definition::{Definition, Migration, StateId, TimeoutDuration, field};
+use quorate_definition::expr::Scope;
+use quorate_definition::field::Field;
+use quorate_definition::meter::{ITEMS_PER_UNIT, Meter};
+use quorate_definition::{Definition, Migration, StateId, TimeoutDuration};
 use quorate_replica::state_machine::Context;
 
 use crate::apply::cost::{LOOKUP_COST, VERSION_COST};
+use crate::apply::fields::{migrated_context, predecessor};
 use crate::apply::fire::{EvalContext, deadline, deadline_or_now};
 use crate::apply::{machine_not_found, state_of};
-use crate::command::reason::{FieldSource, Reason};
+use crate::command::reason::Reason;
 use crate::command::reply::{InstanceState, Migrated, Rejected, Reply};
 use crate::query::{QueryError, reading};
 use crate::registry::Registry;
@@ -298,7 +299,7 @@ fn migrate_to_latest(
                 return Err(Reason::OverBudget);
             }
             let old = std::mem::replace(&mut before, next);
-            migrate_one_version(old, next, migrating, id, now_ms, &own)
+            migrate_one_version(old, next, migrating, (id, instance.created_ms), now_ms, &own)
         });
     meter.charge(own.spent());
     migrated
@@ -327,9 +328,8 @@ fn check_step(old: &Definition, new: &Definition, state: &str) -> Result<(), Blo
             .is_some_and(|migration| migration.assign.iter().any(|(field, _)| *field == index))
     };
     let is_missing = |(index, field): &(usize, &Field)| {
-        let has_value = field::position(old.context(), &field.name)
-            .is_some_and(|known| old.context()[known].kind == field.kind);
-        field.default.is_none() && !has_value && !assigned(*index)
+        let has_default = field.default.is_some() || field.computed_default.is_some();
+        !has_default && predecessor(old, field).is_none() && !assigned(*index)
     };
     match new.context().iter().enumerate().find(is_missing) {
         Some((_, field)) => Err(Blocker::NoValue { version, field: field.name.clone() }),
@@ -342,7 +342,7 @@ fn migrate_one_version(
     old: &Definition,
     new: &Definition,
     migrating: MigratingInstance,
-    id: &str,
+    (id, created_ms): (&str, u64),
     now_ms: u64,
     meter: &Meter,
 ) -> Result<MigratingInstance, Reason> {
@@ -351,52 +351,21 @@ fn migrate_one_version(
     let name = old.state_name(state);
     let target = renamed_state(old, new, name);
     let to = new.state(target).ok_or_else(|| Reason::UnknownState { to: target.to_owned() })?;
-    let value_of = |field: &Field| {
-        let index = field::position(old.context(), &field.name);
-        meter.charge(FIELD_COST + index.map_or(0, |index| values[index].check_cost()));
-        let value = index.map(|index| &values[index]).filter(|value| field.check(value).is_ok());
-        value.or(field.default.as_ref()).cloned()
-    };
-    let (readable, assign) = migration_of(old, new)
-        .map_or((&[][..], &[][..]), |migration| (&migration.readable, &migration.assign));
-    let readable: Vec<Data> =
-        readable.iter().map(|field| value_of(field).unwrap_or(Data::Null)).collect();
     let scope =
-        Scope { context: &readable, event: &[], state: name, id, actor: None, now_ms, meter };
-    let invalid = |error| Reason::InvalidField { source: FieldSource::Migration, error };
-    let value = |(index, field): (usize, &Field)| {
-        let invalid_field = |kind| invalid(field.error(kind));
-        let Some((_, value)) = assign.iter().find(|(assigned, _)| *assigned == index) else {
-            let index = field::position(old.context(), &field.name);
-            let index = index.filter(|index| old.context()[*index].kind == field.kind);
-            if let Some(index) = index.filter(|index| values[*index] != Data::Null) {
-                meter.charge(FIELD_COST + values[index].check_cost());
-                // If the old value is invalid in the new version, fail instead of silently using
-                // the default.
-                return field
-                    .check(&values[index])
-                    .map(|()| values[index].clone())
-                    .map_err(invalid_field);
-            }
-            return value_of(field)
-                .ok_or_else(|| invalid_field(FieldErrorKind::Missing(field.kind)));
-        };
-        let value =
-            value.eval_optional(&scope).map_err(|error| Reason::eval_failed(value, error))?;
-        meter.charge(value.check_cost());
-        field.check(&value).map_err(invalid_field)?;
-        Ok(value)
-    };
-    let context =
-        new.context().iter().enumerate().map(value).collect::<Result<Box<[Data]>, Reason>>()?;
-    meter.charge(field::size_cost(&context));
-    check_size(new.context(), &context).map_err(invalid)?;
+        Scope { context: &values, state: name, id, now_ms, created_ms, ..Scope::empty(meter) };
+    let context = migrated_context((old, new), migration_of(old, new), &scope)?;
+    let assign = migration_of(old, new).map_or(&[][..], |migration| &migration.assign);
     // A migration does not restart a running timer, but the new version decides how long it lasts.
     let was_running = old.is_final(state) || old.timeout(state).is_some();
     let continues = was_running && old.is_final(state) == new.is_final(to);
     let timer_ms = if continues { timer_ms } else { now_ms };
-    let eval =
-        EvalContext { id, context: &context, now_ms: timer_ms, ..EvalContext::at(to, 0, meter) };
+    let eval = EvalContext {
+        id,
+        context: &context,
+        now_ms: timer_ms,
+        created_ms,
+        ..EvalContext::at(to, 0, meter)
+    };
     let deadline_ms = match (old.timeout(state), new.timeout(to)) {
         _ if !continues => deadline_or_now(new, &eval),
         // The context may have changed since the timer started, so evaluating the same expression

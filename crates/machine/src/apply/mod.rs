@@ -14,6 +14,7 @@ pub(crate) mod cost;
 pub(crate) mod create_if_missing;
 pub(crate) mod define;
 pub(crate) mod delete;
+pub(crate) mod fields;
 pub(crate) mod fire;
 pub(crate) mod migration;
 pub(crate) mod payload;

@@ -4,16 +4,16 @@ use quorate_api::outcome::{Committed, Created, Ignored};
 use quorate_api::proposal::Expect;
 use quorate_api::token::Etag;
 use quorate_definition::expr::Data;
-use quorate_definition::field::read_values;
 use quorate_definition::meter::Meter;
 use quorate_definition::{Definition, StateId};
 use quorate_replica::state_machine::Context;
 
+use crate::apply::fields::initial_context;
 use crate::apply::fire::{Decision, EvalContext, Occupancy, admit, deadline, fire};
-use crate::apply::payload::{Payload, read_object};
+use crate::apply::payload::Payload;
 use crate::apply::{instance_not_found, machine_not_found, reject, state_of};
 use crate::command::ProposeCommand;
-use crate::command::reason::{FieldSource, Reason};
+use crate::command::reason::Reason;
 use crate::command::reply::Reply;
 use crate::registry::Registry;
 use crate::store::event::{Details, Signature};
@@ -73,9 +73,10 @@ impl Registry {
         };
         let (version, state) = (definition.version(), definition.state_name(start));
         let (state, occupancy) = (state.to_owned(), Occupancy { machine, view: self });
+        let new = (id.as_str(), start, origin.time_ms.unwrap_or(context.timestamp_ms));
         meter.start_instance();
         let entered = (self.head.check_quota(&name, Work::New))
-            .and_then(|()| initialize(definition, context, (&id, start), given, occupancy, meter));
+            .and_then(|()| initialize(definition, context, new, given, occupancy, meter));
         match entered {
             Ok(entered) => {
                 self.insert_instance(context, (&name, &id), entered, origin.time_ms, meter)
@@ -206,17 +207,16 @@ impl Registry {
 fn initialize(
     definition: &Definition,
     context: &Context,
-    (id, state): (&str, StateId),
+    (id, state, created_ms): (&str, StateId, u64),
     given: Option<&str>,
     occupancy: Occupancy<'_>,
     meter: &Meter,
 ) -> Result<(StateId, Vec<Data>, Option<u64>), Reason> {
-    let object = read_object(given, meter)?;
-    let values = read_values(definition.context(), &object, meter)
-        .map_err(|error| Reason::InvalidField { source: FieldSource::Context, error })?;
     let (now_ms, occupancy) = (context.timestamp_ms, Some(occupancy));
-    let eval = EvalContext::at(state, 0, meter);
-    let eval = EvalContext { id, context: &values, now_ms, occupancy, ..eval };
+    let eval =
+        EvalContext { id, now_ms, created_ms, occupancy, ..EvalContext::at(state, 0, meter) };
+    let values = initial_context(definition, given, context.actor.as_deref(), &eval)?;
+    let eval = EvalContext { context: &values, ..eval };
     admit(definition, &eval)?;
     let deadline_ms = deadline(definition, &eval)?;
     Ok((state, values, deadline_ms))

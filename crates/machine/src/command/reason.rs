@@ -184,11 +184,11 @@ impl Reason {
         match self {
             Reason::MachineNotFound { machine: name }
             | Reason::UnknownEvent { event: name }
-            | Reason::UnknownState { to: name }
-            | Reason::InvalidField {
+            | Reason::UnknownState { to: name } => Some(name),
+            Reason::InvalidField {
                 error: FieldError { field: name, kind: FieldErrorKind::Unknown },
                 ..
-            } => Some(name),
+            } if !name.contains(['.', '[']) => Some(name),
             _ => None,
         }
     }

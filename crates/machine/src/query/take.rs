@@ -93,8 +93,8 @@ impl Waiter {
         let Some(text) = &self.take.condition else { return true };
         let parse = || Expression::parse_filter(text, definition.context()).ok();
         let filter = self.filters.entry(loaded.version).or_insert_with(parse);
-        let context = &instance.context;
-        let scope = Scope { context, event: &[], state, id, actor: None, now_ms, meter };
+        let (context, created_ms) = (&instance.context, instance.created_ms);
+        let scope = Scope { context, state, id, now_ms, created_ms, ..Scope::empty(meter) };
         meter.start_instance();
         filter.as_ref().is_some_and(|filter| filter.eval(&scope) == Ok(Data::Bool(true)))
     }
@@ -162,11 +162,13 @@ impl View {
     }
 
     /// Returns whether an instance may become available to `take` by the passing of time alone,
-    /// because the filter, a guard or an assignment to a bounded field reads `now`.
+    /// because the filter, a guard or an assignment to a bounded field reads the time.
     pub fn depends_on_time(&self, take: &TakeCommand) -> bool {
         // A field or a string that is spelled `now` only causes needless checks.
-        let reads_now =
-            |text: &str| text.split(|c: char| !c.is_alphanumeric() && c != '_').any(|w| w == "now");
+        let reads_now = |text: &str| {
+            let mut words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
+            words.any(|word| matches!(word, "now" | "time" | "cron" | "nextMonthly"))
+        };
         let has_guard = |definition: &Arc<Definition>| {
             let handler = (definition.state(&take.state).zip(definition.event(&take.event)))
                 .and_then(|(state, event)| definition.handler(state, event));

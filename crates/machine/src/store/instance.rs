@@ -56,7 +56,7 @@ pub(crate) struct Instance {
     pub(crate) lease: Option<(u64, u32)>,
     pub(crate) history: History,
     /// The values of the fields that the definition declares.
-    #[serde(with = "values")]
+    #[serde(with = "super::values")]
     pub(crate) context: Box<[Data]>,
 }
 
@@ -181,12 +181,11 @@ impl Machine {
         meter: &Meter,
     ) -> Loaded<'a> {
         let instance: Instance = decode(record);
-        let items = |value: &Data| if let Data::List(items) = value { items.len() } else { 1 };
-        let items: usize = instance.context.iter().map(items).sum();
+        let items: usize = instance.context.iter().map(Data::parts).sum();
         meter.charge(record.len() / COPY_BYTES_PER_UNIT + items / DECODED_ITEMS_PER_UNIT);
         let version = self.versions.get(&instance.version).filter(|version| {
             let fields = version.definition.context();
-            let is_valid = |(field, value): (&field::Field, &Data)| field.check(value).is_ok();
+            let is_valid = |(field, value): (&field::Field, &Data)| field.holds(value);
             usize::from(instance.state.0) < version.definition.state_count()
                 && fields.len() == instance.context.len()
                 && fields.iter().zip(&instance.context).all(is_valid)
@@ -397,76 +396,5 @@ impl Registry {
         let event = Event { id, revision, details, ..Event::new(context, definition, kind) };
         self.view.end_history(&instance.history, event, meter);
         self.view.table.delete(loaded.key);
-    }
-}
-
-/// The encoding of a context.
-pub(super) mod values {
-    use quorate_definition::expr::Data;
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    /// Lists are not nested, so decoding does not recurse.
-    #[derive(Serialize, Deserialize)]
-    pub(in crate::store) enum Value<'a> {
-        Null,
-        Bool(bool),
-        Int(i64),
-        String(&'a str),
-        Bools(Vec<bool>),
-        Ints(Vec<i64>),
-        #[serde(borrow)]
-        Strings(Vec<&'a str>),
-    }
-
-    impl<'a> From<&'a Data> for Value<'a> {
-        fn from(value: &'a Data) -> Value<'a> {
-            let items = match value {
-                Data::Null => return Value::Null,
-                Data::Bool(value) => return Value::Bool(*value),
-                Data::Int(value) => return Value::Int(*value),
-                Data::String(value) => return Value::String(value),
-                Data::List(items) => items,
-            };
-            let (mut bools, mut ints, mut strings) = (Vec::new(), Vec::new(), Vec::new());
-            for item in items.iter() {
-                match item {
-                    Data::Bool(value) => bools.push(*value),
-                    Data::Int(value) => ints.push(*value),
-                    Data::String(value) => strings.push(&**value),
-                    Data::Null | Data::List(_) => unreachable!("lists hold only scalars"),
-                }
-            }
-            match (bools.is_empty(), ints.is_empty()) {
-                (false, _) => Value::Bools(bools),
-                (_, false) => Value::Ints(ints),
-                (true, true) => Value::Strings(strings),
-            }
-        }
-    }
-
-    impl From<Value<'_>> for Data {
-        fn from(value: Value<'_>) -> Data {
-            match value {
-                Value::Null => Data::Null,
-                Value::Bool(value) => Data::Bool(value),
-                Value::Int(value) => Data::Int(value),
-                Value::String(value) => Data::String(value.into()),
-                Value::Bools(items) => Data::List(items.into_iter().map(Data::Bool).collect()),
-                Value::Ints(items) => Data::List(items.into_iter().map(Data::Int).collect()),
-                Value::Strings(items) => {
-                    Data::List(items.into_iter().map(|item| Data::String(item.into())).collect())
-                }
-            }
-        }
-    }
-
-    pub(super) fn serialize<S: Serializer>(values: &[Data], out: S) -> Result<S::Ok, S::Error> {
-        out.collect_seq(values.iter().map(Value::from))
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-        source: D,
-    ) -> Result<Box<[Data]>, D::Error> {
-        Ok(Vec::<Value<'de>>::deserialize(source)?.into_iter().map(Data::from).collect())
     }
 }

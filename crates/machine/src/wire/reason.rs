@@ -1,7 +1,7 @@
 //! The encoding of rejection reasons.
 
 use prost::{Message, Oneof};
-use quorate_definition::expr::{EvalError, EvalErrorKind, Type};
+use quorate_definition::expr::{EvalError, EvalErrorKind, Kind};
 use quorate_definition::field::{FieldError, FieldErrorKind};
 use quorate_replica::state_machine::DecodeError;
 
@@ -158,7 +158,7 @@ struct InvalidFieldProto {
     field: String,
     #[prost(oneof = "SourceKind", tags = "2, 3, 4, 5")]
     source: Option<SourceKind>,
-    #[prost(oneof = "ConstraintKind", tags = "6, 7, 8, 9, 10, 11, 12, 13")]
+    #[prost(oneof = "ConstraintKind", tags = "6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16")]
     constraint: Option<ConstraintKind>,
 }
 
@@ -182,16 +182,22 @@ enum ConstraintKind {
     Unknown(()),
     #[prost(uint32, tag = "8")]
     WrongType(u32),
-    #[prost(sint64, tag = "9")]
-    TooSmall(i64),
-    #[prost(sint64, tag = "10")]
-    TooLarge(i64),
+    #[prost(string, tag = "9")]
+    TooSmall(String),
+    #[prost(string, tag = "10")]
+    TooLarge(String),
     #[prost(sint64, tag = "11")]
     TooLong(i64),
     #[prost(sint64, tag = "12")]
     TooManyItems(i64),
     #[prost(message, tag = "13")]
     ContextTooLarge(()),
+    #[prost(string, tag = "14")]
+    NotListed(String),
+    #[prost(message, tag = "15")]
+    TooDeep(()),
+    #[prost(message, tag = "16")]
+    ReservedKey(()),
 }
 
 const SIGNATURE_ERRORS: [SignatureError; 7] = {
@@ -201,21 +207,29 @@ const SIGNATURE_ERRORS: [SignatureError; 7] = {
     [UnknownKey, Invalid, OtherCluster, NoRole, Expired, OtherRequest, Repeated]
 };
 
-const EVAL_ERRORS: [EvalErrorKind; 6] = {
-    use EvalErrorKind::{Cost, DivisionByZero, IndexOutOfRange, Null, Overflow, TooLong};
-    [Overflow, DivisionByZero, Null, IndexOutOfRange, TooLong, Cost]
+const EVAL_ERRORS: [EvalErrorKind; 13] = {
+    use EvalErrorKind as E;
+    [
+        E::Overflow,
+        E::DivisionByZero,
+        E::Null,
+        E::IndexOutOfRange,
+        E::TooLong,
+        E::Cost,
+        E::NoSuchKey,
+        E::DuplicateKey,
+        E::Conversion,
+        E::NotFinite,
+        E::TimeOutOfRange,
+        E::Schedule,
+        E::EmptyList,
+    ]
 };
 
-const TYPES: [Type; 8] = [
-    Type::Null,
-    Type::Bool,
-    Type::Int,
-    Type::String,
-    Type::BoolList,
-    Type::IntList,
-    Type::StringList,
-    Type::EmptyList,
-];
+const TYPES: [Kind; 11] = {
+    use Kind::{Bool, Double, Duration, Int, Json, List, Map, Null, Object, String, Timestamp};
+    [Null, Bool, Int, String, Double, Timestamp, Duration, Json, List, Map, Object]
+};
 
 impl From<Reason> for ReasonProto {
     fn from(reason: Reason) -> ReasonProto {
@@ -350,6 +364,9 @@ impl InvalidFieldProto {
             FieldErrorKind::WrongType(kind) => ConstraintKind::WrongType(kind as u32),
             FieldErrorKind::Unknown => ConstraintKind::Unknown(()),
             FieldErrorKind::ContextTooLarge => ConstraintKind::ContextTooLarge(()),
+            FieldErrorKind::NotListed(values) => ConstraintKind::NotListed(values),
+            FieldErrorKind::TooDeep => ConstraintKind::TooDeep(()),
+            FieldErrorKind::ReservedKey => ConstraintKind::ReservedKey(()),
             FieldErrorKind::TooSmall(limit) => ConstraintKind::TooSmall(limit),
             FieldErrorKind::TooLarge(limit) => ConstraintKind::TooLarge(limit),
             FieldErrorKind::TooLong(limit) => ConstraintKind::TooLong(limit),
@@ -374,6 +391,9 @@ impl InvalidFieldProto {
             }
             ConstraintKind::Unknown(()) => FieldErrorKind::Unknown,
             ConstraintKind::ContextTooLarge(()) => FieldErrorKind::ContextTooLarge,
+            ConstraintKind::NotListed(values) => FieldErrorKind::NotListed(values),
+            ConstraintKind::TooDeep(()) => FieldErrorKind::TooDeep,
+            ConstraintKind::ReservedKey(()) => FieldErrorKind::ReservedKey,
             ConstraintKind::TooSmall(limit) => FieldErrorKind::TooSmall(limit),
             ConstraintKind::TooLarge(limit) => FieldErrorKind::TooLarge(limit),
             ConstraintKind::TooLong(limit) => FieldErrorKind::TooLong(limit),

@@ -9,10 +9,10 @@ use quorate_api::take::Deleted;
 use quorate_machine::{
     AccessChange, BulkAction, BulkCommand, BulkReply, CheckError, Command, DefineOutcome, Defined,
     Definition, DeliveryFailure, Etag, EvalError, EvalErrorKind, EventFilter, FailureKind,
-    FieldError, FieldErrorKind, FieldSource, Hash, InstanceState, Lease, LogPosition,
+    FieldError, FieldErrorKind, FieldSource, Hash, InstanceState, Kind, Lease, LogPosition,
     MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, Migrated, Position, Principal,
     ProposeCommand, PublicKey, Reason, Rejected, Reply, Requester, SignatureError, SignedProposal,
-    TableChanged, TableOutcome, TakeCommand, TakenInstance, TakenReply, Transacted, Trigger, Type,
+    TableChanged, TableOutcome, TakeCommand, TakenInstance, TakenReply, Transacted, Trigger,
     WebhookChange, WebhookSettings,
 };
 use quorate_replica::state_machine::Codec;
@@ -162,7 +162,7 @@ fn commands() -> Vec<Command> {
 
 /// One reason for each variant of the enums that reasons contain.
 fn detailed_reasons() -> Vec<Reason> {
-    use {EvalErrorKind as E, FieldErrorKind as F, SignatureError as S};
+    use {EvalErrorKind as E, FieldErrorKind as F, Kind as K, SignatureError as S};
     let signatures = [
         S::UnknownKey,
         S::Invalid,
@@ -173,20 +173,47 @@ fn detailed_reasons() -> Vec<Reason> {
         S::Repeated,
     ];
     let mut reasons = signatures.map(Reason::Signature).to_vec();
-    for kind in [E::Overflow, E::DivisionByZero, E::Null, E::IndexOutOfRange, E::TooLong, E::Cost] {
+    for kind in [
+        E::Overflow,
+        E::DivisionByZero,
+        E::Null,
+        E::IndexOutOfRange,
+        E::TooLong,
+        E::Cost,
+        E::NoSuchKey,
+        E::DuplicateKey,
+        E::Conversion,
+        E::NotFinite,
+        E::TimeOutOfRange,
+        E::Schedule,
+        E::EmptyList,
+    ] {
         reasons.push(Reason::Expression { text: "1 / 0".into(), error: EvalError { at: 2, kind } });
     }
-    let types =
-        [Type::Bool, Type::Int, Type::String, Type::BoolList, Type::IntList, Type::StringList]
-            .map(F::WrongType);
+    let types = [
+        K::Bool,
+        K::Int,
+        K::String,
+        K::Double,
+        K::Timestamp,
+        K::Duration,
+        K::Json,
+        K::List,
+        K::Map,
+        K::Object,
+    ]
+    .map(F::WrongType);
     let others = [
-        F::Missing(Type::Int),
+        F::Missing(K::Int),
         F::Unknown,
-        F::TooSmall(-1),
-        F::TooLarge(0),
+        F::TooSmall("-1".into()),
+        F::TooLarge("0.5".into()),
         F::TooLong(3),
         F::TooManyItems(4),
         F::ContextTooLarge,
+        F::NotListed("\"a\"".into()),
+        F::TooDeep,
+        F::ReservedKey,
     ];
     let sources = [
         FieldSource::Context,

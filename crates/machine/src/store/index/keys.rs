@@ -18,11 +18,13 @@
 //!
 //! No part is a prefix of another one of its type, and none starts with `0xff`.
 
+use std::convert::Infallible;
+
 use quorate_definition::Hash;
 use quorate_definition::expr::Data;
 use quorate_store::Slice;
 
-use crate::store::instance::values::Value;
+use crate::store::values::flatten;
 use crate::store::{View, encode, key};
 
 pub(crate) type Bytes = Vec<u8>;
@@ -75,10 +77,15 @@ impl Generation {
     }
 }
 
-/// Encodes a value for comparing it for equality.
+/// Encodes a value for comparing it for equality. A whole double is encoded as the integer that it
+/// equals, because a filter can compare the two, and a field can change its type between versions.
 pub(crate) fn value(value: &Data) -> Bytes {
     let mut bytes = vec![0];
-    encode(&Value::from(value), &mut bytes);
+    let whole = if let Data::Double(number) = value { number.to_exact_int() } else { None };
+    let Ok(()) = flatten(whole.map(Data::Int).as_ref().unwrap_or(value), &mut |part| {
+        encode(&part, &mut bytes);
+        Ok::<(), Infallible>(())
+    });
     match u8::try_from(bytes.len() - 1) {
         Ok(len @ ..=MAX_VALUE_BYTES) => bytes[0] = len,
         _ => bytes = [&[MAX_VALUE_BYTES + 1][..], &Hash::of(&[&bytes]).0].concat(),
@@ -107,7 +114,9 @@ pub(crate) fn sequence_lane(key: &Data) -> Bytes {
 pub(super) fn push_sort_key(rank: &mut Bytes, value: Option<&Data>, is_descending: bool) {
     let start = rank.len() + 1;
     match value {
-        None | Some(Data::Null | Data::List(_)) => rank.push(NOT_SET),
+        None | Some(Data::Null | Data::Json(_) | Data::List(_) | Data::Map(_)) => {
+            rank.push(NOT_SET)
+        }
         Some(Data::Bool(value)) => rank.extend([1, u8::from(*value)]),
         Some(Data::Int(value)) => {
             rank.push(2);
@@ -117,6 +126,21 @@ pub(super) fn push_sort_key(rank: &mut Bytes, value: Option<&Data>, is_descendin
             rank.push(3);
             // UTF-8 has no byte 0xff, so adding one frees zero to end the string.
             rank.extend(text.bytes().take(MAX_SORTED_BYTES).map(|byte| byte + 1).chain([0]));
+        }
+        Some(Data::Double(number)) => {
+            rank.push(4);
+            // The bits of a positive number grow with it, and those of a negative one shrink.
+            let bits = number.get().to_bits();
+            rank.extend(if number.get() < 0.0 { !bits } else { bits | 1 << 63 }.to_be_bytes());
+        }
+        Some(Data::Timestamp(time)) => {
+            rank.push(5);
+            rank.extend((time.seconds() ^ i64::MIN).to_be_bytes());
+            rank.extend(time.nanos().to_be_bytes());
+        }
+        Some(Data::Duration(length)) => {
+            rank.push(6);
+            rank.extend((length.0 ^ i64::MIN).to_be_bytes());
         }
     }
     if is_descending {

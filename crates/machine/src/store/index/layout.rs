@@ -202,10 +202,10 @@ impl Indexed {
         self.definition.state_name(self.state)
     }
 
-    /// Returns the value of a field, unless this version lacks it or has a list there.
+    /// Returns the value of a field, unless this version lacks it or it is not a scalar there.
     fn get(&self, name: &str) -> Option<&Data> {
         let value = &self.context[field::position(self.definition.context(), name)?];
-        (!matches!(value, Data::List(_))).then_some(value)
+        value.is_scalar().then_some(value)
     }
 
     /// Returns the key of the sequence that the instance is in.

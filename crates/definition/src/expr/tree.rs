@@ -1,0 +1,161 @@
+//! The syntax tree of a checked expression, and what can be learned from it without evaluating it.
+
+use std::sync::Arc;
+
+use crate::check::wording::quoted;
+use crate::expr::data::Data;
+use crate::expr::double::MAX_EXACT;
+use crate::expr::function::Function;
+use crate::expr::parser::CompileError;
+use crate::field::Field;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Node {
+    /// The byte offset of the operation in the text of the expression, for error messages.
+    pub(super) at: usize,
+    pub(super) what: Operation,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Operation {
+    Value(Data),
+    /// A field of the context, by its number.
+    Context(usize),
+    /// A field of the payload.
+    Event(usize),
+    /// The variable of an enclosing macro; 0 is the innermost.
+    Local(usize),
+    State,
+    Now,
+    Time,
+    Created,
+    Id,
+    Actor,
+    Not(Box<Node>),
+    Negate(Box<Node>),
+    /// Whether an optional field is set.
+    Has(Box<Node>),
+    Size(Box<Node>),
+    /// A member of an object, or null if it is not set.
+    Member(Box<Node>, Arc<str>),
+    BinaryOp(BinaryOp, Box<[Node; 2]>),
+    If(Box<[Node; 3]>),
+    List(Box<[Node]>),
+    /// Keys and values in turn.
+    Map(Box<[Node]>),
+    /// The receiver of a method is its first argument.
+    Call(Function, Box<[Node]>),
+    /// The list or map, and then the arguments after the variable.
+    Macro(Macro, Box<[Node]>),
+}
+
+/// The operations with two operands.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(super) enum BinaryOp {
+    Or,
+    And,
+    Equal,
+    NotEqual,
+    Less,
+    LessOrEqual,
+    Greater,
+    GreaterOrEqual,
+    In,
+    Add,
+    Subtract,
+    Multiply,
+    Divide,
+    Remainder,
+    /// `list[index]` or `map[key]`.
+    At,
+    StartsWith,
+    EndsWith,
+    Contains,
+}
+
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(super) enum Macro {
+    All,
+    Exists,
+    ExistsOne,
+    Filter,
+    Map,
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "each analysis concerns a few operations")]
+impl Node {
+    fn operands(&self) -> &[Node] {
+        use Operation as O;
+        match &self.what {
+            O::Value(_) | O::Context(_) | O::Event(_) | O::Local(_) => &[],
+            O::State | O::Now | O::Time | O::Created | O::Id | O::Actor => &[],
+            O::Not(one) | O::Negate(one) | O::Has(one) | O::Size(one) | O::Member(one, _) => {
+                std::slice::from_ref(one)
+            }
+            O::BinaryOp(_, two) => &two[..],
+            O::If(three) => &three[..],
+            O::List(all) | O::Map(all) | O::Call(_, all) | O::Macro(_, all) => all,
+        }
+    }
+
+    /// Whether `test` holds for this operation or for one below it.
+    pub(super) fn any(&self, test: &impl Fn(&Operation) -> bool) -> bool {
+        test(&self.what) || self.operands().iter().any(|operand| operand.any(test))
+    }
+
+    /// Returns the field that this condition fixes, and its value.
+    pub(super) fn equality(&self) -> Option<(usize, Data)> {
+        if let Operation::BinaryOp(BinaryOp::Equal, operands) = &self.what {
+            let [left, right] = &**operands;
+            return left.field().zip(right.literal()).or_else(|| right.field().zip(left.literal()));
+        }
+        let Operation::Not(operand) = &self.what else {
+            return Some((self.field()?, Data::Bool(true)));
+        };
+        if let Operation::Has(operand) = &operand.what {
+            return Some((operand.field()?, Data::Null));
+        }
+        Some((operand.field()?, Data::Bool(false)))
+    }
+
+    fn field(&self) -> Option<usize> {
+        if let Operation::Context(field) = self.what { Some(field) } else { None }
+    }
+
+    fn literal(&self) -> Option<Data> {
+        let value = match &self.what {
+            Operation::Value(value) => value.clone(),
+            Operation::Negate(operand) => operand.literal()?.negate().ok()?,
+            _ => return None,
+        };
+        // Several integers are equal to a large double, so no single key finds them all.
+        Some(value).filter(|it| !matches!(it, Data::Double(it) if it.get().abs() >= MAX_EXACT))
+    }
+
+    /// Checks that the string literals that become the value of an enum in `field` are among its
+    /// `values`.
+    pub(super) fn check_enums(&self, field: &Field) -> Result<(), CompileError> {
+        match (&self.what, field.item()) {
+            (Operation::Value(Data::String(text)), _) if !field.permits(text) => {
+                let what = format!("{} is not a value of this enum", quoted(text));
+                let error = CompileError::new(self.at..self.at + 1, what);
+                Err(error.with_hint(format!("expected one of {}", field.listed_values())))
+            }
+            (Operation::If(parts), _) => parts[1..].iter().try_for_each(|it| it.check_enums(field)),
+            (Operation::BinaryOp(BinaryOp::Add, parts), _) if !field.kind.is_scalar() => {
+                parts.iter().try_for_each(|it| it.check_enums(field))
+            }
+            (Operation::List(items), Some(item)) => {
+                items.iter().try_for_each(|it| it.check_enums(item))
+            }
+            (Operation::Map(parts), item) => parts.chunks(2).try_for_each(|entry| {
+                let member = match &entry[0].what {
+                    Operation::Value(Data::String(name)) => field.member(name),
+                    _ => None,
+                };
+                member.or(item).map_or(Ok(()), |field| entry[1].check_enums(field))
+            }),
+            _ => Ok(()),
+        }
+    }
+}

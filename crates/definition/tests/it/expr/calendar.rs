@@ -1,0 +1,128 @@
+//! The extensions for months, schedules and backoff. The tables also pin what jiff and croner
+//! contribute to `apply`.
+
+use quorate_definition::expr::Timestamp;
+
+use super::invariants::compile;
+use super::{check, outcome};
+
+/// Evaluates `text` at `start`, then at the resulting time, and so on, as a recurring timer does.
+#[track_caller]
+fn fires(text: &str, start: &str, expected: &str) {
+    let (expression, mut time) = (compile(text).unwrap(), Timestamp::parse_loose(start).unwrap());
+    for expected in expected.split(", ") {
+        let next = outcome(&expression, time.floor_ms().try_into().unwrap());
+        time = Timestamp::parse_loose(expected).unwrap();
+        assert_eq!(next, format!("\"{time}\""), "{text}");
+    }
+}
+
+#[test]
+fn adding_months_clamps_to_the_last_day() {
+    check(
+        r#"created.addMonths(1) => "2027-02-28T09:00:00Z"
+        created.addMonths(2) => "2027-03-31T09:00:00Z"
+        created.addMonths(1).addMonths(1) => "2027-03-28T09:00:00Z"
+        created.addMonths(13) => "2028-02-29T09:00:00Z"
+        created.addMonths(-2) => "2026-11-30T09:00:00Z"
+        created.addMonths(0) == created => true
+        ctx.due.addMonths(12) => "2029-02-28T23:59:59.250Z"
+        ctx.due.addMonths(72 * 12) => "2100-02-28T23:59:59.250Z"
+        ctx.due.addMonths(-28 * 12) => "2000-02-29T23:59:59.250Z"
+        created.addMonths(7972 * 12 + 11) => "9999-12-31T09:00:00Z"
+        created.addMonths(7973 * 12) => fails: timestamp or duration out of range
+        created.addMonths(-2027 * 12) => fails: timestamp or duration out of range
+        created.addMonths(-9223372036854775808) => fails: timestamp or duration out of range"#,
+    );
+}
+
+#[test]
+fn a_monthly_anniversary_returns_to_the_day_of_its_anchor() {
+    let monthly =
+        "2027-02-28 09:00:00, 2027-03-31 09:00:00, 2027-04-30 09:00:00, 2027-05-31 09:00:00";
+    fires("nextMonthly(created)", "2027-01-31 09:00:00", monthly);
+    fires("nextMonthly(created, 3)", "2027-02-01", "2027-04-30 09:00:00, 2027-07-31 09:00:00");
+    let yearly = "2029-02-28 23:59:59.25, 2030-02-28 23:59:59.25, 2031-02-28 23:59:59.25, 2032-02-29 23:59:59.25";
+    fires("nextMonthly(ctx.due, 12)", "2028-03-01", yearly);
+    fires("nextMonthly(ctx.due)", "2020-01-01", "2028-02-29 23:59:59.25, 2028-03-29 23:59:59.25");
+    check(
+        "nextMonthly(created, 0) => refused: this schedule never fires
+        nextMonthly(created, -ctx.n) => fails: invalid schedule
+        nextMonthly(created, 9223372036854775807) => fails: timestamp or duration out of range",
+    );
+}
+
+#[test]
+fn after_downtime_a_recurring_time_is_the_next_one_and_not_a_missed_one() {
+    fires("nextMonthly(created)", "2029-06-30 08:59:59.999", "2029-06-30 09:00:00");
+    fires("nextMonthly(created)", "2029-06-30 09:00:00.001", "2029-07-31 09:00:00");
+    fires("cron('0 3 * * *')", "2029-06-30 02:59:59.999", "2029-06-30 03:00:00");
+    fires("cron('0 3 * * *')", "2029-06-30 03:00:00.001", "2029-07-01 03:00:00");
+}
+
+#[test]
+fn schedules_fire_at_these_times() {
+    // 2027-03-15 is a Monday.
+    for (schedule, expected) in [
+        ("* * * * *", "2027-03-15 10:21:00, 2027-03-15 10:22:00"),
+        ("*/25 10 * * *", "2027-03-15 10:25:00, 2027-03-15 10:50:00, 2027-03-16 10:00:00"),
+        ("5,59 9-23/14 * * *", "2027-03-15 23:05:00, 2027-03-15 23:59:00, 2027-03-16 09:05:00"),
+        ("0 0 31 * *", "2027-03-31, 2027-05-31, 2027-07-31, 2027-08-31"),
+        ("0 0 29 2 *", "2028-02-29, 2032-02-29"),
+        ("0 0 * * 0", "2027-03-21, 2027-03-28"),
+        ("0 0 * * 7", "2027-03-21, 2027-03-28"),
+        ("0 0 * * sat-SUN", "2027-03-20, 2027-03-21, 2027-03-27"),
+        ("0 0 1 jan,Jul *", "2027-07-01, 2028-01-01"),
+        // A step starts again in each month.
+        ("0 0 */10 * *", "2027-03-21, 2027-03-31, 2027-04-01"),
+        // If neither day field is `*`, either may match; also with a step, unlike in Vixie cron.
+        ("0 0 1 * 5", "2027-03-19, 2027-03-26, 2027-04-01, 2027-04-02"),
+        ("0 0 */10 * 5", "2027-03-19, 2027-03-21, 2027-03-26"),
+        ("0 0 30 2 1", "2028-02-07"),
+        ("0 0 13 * +5", "2027-08-13, 2028-10-13"),
+        ("0 0 29 2 +1", "2044-02-29, 2072-02-29, 2112-02-29"),
+        ("0 0 L * *", "2027-03-31, 2027-04-30"),
+        ("0 0 * * 1#2", "2027-04-12, 2027-05-10"),
+        ("0 0 * * 5L", "2027-03-26, 2027-04-30"),
+        ("0 0 1W * *", "2027-04-01, 2027-05-03"),
+        ("@weekly", "2027-03-21"),
+    ] {
+        fires(&format!("cron('{schedule}')"), "2027-03-15 10:20:30", expected);
+        fires(&format!("cron('' + '{schedule}')"), "2027-03-15 10:20:30", expected);
+    }
+    let last = Timestamp::parse("9999-12-31T23:59:00Z").unwrap().floor_ms().unsigned_abs();
+    let every_minute = compile("cron('* * * * *')").unwrap();
+    assert_eq!(outcome(&every_minute, last - 1), "\"9999-12-31T23:59:00Z\"");
+    assert_eq!(outcome(&every_minute, last), "fails: timestamp or duration out of range");
+}
+
+#[test]
+fn a_schedule_that_is_invalid_or_never_fires_is_refused() {
+    check(
+        "cron('0 0 30 2 *') => refused: this schedule never fires
+        cron('0 0 31 2,4,6,9,11 *') => refused: this schedule never fires
+        cron('0 0 1 * +1#2') => refused: this schedule never fires
+        cron('0 0 * *') => refused: invalid schedule
+        cron('0 0 0 * * *') => refused: invalid schedule
+        cron('60 * * * *') => refused: invalid schedule
+        cron('*/0 * * * *') => refused: invalid schedule
+        cron('5/15 * * * *') => refused: invalid schedule
+        cron('0 22-2 * * *') => refused: invalid schedule
+        cron('0 0 * * 8') => refused: invalid schedule
+        cron('@reboot') => refused: invalid schedule
+        cron('' + '0 0 30 2 *') => fails: invalid schedule
+        cron(ctx.name) => fails: invalid schedule",
+    );
+}
+
+#[test]
+fn backoff_is_a_duration_if_its_base_or_its_cap_is_one() {
+    check(
+        "backoff(3, duration('1s'), duration('1m')) == backoff(3, '1s', '1m') * duration('1ms') => true
+        backoff(3, '1s', ctx.grace) == backoff(3, 1000, 129600000) * duration('1ms') => true
+        time + backoff(99, ctx.grace, ctx.grace) <= time + ctx.grace => true
+        backoff(99, ctx.grace, 9223372036854775807) > duration('100000d') => true
+        backoff(1, duration('1h'), '1s') => refused: the cap of backoff() is shorter than its base
+        backoff(1, duration('0s'), '1s') => refused: expected a positive duration",
+    );
+}

@@ -1,70 +1,34 @@
 //! A validated, immutable machine definition.
 //!
-//! States and events are identified by their index in name order. A version never changes, so the
+//! States and events are identified by their index in the order of their names. A version never changes, so the
 //! indexes are the same on every node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::chart::{
+    Assignments, Handler, SortKey, State, StateId, Timer, TimerId, Transition, Tree, index_u16,
+};
+use crate::check::build::build;
 use crate::check::document;
-use crate::check::draft::{Draft, DraftHandler, DraftState, DraftTransition, Handlers, Limit};
 use crate::diagnostic::Report;
 use crate::expr::data::Data;
-use crate::expr::eval::Expression;
 use crate::field::Field;
 use crate::hash::Hash;
-use crate::syntax::canonical::canonical;
+use crate::names::{is_wildcard, matches_wildcard};
 use crate::syntax::format::Format;
 use crate::syntax::json;
 
 /// The name of the built-in machine.
 pub const BUILT_IN: &str = "lifecycle";
 
-/// The index of a state in its definition, where states are sorted by name.
-#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct StateId(pub u16);
-
-/// What a state does with an event.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Handler {
-    /// Takes the first permitted transition in this list, which is never empty.
-    Transitions(Vec<Transition>),
-    /// The state ignores the event: nothing changes.
-    Ignore,
-}
-
-/// A transition: its target state, its conditions and its assignments.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Transition {
-    /// The state after the transition.
-    pub target: StateId,
-    /// A boolean expression that must be true.
-    pub guard: Option<Arc<Expression>>,
-    /// Pairs of a context field index and the expression for its new value.
-    pub assign: Vec<(usize, Arc<Expression>)>,
-    /// The caller needs one of these roles. If the list is empty, no role is needed.
-    pub roles: Vec<String>,
-    /// Whether a transition from a state to itself restarts the timeout of that state.
-    pub reenter: bool,
-}
-
-/// The duration of a state's `timeout` or `retain`.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum TimeoutDuration {
-    /// A constant, in milliseconds.
-    Fixed(u64),
-    /// An integer expression that yields milliseconds.
-    Computed(Arc<Expression>),
-}
-
-/// One field of the `order` of a state.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub struct SortKey {
-    /// The index of a context field that is not a list.
-    pub field: usize,
-    /// Whether greater values come first, as in `"-ctx.priority"`.
-    pub is_descending: bool,
-}
+const LIFECYCLE: &str = concat!(
+    r#"{"description":"The built-in sample machine: something is started, stopped and reset.","#,
+    r#""format":1,"initial":"Init","machine":"lifecycle","states":{"#,
+    r#""Init":{"on":{"start":{"target":"Running"}}},"#,
+    r#""Running":{"on":{"stop":{"target":"Stopped"}}},"#,
+    r#""Stopped":{"on":{"reset":{"target":"Init"}}}},"version":1}"#,
+);
 
 /// The `sequence` of a machine: among the instances in `states` that have the same value in the
 /// field `per`, `take` gives out only the one that came first.
@@ -89,7 +53,7 @@ pub struct Migration {
     /// version.
     pub readable: Vec<Field>,
     /// Pairs of a context field index and the expression for its new value.
-    pub assign: Vec<(usize, Arc<Expression>)>,
+    pub assign: Assignments,
 }
 
 /// The text is not a definition in canonical form.
@@ -106,40 +70,26 @@ pub struct InvalidDefinition {
 /// definition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Definition {
-    name: Arc<str>,
-    version: u64,
-    hash: Hash,
-    canonical_json: Arc<str>,
-    description: Option<String>,
-    history_limit: Option<u64>,
-    initial: StateId,
-    /// The states in byte order of their names.
-    states: Vec<State>,
-    /// The names of the events, sorted by their bytes.
-    events: Vec<Arc<str>>,
+    pub(crate) name: Arc<str>,
+    pub(crate) version: u64,
+    pub(crate) hash: Hash,
+    pub(crate) canonical_json: Arc<str>,
+    pub(crate) history_limit: Option<u64>,
+    pub(crate) tree: Tree,
+    pub(crate) has_actions: bool,
+    /// Indexed by [`TimerId`].
+    pub(crate) timers: Vec<Timer>,
+    /// The names of the events and the wildcards, sorted by their bytes.
+    pub(crate) events: Vec<Arc<str>>,
+    /// The numbers of the wildcards, longest first, each with the fields that its handlers read.
+    pub(crate) wildcards: Vec<(u16, Vec<Field>)>,
     /// The declared context fields, which hold the data of each instance, sorted by name.
-    context: Vec<Field>,
-    indexes: Vec<usize>,
-    sequence: Option<Sequence>,
+    pub(crate) context: Vec<Field>,
+    pub(crate) indexes: Vec<usize>,
+    pub(crate) sequence: Option<Sequence>,
     /// The declared payload fields of each event, by event number.
-    payloads: BTreeMap<u16, Vec<Field>>,
-    /// The global event handlers, sorted by event number. They apply if a state has no handler of
-    /// its own for the event.
-    global: Vec<(u16, Handler)>,
-    migration: Option<Migration>,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-struct State {
-    name: Arc<str>,
-    is_final: bool,
-    /// The events that the state handles, each with its effect, sorted by event number.
-    handlers: Vec<(u16, Handler)>,
-    limit: Option<Limit>,
-    order: Vec<SortKey>,
-    timeout: Option<TimeoutDuration>,
-    /// The transitions that are tried when the timeout of the state expires.
-    on_timeout: Vec<Transition>,
+    pub(crate) payloads: BTreeMap<u16, Vec<Field>>,
+    pub(crate) migration: Option<Migration>,
 }
 
 impl Definition {
@@ -153,7 +103,7 @@ impl Definition {
         let draft =
             json::read(text, &mut report).and_then(|root| document::draft(&root, &mut report));
         let definition = match (report.first_error(), draft) {
-            (None, Some(draft)) => Definition::build(&draft),
+            (None, Some(draft)) => build(&draft),
             (error, _) => {
                 let detail = error.unwrap_or_else(|| "invalid definition".to_owned());
                 return Err(InvalidDefinition { detail });
@@ -170,106 +120,7 @@ impl Definition {
     /// The built-in machine `lifecycle`, version 1: Init -start-> Running -stop-> Stopped -reset->
     /// Init.
     pub fn lifecycle() -> Definition {
-        let on_event = |event: &str, target: &str| {
-            (event.to_owned(), DraftHandler::Transitions(vec![DraftTransition::to(target)]))
-        };
-        let state = |name: &str, on| DraftState { on, ..DraftState::named(name) };
-        Definition::build(&Draft {
-            machine: BUILT_IN.to_owned(),
-            version: 1,
-            initial: "Init".to_owned(),
-            description: Some(
-                "The built-in sample machine: something is started, stopped and reset.".to_owned(),
-            ),
-            tags: Vec::new(),
-            meta: None,
-            history: None,
-            context: Vec::new(),
-            indexes: Vec::new(),
-            sequence: None,
-            payloads: BTreeMap::new(),
-            on: Vec::new(),
-            states: vec![
-                state("Init", vec![on_event("start", "Running")]),
-                state("Running", vec![on_event("stop", "Stopped")]),
-                state("Stopped", vec![on_event("reset", "Init")]),
-            ],
-            migration: None,
-        })
-    }
-
-    /// Builds the definition from `draft`, its parsed source. The draft must have passed
-    /// validation.
-    pub(crate) fn build(draft: &Draft) -> Definition {
-        let canonical_json = canonical(&draft.to_value());
-        let handled = draft.states.iter().flat_map(|state| &state.on).chain(&draft.on);
-        let mut events: Vec<String> = handled.map(|(event, _)| event.clone()).collect();
-        events.sort_unstable();
-        events.dedup();
-        let mut drafts: Vec<_> = draft.states.iter().collect();
-        drafts.sort_by(|a, b| a.name.cmp(&b.name));
-        let state_index = |name: &str| {
-            let index = drafts.binary_search_by(|state| state.name.as_str().cmp(name));
-            StateId(index_u16(index.expect("validation resolves every target")))
-        };
-        let event_index = |name: &String| {
-            index_u16(
-                events.binary_search(name).expect("every event of the draft was collected above"),
-            )
-        };
-        let transition = |draft: &DraftTransition| Transition {
-            target: state_index(&draft.target),
-            guard: draft.guard.clone(),
-            assign: draft.assign.clone(),
-            roles: draft.roles.clone(),
-            reenter: draft.reenter,
-        };
-        let handlers = |on: &Handlers| {
-            let handler = |handler: &DraftHandler| match handler {
-                DraftHandler::Ignore => Handler::Ignore,
-                DraftHandler::Transitions(all) => {
-                    Handler::Transitions(all.iter().map(transition).collect())
-                }
-            };
-            let mut handlers: Vec<_> =
-                on.iter().map(|(event, what)| (event_index(event), handler(what))).collect();
-            handlers.sort_by_key(|(event, _)| *event);
-            handlers
-        };
-        let states = drafts
-            .iter()
-            .map(|state| State {
-                name: state.name.as_str().into(),
-                is_final: state.is_final,
-                handlers: handlers(&state.on),
-                limit: state.limit.clone(),
-                order: state.order.clone(),
-                timeout: state.timeout.as_ref().map(|timeout| timeout.limit.clone()),
-                on_timeout: state.on_timeout.iter().map(transition).collect(),
-            })
-            .collect();
-        let payloads =
-            draft.payloads.iter().map(|(event, fields)| (event_index(event), fields.clone()));
-        Definition {
-            name: draft.machine.as_str().into(),
-            version: draft.version,
-            hash: Hash::of(&[canonical_json.as_bytes()]),
-            canonical_json: canonical_json.into(),
-            description: draft.description.clone(),
-            history_limit: draft.history,
-            initial: state_index(&draft.initial),
-            states,
-            context: draft.context.clone(),
-            indexes: draft.indexes.clone(),
-            sequence: draft.sequence.as_ref().map(|sequence| Sequence {
-                per: sequence.per,
-                states: sequence.states.iter().map(|name| state_index(name)).collect(),
-            }),
-            payloads: payloads.collect(),
-            global: handlers(&draft.on),
-            migration: draft.migration.clone(),
-            events: events.into_iter().map(Arc::from).collect(),
-        }
+        Definition::from_canonical_json(LIFECYCLE).expect("the built-in machine is valid")
     }
 
     /// Returns the context fields, sorted by name.
@@ -280,6 +131,12 @@ impl Definition {
     /// Returns the payload fields of an event, or `None` if it declares no payload.
     pub fn payload(&self, event: u16) -> Option<&[Field]> {
         self.payloads.get(&event).map(Vec::as_slice)
+    }
+
+    /// Returns the fields of `event` with which the handlers of a wildcard were parsed: its payload
+    /// and `type`. `None` if `event` is not a wildcard.
+    pub fn wildcard_fields(&self, event: u16) -> Option<&[Field]> {
+        self.wildcards.iter().find(|(number, _)| *number == event).map(|(_, fields)| &fields[..])
     }
 
     /// Returns the `limit.max` of `state`, if it has one, and the value of its `limit.per` field in
@@ -314,10 +171,19 @@ impl Definition {
         self.migration.as_ref()
     }
 
-    /// The timeout of a state, and the transitions that are tried when it expires.
-    pub fn timeout(&self, state: StateId) -> Option<(&TimeoutDuration, &[Transition])> {
-        let state = self.get(state);
-        Some((state.timeout.as_ref()?, &state.on_timeout))
+    /// Returns the declaration of a timer.
+    pub fn timer(&self, timer: TimerId) -> &Timer {
+        &self.timers[usize::from(timer.0)]
+    }
+
+    /// Returns the number of timers.
+    pub fn timer_count(&self) -> usize {
+        self.timers.len()
+    }
+
+    /// Returns the timers of all [active](Self::active) states, innermost first.
+    pub fn timers(&self, state: StateId) -> impl Iterator<Item = TimerId> {
+        self.active(state).flat_map(|state| state.timers.iter().copied())
     }
 
     /// The machine's name.
@@ -347,7 +213,7 @@ impl Definition {
 
     /// The description of the machine, if there is one.
     pub fn description(&self) -> Option<&str> {
-        self.description.as_deref()
+        self.tree.root.description.as_deref()
     }
 
     /// Returns how many of its latest transitions an instance keeps in its history (at least 1), or
@@ -356,38 +222,110 @@ impl Definition {
         self.history_limit
     }
 
-    /// The state of new instances.
+    /// The top-level state that new instances enter. It may be a parent.
     pub fn initial(&self) -> StateId {
-        self.initial
+        self.tree.root.initial.expect("validation requires `initial`")
     }
 
-    /// The number of states.
+    /// The number of states, including parents.
     pub fn state_count(&self) -> usize {
-        self.states.len()
+        self.tree.states.len()
     }
 
-    /// All states in byte order of their names.
+    /// All states, including parents, in byte order of their paths.
     pub fn states(&self) -> impl Iterator<Item = StateId> + use<> {
-        (0..index_u16(self.states.len())).map(StateId)
+        self.tree.ids()
     }
 
-    /// Looks up a state by its name. Returns `None` if the definition has no such state.
-    pub fn state(&self, name: &str) -> Option<StateId> {
-        let index = self.states.binary_search_by(|state| (*state.name).cmp(name)).ok()?;
-        Some(StateId(index_u16(index)))
+    /// Looks up a state by its full path. Returns `None` if the definition has no such state.
+    pub fn state(&self, path: &str) -> Option<StateId> {
+        self.tree.find(path)
     }
 
-    /// The name of a state.
+    /// Returns what the top level declares for all states.
+    pub fn root(&self) -> &State {
+        &self.tree.root
+    }
+
+    /// Returns what a state declares.
+    pub fn node(&self, state: StateId) -> &State {
+        self.get(state)
+    }
+
+    /// Returns the parent of a state, or `None` at the top level.
+    pub fn parent(&self, state: StateId) -> Option<StateId> {
+        self.get(state).parent
+    }
+
+    /// Returns the state itself, and then its ancestors up to the top level.
+    pub fn ancestors(&self, state: StateId) -> impl Iterator<Item = StateId> + Clone {
+        self.tree.ancestors(state)
+    }
+
+    /// Returns the states whose transitions and timers apply in `state`: its
+    /// [`ancestors`](Self::ancestors), and then the root unless the instance has ended.
+    pub fn active(&self, state: StateId) -> impl Iterator<Item = &State> + Clone {
+        let root = (!self.is_final(state)).then_some(&self.tree.root);
+        self.ancestors(state).map(|state| self.get(state)).chain(root)
+    }
+
+    /// Returns the children of a state in ascending order.
+    pub fn children(&self, state: StateId) -> &[StateId] {
+        &self.get(state).children
+    }
+
+    /// Returns whether a state has no children. An instance is always in a leaf.
+    pub fn is_leaf(&self, state: StateId) -> bool {
+        self.children(state).is_empty()
+    }
+
+    /// Returns whether `state` is `ancestor` or one of its descendants.
+    pub fn is_within(&self, state: StateId, ancestor: StateId) -> bool {
+        self.tree.is_within(state, ancestor)
+    }
+
+    /// Follows `initial` from a state down to a leaf.
+    pub fn initial_leaf(&self, state: StateId) -> StateId {
+        self.tree.initial_leaf(state)
+    }
+
+    /// Returns the innermost state that a transition neither exits nor enters, or `None` for the
+    /// root. All active states below it are exited (`getTransitionDomain` in appendix D of SCXML).
+    ///
+    /// That is the source itself if it contains the target and `reenter` is false. Otherwise it is
+    /// the nearest state above both.
+    pub fn domain(
+        &self,
+        source: Option<StateId>,
+        target: StateId,
+        reenter: bool,
+    ) -> Option<StateId> {
+        self.tree.domain(source, target, reenter)
+    }
+
+    /// Returns whether an `always` or `onDone` transition may follow a transition into `leaf`.
+    pub fn may_continue(&self, leaf: StateId) -> bool {
+        let is_done = self.get(leaf).is_final
+            && self.parent(leaf).is_some_and(|parent| !self.get(parent).on_done.is_empty());
+        is_done || self.active(leaf).any(|state| !state.always.is_empty())
+    }
+
+    /// Returns whether any state has an `entry` or `exit` assignment.
+    pub fn has_actions(&self) -> bool {
+        self.has_actions
+    }
+
+    /// The full path of a state.
     ///
     /// # Panics
     /// If the state does not belong to this definition.
     pub fn state_name(&self, state: StateId) -> &str {
-        &self.get(state).name
+        &self.get(state).path
     }
 
-    /// Returns the name of a state without copying it.
+    /// Returns the path of a state without copying it.
     pub fn shared_state(&self, state: StateId) -> Arc<str> {
-        Arc::clone(&self.get(state).name)
+        Arc::clone(&self.get(state).path)
     }
 
     /// Returns the name of an event without copying it.
@@ -395,47 +333,103 @@ impl Definition {
         Arc::clone(&self.events[usize::from(event)])
     }
 
-    /// Whether the state is final.
+    /// Whether the state ends an instance: it is final, and at the top level.
     ///
     /// # Panics
     /// If the state does not belong to this definition.
     pub fn is_final(&self, state: StateId) -> bool {
-        self.get(state).is_final
+        let state = self.get(state);
+        state.is_final && state.parent.is_none()
     }
 
-    /// The names of all events, including ignored events. The names are sorted by their bytes.
+    /// The names of all events and wildcards, including ignored ones, sorted by their bytes.
     pub fn events(&self) -> impl Iterator<Item = &str> {
         self.events.iter().map(AsRef::as_ref)
     }
 
-    /// Returns the events that `state` handles, including global events, each with its effect. They
-    /// are sorted by name.
+    /// Returns the handlers of all [active](Self::active) states, innermost first, each with the
+    /// number of its event or wildcard. An inner one may hide an outer one.
     pub fn handlers(&self, state: StateId) -> impl Iterator<Item = (u16, &Handler)> {
-        (0..index_u16(self.events.len()))
-            .filter_map(move |event| Some((event, self.handler(state, event)?)))
+        self.active(state).flat_map(|state| &state.handlers).map(|(event, it)| (*event, it))
     }
 
-    /// The events that a state handles itself, with their effects.
-    pub(crate) fn state_handlers(&self, state: StateId) -> &[(u16, Handler)] {
-        &self.get(state).handlers
+    /// Returns the handlers that an event meets in `state`, in the order in which they are tried:
+    /// the one for its name, the wildcards from the longest to `*`, and then those of the parent.
+    ///
+    /// ```
+    /// # use quorate_definition::{Format, parse};
+    /// let source = r#"
+    ///     format = 1
+    ///     machine = "billing"
+    ///     version = 1
+    ///     initial = "Open"
+    ///     on."invoice.paid" = "Open"
+    ///     states.Open.on = { "*" = "ignore", "invoice.*" = "Open" }
+    /// "#;
+    /// let billing = parse(source, Format::Toml).definition.ok_or("invalid definition")?;
+    /// let keys = billing.matching(billing.initial(), "invoice.paid");
+    /// assert!(keys.map(|(key, _)| billing.event_name(key)).eq(["invoice.*", "*", "invoice.paid"]));
+    /// # Ok::<(), &str>(())
+    /// ```
+    pub fn matching<'a>(
+        &'a self,
+        state: StateId,
+        event: &str,
+    ) -> impl Iterator<Item = (u16, &'a Handler)> + Clone + use<'a> {
+        let (named, wildcards) = (self.event(event), self.wildcards_of(event));
+        let (mut active, mut current) = (self.active(state), None::<&State>);
+        // The wildcards that the current state has yet to be asked for.
+        let mut left = 0_u64;
+        std::iter::from_fn(move || {
+            loop {
+                let key = if left == 0 {
+                    (current, left) = (Some(active.next()?), wildcards);
+                    named
+                } else {
+                    let index = left.trailing_zeros() as usize;
+                    left &= left - 1;
+                    Some(self.wildcards[index].0)
+                };
+                if let Some(found) = key.and_then(|key| Some((key, current?.handler(key)?))) {
+                    return Some(found);
+                }
+            }
+        })
     }
 
-    /// The global events with their effects. They apply in each non-final state that does not
-    /// handle the event itself.
-    pub(crate) fn global_handlers(&self) -> &[(u16, Handler)] {
-        &self.global
+    /// Returns the transitions of the [matching](Self::matching) handlers, up to the first one that
+    /// ignores the event.
+    pub fn transitions<'a>(
+        &'a self,
+        state: StateId,
+        event: &str,
+    ) -> impl Iterator<Item = &'a Transition> + Clone + use<'a> {
+        let lists = self.matching(state, event).map(|(_, handler)| handler.transitions());
+        lists.take_while(|list| !list.is_empty()).flatten()
     }
 
-    /// Returns the events that have a transition from `state`, sorted by name. Guards and roles are
-    /// not considered.
+    /// Returns the events and wildcards that have a transition in `state`, sorted by name. Guards
+    /// and roles are not considered.
     pub fn allowed(&self, state: StateId) -> impl Iterator<Item = &str> {
-        let goes = |(event, handler)| {
-            matches!(handler, &Handler::Transitions(_)).then(|| self.event_name(event))
-        };
-        self.handlers(state).filter_map(goes)
+        let handled: BTreeSet<u16> = self.handlers(state).map(|(event, _)| event).collect();
+        let names = handled.into_iter().map(|event| self.event_name(event));
+        names.filter(move |name| self.transitions(state, name).next().is_some())
     }
 
-    /// Returns the index of the event called `name`.
+    /// Returns whether the definition names this event, or has a wildcard that matches it.
+    pub fn knows_event(&self, name: &str) -> bool {
+        !is_wildcard(name) && (self.event(name).is_some() || self.wildcards_of(name) != 0)
+    }
+
+    /// The wildcards that match an event, as a set of bits that index `wildcards`.
+    fn wildcards_of(&self, event: &str) -> u64 {
+        const _: () = assert!(document::MAX_WILDCARDS <= u64::BITS as usize);
+        let all = self.wildcards.iter().map(|(number, _)| self.event_name(*number)).enumerate();
+        let matching = all.filter(|(_, it)| *it != event && matches_wildcard(event, it));
+        matching.fold(0, |set, (index, _)| set | (1 << index))
+    }
+
+    /// Returns the index of the event or the wildcard called `name`.
     pub fn event(&self, name: &str) -> Option<u16> {
         self.events.binary_search_by(|event| (**event).cmp(name)).ok().map(index_u16)
     }
@@ -450,26 +444,7 @@ impl Definition {
         self.events.len()
     }
 
-    /// The effect of an event in a state. `None` if the state does not handle the event.
-    pub fn handler(&self, state: StateId, event: u16) -> Option<&Handler> {
-        let State { handlers, is_final, .. } = self.get(state);
-        let find = |handlers: &'_ [(u16, Handler)]| {
-            handlers.binary_search_by_key(&event, |(event, _)| *event).ok()
-        };
-        match find(handlers) {
-            Some(index) => Some(&handlers[index].1),
-            None if *is_final => None,
-            None => find(&self.global).map(|index| &self.global[index].1),
-        }
-    }
-
     fn get(&self, state: StateId) -> &State {
-        &self.states[usize::from(state.0)]
+        self.tree.get(state)
     }
-}
-
-/// Converts the position of a state or an event to `u16`. A definition has at most 1,024 states and
-/// 1,024 events.
-fn index_u16(index: usize) -> u16 {
-    u16::try_from(index).expect("validation bounds states and events far below 2^16")
 }

@@ -184,17 +184,30 @@ impl Report {
         !self.errors.kept.is_empty()
     }
 
-    /// Returns a "did you mean" hint for `word`. Gives up after `MAX_DIAGNOSTICS` errors, because
-    /// comparing thousands of misspelled names with all valid names would take minutes.
+    pub(crate) fn error_count(&self) -> usize {
+        self.errors.kept.len() + self.errors.omitted
+    }
+
+    /// Returns a "did you mean" hint for `word`.
     pub(crate) fn suggestion<'a>(
         &self,
         word: &str,
         names: impl IntoIterator<Item = &'a str>,
     ) -> Option<String> {
+        self.similar(word, names).map(|name| format!("did you mean {name:?}?"))
+    }
+
+    /// Returns the name that is closest to `word`. Gives up after `MAX_DIAGNOSTICS` errors, because
+    /// comparing thousands of misspelled names with all valid names would take minutes.
+    pub(crate) fn similar<'a>(
+        &self,
+        word: &str,
+        names: impl IntoIterator<Item = &'a str>,
+    ) -> Option<&'a str> {
         if !self.suggests || self.errors.kept.len() >= MAX_DIAGNOSTICS {
             return None;
         }
-        did_you_mean(word, names).map(|name| format!("did you mean {name:?}?"))
+        did_you_mean(word, names)
     }
 
     /// Returns the first error as `path: message`.

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use crate::definition::{Definition, Handler, StateId, TimeoutDuration, Transition};
+use crate::chart::{Handler, Schedule, StateId, Transition};
+use crate::definition::Definition;
 
 /// The number of instances to show for each state name.
 pub type Counts = BTreeMap<String, u64>;
@@ -305,12 +306,17 @@ fn escaped(text: &str) -> String {
 
 /// One arrow for each transition of the definition.
 fn edges(definition: &Definition) -> Vec<Edge> {
-    let edge = |from, label: &str, transition: &Transition| {
+    let edge = |from: Option<StateId>, label: &str, transition: &Transition| {
         let guard = transition.guard.iter().map(|guard| format!("if {}", guard.text));
         let roles = (!transition.roles.is_empty())
             .then(|| format!("for {}", transition.roles.join(" or ")));
         let condition = guard.chain(roles).collect::<Vec<_>>().join(", ");
-        Edge { from, to: transition.target, label: label.to_owned(), condition }
+        Edge {
+            from,
+            to: transition.target.or(from).unwrap_or(definition.initial()),
+            label: label.to_owned(),
+            condition,
+        }
     };
     let mut edges = Vec::new();
     let mut add = |from, handlers: &[(u16, Handler)]| {
@@ -322,16 +328,16 @@ fn edges(definition: &Definition) -> Vec<Edge> {
         }
     };
     for state in definition.states() {
-        add(Some(state), definition.state_handlers(state));
+        add(Some(state), &definition.node(state).handlers);
     }
-    add(None, definition.global_handlers());
-    for state in definition.states().filter(|state| !definition.is_final(*state)) {
-        let Some((limit, all)) = definition.timeout(state) else { continue };
-        let label = match limit {
-            TimeoutDuration::Fixed(limit_ms) => format!("after {}", format_duration(*limit_ms)),
-            TimeoutDuration::Computed(limit) => format!("after {} ms", limit.text),
+    add(None, &definition.root().handlers);
+    for timer in &definition.timers {
+        let label = match &timer.schedule {
+            Schedule::Fixed(limit_ms) => format!("after {}", format_duration(*limit_ms)),
+            Schedule::Delay(limit) => format!("after {} ms", limit.text),
+            Schedule::At(time) => format!("at {}", time.text),
         };
-        edges.extend(all.iter().map(|transition| edge(Some(state), &label, transition)));
+        edges.extend(timer.transitions.iter().map(|it| edge(timer.state, &label, it)));
     }
     edges
 }

@@ -25,6 +25,7 @@
 //! draft), which compiles guards and assignments with [`expr`]. At run time, [`object`] reads the
 //! JSON of a proposal, [`field`] validates its values, and [`meter`] bounds the work.
 
+mod chart;
 mod check;
 mod definition;
 mod diagnostic;
@@ -39,18 +40,23 @@ mod parse;
 mod suggest;
 mod syntax;
 
-pub use check::document::{
-    MAX_DESCRIPTION_BYTES, MAX_EVENTS, MAX_STATES, MAX_TAGS, MAX_TRANSITIONS,
+pub use chart::{
+    Assignments, Handler, Schedule, SortKey, State, StateId, Timer, TimerId, TimerKind, Transition,
 };
+pub use check::document::{
+    MAX_DESCRIPTION_BYTES, MAX_EVENTS, MAX_STATE_DEPTH, MAX_STATES, MAX_TAGS, MAX_TRANSITIONS,
+    MAX_WILDCARDS,
+};
+pub use check::timers::MAX_RUNNING_TIMERS;
 pub use check::transitions::MAX_TIMEOUT_MS;
 pub use check::wording::quoted;
-pub use definition::{
-    BUILT_IN, Definition, Handler, InvalidDefinition, Migration, Sequence, SortKey, StateId,
-    TimeoutDuration, Transition,
-};
+pub use definition::{BUILT_IN, Definition, InvalidDefinition, Migration, Sequence};
 pub use diagnostic::{Diagnostic, Severity, Span};
 pub use hash::Hash;
-pub use names::{MAX_ID_BYTES, MAX_NAME_BYTES, NameError, check_id, check_name};
+pub use names::{
+    MAX_ID_BYTES, MAX_NAME_BYTES, MAX_PATH_BYTES, NameError, check_event, check_id, check_name,
+    check_path, is_wildcard, is_within_path,
+};
 pub use parse::{Checked, MAX_SOURCE_BYTES, parse, parse_bytes};
 pub use suggest::did_you_mean;
 pub use syntax::format::Format;

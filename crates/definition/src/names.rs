@@ -2,6 +2,8 @@
 
 /// The maximum length of a machine, state or event name, in bytes.
 pub const MAX_NAME_BYTES: usize = 64;
+/// The maximum length of the dotted path of a state, in bytes.
+pub const MAX_PATH_BYTES: usize = 255;
 /// The maximum length of an instance id, in bytes.
 pub const MAX_ID_BYTES: usize = 256;
 
@@ -18,6 +20,12 @@ pub enum NameError {
     /// The name contains this character.
     #[error("invalid character {0:?} in name; use ASCII letters, digits, `_` and `-`")]
     InvalidCharacter(char),
+    /// The name has a dot or a space at its start or end, or next to a dot.
+    #[error("a dot or a space in a name must be between other characters")]
+    MisplacedSeparator,
+    /// The path has this many bytes, which is more than [`MAX_PATH_BYTES`].
+    #[error("state path is too long: {0} bytes (limit {MAX_PATH_BYTES})")]
+    PathTooLong(usize),
     /// The id is empty or invisible.
     #[error("id must not be empty or blank")]
     BlankId,
@@ -32,18 +40,76 @@ pub enum NameError {
     ControlCharacter(char),
 }
 
-/// Checks a machine, state or event name.
+/// Checks the name of a machine, a timer or a webhook.
 ///
 /// # Errors
 /// Fails unless `text` consists of 1 to 64 ASCII letters, digits, `_` and `-`.
 pub fn check_name(text: &str) -> Result<(), NameError> {
+    check_characters(text, &[])
+}
+
+/// Checks the name of an event, such as `invoice.paid`.
+///
+/// # Errors
+/// As [`check_name`], except that dots and spaces are allowed between other characters.
+pub fn check_event(text: &str) -> Result<(), NameError> {
+    // Every node checks every command, and most names are plain.
+    if check_name(text).is_ok() {
+        return Ok(());
+    }
+    check_characters(text, b". ")?;
+    text.split('.').try_for_each(check_part)
+}
+
+/// Checks the path of a state, such as `Active.Past due`.
+///
+/// # Errors
+/// Fails if `text` is longer than 255 bytes, or if [`check_name`] refuses a part between its dots.
+/// Spaces are allowed between other characters.
+pub fn check_path(text: &str) -> Result<(), NameError> {
+    if !text.contains('.') {
+        return check_state_name(text);
+    }
+    if text.len() > MAX_PATH_BYTES {
+        return Err(NameError::PathTooLong(text.len()));
+    }
+    text.split('.').try_for_each(|name| check_part(name).and_then(|()| check_state_name(name)))
+}
+
+pub(crate) fn check_state_name(text: &str) -> Result<(), NameError> {
+    check_characters(text, b" ").and_then(|()| check_part(text))
+}
+
+/// Returns whether the state with this `path` is `ancestor` or one of its descendants.
+pub fn is_within_path(path: &str, ancestor: &str) -> bool {
+    path.strip_prefix(ancestor).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+}
+
+/// Returns whether a key under `on` is a wildcard: `*`, or a prefix such as `invoice.*`.
+pub fn is_wildcard(key: &str) -> bool {
+    key == "*" || key.ends_with(".*")
+}
+
+/// `job.*` matches `job` and `job.done`, but not `jobs` (SCXML, section 3.12.1).
+pub(crate) fn matches_wildcard(event: &str, wildcard: &str) -> bool {
+    wildcard.strip_suffix(".*").is_none_or(|prefix| is_within_path(event, prefix))
+}
+
+fn check_part(text: &str) -> Result<(), NameError> {
+    let is_misplaced = text.is_empty() || text.starts_with(' ') || text.ends_with(' ');
+    if is_misplaced { Err(NameError::MisplacedSeparator) } else { Ok(()) }
+}
+
+fn check_characters(text: &str, separators: &[u8]) -> Result<(), NameError> {
     if text.is_empty() {
         return Err(NameError::EmptyName);
     }
     if text.len() > MAX_NAME_BYTES {
         return Err(NameError::NameTooLong(text.len()));
     }
-    match text.chars().find(|c| !c.is_ascii_alphanumeric() && *c != '_' && *c != '-') {
+    let is_separator = |c: char| u8::try_from(c).is_ok_and(|byte| separators.contains(&byte));
+    let is_valid = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-' || is_separator(c);
+    match text.chars().find(|c| !is_valid(*c)) {
         Some(other) => Err(NameError::InvalidCharacter(other)),
         None => Ok(()),
     }

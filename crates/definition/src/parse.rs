@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use crate::check::build::build;
 use crate::check::document;
 use crate::check::lint::lint;
 use crate::definition::Definition;
@@ -56,8 +57,9 @@ pub fn parse(text: &str, format: Format) -> Checked {
     let draft = root.as_ref().and_then(|root| document::draft(root, &mut report));
     let definition = match (draft, root) {
         (Some(draft), Some(root)) if !report.has_faults() => {
-            lint(&draft, &root, &mut report);
-            Some(Arc::new(Definition::build(&draft)))
+            let definition = build(&draft);
+            lint(&definition, &draft, &root, &mut report);
+            (!report.has_faults()).then(|| Arc::new(definition))
         }
         _ => None,
     };

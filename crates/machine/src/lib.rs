@@ -23,6 +23,7 @@ mod registry;
 mod store;
 mod wire;
 
+pub use apply::chart::MAX_MICROSTEPS;
 pub use apply::fire::{Decision, EvalContext, fire};
 pub use apply::payload::Payload;
 pub use command::bulk::{BulkAction, BulkCommand, BulkReply};
@@ -62,8 +63,8 @@ pub use quorate_definition::field::{FieldError, FieldErrorKind};
 pub use quorate_definition::meter::Meter;
 pub use quorate_definition::{
     BUILT_IN, Checked, Definition, Diagnostic, Format, Hash, MAX_ID_BYTES, MAX_NAME_BYTES,
-    MAX_SOURCE_BYTES, NameError, Severity, StateId, check_id, check_name, diagram, did_you_mean,
-    parse, parse_bytes,
+    MAX_SOURCE_BYTES, NameError, Severity, StateId, check_event, check_id, check_name, check_path,
+    diagram, did_you_mean, is_within_path, parse, parse_bytes,
 };
 pub use registry::{ApplyObserver, MAX_FEATURE_LEVEL, Registry};
 pub use store::View;

@@ -113,8 +113,10 @@ pub enum HistoryKind {
         /// The state after the transition.
         to: String,
     },
-    /// A state timed out.
+    /// A timer expired, and the instance made a transition.
     TimedOut {
+        /// The key of the timer under `after`, or `timeout`.
+        timer: String,
         /// The state before the transition.
         from: String,
         /// The state after the transition.
@@ -141,9 +143,9 @@ pub enum HistoryKind {
     },
     /// A new version of the machine was defined. Occurs only in the feed, not in histories.
     Defined,
-    /// A rejected proposal.
+    /// A rejected proposal, or a transition of a timer that failed.
     Rejected {
-        /// The proposed event.
+        /// The proposed event. For a timer, `(timeout)` or `(after NAME)`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         event: Option<String>,
         /// The proposed target state.

@@ -38,22 +38,25 @@ pub struct Instance {
     pub id: String,
     /// The definition version that the instance uses.
     pub version: u64,
-    /// The instance's current state.
+    /// The instance's current state: the dotted path of a state without children.
     pub state: String,
     /// The instance's revision. It starts at 1, and each transition increases it by 1.
     pub revision: u64,
-    /// The events that have a transition from the current state, sorted by name. Ignored events are
-    /// not listed.
+    /// The events and wildcards that have a transition from the current state or its parents,
+    /// sorted by name. Ignored events are not listed.
     pub allowed: Vec<String>,
-    /// Whether the state is final.
+    /// Whether the instance has ended: its state is final and at the top level.
     #[serde(rename = "final")]
     pub is_final: bool,
     /// The data of the instance, as its definition declares it.
     pub context: Map<String, Value>,
-    /// The time at which the timeout of the state ends, in milliseconds since the Unix epoch;
-    /// absent without a timeout.
+    /// The time at which the first of the `timers` expires, in milliseconds since the Unix epoch;
+    /// absent without a timer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline_ms: Option<u64>,
+    /// The running timers, in the order in which they fire; absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub timers: Vec<Timer>,
     /// The creation time, in milliseconds since the Unix epoch. An import can set it.
     pub created_ms: u64,
     /// The time at which the instance entered its state, in milliseconds since the Unix epoch, or 0
@@ -66,6 +69,19 @@ pub struct Instance {
     pub index: u64,
     /// Identifies the instance's last change, for `expect.etag`.
     pub etag: Etag,
+}
+
+/// A running timer of an instance.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Timer {
+    /// Its key under `after`, or else `timeout` or `retain`.
+    pub name: String,
+    /// The state that declares it; absent for the top level of the definition.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<String>,
+    /// The time at which it expires, in milliseconds since the Unix epoch.
+    pub deadline_ms: u64,
 }
 
 /// One instance in a list.

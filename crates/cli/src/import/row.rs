@@ -51,7 +51,12 @@ impl RowFields {
                 return Err("either `event` or `to` is required".to_owned());
             }
         };
-        quorate_machine::check_name(name).map_err(|reason| format!("`{column}`: {reason}"))?;
+        let check = if column == "event" {
+            quorate_machine::check_event
+        } else {
+            quorate_machine::check_path
+        };
+        check(name).map_err(|reason| format!("`{column}`: {reason}"))?;
         let data = (!self.data.is_empty()).then_some(self.data);
         // Skip the exact size check if the data fits even in the worst case, in which JSON escaping
         // turns each byte into six.

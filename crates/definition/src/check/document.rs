@@ -2,23 +2,29 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::check::draft::{Draft, DraftSequence, DraftState, Handlers};
+use crate::chart::{StateId, Tree};
+use crate::check::draft::{Draft, DraftState};
 use crate::check::fields;
 use crate::check::keys::{EVENT_KEYS, MACHINE_KEYS, STATE_KEYS, check_keys};
 use crate::check::members::{find, object, string, type_mismatch};
+use crate::check::outline::{Source, outline};
+use crate::check::transitions::check_event_key;
 use crate::check::wording::{assignment, join, quoted};
-use crate::definition::Migration;
 use crate::diagnostic::{Report, Span};
+use crate::expr::parser::Declarations;
 use crate::field::Field;
-use crate::names::{MAX_NAME_BYTES, check_name};
-use crate::syntax::format::Format;
+use crate::names::{MAX_NAME_BYTES, check_name, is_wildcard, matches_wildcard};
 use crate::syntax::tree::{Item, Member, Value, object_kind};
 
-/// The maximum number of states of a machine.
+/// The maximum number of states of a machine, including parents.
 pub const MAX_STATES: usize = 1_024;
+/// The maximum number of names in the path of a state.
+pub const MAX_STATE_DEPTH: usize = 16;
 /// The maximum number of different events of a machine.
 pub const MAX_EVENTS: usize = 1_024;
-/// The maximum number of entries in all `on` tables of a definition.
+/// How many of those may be wildcards.
+pub const MAX_WILDCARDS: usize = 64;
+/// The maximum number of entries in all `on` tables and `from` lists of a definition.
 pub const MAX_TRANSITIONS: usize = 16_384;
 /// The maximum length of a description, in bytes.
 pub const MAX_DESCRIPTION_BYTES: usize = 4_096;
@@ -35,16 +41,33 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
     format_number(root, members, report);
     let machine = machine_name(root, members, report);
     let version = version(root, members, report);
-    let description = description(members, "", report);
-    let tags = tags(members, "", report);
-    let meta = meta(members, "", report);
     let history = history(members, report);
     let context = find(members, "context")
         .map_or_else(Vec::new, |found| fields::read(found, "context", report));
     let payloads = payloads(members, report);
-    let parts = states(root, members, (&context, &payloads), report);
-    let initial = initial(root, members, parts.as_ref().map(|parts| &parts.states[..]), report);
-    let StateGraph { on, states, indexes, sequence, migration } = parts?;
+    let mut top = annotated(members, "", report);
+    let (tree, sources) = outline(root, members, report)?;
+    let mut reader = StateReader {
+        tree: &tree,
+        names: tree.states.iter().map(|state| &*state.path).collect(),
+        context: &context,
+        payloads: &payloads,
+        event_hint: None,
+        report: &mut *report,
+    };
+    reader.behavior(members, "", &mut top);
+    if let Some(found) = find(members, "entry") {
+        top.entry = reader.tables(found, "", Declarations { context: &context, event: None });
+    }
+    let mut states: Vec<_> =
+        tree.ids().zip(&sources).map(|(id, source)| reader.state(id, source)).collect();
+    // The checks across states take time in proportion to these numbers.
+    if reader.check_sizes(root, members, &top, &states) {
+        reader.entries(&top, &mut states, &sources);
+        reader.check_timers(&top, &states);
+    }
+    let migration = find(members, "migrate").and_then(|found| reader.migration(found));
+    let (indexes, sequence) = (reader.indexes(members), reader.sequence(members, &states));
     if let (Some(migration), Some(version), Some(found)) =
         (&migration, version, find(members, "migrate"))
         && migration.from >= version
@@ -57,16 +80,13 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
     Some(Draft {
         machine: machine?,
         version: version?,
-        initial: initial?,
-        description,
-        tags,
-        meta,
         history,
         context,
         indexes,
         sequence,
         payloads,
-        on,
+        tree,
+        root: top,
         states,
         migration,
     })
@@ -80,7 +100,7 @@ fn payloads(members: &[Member], report: &mut Report) -> BTreeMap<String, Vec<Fie
     let mut payloads = BTreeMap::new();
     for event in declared {
         let path = join("events", &event.key);
-        named(&event.key, event.key_span, &path, report);
+        check_event_key(event, &path, report);
         let Some(members) = object(&event.item, &path, report) else { continue };
         check_keys(members, &path, &EVENT_KEYS, report);
         if let Some(payload) = find(members, "payload") {
@@ -168,172 +188,123 @@ fn history(members: &[Member], report: &mut Report) -> Option<u64> {
     limit
 }
 
-fn initial(
-    root: &Item,
-    members: &[Member],
-    states: Option<&[DraftState]>,
-    report: &mut Report,
-) -> Option<String> {
-    let mut names = states.unwrap_or_default().iter().map(|state| state.name.as_str());
-    let Some(found) = find(members, "initial") else {
-        let first = names.next().unwrap_or("Init");
-        let assignment = assignment(report, "initial", &format!("\"{first}\""));
-        let hint = format!("set the state in which instances start, for example {assignment}");
-        report.error(root_span(root), "initial", "missing key `initial`", Some(hint));
-        return None;
-    };
-    let name = string(&found.item, "initial", report)?;
-    // If the definition has no `states`, that error was already reported. Do not also report
-    // `initial` as an unknown state.
-    if states.is_some() && !names.clone().any(|state| state == name) {
-        let message = format!("unknown initial state {}", quoted(name));
-        let hint = report.suggestion(name, names);
-        report.error(found.item.span, "initial", message, hint);
-        return None;
-    }
-    Some(name.to_owned())
-}
-
-/// The parts of a definition that refer to states or fields.
-struct StateGraph {
-    /// The global transitions, for states that do not handle the event themselves.
-    on: Handlers,
-    states: Vec<DraftState>,
-    indexes: Vec<usize>,
-    sequence: Option<DraftSequence>,
-    migration: Option<Migration>,
-}
-
-fn states(
-    root: &Item,
-    members: &[Member],
-    (context, payloads): (&[Field], &BTreeMap<String, Vec<Field>>),
-    report: &mut Report,
-) -> Option<StateGraph> {
-    let hint = match report.format {
-        Format::Toml => "add at least one state, for example [states.Init]",
-        Format::Json => "add at least one state, for example \"states\": {\"Init\": {}}",
-    };
-    let Some(found) = find(members, "states") else {
-        report.error(root_span(root), "states", "machine has no states", Some(hint.to_owned()));
-        return None;
-    };
-    let declared = object(&found.item, "states", report)?;
-    if declared.is_empty() {
-        report.error(found.key_span, "states", "machine has no states", Some(hint.to_owned()));
-        return None;
-    }
-    if declared.len() > MAX_STATES {
-        let message = format!("too many states: {} (limit {MAX_STATES})", declared.len());
-        report.error(found.key_span, "states", message, None);
-        return None;
-    }
-    let names = declared.iter().map(|state| state.key.as_str()).collect();
-    let mut reader = StateReader { names, context, payloads, report };
-    let on = find(members, "on").map_or_else(Vec::new, |on| reader.handlers(on, "on"));
-    let drafts: Vec<_> = declared.iter().map(|member| reader.state(member)).collect();
-    let migration = find(members, "migrate").and_then(|found| reader.migration(found));
-    let (indexes, sequence) = (reader.indexes(members), reader.sequence(members, &drafts));
-
-    let limited =
-        |name: &String| drafts.iter().any(|state| state.name == *name && state.limit.is_some());
-    for state in &drafts {
-        if state.on_timeout.last().is_some_and(|last| limited(&last.target)) {
-            let path = join(&join("states", &state.name), "onTimeout");
-            let hint = Some("add a fallback to a state without a `limit`".to_owned());
-            reader.report.error(
-                found.key_span,
-                &path,
-                "the last `onTimeout` transition cannot target a state with a `limit`",
-                hint,
-            );
-        }
-    }
-
-    let transitions: usize = on.len() + drafts.iter().map(|state| state.on.len()).sum::<usize>();
-    if transitions > MAX_TRANSITIONS {
-        let message = format!("too many transitions: {transitions} (limit {MAX_TRANSITIONS})");
-        report.error(found.key_span, "states", message, None);
-    }
-    let handled = drafts.iter().flat_map(|state| &state.on).chain(&on);
-    let events: BTreeSet<&String> = handled.map(|(event, _)| event).collect();
-    if events.len() > MAX_EVENTS {
-        let message = format!("too many events: {} (limit {MAX_EVENTS})", events.len());
-        report.error(found.key_span, "states", message, None);
-    }
-    for event in payloads.keys().filter(|event| !events.contains(event)) {
-        let found = find(members, "events").map_or(root_span(root), |found| found.key_span);
-        let hint = report.suggestion(event, events.iter().map(|event| event.as_str()));
-        report.error(found, &join("events", event), "event is declared but never handled", hint);
-    }
-    Some(StateGraph { on, states: drafts, indexes, sequence, migration })
-}
-
 /// Reads and validates the states and transitions in the source of a definition.
 pub(crate) struct StateReader<'a, 'r> {
-    /// The possible targets of transitions.
+    pub(crate) tree: &'a Tree,
+    /// The paths of all states.
     pub(crate) names: BTreeSet<&'a str>,
     pub(crate) context: &'a [Field],
     pub(crate) payloads: &'a BTreeMap<String, Vec<Field>>,
+    /// The hint for an expression that reads a field of `event` that does not exist here.
+    pub(crate) event_hint: Option<&'static str>,
     pub(crate) report: &'r mut Report,
 }
 
 impl StateReader<'_, '_> {
-    fn state(&mut self, member: &Member) -> DraftState {
-        let path = join("states", &member.key);
-        if named(&member.key, member.key_span, &path, self.report) && member.key == "ignore" {
-            let hint = Some("`ignore` marks an event as ignored; choose another name".to_owned());
-            self.report.error(member.key_span, &path, "`ignore` is a reserved name", hint);
-        }
-        let mut draft = DraftState::named(&member.key);
-        let Some(members) = object(&member.item, &path, self.report) else { return draft };
-        check_keys(members, &path, &STATE_KEYS, self.report);
-        draft.description = description(members, &path, self.report);
-        draft.tags = tags(members, &path, self.report);
-        draft.meta = meta(members, &path, self.report);
-        draft.is_final = self.is_final(members, &path);
-        if let Some(on) = find(members, "on") {
-            let on_path = join(&path, "on");
-            draft.on = self.handlers(on, &on_path);
-            if draft.is_final && !draft.on.is_empty() {
-                let hint =
-                    Some("remove `on`, or remove `type` if the state is not final".to_owned());
-                self.report.error(
-                    on.key_span,
-                    &on_path,
-                    "a final state cannot handle events",
-                    hint,
-                );
+    /// Reads a state, except for its children and its `entry`.
+    fn state(&mut self, id: StateId, source: &Source<'_>) -> DraftState {
+        let (members, path, node) = (source.members, source.key_path.as_str(), self.tree.get(id));
+        check_keys(members, path, &STATE_KEYS, self.report);
+        let mut draft = DraftState {
+            id: Some(id),
+            name: node.path.to_string(),
+            key_span: source.key_span,
+            is_final: node.is_final,
+            ..annotated(members, path, self.report)
+        };
+        self.behavior(members, path, &mut draft);
+        for (key, is_used, message) in [
+            ("on", !draft.on.is_empty(), "a final state cannot handle events"),
+            ("always", !draft.always.is_empty(), "a final state cannot have transitions"),
+            ("after", !draft.timers.is_empty(), "a final state cannot have timers"),
+        ] {
+            if let Some(found) = find(members, key).filter(|_| node.is_final && is_used) {
+                let hint = format!("remove `{key}`, or remove `type` if the state is not final");
+                self.report.error(found.key_span, &join(path, key), message, Some(hint));
             }
         }
-        self.timeout(members, &path, &mut draft);
-        self.retain(members, &path, &mut draft);
-        self.limit(members, &path, &mut draft);
-        self.order(members, &path, &mut draft);
+        if let Some(found) = find(members, "onDone") {
+            let path = join(path, "onDone");
+            draft.on_done = self.eventless(found, &path, Some(id));
+            if node.children.is_empty() {
+                let hint =
+                    Some("it is taken when a final child of this state is entered".to_owned());
+                self.report.error(found.key_span, &path, "`onDone` requires child states", hint);
+            }
+        }
+        self.timeout(members, path, &mut draft);
+        self.retain(members, path, &mut draft);
+        self.limit(members, path, &mut draft);
+        self.order(members, path, &mut draft);
         draft
     }
 
-    fn is_final(&mut self, members: &[Member], path: &str) -> bool {
-        let Some(found) = find(members, "type") else { return false };
-        let path = join(path, "type");
-        let Some(kind) = string(&found.item, &path, self.report) else { return false };
-        match kind {
-            "final" => return true,
-            "atomic" => {}
-            "compound" | "parallel" | "history" | "choice" => {
-                let message = format!("unsupported state type {kind:?}");
-                self.report.error(found.item.span, &path, message, None);
-            }
-            _ => {
-                let message = format!("unknown state type {}", quoted(kind));
-                let hint = self.report.suggestion(kind, ["final", "atomic"]);
-                let hint = hint.unwrap_or_else(|| {
-                    "use \"final\" for a final state, or omit `type`".to_owned()
-                });
-                self.report.error(found.item.span, &path, message, Some(hint));
+    /// Reads the keys that the top level has in common with states.
+    fn behavior(&mut self, members: &[Member], path: &str, draft: &mut DraftState) {
+        if let Some(found) = find(members, "on") {
+            draft.on = self.handlers(found, &join(path, "on"), draft.id);
+        }
+        if let Some(found) = find(members, "always") {
+            draft.always = self.eventless(found, &join(path, "always"), draft.id);
+        }
+        if let Some(found) = find(members, "exit") {
+            draft.exit =
+                self.tables(found, path, Declarations { context: self.context, event: None });
+        }
+        self.after(members, path, draft);
+    }
+
+    /// Checks the numbers of transitions and events. If they are within their limits, also checks
+    /// the declared events and returns true.
+    fn check_sizes(
+        &mut self,
+        root: &Item,
+        members: &[Member],
+        top: &DraftState,
+        states: &[DraftState],
+    ) -> bool {
+        let span = |key| find(members, key).map_or(root_span(root), |found| found.key_span);
+        let handlers = || states.iter().chain([top]).flat_map(|state| &state.on);
+        let sources = handlers().flat_map(|(_, it)| it.transitions()).map(|it| it.from.len());
+        let handled: BTreeSet<&str> = handlers().map(|(event, _)| event.as_str()).collect();
+        let declared = self.payloads.keys().map(String::as_str);
+        let events: BTreeSet<&str> = handled.iter().copied().chain(declared.clone()).collect();
+        let mut fits = true;
+        for (what, count, max) in [
+            ("transitions", handlers().count() + sources.sum::<usize>(), MAX_TRANSITIONS),
+            ("events", events.len(), MAX_EVENTS),
+            ("wildcards", events.iter().filter(|it| is_wildcard(it)).count(), MAX_WILDCARDS),
+        ] {
+            if count > max {
+                let message = format!("too many {what}: {count} (limit {max})");
+                self.report.error(span("states"), "states", message, None);
+                fits = false;
             }
         }
-        false
+        if !fits {
+            return false;
+        }
+        let wildcards: Vec<&str> = handled.iter().copied().filter(|it| is_wildcard(it)).collect();
+        for event in declared.filter(|event| !handled.contains(event)) {
+            if is_wildcard(event) || !wildcards.iter().any(|it| matches_wildcard(event, it)) {
+                let hint = self.report.suggestion(event, handled.iter().copied());
+                let message = "event is declared but never handled";
+                self.report.error(span("events"), &join("events", event), message, hint);
+            }
+        }
+        self.check_wildcard_payloads(span("events"));
+        true
+    }
+}
+
+/// Starts the draft of a state with its `description`, `tags` and `meta`.
+fn annotated(members: &[Member], path: &str, report: &mut Report) -> DraftState {
+    DraftState {
+        key_path: path.to_owned(),
+        description: description(members, path, report),
+        tags: tags(members, path, report),
+        meta: meta(members, path, report),
+        ..DraftState::default()
     }
 }
 
@@ -419,6 +390,6 @@ pub(crate) fn named(name: &str, span: Span, path: &str, report: &mut Report) -> 
 }
 
 /// The position at which missing top-level keys are reported: the start of the document.
-fn root_span(root: &Item) -> Span {
+pub(crate) fn root_span(root: &Item) -> Span {
     Span { start: root.span.start, end: root.span.start }
 }

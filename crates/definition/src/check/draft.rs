@@ -1,12 +1,11 @@
-//! A validated definition that still refers to states by name, and its conversion to canonical
-//! form.
+//! A validated definition as it was written, and its conversion to canonical form.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
+use crate::chart::{Assignments, Limit, Schedule, SortKey, StateId, TimerKind, Transition, Tree};
 use crate::check::fields;
-use crate::definition::{Migration, SortKey, TimeoutDuration};
-use crate::expr::eval::Expression;
+use crate::definition::Migration;
+use crate::diagnostic::Span;
 use crate::field::Field;
 use crate::syntax::tree::{Item, Member, Value, member};
 
@@ -18,10 +17,6 @@ pub(crate) type Handlers = Vec<(String, DraftHandler)>;
 pub(crate) struct Draft {
     pub(crate) machine: String,
     pub(crate) version: u64,
-    pub(crate) initial: String,
-    pub(crate) description: Option<String>,
-    pub(crate) tags: Vec<String>,
-    pub(crate) meta: Option<Value>,
     /// How many transitions the history of an instance keeps; `None` keeps all.
     pub(crate) history: Option<u64>,
     /// The declared context fields, which hold the data of each instance.
@@ -31,8 +26,10 @@ pub(crate) struct Draft {
     pub(crate) sequence: Option<DraftSequence>,
     /// The declared payload fields of each event, by event name.
     pub(crate) payloads: BTreeMap<String, Vec<Field>>,
-    /// The global transitions, for states that do not handle the event themselves.
-    pub(crate) on: Handlers,
+    /// How the states are nested. Their other properties are not filled in.
+    pub(crate) tree: Tree,
+    pub(crate) root: DraftState,
+    /// Indexed by [`StateId`].
     pub(crate) states: Vec<DraftState>,
     pub(crate) migration: Option<Migration>,
 }
@@ -44,22 +41,30 @@ pub(crate) struct DraftSequence {
     pub(crate) states: Vec<String>,
 }
 
-/// A parsed state with its transitions, its timeout, and the limit on its number of instances.
-#[derive(Clone, Debug)]
+/// A parsed state, or the top level.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct DraftState {
+    /// `None` for the top level.
+    pub(crate) id: Option<StateId>,
+    /// The full path of the state.
     pub(crate) name: String,
+    /// Where the state is declared, for diagnostics.
+    pub(crate) key_path: String,
+    pub(crate) key_span: Span,
     pub(crate) is_final: bool,
     pub(crate) description: Option<String>,
     pub(crate) tags: Vec<String>,
     pub(crate) meta: Option<Value>,
     pub(crate) on: Handlers,
+    pub(crate) always: Vec<DraftTransition>,
+    pub(crate) on_done: Vec<DraftTransition>,
+    pub(crate) entry: Vec<Assignments>,
+    pub(crate) entry_event: Vec<Field>,
+    pub(crate) exit: Vec<Assignments>,
     pub(crate) limit: Option<Limit>,
     pub(crate) order: Vec<SortKey>,
-    /// The timeout of the state. In a final state, the instance is deleted after this time.
-    pub(crate) timeout: Option<Timeout>,
-    /// The transitions that are tried in order when the timeout expires; empty if the state has no
-    /// timeout. Invariant: the last transition has no guard.
-    pub(crate) on_timeout: Vec<DraftTransition>,
+    /// Those under `after` by key, and then `timeout` or `retain`.
+    pub(crate) timers: Vec<DraftTimer>,
 }
 
 /// The effect of an event in a state.
@@ -71,33 +76,25 @@ pub(crate) enum DraftHandler {
     Transitions(Vec<DraftTransition>),
 }
 
-/// A parsed transition. It refers to its target state by name, not yet by `StateId`.
-#[derive(Clone, Debug)]
+/// A parsed transition.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct DraftTransition {
-    pub(crate) target: String,
-    pub(crate) guard: Option<Arc<Expression>>,
-    /// The context updates of the transition. Each pair is (position of the context field,
-    /// expression for its new value).
-    pub(crate) assign: Vec<(usize, Arc<Expression>)>,
-    pub(crate) roles: Vec<String>,
-    pub(crate) reenter: bool,
-    pub(crate) description: Option<String>,
+    /// Its source is the state in which it is written.
+    pub(crate) transition: Transition,
+    /// The states in `from`, in ascending order.
+    pub(crate) from: Vec<StateId>,
     pub(crate) meta: Option<Value>,
 }
 
-/// A limit on the number of instances that may be in one state at the same time.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Limit {
-    pub(crate) max: u64,
-    /// The index of a context field. If set, `max` applies to each of its values separately.
-    pub(crate) per: Option<usize>,
-}
-
-/// The longest time that an instance stays in a state.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Timeout {
-    pub(crate) text: String,
-    pub(crate) limit: TimeoutDuration,
+/// A parsed timer.
+#[derive(Clone, Debug)]
+pub(crate) struct DraftTimer {
+    pub(crate) kind: TimerKind,
+    pub(crate) name: String,
+    pub(crate) schedule: Schedule,
+    /// The schedule as it was written. `None` if the name is the duration.
+    pub(crate) written: Option<Value>,
+    pub(crate) transitions: Vec<DraftTransition>,
 }
 
 impl Migration {
@@ -111,46 +108,26 @@ impl Migration {
         if !self.context.is_empty() {
             members.push(member("context", fields::to_value(&self.context)));
         }
-        members.extend(assignments(&self.assign, name));
+        if !self.assign.is_empty() {
+            members.push(member("assign", table(&self.assign, name)));
+        }
         Value::Object(members)
     }
 }
 
-impl DraftState {
-    /// Creates a state with the given name and no transitions.
-    pub(crate) fn named(name: &str) -> DraftState {
-        DraftState {
-            name: name.to_owned(),
-            is_final: false,
-            description: None,
-            tags: Vec::new(),
-            meta: None,
-            on: Vec::new(),
-            limit: None,
-            order: Vec::new(),
-            timeout: None,
-            on_timeout: Vec::new(),
+impl DraftHandler {
+    pub(crate) fn transitions(&self) -> &[DraftTransition] {
+        match self {
+            DraftHandler::Transitions(all) => all,
+            DraftHandler::Ignore => &[],
         }
     }
 }
 
-impl DraftTransition {
-    /// Creates a transition to `target` without a guard, roles or assignments.
-    pub(crate) fn to(target: &str) -> DraftTransition {
-        DraftTransition {
-            target: target.to_owned(),
-            guard: None,
-            assign: Vec::new(),
-            roles: Vec::new(),
-            reenter: false,
-            description: None,
-            meta: None,
-        }
-    }
-
-    /// Whether the transition has no guard and needs no role.
-    pub(crate) fn is_unconditional(&self) -> bool {
-        self.guard.is_none() && self.roles.is_empty()
+impl DraftTimer {
+    /// A timeout bounds the time in its state, so it exits that state whatever its target is.
+    pub(crate) fn always_reenters(&self) -> bool {
+        self.kind == TimerKind::Timeout
     }
 }
 
@@ -166,13 +143,8 @@ impl Draft {
             member("format", Value::Int(1)),
             member("machine", Value::string(&self.machine)),
             member("version", Value::Int(version)),
-            member("initial", Value::string(&self.initial)),
-            member("states", {
-                let state = |state: &DraftState| member(&state.name, state.to_value(&name));
-                Value::Object(self.states.iter().map(state).collect())
-            }),
         ];
-        members.extend(annotations(self.description.as_ref(), &self.tags, self.meta.as_ref()));
+        members.extend(self.state(&self.root));
         if let Some(limit) = self.history {
             let limit = i64::try_from(limit).expect("the limit comes from a 64-bit signed integer");
             members.push(member("history", Value::Int(limit)));
@@ -197,113 +169,145 @@ impl Draft {
             members
                 .push(member("events", Value::Object(self.payloads.iter().map(event).collect())));
         }
-        if !self.on.is_empty() {
-            members.push(member("on", handlers(&self.on, &name)));
-        }
         members.extend(
             self.migration.as_ref().map(|migration| member("migrate", migration.to_value(&name))),
         );
         Value::Object(members)
     }
-}
 
-pub(crate) fn assignments<'a>(
-    assign: &[(usize, Arc<Expression>)],
-    name: &impl Fn(usize) -> &'a str,
-) -> Option<Member> {
-    let value = |(field, value): &(usize, Arc<Expression>)| {
-        member(name(*field), Value::string(&value.text))
-    };
-    (!assign.is_empty())
-        .then(|| member("assign", Value::Object(assign.iter().map(value).collect())))
-}
-
-fn handlers<'a>(on: &Handlers, name: &impl Fn(usize) -> &'a str) -> Value {
-    Value::Object(on.iter().map(|(event, what)| member(event, what.to_value(name))).collect())
-}
-
-/// Converts transitions to a `Value`: a single transition becomes an object, several become an
-/// array.
-fn transitions<'a>(all: &[DraftTransition], name: &impl Fn(usize) -> &'a str) -> Value {
-    match all {
-        [only] => only.to_value(name),
-        all => {
-            Value::Array(all.iter().map(|transition| transition.to_value(name).into()).collect())
-        }
+    fn field_name(&self, field: usize) -> &str {
+        &self.context[field].name
     }
-}
 
-impl DraftState {
-    fn to_value<'a>(&self, name: &impl Fn(usize) -> &'a str) -> Value {
+    fn state(&self, state: &DraftState) -> Vec<Member> {
         let mut members: Vec<_> =
-            annotations(self.description.as_ref(), &self.tags, self.meta.as_ref()).collect();
-        if self.is_final {
+            annotations(state.description.as_deref(), &state.tags, state.meta.as_ref()).collect();
+        let node = self.tree.node(state.id);
+        if let Some(initial) = node.initial {
+            let child = |child: &StateId| {
+                let members = self.state(&self.states[usize::from(child.0)]);
+                member(self.tree.get(*child).name(), Value::Object(members))
+            };
+            members.push(member("initial", Value::string(self.tree.get(initial).name())));
+            members
+                .push(member("states", Value::Object(node.children.iter().map(child).collect())));
+        }
+        if state.is_final {
             members.push(member("type", Value::string("final")));
         }
-        if !self.on.is_empty() {
-            members.push(member("on", handlers(&self.on, name)));
+        if !state.on.is_empty() {
+            let handler = |(event, handler): &(String, DraftHandler)| {
+                self.transitions(event, handler.transitions())
+                    .unwrap_or_else(|| member(event, Value::string("ignore")))
+            };
+            members.push(member("on", Value::Object(state.on.iter().map(handler).collect())));
         }
-        if let Some(limit) = &self.limit {
+        members.extend(self.transitions("always", &state.always));
+        members.extend(self.transitions("onDone", &state.on_done));
+        members.extend(self.tables("entry", &state.entry));
+        members.extend(self.tables("exit", &state.exit));
+        if let Some(limit) = &state.limit {
             let max =
                 i64::try_from(limit.max).expect("the limit comes from a 64-bit signed integer");
             let per =
-                limit.per.map(|field| member("per", Value::String(format!("ctx.{}", name(field)))));
-            let limit = [member("max", Value::Int(max))].into_iter().chain(per).collect();
-            members.push(member("limit", Value::Object(limit)));
+                |field| member("per", Value::String(format!("ctx.{}", self.field_name(field))));
+            let limit = [member("max", Value::Int(max))].into_iter().chain(limit.per.map(per));
+            members.push(member("limit", Value::Object(limit.collect())));
         }
-        if !self.order.is_empty() {
+        if !state.order.is_empty() {
             let key = |key: &SortKey| {
                 let sign = if key.is_descending { "-" } else { "" };
-                Value::String(format!("{sign}ctx.{}", name(key.field))).into()
+                Value::String(format!("{sign}ctx.{}", self.field_name(key.field))).into()
             };
-            members.push(member("order", Value::Array(self.order.iter().map(key).collect())));
+            members.push(member("order", Value::Array(state.order.iter().map(key).collect())));
         }
-        if let Some(retain) = self.timeout.as_ref().filter(|_| self.is_final) {
-            members.push(member("retain", Value::string(&retain.text)));
-        } else if let Some(timeout) = &self.timeout {
-            members.push(member("timeout", Value::string(&timeout.text)));
-            members.push(member("onTimeout", transitions(&self.on_timeout, name)));
-        }
-        Value::Object(members)
+        members.extend(self.timers(&state.timers));
+        members
     }
-}
 
-impl DraftHandler {
-    fn to_value<'a>(&self, name: &impl Fn(usize) -> &'a str) -> Value {
-        match self {
-            DraftHandler::Ignore => Value::string("ignore"),
-            DraftHandler::Transitions(all) => transitions(all, name),
+    fn timers(&self, timers: &[DraftTimer]) -> Vec<Member> {
+        let (mut members, mut after) = (Vec::new(), Vec::new());
+        for DraftTimer { kind, name, schedule, written, transitions } in timers {
+            match (kind, written.clone()) {
+                (_, None) => after.extend(self.transitions(name, transitions)),
+                (TimerKind::After, Some(written)) => {
+                    let key = if matches!(schedule, Schedule::At(_)) { "at" } else { "delay" };
+                    let mut parts = vec![member(key, written)];
+                    parts.extend(self.transitions("transitions", transitions));
+                    after.push(member(name, Value::Object(parts)));
+                }
+                (TimerKind::Timeout | TimerKind::Retain, Some(written)) => {
+                    members.push(member(name, written));
+                    members.extend(self.transitions("onTimeout", transitions));
+                }
+            }
         }
+        if !after.is_empty() {
+            members.push(member("after", Value::Object(after)));
+        }
+        members
     }
-}
 
-impl DraftTransition {
-    fn to_value<'a>(&self, name: &impl Fn(usize) -> &'a str) -> Value {
-        let mut members = vec![member("target", Value::string(&self.target))];
-        members.extend(annotations(self.description.as_ref(), &[], self.meta.as_ref()));
-        if let Some(guard) = &self.guard {
+    fn transitions(&self, key: &str, all: &[DraftTransition]) -> Option<Member> {
+        one_or_many(key, all.iter().map(|transition| self.transition(transition)).collect())
+    }
+
+    fn tables(&self, key: &str, all: &[Assignments]) -> Option<Member> {
+        let name = |field| self.field_name(field);
+        one_or_many(key, all.iter().map(|assignments| table(assignments, &name)).collect())
+    }
+
+    fn transition(&self, DraftTransition { transition, from, meta }: &DraftTransition) -> Value {
+        let mut members: Vec<_> =
+            annotations(transition.description.as_deref(), &[], meta.as_ref()).collect();
+        if let Some(target) = transition.target {
+            let path = &self.tree.get(target).path;
+            let is_hidden = self.tree.resolve(transition.source, path) != Some(target);
+            let prefix = if is_hidden { "#" } else { "" };
+            members.push(member("target", Value::String(format!("{prefix}{path}"))));
+        }
+        if !from.is_empty() {
+            let paths = from.iter().map(|state| Value::string(&self.tree.get(*state).path).into());
+            members.push(member("from", Value::Array(paths.collect())));
+        }
+        if let Some(guard) = &transition.guard {
             members.push(member("guard", Value::string(&guard.text)));
         }
-        members.extend(assignments(&self.assign, name));
-        if !self.roles.is_empty() {
-            let roles = self.roles.iter().map(|role| Value::string(role).into()).collect();
+        members.extend(self.tables("assign", &transition.assign));
+        if !transition.roles.is_empty() {
+            let roles = transition.roles.iter().map(|role| Value::string(role).into()).collect();
             members.push(member("roles", Value::Array(roles)));
         }
-        if self.reenter {
+        if transition.reenter {
             members.push(member("reenter", Value::Bool(true)));
         }
         Value::Object(members)
     }
 }
 
+fn table<'a>(assignments: &Assignments, name: &impl Fn(usize) -> &'a str) -> Value {
+    let members =
+        assignments.iter().map(|(field, it)| member(name(*field), Value::string(&it.text)));
+    Value::Object(members.collect())
+}
+
+/// A single value stands for itself, and several become an array.
+fn one_or_many(key: &str, mut values: Vec<Value>) -> Option<Member> {
+    let value = match values.len() {
+        0 | 1 => values.pop()?,
+        _ => Value::Array(values.into_iter().map(Item::from).collect()),
+    };
+    Some(member(key, value))
+}
+
 fn annotations<'a>(
-    description: Option<&'a String>,
+    description: Option<&'a str>,
     tags: &'a [String],
     meta: Option<&'a Value>,
 ) -> impl Iterator<Item = Member> + use<'a> {
     let tag_items = tags.iter().map(|tag| Item::from(Value::string(tag))).collect();
     let tags = (!tags.is_empty()).then_some(Value::Array(tag_items));
-    let description = description.map(|text| Value::string(text));
+    let description = description.map(Value::string);
     [("description", description), ("tags", tags), ("meta", meta.cloned())]
         .into_iter()
         .filter_map(|(key, value)| Some(member(key, value?)))

@@ -1,11 +1,11 @@
 //! Reads the keys that declare indexes: `indexes`, `sequence`, and the `order` of a state.
 
+use crate::chart::SortKey;
 use crate::check::document::StateReader;
 use crate::check::draft::{DraftSequence, DraftState};
 use crate::check::keys::{SEQUENCE_KEYS, check_keys};
 use crate::check::members::{find, object, string, type_mismatch};
 use crate::check::wording::{join, quoted};
-use crate::definition::SortKey;
 use crate::diagnostic::Span;
 use crate::field;
 use crate::syntax::tree::{Item, Member, Value};
@@ -67,7 +67,7 @@ impl StateReader<'_, '_> {
                     format!("unknown state {}", quoted(name)),
                     self.report.suggestion(name, self.names.iter().copied()),
                 ),
-                Some(state) if state.is_final => (
+                Some(state) if state.is_final && self.tree.node(state.id).parent.is_none() => (
                     "a final state cannot be part of a sequence".to_owned(),
                     Some("an instance in it would block its successors for ever".to_owned()),
                 ),

@@ -30,20 +30,20 @@ pub(crate) const MACHINE_KEYS: Keys = Keys {
         "sequence",
         "events",
         "on",
+        "after",
+        "always",
+        "entry",
+        "exit",
         "states",
         "migrate",
     ],
     unsupported: &[
-        "after",
-        "always",
         "actions",
         "actors",
         "bind",
         "delays",
         "deletable",
         "effects",
-        "entry",
-        "exit",
         "guards",
         "invariants",
         "invoke",
@@ -69,7 +69,14 @@ pub(crate) const STATE_KEYS: Keys = Keys {
         "tags",
         "meta",
         "type",
+        "initial",
+        "states",
         "on",
+        "after",
+        "always",
+        "onDone",
+        "entry",
+        "exit",
         "timeout",
         "onTimeout",
         "retain",
@@ -77,24 +84,21 @@ pub(crate) const STATE_KEYS: Keys = Keys {
         "order",
     ],
     unsupported: &[
-        "after",
-        "always",
+        "actions",
+        "activities",
         "assign",
         "context",
         "deletable",
         "emit",
-        "entry",
-        "exit",
         "history",
-        "initial",
+        "id",
         "invariants",
         "invoke",
-        "onDone",
         "onError",
         "output",
+        "parallel",
         "roles",
         "spawn",
-        "states",
         "target",
     ],
 };
@@ -140,10 +144,17 @@ pub(crate) const ITEM_KEYS: Keys = Keys {
     unsupported: FIELD_KEYS.unsupported,
 };
 
+/// The keys of a named timer that lists its transitions.
+pub(crate) const TIMER_KEYS: Keys = Keys {
+    what: "a timer with `transitions`",
+    known: &["at", "delay", "transitions"],
+    unsupported: &[],
+};
+
 /// The keys of a transition.
 pub(crate) const TRANSITION_KEYS: Keys = Keys {
     what: "a transition",
-    known: &["target", "description", "meta", "guard", "assign", "roles", "reenter"],
+    known: &["target", "from", "description", "meta", "guard", "assign", "roles", "reenter"],
     unsupported: &[
         "actions", "context", "delay", "emit", "in", "internal", "limit", "payload", "propose",
         "spawn", "timeout",
@@ -161,6 +172,29 @@ const OTHER_NAMES: [(&str, &str); 7] = [
     ("properties", "fields"),
 ];
 
+/// What to do instead of using an unsupported key.
+fn alternative(key: &str) -> &'static str {
+    match key {
+        "actions" | "activities" | "effects" | "emit" => {
+            "Quorate runs no code; update the context with `assign`, `entry` or `exit`, and react to transitions with a webhook or a watch"
+        }
+        "invoke" | "actors" | "spawn" | "onError" => {
+            "Quorate runs no code; let a worker `take` the instances in this state and propose the result as an event"
+        }
+        "parallel" => "use one machine per region, or a context field for each",
+        "history" => "store the last child in the context, and return with `always`",
+        "id" => "states need no id; a target can be a full path, such as \"#Parent.Child\"",
+        "in" => "use a guard, such as `state == 'Parent.Child'`",
+        "internal" => "transitions are internal by default; use `reenter` for the opposite",
+        "delay" | "delays" => {
+            "use `after`, with a duration as the key or with a name and a `delay`"
+        }
+        "guards" => "write each guard as an expression in its transition",
+        "onDone" => "an instance ends in a final state at the top level; use `entry` there",
+        _ => "remove it, or move it under `meta`, which accepts any content",
+    }
+}
+
 /// Reports every unknown key.
 pub(crate) fn check_keys(members: &[Member], path: &str, keys: &Keys, report: &mut Report) {
     for member in members {
@@ -171,9 +205,7 @@ pub(crate) fn check_keys(members: &[Member], path: &str, keys: &Keys, report: &m
         let path = join(path, key);
         if keys.unsupported.contains(&key) {
             let message = format!("unsupported key `{key}`");
-            let hint =
-                Some("remove it, or move it under `meta`, which accepts any content".to_owned());
-            report.error(member.key_span, &path, message, hint);
+            report.error(member.key_span, &path, message, Some(alternative(key).to_owned()));
             continue;
         }
         let other_name =

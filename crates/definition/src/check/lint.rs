@@ -1,82 +1,186 @@
-//! Warnings about a valid definition.
+//! Finds mistakes in a definition that a node could run: warnings, and one error for transitions
+//! that certainly never end.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use crate::check::draft::{Draft, DraftHandler, DraftState, DraftTransition};
+use crate::chart::{Handler, StateId, Transition};
+use crate::check::draft::{Draft, DraftState};
 use crate::check::wording::{assignment, join};
+use crate::definition::Definition;
 use crate::diagnostic::{Report, Span};
 use crate::syntax::tree::{Item, KeyPath, Value};
 
-/// Adds warnings about `draft`. `root` supplies their positions.
-pub(crate) fn lint(draft: &Draft, root: &Item, report: &mut Report) {
-    let reached = reachable(draft);
-    for state in &draft.states {
-        let path = join("states", &state.name);
-        let Some(span) = key_span(root, &state.name) else { continue };
-        if !reached.contains(state.name.as_str()) {
-            let message = format!("state {:?} is unreachable from {:?}", state.name, draft.initial);
-            report.warning(span, &path, message, None);
+/// A handler: its state (`None` for the root), and its event or wildcard.
+type HandlerKey = (Option<StateId>, u16);
+
+/// Examines `definition`. Its `draft` and the `root` of its source supply the positions.
+pub(crate) fn lint(definition: &Definition, draft: &Draft, root: &Item, report: &mut Report) {
+    let mut used = BTreeSet::new();
+    let exits: Vec<_> = definition.states().map(|it| exits(definition, it, &mut used)).collect();
+    let reached = reachable(definition, &exits);
+    for ((id, state), exits) in definition.states().zip(&draft.states).zip(&exits) {
+        let (node, name) = (definition.node(id), &state.name);
+        let mut warn =
+            |message, hint| report.warning(state.key_span, &state.key_path, message, hint);
+        if !reached.contains(&id) && node.parent.is_none_or(|parent| reached.contains(&parent)) {
+            let initial = definition.state_name(definition.initial());
+            warn(format!("state {name:?} is unreachable from {initial:?}"), None);
         }
-        if !state.is_final && targets(draft, state).next().is_none() {
-            let message =
-                format!("state {:?} has no outgoing transitions but is not final", state.name);
-            let hint = Some(format!(
-                "add {} if this state is final",
-                assignment(report, "type", "\"final\"")
-            ));
-            report.warning(span, &path, message, hint);
+        let has_final = node.children.iter().any(|child| definition.node(*child).is_final);
+        if !node.on_done.is_empty() && !has_final {
+            warn(format!("`onDone` is never taken, because {name:?} has no final child"), None);
         }
-        let never = |transition: &&DraftTransition| {
-            transition.guard.as_ref().is_some_and(|guard| guard.is_always_false())
-        };
-        for transition in transitions(&state.on).chain(&state.on_timeout).filter(never) {
-            let message =
-                format!("the guard of the transition to {:?} is never true", transition.target);
-            report.warning(span, &path, message, None);
+        if !definition.is_leaf(id) || definition.is_final(id) || !exits.is_empty() {
+            continue;
+        }
+        if node.is_final {
+            let hint =
+                "add `onDone` to its parent, with a final state at the top level as the target";
+            warn(
+                format!("final state {name:?} is nested and does not end the instance"),
+                Some(hint.to_owned()),
+            );
+        } else {
+            let message = format!("state {name:?} has no outgoing transitions but is not final");
+            let hint =
+                format!("add {} if this state is final", assignment(report, "type", "\"final\""));
+            report.warning(state.key_span, &state.key_path, message, Some(hint));
         }
     }
+    for state in draft.states.iter().chain([&draft.root]) {
+        dead_transitions(definition, state, &used, report);
+    }
+    endless_chains(definition, draft, report);
     large_integers(root, &mut KeyPath::default(), report);
 }
 
-fn reachable(draft: &Draft) -> BTreeSet<&str> {
-    let by_name: BTreeMap<&str, &DraftState> =
-        draft.states.iter().map(|state| (state.name.as_str(), state)).collect();
-    let mut reached = BTreeSet::from([draft.initial.as_str()]);
-    let mut waiting = vec![draft.initial.as_str()];
-    while let Some(state) = waiting.pop().and_then(|name| by_name.get(name)) {
-        for target in targets(draft, state) {
-            if reached.insert(target) {
-                waiting.push(target);
+/// Returns the leaves into which a transition can lead from `state`, if that is a leaf. Adds the
+/// handlers that an event can reach there to `used`.
+fn exits(
+    definition: &Definition,
+    state: StateId,
+    used: &mut BTreeSet<HandlerKey>,
+) -> BTreeSet<StateId> {
+    let mut leaves = BTreeSet::new();
+    if !definition.is_leaf(state) || definition.is_final(state) {
+        return leaves;
+    }
+    let mut add = |all: &[Transition]| {
+        leaves
+            .extend(all.iter().map(|it| it.target.map_or(state, |to| definition.initial_leaf(to))));
+    };
+    // The events that an inner state never passes on.
+    let mut consumed = BTreeSet::new();
+    let mut consumes_all = false;
+    for owner in definition.ancestors(state).map(Some).chain([None]) {
+        let node = definition.tree.node(owner);
+        add(&node.always);
+        node.timers.iter().for_each(|timer| add(&definition.timer(*timer).transitions));
+        if definition.node(state).is_final && definition.parent(state) == owner {
+            add(&node.on_done);
+        }
+        for (event, handler) in node.handlers.iter().filter(|_| !consumes_all) {
+            if !consumed.contains(event) {
+                used.insert((owner, *event));
+                add(handler.transitions());
             }
+            if consumes(definition, handler) {
+                consumed.insert(*event);
+            }
+        }
+        consumes_all |= definition.event("*").is_some_and(|any| consumed.contains(&any));
+    }
+    leaves
+}
+
+fn consumes(definition: &Definition, handler: &Handler) -> bool {
+    *handler == Handler::Ignore || handler.transitions().iter().any(|it| is_certain(definition, it))
+}
+
+/// Whether no guard, role or limit of its target can make an event try the next transition.
+fn is_certain(definition: &Definition, transition: &Transition) -> bool {
+    let mut entered =
+        transition.target.into_iter().flat_map(|to| definition.tree.entered(None, to));
+    transition.is_unconditional() && entered.all(|state| definition.declared_limit(state).is_none())
+}
+
+/// The leaves that an instance can reach, and their ancestors.
+fn reachable(definition: &Definition, exits: &[BTreeSet<StateId>]) -> BTreeSet<StateId> {
+    let mut reached = BTreeSet::new();
+    let mut waiting = vec![definition.initial_leaf(definition.initial())];
+    while let Some(leaf) = waiting.pop() {
+        if !reached.contains(&leaf) {
+            reached.extend(definition.ancestors(leaf));
+            waiting.extend(&exits[usize::from(leaf.0)]);
         }
     }
     reached
 }
 
-/// The states that can follow `state`: through its own events, through global events, or through
-/// its timeout.
-fn targets<'a>(draft: &'a Draft, state: &'a DraftState) -> impl Iterator<Item = &'a str> {
-    let own = |event: &String| state.on.iter().any(|(known, _)| known == event);
-    let global = draft.on.iter().filter(move |(event, _)| !state.is_final && !own(event));
-    let transitions = transitions(state.on.iter().chain(global)).chain(&state.on_timeout);
-    transitions.map(|transition| transition.target.as_str())
+/// Warns of transitions of a state that are never taken.
+fn dead_transitions(
+    definition: &Definition,
+    state: &DraftState,
+    used: &BTreeSet<HandlerKey>,
+    report: &mut Report,
+) {
+    let mut warn = |span: Span, path: &str, message| report.warning(span, path, message, None);
+    let on = state.on.iter().flat_map(|(_, handler)| handler.transitions());
+    let timers = state.timers.iter().flat_map(|timer| &timer.transitions);
+    for draft in on.chain(timers).chain(&state.always).chain(&state.on_done) {
+        if draft.transition.guard.as_ref().is_some_and(|guard| guard.is_always_false()) {
+            let which = match draft.transition.target {
+                Some(target) => format!("the transition to {:?}", definition.state_name(target)),
+                None => "a transition without a target".to_owned(),
+            };
+            warn(state.key_span, &state.key_path, format!("the guard of {which} is never true"));
+        }
+    }
+    for (event, handler) in &definition.tree.node(state.id).handlers {
+        let name = definition.event_name(*event);
+        let Some((_, earlier)) = handler.transitions().split_last() else { continue };
+        let problem = if !used.contains(&(state.id, *event)) {
+            "every state inside handles the event itself"
+        } else if earlier.iter().any(|transition| is_certain(definition, transition)) {
+            "it names this state in `from`, but an earlier one always matches here"
+        } else {
+            continue;
+        };
+        let path = join(&join(&state.key_path, "on"), name);
+        warn(state.key_span, &path, format!("a transition for {name:?} is never taken: {problem}"));
+    }
 }
 
-fn transitions<'a>(
-    handlers: impl IntoIterator<Item = &'a (String, DraftHandler)>,
-) -> impl Iterator<Item = &'a DraftTransition> {
-    handlers.into_iter().flat_map(|(_, handler)| match handler {
-        DraftHandler::Transitions(all) => all.as_slice(),
-        DraftHandler::Ignore => &[],
-    })
+/// Reports each cycle of `always` and `onDone` transitions without guards.
+fn endless_chains(definition: &Definition, draft: &Draft, report: &mut Report) {
+    let next: Vec<_> = definition.states().map(|state| certain_next(definition, state)).collect();
+    let after = |state: &StateId| next[usize::from(state.0)];
+    for (first, state) in definition.states().zip(&draft.states) {
+        // A cycle is reported at its lowest state.
+        let chain = std::iter::successors(after(&first), after).take(next.len());
+        let Some(length) = chain.take_while(|it| *it >= first).position(|it| it == first) else {
+            continue;
+        };
+        let cycle = std::iter::successors(Some(first), after).take(length + 2).take(8);
+        let names: Vec<&str> = cycle.map(|state| definition.state_name(state)).collect();
+        let message = format!("transitions without an event never end: {}", names.join(" -> "));
+        let hint = Some("give one of these `always` or `onDone` transitions a guard".to_owned());
+        report.error(state.key_span, &state.key_path, message, hint);
+    }
 }
 
-/// The position of a state's name in the source.
-fn key_span(root: &Item, state: &str) -> Option<Span> {
-    let Value::Object(members) = &root.value else { return None };
-    let states = members.iter().find(|member| member.key == "states")?;
-    let Value::Object(states) = &states.item.value else { return None };
-    Some(states.iter().find(|member| member.key == state)?.key_span)
+/// The leaf to which an instance moves on from `leaf` whatever its context is.
+fn certain_next(definition: &Definition, leaf: StateId) -> Option<StateId> {
+    let node = Some(definition.node(leaf)).filter(|node| node.children.is_empty())?;
+    let Some(always) = definition.active(leaf).find_map(|state| state.always.first()) else {
+        let on_done = definition.node(node.parent.filter(|_| node.is_final)?).on_done.first()?;
+        return Some(definition.initial_leaf(on_done.target.filter(|_| on_done.guard.is_none())?));
+    };
+    let next = always.target.map_or(leaf, |target| definition.initial_leaf(target));
+    // A transition that changes nothing ends the chain, but is pointless in the leaf itself.
+    let is_pointless = always.source == Some(leaf) && always.target.is_some();
+    let goes_on = next != leaf || !always.assign.is_empty() || is_pointless;
+    (always.guard.is_none() && goes_on).then_some(next)
 }
 
 /// Warns of integers that other JSON parsers may round.

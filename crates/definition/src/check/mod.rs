@@ -1,20 +1,25 @@
 //! Validates a syntax tree and turns it into a [`draft`], reporting every error instead of stopping
 //! at the first.
 //!
-//! [`document`] is the entry point; [`fields`], [`transitions`], [`indexes`] and [`migration`] read
-//! one part each, and [`lint`] adds warnings. [`keys`], [`members`] and [`wording`] are their
-//! helpers.
+//! [`document`] is the entry point. [`outline`] finds the tree of states; [`fields`],
+//! [`transitions`], [`timers`], [`events`], [`indexes`] and [`migration`] read one part each.
+//! [`build`] makes the definition, and [`lint`] examines it. [`keys`], [`members`] and [`wording`]
+//! are their helpers.
 //!
 //! Every node repeats these checks when it applies a definition. A stricter rule must therefore
 //! depend on a new feature level, or be a warning.
 
+pub(crate) mod build;
 pub(crate) mod document;
 pub(crate) mod draft;
+pub(crate) mod events;
 pub(crate) mod fields;
 pub(crate) mod indexes;
 pub(crate) mod keys;
 pub(crate) mod lint;
 pub(crate) mod members;
 pub(crate) mod migration;
+pub(crate) mod outline;
+pub(crate) mod timers;
 pub(crate) mod transitions;
 pub(crate) mod wording;

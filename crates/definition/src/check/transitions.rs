@@ -1,21 +1,27 @@
-//! Reads the transitions and the timeout of a state.
+//! Reads transitions, assignments and the limit of a state.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::check::document::{StateReader, description, meta, named};
-use crate::check::draft::{DraftHandler, DraftState, DraftTransition, Handlers, Limit, Timeout};
+use crate::chart::{Assignments, Limit, State, StateId, Transition};
+use crate::check::document::{StateReader, description, meta};
+use crate::check::draft::{DraftHandler, DraftState, DraftTransition, Handlers};
+use crate::check::events::with_type;
 use crate::check::keys::{LIMIT_KEYS, TRANSITION_KEYS, check_keys};
 use crate::check::members::{boolean, find, object, string, type_mismatch};
 use crate::check::wording::{join, quoted};
-use crate::definition::TimeoutDuration;
 use crate::diagnostic::{Report, Span};
 use crate::expr::Type;
 use crate::expr::eval::Expression;
 use crate::expr::parser::{CompileError, Declarations};
+use crate::names::{check_event, is_wildcard};
+use crate::syntax::canonical::canonical;
 use crate::syntax::tree::{Item, Member, Value};
 
 /// The maximum number of alternative transitions for one event.
 const MAX_ALTERNATIVES: usize = 16;
+/// The maximum number of tables in an `assign`, `entry` or `exit`.
+const MAX_TABLES: usize = 16;
 /// The maximum number of roles of one transition.
 const MAX_ROLES: usize = 16;
 /// The longest timeout: 100 years, in milliseconds.
@@ -23,25 +29,41 @@ pub const MAX_TIMEOUT_MS: u64 = 100 * 365 * 24 * 3_600_000;
 
 impl StateReader<'_, '_> {
     /// Reads the events under the key `on`, with their transitions.
-    pub(crate) fn handlers(&mut self, on: &Member, path: &str) -> Handlers {
+    pub(crate) fn handlers(
+        &mut self,
+        on: &Member,
+        path: &str,
+        source: Option<StateId>,
+    ) -> Handlers {
         let Some(members) = object(&on.item, path, self.report) else { return Vec::new() };
         let mut handlers = Vec::with_capacity(members.len());
         for member in members {
             let path = join(path, &member.key);
-            if member.key == "*" {
-                let message = "the wildcard event `*` is not supported";
-                let hint = Some("list each event explicitly".to_owned());
-                self.report.error(member.key_span, &path, message, hint);
-                continue;
-            }
-            named(&member.key, member.key_span, &path, self.report);
+            check_event_key(member, &path, self.report);
             if matches!(&member.item.value, Value::String(word) if word == "ignore") {
                 handlers.push((member.key.clone(), DraftHandler::Ignore));
                 continue;
             }
             let payload = self.payloads.get(&member.key).map_or(&[][..], Vec::as_slice);
-            let names = Declarations { context: self.context, event: Some(payload) };
-            let transitions = self.transitions(member, &path, names);
+            let typed = is_wildcard(&member.key).then(|| with_type(payload));
+            let event = Some(typed.as_deref().unwrap_or(payload));
+            let names = Declarations { context: self.context, event };
+            let errors = self.report.error_count();
+            let transitions = self.transitions(member, &path, source, names);
+            if let [DraftTransition { transition: only, .. }] = &transitions[..]
+                && only.target.is_none()
+                && only.assign.is_empty()
+                && only.is_unconditional()
+                && self.report.error_count() == errors
+            {
+                let hint = "set `target` or `assign`, or use \"ignore\" to accept the event without an effect";
+                self.report.error(
+                    member.key_span,
+                    &path,
+                    "missing key `target`",
+                    Some(hint.to_owned()),
+                );
+            }
             if !transitions.is_empty() {
                 handlers.push((member.key.clone(), DraftHandler::Transitions(transitions)));
             }
@@ -49,18 +71,27 @@ impl StateReader<'_, '_> {
         handlers
     }
 
+    /// Reads the transitions of `always`, `onDone` or a timer, which have no event and no caller.
+    pub(crate) fn eventless(
+        &mut self,
+        member: &Member,
+        path: &str,
+        source: Option<StateId>,
+    ) -> Vec<DraftTransition> {
+        let names = Declarations { context: self.context, event: None };
+        self.transitions(member, path, source, names)
+    }
+
     /// Reads one transition, or an array of alternative transitions.
     fn transitions(
         &mut self,
         member: &Member,
         path: &str,
+        source: Option<StateId>,
         names: Declarations<'_>,
     ) -> Vec<DraftTransition> {
         let Value::Array(items) = &member.item.value else {
-            return self
-                .transition(&member.item, member.key_span, path, names)
-                .into_iter()
-                .collect();
+            return self.transition(&member.item, path, source, names).into_iter().collect();
         };
         if items.is_empty() || items.len() > MAX_ALTERNATIVES {
             let message = match items.len() {
@@ -77,18 +108,23 @@ impl StateReader<'_, '_> {
             );
             return Vec::new();
         }
-        let mut transitions: Vec<DraftTransition> = Vec::new();
+        let (mut transitions, mut always_matches) = (Vec::new(), false);
         for (index, item) in items.iter().enumerate() {
             let path = if items.len() > 1 { format!("{path}[{index}]") } else { path.to_owned() };
-            if transitions.last().is_some_and(DraftTransition::is_unconditional) {
-                let hint = Some(
-                    "the previous transition always matches; give it a `guard` or `roles`"
-                        .to_owned(),
-                );
-                self.report.error(item.span, &path, "unreachable transition", hint);
+            if always_matches {
+                let conditions =
+                    if names.event.is_some() { "`guard` or `roles`" } else { "`guard`" };
+                let hint =
+                    format!("the previous transition always matches; give it a {conditions}");
+                self.report.error(item.span, &path, "unreachable transition", Some(hint));
                 break;
             }
-            transitions.extend(self.transition(item, item.span, &path, names));
+            let errors = self.report.error_count();
+            let Some(draft) = self.transition(item, &path, source, names) else { continue };
+            always_matches = draft.transition.is_unconditional()
+                && draft.from.is_empty()
+                && self.report.error_count() == errors;
+            transitions.push(draft);
         }
         transitions
     }
@@ -96,26 +132,18 @@ impl StateReader<'_, '_> {
     fn transition(
         &mut self,
         item: &Item,
-        key_span: Span,
         path: &str,
+        source: Option<StateId>,
         names: Declarations<'_>,
     ) -> Option<DraftTransition> {
-        let members = match &item.value {
-            Value::String(target) => {
-                return self
-                    .is_target(target, item.span, path)
-                    .then(|| DraftTransition::to(target));
-            }
-            Value::Object(members) => members,
-            Value::Null
-            | Value::Bool(_)
-            | Value::Int(_)
-            | Value::Double(_)
-            | Value::Array(_)
-            | Value::Invalid => {
-                type_mismatch(item, path, "a state name, \"ignore\" or a transition", self.report);
-                return None;
-            }
+        if let Value::String(target) = &item.value {
+            let target = Some(self.target(source, target, item.span, path)?);
+            let transition = Transition { source, target, ..Transition::default() };
+            return Some(DraftTransition { transition, ..DraftTransition::default() });
+        }
+        let Some(members) = item.value.members() else {
+            type_mismatch(item, path, "a state name, \"ignore\" or a transition", self.report);
+            return None;
         };
         check_keys(members, path, &TRANSITION_KEYS, self.report);
         let (description, meta) =
@@ -124,20 +152,67 @@ impl StateReader<'_, '_> {
         let guard = guard.and_then(|found| {
             self.expression(&found.item, &join(path, "guard"), &[Type::Bool], names)
         });
-        let assign = find(members, "assign")
-            .map_or_else(Vec::new, |found| self.assignments(found, path, names));
-        let roles = find(members, "roles").map_or_else(Vec::new, |found| self.roles(found, path));
+        let assign =
+            find(members, "assign").map_or_else(Vec::new, |found| self.tables(found, path, names));
+        let (mut roles, mut from) = (Vec::new(), Vec::new());
+        for found in members.iter().filter(|it| it.key == "roles" || it.key == "from") {
+            if names.event.is_none() {
+                let message = format!("only a transition under `on` can have `{}`", found.key);
+                let hint = Some("this transition has no event and no caller".to_owned());
+                self.report.error(found.key_span, &join(path, &found.key), message, hint);
+            } else if found.key == "roles" {
+                roles = self.roles(found, path);
+            } else {
+                from = self.sources(found, path, source);
+            }
+        }
         let reenter =
             find(members, "reenter").is_some_and(|found| boolean(found, path, self.report));
-        let Some(found) = find(members, "target") else {
-            let hint = Some("set `target` to the state that the transition enters".to_owned());
-            self.report.error(key_span, path, "missing key `target`", hint);
-            return None;
+        let mut target = None;
+        if let Some(found) = find(members, "target") {
+            let path = join(path, "target");
+            let text = string(&found.item, &path, self.report)?;
+            target = Some(self.target(source, text, found.item.span, &path)?);
+        }
+        let transition = Transition {
+            source,
+            target,
+            guard,
+            assign: assign.into(),
+            roles: roles.into(),
+            reenter: reenter && target.is_some(),
+            description: description.map(Arc::from),
+            meta: meta.as_ref().map(|meta| canonical(meta).into()),
         };
-        let path = join(path, "target");
-        let target = string(&found.item, &path, self.report)?;
-        let target = self.is_target(target, found.item.span, &path).then(|| target.to_owned())?;
-        Some(DraftTransition { target, guard, assign, roles, reenter, description, meta })
+        Some(DraftTransition { transition, from, meta })
+    }
+
+    /// Reads the key `from`: one or more descendants of the state that declares the transition.
+    fn sources(&mut self, found: &Member, path: &str, source: Option<StateId>) -> Vec<StateId> {
+        let path = join(path, "from");
+        let items = one_or_many(&found.item);
+        if items.is_empty() {
+            self.report.error(found.item.span, &path, "expected at least one state", None);
+        }
+        let mut states = BTreeSet::new();
+        for item in items {
+            let Some(name) = string(item, &path, self.report) else { continue };
+            let is_below =
+                |state| source.is_none_or(|it| it != state && self.tree.is_within(state, it));
+            let (problem, hint) = match self.tree.find(name) {
+                None => ("is unknown", self.state_hint(name, "")),
+                Some(state) if !is_below(state) => (
+                    "is not inside the state that declares the transition",
+                    Some("move the transition to the `on` of a common parent".to_owned()),
+                ),
+                Some(state) if self.tree.get(state).is_final => ("is final", None),
+                Some(state) if states.insert(state) => continue,
+                Some(_) => ("is listed twice", None),
+            };
+            let message = format!("source state {} {problem}", quoted(name));
+            self.report.error(item.span, &path, message, hint);
+        }
+        states.into_iter().collect()
     }
 
     fn roles(&mut self, found: &Member, path: &str) -> Vec<String> {
@@ -167,16 +242,48 @@ impl StateReader<'_, '_> {
         roles
     }
 
+    /// Reads one table of assignments, or an array of them. Empty ones are left out.
+    pub(crate) fn tables(
+        &mut self,
+        found: &Member,
+        path: &str,
+        names: Declarations<'_>,
+    ) -> Vec<Assignments> {
+        let (path, items) = (join(path, &found.key), one_or_many(&found.item));
+        if items.len() > MAX_TABLES {
+            let message = format!("too many tables: {} (limit {MAX_TABLES})", items.len());
+            self.report.error(found.key_span, &path, message, None);
+            return Vec::new();
+        }
+        let mut tables = Vec::new();
+        for (index, item) in items.iter().enumerate() {
+            let path = if items.len() > 1 { format!("{path}[{index}]") } else { path.clone() };
+            if matches!(item.value, Value::String(_)) {
+                let hint = "map context fields to expressions, as in `{ n = \"ctx.n + 1\" }`";
+                let message = "named actions are not supported";
+                self.report.error(item.span, &path, message, Some(hint.to_owned()));
+                continue;
+            }
+            tables.push(self.table(item, &path, names));
+        }
+        tables.retain(|table| !table.is_empty());
+        tables
+    }
+
+    /// Reads an `assign` that is a single table.
     pub(crate) fn assignments(
         &mut self,
         found: &Member,
         path: &str,
         names: Declarations<'_>,
-    ) -> Vec<(usize, Arc<Expression>)> {
-        let path = join(path, "assign");
+    ) -> Assignments {
+        self.table(&found.item, &join(path, "assign"), names)
+    }
+
+    fn table(&mut self, item: &Item, path: &str, names: Declarations<'_>) -> Assignments {
         let mut assignments = Vec::new();
-        for member in object(&found.item, &path, self.report).unwrap_or_default() {
-            let path = join(&path, &member.key);
+        for member in object(item, path, self.report).unwrap_or_default() {
+            let path = join(path, &member.key);
             let Some(index) = self.context.iter().position(|field| field.name == member.key) else {
                 let fields = self.context.iter().map(|field| field.name.as_str());
                 let hint = self.report.suggestion(&member.key, fields);
@@ -204,7 +311,7 @@ impl StateReader<'_, '_> {
     }
 
     /// Parses an expression that must have one of the `expected` types. An error names the first.
-    fn expression(
+    pub(crate) fn expression(
         &mut self,
         item: &Item,
         path: &str,
@@ -222,7 +329,13 @@ impl StateReader<'_, '_> {
                 self.report.error(item.span, path, message, None);
                 None
             }
-            Err(error) => {
+            Err(mut error) => {
+                let (before, rest) = text.split_at_checked(error.start).unwrap_or_default();
+                if let Some(hint) = self.event_hint
+                    && (before.ends_with("event.") || rest.starts_with("event."))
+                {
+                    error.hint = Some(hint.to_owned());
+                }
                 report_compile_error(self.report, item, text, path, error);
                 None
             }
@@ -261,137 +374,88 @@ impl StateReader<'_, '_> {
         draft.limit = Some(limit);
     }
 
-    /// Reads the key `retain`: how long an instance stays in a final state before it is deleted.
-    pub(crate) fn retain(&mut self, members: &[Member], path: &str, draft: &mut DraftState) {
-        let Some(found) = find(members, "retain") else { return };
-        let path = join(path, "retain");
-        if !draft.is_final {
-            let hint = Some("add `type = \"final\"` if this state is final".to_owned());
-            self.report.error(found.key_span, &path, "`retain` applies only to final states", hint);
-            return;
+    /// Resolves the `target` of a transition that `source` declares.
+    fn target(
+        &mut self,
+        source: Option<StateId>,
+        target: &str,
+        span: Span,
+        path: &str,
+    ) -> Option<StateId> {
+        let state = self.tree.resolve(source, target);
+        if state.is_none() {
+            let is_child = source.is_some()
+                && !target.starts_with(['#', '.'])
+                && self.tree.resolve(source, &format!(".{target}")).is_some();
+            let hint = if is_child {
+                Some(format!("to enter a child of this state, write \".{target}\""))
+            } else {
+                self.state_hint(target.trim_start_matches(['#', '.']), "#")
+            };
+            self.unknown_target(target, span, path, hint);
         }
-        let Some(text) = string(&found.item, &path, self.report) else { return };
-        match duration_ms(text).filter(|limit_ms| (1..=MAX_TIMEOUT_MS).contains(limit_ms)) {
-            Some(limit_ms) => {
-                draft.timeout = Some(Timeout {
-                    text: text.to_owned(),
-                    limit: TimeoutDuration::Fixed(limit_ms),
-                });
-            }
-            None => {
-                let hint = Some("for example, \"90d\"".to_owned());
-                self.report.error(
-                    found.item.span,
-                    &path,
-                    "`retain` must be a duration between 1 millisecond and 100 years",
-                    hint,
-                );
-            }
-        }
+        state
     }
 
-    /// Reads the keys `timeout` and `onTimeout` of a state. They must appear together.
-    pub(crate) fn timeout(&mut self, members: &[Member], path: &str, draft: &mut DraftState) {
-        let (timeout, then) = (find(members, "timeout"), find(members, "onTimeout"));
-        let (Some(timeout), Some(then)) = (timeout, then) else {
-            if let Some(alone) = timeout.or(then) {
-                let other = if alone.key == "timeout" { "onTimeout" } else { "timeout" };
-                let hint = Some(format!("add `{other}` to this state"));
-                self.report.error(
-                    alone.key_span,
-                    &join(path, &alone.key),
-                    format!("`{}` requires `{other}`", alone.key),
-                    hint,
-                );
-            }
-            return;
-        };
-        let (timeout_path, then_path) = (join(path, "timeout"), join(path, "onTimeout"));
-        if draft.is_final {
-            let hint = Some("remove it, or remove `type` if the state is not final".to_owned());
-            self.report.error(
-                timeout.key_span,
-                &timeout_path,
-                "a final state cannot have a timeout",
-                hint,
-            );
-            return;
-        }
-        let names = Declarations { context: self.context, event: None };
-        draft.on_timeout = self.transitions(then, &then_path, names);
-        match draft.on_timeout.last() {
-            Some(last) if last.guard.is_some() => {
-                let hint = Some(
-                    "add a fallback without a guard; a timeout must always cause a transition"
-                        .to_owned(),
-                );
-                self.report.error(
-                    then.key_span,
-                    &then_path,
-                    "the last `onTimeout` transition cannot have a guard",
-                    hint,
-                );
-            }
-            _ => {}
-        }
-        if draft.on_timeout.iter().any(|transition| !transition.roles.is_empty()) {
-            self.report.error(
-                then.key_span,
-                &then_path,
-                "`onTimeout` cannot have `roles`, because a timeout has no caller",
-                None,
-            );
-        }
-        let Some(text) = string(&timeout.item, &timeout_path, self.report) else { return };
-        // A negative duration is out of range, like a duration of zero.
-        let negative = text.strip_prefix('-').and_then(duration_ms).map(|_| 0);
-        let limit = match duration_ms(text).or(negative) {
-            Some(limit_ms) if (1..=MAX_TIMEOUT_MS).contains(&limit_ms) => {
-                Some(TimeoutDuration::Fixed(limit_ms))
-            }
-            Some(_) => {
-                let message = "a timeout must be between 1 millisecond and 100 years";
-                self.report.error(timeout.item.span, &timeout_path, message, None);
-                None
-            }
-            // Texts like `15` or `15 min` are mistyped durations. Do not parse them as expressions:
-            // `15` would silently mean 15 ms.
-            None if text.starts_with(|c: char| c.is_ascii_digit())
-                && text.chars().all(|c| c.is_ascii_alphanumeric() || c == ' ' || c == '.') =>
-            {
-                let hint = Some("use a number and a unit, such as \"15m\" or \"1h30m\"".to_owned());
-                self.report.error(timeout.item.span, &timeout_path, "invalid duration", hint);
-                None
-            }
-            None => self
-                .expression(&timeout.item, &timeout_path, &[Type::Int, Type::Duration], names)
-                .map(TimeoutDuration::Computed),
-        };
-        draft.timeout = limit.map(|limit| Timeout { text: text.to_owned(), limit });
-    }
-
+    /// Checks that `target` is the full path of a state.
     pub(crate) fn is_target(&mut self, target: &str, span: Span, path: &str) -> bool {
-        if self.names.contains(target) {
-            return true;
+        let exists = self.names.contains(target);
+        if !exists {
+            self.unknown_target(target, span, path, self.state_hint(target, ""));
         }
-        let (message, hint) = if target == "ignore" {
-            let hint =
-                "to ignore the event, set it to \"ignore\" instead of a transition".to_owned();
-            ("`ignore` is not a state".to_owned(), Some(hint))
-        } else if target.starts_with(['#', '.']) {
-            let message = format!("unsupported target {}", quoted(target));
-            (
-                message,
-                Some("relative and `#id` targets are not supported; use the state name".to_owned()),
-            )
+        exists
+    }
+
+    fn unknown_target(&mut self, target: &str, span: Span, path: &str, hint: Option<String>) {
+        if target == "ignore" {
+            let hint = "to ignore the event, set it to \"ignore\" instead of a transition";
+            self.report.error(span, path, "`ignore` is not a state", Some(hint.to_owned()));
         } else {
-            (
-                format!("unknown target state {}", quoted(target)),
-                self.report.suggestion(target, self.names.iter().copied()),
-            )
+            self.report.error(span, path, format!("unknown target state {}", quoted(target)), hint);
+        }
+    }
+
+    /// Suggests a state with a similar path, or with a similar name at any depth. `prefix` marks
+    /// the path of the latter as a full one.
+    fn state_hint(&self, text: &str, prefix: &str) -> Option<String> {
+        let name = text.rsplit_once('.').map_or(text, |(_, name)| name);
+        let at_any_depth = |name: &str| {
+            let state = self.tree.states.iter().find(|state| state.name() == name)?;
+            let prefix = if state.parent.is_some() { prefix } else { "" };
+            Some(format!("did you mean \"{prefix}{}\"?", state.path))
         };
-        self.report.error(span, path, message, hint);
-        false
+        let similar = self.report.similar(name, self.tree.states.iter().map(State::name));
+        let by_path = || self.report.suggestion(text, self.names.iter().copied());
+        if name == text {
+            similar.and_then(at_any_depth)
+        } else {
+            by_path().or_else(|| at_any_depth(similar?))
+        }
+    }
+}
+
+fn one_or_many(item: &Item) -> &[Item] {
+    if let Value::Array(items) = &item.value { items } else { std::slice::from_ref(item) }
+}
+
+/// Checks a key under `on` or `events`: the name of an event, or a wildcard.
+pub(crate) fn check_event_key(
+    Member { key, key_span, .. }: &Member,
+    path: &str,
+    report: &mut Report,
+) {
+    if key == "*" {
+        return;
+    }
+    if let Err(error) = check_event(key.strip_suffix(".*").unwrap_or(key)) {
+        let hint = match key.as_str() {
+            "" => Some("use `always` for a transition without an event"),
+            _ if key.contains('*') => {
+                Some("a wildcard is `*`, or ends in `.*` as in \"invoice.*\"")
+            }
+            _ => None,
+        };
+        report.error(*key_span, path, error.to_string(), hint.map(str::to_owned));
     }
 }
 

@@ -53,6 +53,11 @@ impl Value {
         }
     }
 
+    /// Returns the members of an object.
+    pub(crate) fn members(&self) -> Option<&[Member]> {
+        if let Value::Object(members) = self { Some(members) } else { None }
+    }
+
     /// Builds a string value.
     pub(crate) fn string(text: &str) -> Value {
         Value::String(text.to_owned())

@@ -15,3 +15,4 @@ mod indexes;
 mod object;
 mod parse;
 mod parse_limits;
+mod statecharts;

@@ -32,7 +32,7 @@ on.skip = "#id"
 on."*" = "Done"
 
 [states.Running]
-entry = []
+invoke = []
 on.stop = [{ target = "Done" }, { target = "Init" }]
 on.fail = ["Done"]
 on.next = { targte = "Done" }
@@ -55,9 +55,9 @@ fn reports_all_json_errors() {
   "id": "job", "initial": "Init",
   "states": {
     "Init": {"on": {"start": "Running", "start": "Init"}},
-    "Running": {"on": {"stop": {"target": "Init", "guard": "x"}}, "after": {}},
+    "Running": {"on": {"stop": {"target": "Init", "guard": "x"}}, "invoke": {}},
     "ignore": {},
-    "Bad Name": null
+    "Bad/Name": null
   }
 }"#;
     insta::assert_snapshot!(render(Format::Json, source));
@@ -104,7 +104,7 @@ fn reports_syntax_errors() {
 #[test]
 fn unsupported_keys_are_named() {
     let machine = ["guards", "invariants", "retain", "limit", "roles", "bind"];
-    let state = ["entry", "exit", "after", "always", "states", "invoke"];
+    let state = ["invoke"];
     let transition = ["limit", "actions", "emit"];
     for (keys, before, after) in [
         (&machine[..], "", "[states.A]\non.go = { target = \"A\" }\n"),

@@ -235,7 +235,7 @@ fn check_names(machine: &Machine, bulk: &BulkCommand) -> Result<(), Reason> {
     let BulkAction::Propose { trigger, .. } = &bulk.action else { return Ok(()) };
     match trigger {
         Trigger::State(name) | Trigger::Force(name) => check_state(name),
-        Trigger::Event(name) if exists(&|definition| definition.event(name).is_some()) => Ok(()),
+        Trigger::Event(name) if exists(&|definition| definition.knows_event(name)) => Ok(()),
         Trigger::Event(name) => Err(Reason::UnknownEvent { event: name.clone() }),
     }
 }

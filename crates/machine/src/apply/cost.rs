@@ -2,6 +2,9 @@
 //!
 //! Costs decide which commands are rejected, so changing one needs a new feature level.
 
+/// The work after which one macrostep, the search for a transition, or a run of one instance's
+/// timers is given up.
+pub(crate) const MACROSTEP_BUDGET: usize = 100_000;
 /// Looking up an instance or an event.
 pub(crate) const LOOKUP_COST: usize = 8;
 /// Trying a transition, without its expressions.

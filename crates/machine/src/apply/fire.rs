@@ -1,21 +1,20 @@
-//! Decides what a proposal or a timeout does to one instance, without changing anything.
+//! Decides what a proposal does to one instance, without changing anything: selects a transition
+//! (`selectTransitions` in SCXML), which [`chart`] then takes.
 
 use quorate_api::outcome::RejectionCode;
 use quorate_api::proposal::Expect;
 use quorate_definition::expr::{Data, Scope};
-use quorate_definition::field::check_size;
-use quorate_definition::meter::{COPY_BYTES_PER_UNIT, ITEMS_PER_UNIT, JSON_BYTES_PER_UNIT, Meter};
-use quorate_definition::{
-    Definition, Handler, MAX_TIMEOUT_MS, StateId, TimeoutDuration, Transition, field,
-};
+use quorate_definition::meter::{COPY_BYTES_PER_UNIT, JSON_BYTES_PER_UNIT, Meter};
+use quorate_definition::{Definition, Handler, StateId, Transition, is_wildcard};
 use quorate_replica::state_machine::Context;
 
-use crate::apply::cost::{LOOKUP_COST, TRANSITION_COST};
+use crate::apply::chart::{self, Event, Macrostep, Mode};
+use crate::apply::cost::{LOOKUP_COST, MACROSTEP_BUDGET, TRANSITION_COST};
 use crate::apply::payload::Payload;
 use crate::command::Trigger;
-use crate::command::reason::{FieldSource, Reason};
+use crate::command::reason::Reason;
 use crate::store::View;
-use crate::store::instance::{Deadline, Instance, Loaded, StateChange};
+use crate::store::instance::{Instance, Loaded, StateChange};
 use crate::store::machine::Machine;
 
 /// The inputs for deciding a proposal: the instance, the caller and the time.
@@ -94,15 +93,15 @@ impl<'a> EvalContext<'a> {
 pub enum Decision {
     /// The instance makes a transition.
     Transition {
-        /// The number of the event in the definition. `None`: an operator forces the instance into
-        /// the state.
+        /// The number of the event, or of the wildcard that matched it if the definition does not
+        /// name it. `None`: an operator forces the instance into the state.
         event: Option<u16>,
-        /// The new state, context and deadline of the instance.
+        /// The new state, context and timers of the instance.
         change: StateChange,
     },
     /// The state ignores the event.
     Ignore {
-        /// The number of the event in the definition.
+        /// The number of the event, or of the wildcard that matched it.
         event: u16,
     },
     /// The proposal is rejected.
@@ -130,7 +129,7 @@ pub fn fire(
         return Decision::Reject { reason };
     }
     let decided = match trigger {
-        Trigger::Event(name) => fire_event(definition, eval, name, data),
+        Trigger::Event(name) => choose(definition, eval, name, data, |_| true),
         Trigger::State(name) => fire_to(definition, eval, name, data),
         Trigger::Force(name) => force(definition, eval, name),
     };
@@ -150,29 +149,8 @@ fn conflict(state: &str, revision: u64, expect: &Expect) -> Option<Reason> {
     })
 }
 
-fn fire_event(
-    definition: &Definition,
-    eval: &EvalContext<'_>,
-    name: &str,
-    data: &Payload<'_>,
-) -> Result<Decision, Reason> {
-    let state = || definition.state_name(eval.state).to_owned();
-    let Some(event) = definition.event(name) else {
-        return Err(Reason::UnknownEvent { event: name.to_owned() });
-    };
-    match definition.handler(eval.state, event) {
-        Some(Handler::Transitions(all)) => {
-            let change = choose(definition, eval, event, all.iter(), data)?;
-            Ok(Decision::Transition { event: Some(event), change })
-        }
-        Some(Handler::Ignore) => Ok(Decision::Ignore { event }),
-        None if definition.is_final(eval.state) => Err(Reason::Final { state: state() }),
-        None => Err(Reason::NotHandled { state: state(), event: name.to_owned() }),
-    }
-}
-
-/// Tries the events that lead to the state `name`, in name order. If all fail, returns the first
-/// failure.
+/// Tries the events that lead to the state `name` or into it, in name order. If all fail, returns
+/// the first failure.
 fn fire_to(
     definition: &Definition,
     eval: &EvalContext<'_>,
@@ -180,28 +158,37 @@ fn fire_to(
     data: &Payload<'_>,
 ) -> Result<Decision, Reason> {
     let to = definition.state(name).ok_or_else(|| Reason::UnknownState { to: name.to_owned() })?;
+    let leaf = |transition: &Transition| transition.target.map(|it| definition.initial_leaf(it));
+    let leads_there = |it: &Transition| leaf(it).is_some_and(|leaf| definition.is_within(leaf, to));
+    let may_lead_there = |it: &Transition| {
+        leads_there(it) || definition.may_continue(leaf(it).unwrap_or(eval.state))
+    };
     let mut failure = None;
-    eval.meter.charge(definition.event_count() / 4);
-    for (event, handler) in definition.handlers(eval.state) {
-        let Handler::Transitions(all) = handler else { continue };
-        let to_target = all.iter().filter(|transition| transition.target == to);
-        if to_target.clone().next().is_none() {
-            continue;
-        }
+    eval.meter.charge(definition.event_count() / 4 * definition.ancestors(eval.state).count());
+    for event in definition.allowed(eval.state).filter(|event| !is_wildcard(event)) {
+        let transitions = definition.transitions(eval.state, event);
+        eval.meter.charge(transitions.clone().count() / 4);
         if eval.meter.is_exhausted() {
             return Err(Reason::OverBudget);
         }
-        let rejection = match choose(definition, eval, event, all.iter(), data) {
-            Ok(change) if change.to == to => {
-                return Ok(Decision::Transition { event: Some(event), change });
-            }
-            // The event has several transitions, and the selected one does not lead to the
-            // requested state `to`. Evaluate only the transitions that lead to `to`, to get a
-            // reason for the rejection.
-            Ok(_) => choose(definition, eval, event, to_target, data).err(),
+        if !transitions.clone().any(may_lead_there) {
+            continue;
+        }
+        let is_direct = transitions.clone().any(leads_there);
+        let decided = choose(definition, eval, event, data, |_| true);
+        let arrives = |change: &StateChange| {
+            definition.is_within(change.to, to) && (is_direct || change.to != eval.state)
+        };
+        let rejection = match decided {
+            Ok(Decision::Transition { ref change, .. }) if arrives(change) => return decided,
             // It is unknown whether this event is possible, so trying the next one could choose the
             // wrong event.
             Err(reason) if reason.code() == RejectionCode::CostExceeded => return Err(reason),
+            _ if !is_direct => None,
+            // The event has several transitions, and the selected one does not lead to the
+            // requested state `to`. Evaluate only the transitions that lead to `to`, to get a
+            // reason for the rejection.
+            Ok(_) => choose(definition, eval, event, data, leads_there).err(),
             Err(reason) => Some(reason),
         };
         failure = failure.or(rejection);
@@ -220,73 +207,113 @@ fn fire_to(
 /// limit is not checked.
 fn force(definition: &Definition, eval: &EvalContext<'_>, name: &str) -> Result<Decision, Reason> {
     let to = definition.state(name).ok_or_else(|| Reason::UnknownState { to: name.to_owned() })?;
-    let deadline_ms = deadline_or_now(definition, &EvalContext { state: to, ..*eval });
-    let change = StateChange { to, context: None, deadline: Deadline::New(deadline_ms) };
-    Ok(Decision::Transition { event: None, change })
+    Ok(Decision::Transition { event: None, change: chart::force(definition, eval, to) })
 }
 
-/// Picks the first transition whose roles, guard and target state limit permit it. If there is
-/// none, returns why the first one failed.
-fn choose<'a>(
+/// Takes the first transition for the event `name` that passes `filter`, and that its roles, its
+/// guard and the limits permit. If there is none, returns why the first one failed.
+fn choose(
     definition: &Definition,
     eval: &EvalContext<'_>,
-    event: u16,
-    all: impl Iterator<Item = &'a Transition>,
+    name: &str,
     data: &Payload<'_>,
-) -> Result<StateChange, Reason> {
-    eval.meter.charge(LOOKUP_COST);
-    let payload = data.values(definition, event, eval.meter)?;
-    let scope = scope(definition, eval, payload.as_deref().unwrap_or_default());
-    let mut failure = None;
-    for transition in all {
-        match permit(definition, eval, &scope, event, transition) {
-            Ok(()) => {
-                let context = assign(definition, eval, &scope, transition)?;
-                let change = enter(definition, eval, transition, context)?;
-                match check_capacity(definition, eval, &change) {
-                    Ok(()) => return Ok(change),
-                    Err(reason) => failure.get_or_insert(reason),
-                }
-            }
-            // The evaluation budget ran out, so the guard's result is unknown. Reject: trying the
-            // next transition could choose the wrong one.
-            Err(reason) if reason.code() == RejectionCode::CostExceeded => return Err(reason),
-            Err(reason) => failure.get_or_insert(reason),
+    filter: impl Fn(&Transition) -> bool,
+) -> Result<Decision, Reason> {
+    let (mut failure, max_spent) = (None, eval.meter.spent().saturating_add(MACROSTEP_BUDGET));
+    for (key, handler) in definition.matching(eval.state, name) {
+        let wildcard_fields = definition.wildcard_fields(key);
+        let number = wildcard_fields.and_then(|_| definition.event(name)).unwrap_or(key);
+        let Handler::Transitions(all) = handler else {
+            return Ok(Decision::Ignore { event: number });
         };
+        eval.meter.charge(LOOKUP_COST);
+        let declaration = payload_declaration(definition, number, key);
+        let payload = data.values(definition, declaration, eval.meter)?;
+        let fields = definition.payload(declaration).unwrap_or_default();
+        let event = Event { name, fields, values: payload.as_deref().unwrap_or_default() };
+        let projected = wildcard_fields.map(|fields| event.project(fields));
+        let values = projected.as_deref().unwrap_or(event.values);
+        let scope = scope(definition, eval, values);
+        for transition in all.iter().filter(|transition| filter(transition)) {
+            if eval.meter.spent() > max_spent {
+                return Err(Reason::OverBudget);
+            }
+            let reason = match permit(eval, &scope, name, transition) {
+                Ok(()) => {
+                    let step = Macrostep::new(definition, eval, Mode::Proposed);
+                    let mut change = step.propose(transition, event, values)?;
+                    let Err(reason) = check_capacity(definition, eval, &change) else {
+                        change.event_name = wildcard_fields.map(|_| name.into());
+                        return Ok(Decision::Transition { event: Some(number), change });
+                    };
+                    reason
+                }
+                // The evaluation budget ran out, so the guard's result is unknown. Reject: trying
+                // the next transition could choose the wrong one.
+                Err(reason) if reason.code() == RejectionCode::CostExceeded => return Err(reason),
+                Err(reason) => reason,
+            };
+            failure.get_or_insert(reason);
+        }
     }
-    Err(failure.expect("an event has at least one transition"))
+    Err(failure.unwrap_or_else(|| unhandled(definition, eval.state, name)))
 }
 
-/// Returns the reason if the payload is invalid or the caller lacks the roles of every transition.
-/// Neither depends on the instance.
+fn unhandled(definition: &Definition, state: StateId, event: &str) -> Reason {
+    let path = definition.state_name(state).to_owned();
+    if !definition.knows_event(event) {
+        Reason::UnknownEvent { event: event.to_owned() }
+    } else if definition.is_final(state) {
+        Reason::Final { state: path }
+    } else {
+        Reason::NotHandled { state: path, event: event.to_owned() }
+    }
+}
+
+/// The data must fit the payload of the event itself if it declares one, and otherwise that of the
+/// key of its handler.
+fn payload_declaration(definition: &Definition, event: u16, key: u16) -> u16 {
+    if event == key || definition.payload(event).is_some() { event } else { key }
+}
+
+/// Returns the reason if no instance in `state` can take `event`: it has no transition, the payload
+/// is invalid, or the caller lacks the roles of every transition.
 pub(crate) fn check_static(
     definition: &Definition,
-    event: u16,
-    all: &[Transition],
+    state: StateId,
+    event: &str,
     data: &Payload<'_>,
     roles: Option<&[String]>,
     meter: &Meter,
 ) -> Option<Reason> {
-    if let Err(reason) = data.values(definition, event, meter) {
+    if !definition.knows_event(event) {
+        return Some(Reason::UnknownEvent { event: event.to_owned() });
+    }
+    let Some((key, Handler::Transitions(_))) = definition.matching(state, event).next() else {
+        let state = definition.state_name(state).to_owned();
+        return Some(Reason::NotHandled { state, event: event.to_owned() });
+    };
+    let declaration = payload_declaration(definition, definition.event(event).unwrap_or(key), key);
+    if let Err(reason) = data.values(definition, declaration, meter) {
         return Some(reason);
     }
-    let rejections = all.iter().map(|transition| lacks_role(definition, event, transition, roles));
+    let all = definition.transitions(state, event);
+    let rejections = all.map(|transition| lacks_role(event, transition, roles));
     rejections.collect::<Option<Vec<_>>>().and_then(|mut rejections| rejections.pop())
 }
 
-fn lacks_role(
-    definition: &Definition,
-    event: u16,
-    transition: &Transition,
-    roles: Option<&[String]>,
-) -> Option<Reason> {
+fn lacks_role(event: &str, transition: &Transition, roles: Option<&[String]>) -> Option<Reason> {
     let has_role = |roles: &[String]| transition.roles.iter().any(|role| roles.contains(role));
     let is_permitted = transition.roles.is_empty() || roles.is_none_or(has_role);
-    let event = || definition.event_name(event).to_owned();
-    (!is_permitted).then(|| Reason::MissingRole { event: event(), roles: transition.roles.clone() })
+    (!is_permitted)
+        .then(|| Reason::MissingRole { event: event.to_owned(), roles: transition.roles.to_vec() })
 }
 
-fn scope<'a>(definition: &'a Definition, eval: &EvalContext<'a>, event: &'a [Data]) -> Scope<'a> {
+pub(crate) fn scope<'a>(
+    definition: &'a Definition,
+    eval: &EvalContext<'a>,
+    event: &'a [Data],
+) -> Scope<'a> {
     let EvalContext { id, state, context, actor, now_ms, created_ms, meter, .. } = *eval;
     Scope {
         context,
@@ -301,31 +328,29 @@ fn scope<'a>(definition: &'a Definition, eval: &EvalContext<'a>, event: &'a [Dat
 }
 
 fn permit(
-    definition: &Definition,
     eval: &EvalContext<'_>,
     scope: &Scope<'_>,
-    event: u16,
+    event: &str,
     transition: &Transition,
 ) -> Result<(), Reason> {
     // A refusal copies the names of the roles or the text of the guard.
     let guard_bytes = transition.guard.as_ref().map_or(0, |guard| guard.text().len());
     eval.meter.charge(TRANSITION_COST + transition.roles.len() + guard_bytes / COPY_BYTES_PER_UNIT);
-    if let Some(reason) = lacks_role(definition, event, transition, eval.roles) {
+    if let Some(reason) = lacks_role(event, transition, eval.roles) {
         return Err(reason);
     }
     let Some(guard) = &transition.guard else { return Ok(()) };
     match guard.eval(scope) {
         Ok(Data::Bool(true)) => Ok(()),
         Ok(_) => {
-            let event = definition.event_name(event).to_owned();
-            Err(Reason::GuardFalse { event, guard: guard.text().to_owned() })
+            Err(Reason::GuardFalse { event: event.to_owned(), guard: guard.text().to_owned() })
         }
         Err(error) => Err(Reason::eval_failed(guard, error)),
     }
 }
 
 /// Checks the `limit` of the target state.
-fn check_capacity(
+pub(crate) fn check_capacity(
     definition: &Definition,
     eval: &EvalContext<'_>,
     change: &StateChange,
@@ -364,95 +389,4 @@ pub(crate) fn admit(definition: &Definition, eval: &EvalContext<'_>) -> Result<(
     }
     let group = group.filter(|group| *group != Data::Null).map(|group| group.to_string());
     Err(Reason::StateLimit { state: state.to_owned(), max, group })
-}
-
-/// Computes the context after a transition; `None` if the transition has no assignments. The
-/// assignments read the old context.
-fn assign(
-    definition: &Definition,
-    eval: &EvalContext<'_>,
-    scope: &Scope<'_>,
-    transition: &Transition,
-) -> Result<Option<Vec<Data>>, Reason> {
-    if transition.assign.is_empty() {
-        return Ok(None);
-    }
-    let invalid = |error| Reason::InvalidField { source: FieldSource::Assignment, error };
-    let mut context = eval.context.to_vec();
-    eval.meter.charge(context.len() / ITEMS_PER_UNIT + field::size_cost(&context));
-    for (index, value) in &transition.assign {
-        let value =
-            value.eval_optional(scope).map_err(|error| Reason::eval_failed(value, error))?;
-        context[*index] =
-            definition.context()[*index].accept(value, eval.meter).map_err(invalid)?;
-    }
-    check_size(definition.context(), &context).map_err(invalid)?;
-    Ok(Some(context))
-}
-
-/// Computes the deadline after a transition. A timeout expression is evaluated with the new
-/// context.
-fn enter(
-    definition: &Definition,
-    eval: &EvalContext<'_>,
-    transition: &Transition,
-    context: Option<Vec<Data>>,
-) -> Result<StateChange, Reason> {
-    let to = transition.target;
-    let deadline = if to == eval.state && !transition.reenter {
-        Deadline::Unchanged
-    } else {
-        let context = context.as_deref().unwrap_or(eval.context);
-        Deadline::New(deadline(definition, &EvalContext { state: to, context, ..*eval })?)
-    };
-    Ok(StateChange { to, context, deadline })
-}
-
-/// The time at which the timeout expires for an instance that enters its state now. `None` if the
-/// state has no timeout.
-pub(crate) fn deadline(
-    definition: &Definition,
-    eval: &EvalContext<'_>,
-) -> Result<Option<u64>, Reason> {
-    let limit_ms = match definition.timeout(eval.state) {
-        None => return Ok(None),
-        Some((TimeoutDuration::Fixed(limit_ms), _)) => *limit_ms,
-        Some((TimeoutDuration::Computed(limit), _)) => {
-            let scope = scope(definition, eval, &[]);
-            let limit = limit.eval(&scope).map_err(|error| Reason::eval_failed(limit, error))?;
-            u64::try_from(limit.as_delay_ms()).unwrap_or(0).clamp(1, MAX_TIMEOUT_MS)
-        }
-    };
-    Ok(Some(eval.now_ms.saturating_add(limit_ms)))
-}
-
-/// Computes when the timeout of the state expires. If the timeout expression fails, the timeout
-/// expires after 1 ms, so that the instance does not stay in the state forever.
-pub(crate) fn deadline_or_now(definition: &Definition, eval: &EvalContext<'_>) -> Option<u64> {
-    deadline(definition, eval).unwrap_or(Some(eval.now_ms.saturating_add(1)))
-}
-
-/// Picks the transition for an expired timeout, or returns `None` if the state is final. Failed
-/// assignments leave the context unchanged.
-pub(crate) fn time_out(definition: &Definition, eval: &EvalContext<'_>) -> Option<StateChange> {
-    let (_, all) = definition.timeout(eval.state).filter(|_| !definition.is_final(eval.state))?;
-    let scope = scope(definition, eval, &[]);
-    let is_possible = |transition: &&Transition| match &transition.guard {
-        Some(guard) => guard.eval(&scope) == Ok(Data::Bool(true)),
-        None => true,
-    };
-    for transition in all.iter().filter(is_possible) {
-        let (to, context) =
-            (transition.target, assign(definition, eval, &scope, transition).unwrap_or(None));
-        // After a timeout the instance always gets a new deadline, even if the target is its
-        // current state.
-        let after =
-            EvalContext { state: to, context: context.as_deref().unwrap_or(eval.context), ..*eval };
-        let deadline = Deadline::New(deadline_or_now(definition, &after));
-        let change = StateChange { to, context, deadline };
-        if check_capacity(definition, eval, &change).is_ok() {
-            return Some(change);
-        }
-    }
-    unreachable!("the last transition has neither a guard nor a target with a limit")
 }

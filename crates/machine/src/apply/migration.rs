@@ -9,12 +9,13 @@ use quorate_api::migration::{MigrationPlan, MigrationRow};
 use quorate_definition::expr::Scope;
 use quorate_definition::field::Field;
 use quorate_definition::meter::{ITEMS_PER_UNIT, Meter};
-use quorate_definition::{Definition, Migration, StateId, TimeoutDuration};
+use quorate_definition::{Definition, Migration, StateId};
 use quorate_replica::state_machine::Context;
 
 use crate::apply::cost::{LOOKUP_COST, VERSION_COST};
 use crate::apply::fields::{migrated_context, predecessor};
-use crate::apply::fire::{EvalContext, deadline, deadline_or_now};
+use crate::apply::fire::EvalContext;
+use crate::apply::timers::{self, Migrating};
 use crate::apply::{machine_not_found, state_of};
 use crate::command::reason::Reason;
 use crate::command::reply::{InstanceState, Migrated, Rejected, Reply};
@@ -286,9 +287,9 @@ fn migrate_to_latest(
     now_ms: u64,
     meter: &Meter,
 ) -> Result<MigratingInstance, Reason> {
-    let Instance { state, timer_ms, deadline_ms, .. } = *instance;
-    let start =
-        MigratingInstance { state, context: instance.context.clone(), timer_ms, deadline_ms };
+    let Instance { state, ended_ms, .. } = *instance;
+    let (context, timers) = (instance.context.clone(), instance.timers.clone());
+    let start = MigratingInstance { state, context, ended_ms, timers };
     let mut before = definition;
     // The chain of versions has a budget of its own, so that an instance does not fail because of
     // its position in the batch.
@@ -346,7 +347,7 @@ fn migrate_one_version(
     now_ms: u64,
     meter: &Meter,
 ) -> Result<MigratingInstance, Reason> {
-    let MigratingInstance { state, context: values, timer_ms, deadline_ms } = migrating;
+    let MigratingInstance { state, context: values, ended_ms, timers } = migrating;
     meter.charge(LOOKUP_COST);
     let name = old.state_name(state);
     let target = renamed_state(old, new, name);
@@ -355,26 +356,15 @@ fn migrate_one_version(
         Scope { context: &values, state: name, id, now_ms, created_ms, ..Scope::empty(meter) };
     let context = migrated_context((old, new), migration_of(old, new), &scope)?;
     let assign = migration_of(old, new).map_or(&[][..], |migration| &migration.assign);
-    // A migration does not restart a running timer, but the new version decides how long it lasts.
-    let was_running = old.is_final(state) || old.timeout(state).is_some();
-    let continues = was_running && old.is_final(state) == new.is_final(to);
-    let timer_ms = if continues { timer_ms } else { now_ms };
-    let eval = EvalContext {
-        id,
-        context: &context,
-        now_ms: timer_ms,
-        created_ms,
-        ..EvalContext::at(to, 0, meter)
+    let eval =
+        EvalContext { id, context: &context, now_ms, created_ms, ..EvalContext::at(to, 0, meter) };
+    let assigns = !assign.is_empty();
+    let before = Migrating { definition: old, state, timers: &timers, ended_ms, assigns };
+    let timers = timers::migrate(&before, new, &eval, |path| renamed_state(old, new, path));
+    let ended_ms = match (old.is_final(state), new.is_final(to)) {
+        (_, false) => 0,
+        (false, true) => now_ms,
+        (true, true) => ended_ms,
     };
-    let deadline_ms = match (old.timeout(state), new.timeout(to)) {
-        _ if !continues => deadline_or_now(new, &eval),
-        // The context may have changed since the timer started, so evaluating the same expression
-        // again could move the deadline.
-        (
-            Some((TimeoutDuration::Computed(before), _)),
-            Some((TimeoutDuration::Computed(after), _)),
-        ) if before.text() == after.text() && assign.is_empty() => deadline_ms,
-        _ => deadline(new, &eval).map_or(deadline_ms, |at_ms| at_ms.map(|at_ms| at_ms.max(now_ms))),
-    };
-    Ok(MigratingInstance { state: to, context, timer_ms, deadline_ms })
+    Ok(MigratingInstance { state: to, context, ended_ms, timers })
 }

@@ -1,6 +1,9 @@
 //! The effect of each command on the registry.
 //!
 //! [`fire`](mod@fire) decides a proposal without changing anything, with the help of [`payload`].
+//! It selects a transition, and [`chart`] works out what follows from it; [`timers`] does the same
+//! for a timer.
+//!
 //! [`define`], [`propose`], [`signed`], [`take`] (with [`condition`]), [`transaction`],
 //! [`create_if_missing`], [`bulk`], [`migration`], [`delete`] and [`timeout`] carry commands out.
 //! All work is charged to a meter; see [`cost`].
@@ -9,6 +12,7 @@
 //! message text or suggestions.
 
 pub(crate) mod bulk;
+pub(crate) mod chart;
 pub(crate) mod condition;
 pub(crate) mod cost;
 pub(crate) mod create_if_missing;
@@ -22,6 +26,7 @@ pub(crate) mod propose;
 pub(crate) mod signed;
 pub(crate) mod take;
 pub(crate) mod timeout;
+pub(crate) mod timers;
 pub(crate) mod transaction;
 pub(crate) mod webhook;
 

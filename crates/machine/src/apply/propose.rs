@@ -3,18 +3,18 @@
 use quorate_api::outcome::{Committed, Created, Ignored};
 use quorate_api::proposal::Expect;
 use quorate_api::token::Etag;
-use quorate_definition::expr::Data;
 use quorate_definition::meter::Meter;
 use quorate_definition::{Definition, StateId};
 use quorate_replica::state_machine::Context;
 
+use crate::apply::chart;
 use crate::apply::fields::initial_context;
-use crate::apply::fire::{Decision, EvalContext, Occupancy, admit, deadline, fire};
+use crate::apply::fire::{Decision, EvalContext, Occupancy, fire};
 use crate::apply::payload::Payload;
 use crate::apply::{instance_not_found, machine_not_found, reject, state_of};
-use crate::command::ProposeCommand;
 use crate::command::reason::Reason;
 use crate::command::reply::Reply;
+use crate::command::{ProposeCommand, Trigger};
 use crate::registry::Registry;
 use crate::store::event::{Details, Signature};
 use crate::store::instance::{Cause, Loaded, StateChange};
@@ -65,24 +65,23 @@ impl Registry {
         };
         let definition = machine.latest();
         let start = match origin.state.map(|name| definition.state(name).ok_or(name)) {
-            None => definition.initial(),
-            Some(Ok(state)) => state,
+            None => None,
+            Some(Ok(state)) => Some(state),
             Some(Err(to)) => {
                 return reject(context, &name, Reason::UnknownState { to: to.to_owned() }, None);
             }
         };
-        let (version, state) = (definition.version(), definition.state_name(start));
-        let (state, occupancy) = (state.to_owned(), Occupancy { machine, view: self });
+        let (version, occupancy) = (definition.version(), Occupancy { machine, view: self });
         let new = (id.as_str(), start, origin.time_ms.unwrap_or(context.timestamp_ms));
         meter.start_instance();
         let entered = (self.head.check_quota(&name, Work::New))
             .and_then(|()| initialize(definition, context, new, given, occupancy, meter));
-        match entered {
-            Ok(entered) => {
-                self.insert_instance(context, (&name, &id), entered, origin.time_ms, meter)
-            }
+        let entered = match entered {
+            Ok(entered) => entered,
             Err(reason) => return reject(context, &name, reason, None),
-        }
+        };
+        let state = definition.state_name(entered.to).to_owned();
+        self.insert_instance(context, (&name, &id), entered, origin.time_ms, meter);
         Reply::Created(Created {
             machine: name,
             id,
@@ -138,7 +137,12 @@ impl Registry {
                 }
             }
             Decision::Ignore { event } => Reply::Ignored(Ignored {
-                event: loaded.definition.event_name(event).to_owned(),
+                event: match trigger {
+                    Trigger::Event(name) => name.clone(),
+                    Trigger::State(_) | Trigger::Force(_) => {
+                        loaded.definition.event_name(event).to_owned()
+                    }
+                },
                 state: loaded.state_name().to_owned(),
                 revision: loaded.instance.revision,
                 created: false,
@@ -180,14 +184,14 @@ impl Registry {
         let definition = &loaded.definition;
         let event = match cause {
             Cause::Event(event) | Cause::Take(event) => Some(event),
-            Cause::Timeout | Cause::Force => None,
+            Cause::Timer(_) | Cause::Force => None,
         };
         let finishes = event.is_none() || definition.is_final(change.to);
         if !finishes || details.data_bytes() > MAX_DATA_BYTES_OVER_QUOTA {
             self.head.check_quota(definition.name(), Work::Existing)?;
         }
         let committed = Committed {
-            event: event.map_or(FORCED, |event| definition.event_name(event)).to_owned(),
+            event: event.map_or(FORCED, |event| change.event_name(definition, event)).to_owned(),
             from: loaded.state_name().to_owned(),
             to: definition.state_name(change.to).to_owned(),
             revision: loaded.instance.revision + 1,
@@ -202,22 +206,26 @@ impl Registry {
     }
 }
 
-/// Computes the initial context and deadline of a new instance, and checks the instance limit of
-/// the initial state.
+/// Computes the state, context and timers of a new instance, and checks the limits of its states.
 fn initialize(
     definition: &Definition,
     context: &Context,
-    (id, state, created_ms): (&str, StateId, u64),
+    (id, state, created_ms): (&str, Option<StateId>, u64),
     given: Option<&str>,
     occupancy: Occupancy<'_>,
     meter: &Meter,
-) -> Result<(StateId, Vec<Data>, Option<u64>), Reason> {
+) -> Result<StateChange, Reason> {
     let (now_ms, occupancy) = (context.timestamp_ms, Some(occupancy));
-    let eval =
-        EvalContext { id, now_ms, created_ms, occupancy, ..EvalContext::at(state, 0, meter) };
+    let eval = EvalContext {
+        id,
+        now_ms,
+        created_ms,
+        occupancy,
+        ..EvalContext::at(state.unwrap_or(definition.initial()), 0, meter)
+    };
     let values = initial_context(definition, given, context.actor.as_deref(), &eval)?;
     let eval = EvalContext { context: &values, ..eval };
-    admit(definition, &eval)?;
-    let deadline_ms = deadline(definition, &eval)?;
-    Ok((state, values, deadline_ms))
+    let mut change = chart::start(definition, &eval, state)?;
+    change.context.get_or_insert(values);
+    Ok(change)
 }

@@ -7,7 +7,7 @@ use quorate_api::proposal::Expect;
 use quorate_api::token::Lease;
 use quorate_definition::expr::{Data, Expression};
 use quorate_definition::meter::Meter;
-use quorate_definition::{Definition, Handler, field};
+use quorate_definition::{Definition, field};
 use quorate_replica::state_machine::Context;
 
 use crate::apply::condition::Condition;
@@ -309,7 +309,7 @@ impl<'a> Search<'a> {
         let Loaded { id, instance, definition, .. } = loaded;
         meter.start_instance();
         if loaded.state_name() != self.take.state
-            || instance.deadline_ms.is_some_and(|deadline_ms| deadline_ms <= self.now_ms)
+            || instance.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.now_ms)
             || !self.condition.holds(loaded, meter)
             || !view.is_in_turn(machine, loaded, meter)
         {
@@ -344,17 +344,7 @@ fn check_take(
         let Some(place) = definition.state(state) else {
             return Some(Reason::UnknownState { to: state.clone() });
         };
-        let Some(number) = definition.event(event) else {
-            return Some(Reason::UnknownEvent { event: event.clone() });
-        };
-        match definition.handler(place, number) {
-            Some(Handler::Transitions(all)) => {
-                check_static(definition, number, all, payload, roles.as_deref(), meter)
-            }
-            Some(Handler::Ignore) | None => {
-                Some(Reason::NotHandled { state: state.clone(), event: event.clone() })
-            }
-        }
+        check_static(definition, place, event, payload, roles.as_deref(), meter)
     };
     let latest = machine.latest();
     let mut reason = check(latest)?;

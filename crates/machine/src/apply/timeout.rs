@@ -1,21 +1,31 @@
-//! Fires the timeouts of states, and deletes instances whose retention has ended.
+//! Fires the timers of instances, and deletes instances whose retention has ended.
+
+use std::sync::Arc;
 
 use quorate_definition::meter::Meter;
+use quorate_definition::{TimerId, TimerKind};
 use quorate_replica::state_machine::Context;
 
-use crate::apply::fire::{EvalContext, Occupancy, time_out};
+use crate::apply::cost::MACROSTEP_BUDGET;
+use crate::apply::fire::{EvalContext, Occupancy};
+use crate::apply::timers::{Expiry, expire, label};
+use crate::command::Trigger;
 use crate::registry::Registry;
 use crate::store::event::Details;
-use crate::store::instance::{Cause, Deadline, Loaded};
+use crate::store::instance::{Cause, Loaded};
 use crate::store::quota::{MIN_TIMEOUT_MS_OVER_QUOTA, Work};
 
-/// Bounds how long timeouts can delay other commands.
-const MAX_TIMEOUTS_PER_ENTRY: usize = 1_000;
+/// Bounds how long timers can delay other commands.
+const MAX_INSTANCES_PER_ENTRY: usize = 1_000;
+/// A timer can start another one that is overdue already. After this many in a row, or after
+/// [`MACROSTEP_BUDGET`], new ones wait for [`LOOP_PAUSE_MS`].
+const MAX_TIMERS_IN_A_ROW: usize = 100;
+const LOOP_PAUSE_MS: u64 = 1_000;
 
 impl Registry {
-    /// Reads an instance for a command. If its timeout has expired, fires that first, or deletes
-    /// the instance if its state is final. Returns `None` if the machine or the instance does not
-    /// exist.
+    /// Reads an instance for a command. Its expired timers fire first, in order, so that none is
+    /// due afterwards. Returns `None` if the machine or the instance does not exist, or if its
+    /// retention has ended.
     pub(crate) fn load_current<'a>(
         &mut self,
         context: &Context,
@@ -25,31 +35,64 @@ impl Registry {
     ) -> Option<Loaded<'a>> {
         let machine = self.head.machines.get(machine)?;
         let mut loaded = self.load(machine, id, meter)?;
-        if loaded.instance.deadline_ms.is_none_or(|at_ms| at_ms > context.timestamp_ms) {
-            return Some(loaded);
+        let (now_ms, spent) = (context.timestamp_ms, meter.spent());
+        let mut fired = 0;
+        while let Some(due) = loaded.instance.timers.first().filter(|it| it.at_ms <= now_ms) {
+            let timer = due.id;
+            if loaded.definition.timer(timer).kind == TimerKind::Retain {
+                self.delete_instance(context, loaded, Details::default(), meter);
+                return None;
+            }
+            fired += 1;
+            let is_loop = fired >= MAX_TIMERS_IN_A_ROW || meter.spent() - spent > MACROSTEP_BUDGET;
+            self.fire_timer(context, &mut loaded, timer, is_loop, meter);
         }
-        meter.start_instance();
-        let eval =
-            EvalContext::of(&loaded, context, None, Occupancy { machine, view: self }, meter);
-        let Some(mut change) = time_out(&loaded.definition, &eval) else {
-            self.delete_instance(context, loaded, Details::default(), meter);
-            return None;
-        };
-        if let Deadline::New(Some(at_ms)) = &mut change.deadline
-            && !loaded.definition.is_final(change.to)
-            && self.head.check_quota(loaded.definition.name(), Work::Existing).is_err()
-        {
-            *at_ms = context.timestamp_ms.saturating_add(MIN_TIMEOUT_MS_OVER_QUOTA).max(*at_ms);
-        }
-        let step = (Cause::Timeout, change);
-        self.write_transition(context, &mut loaded, step, Details::default(), meter);
         Some(loaded)
     }
 
-    /// Fires expired timeouts within a budget of their own. Later entries fire the rest.
+    fn fire_timer(
+        &mut self,
+        context: &Context,
+        loaded: &mut Loaded<'_>,
+        id: TimerId,
+        is_loop: bool,
+        meter: &Meter,
+    ) {
+        let definition = Arc::clone(&loaded.definition);
+        let (name, timer, now_ms) = (definition.name(), definition.timer(id), context.timestamp_ms);
+        meter.start_instance();
+        let occupancy = Occupancy { machine: &self.head.machines[name], view: self };
+        let eval = EvalContext::of(loaded, context, None, occupancy, meter);
+        let Expiry { change, failure } = expire(&definition, &eval, timer);
+        if let Some(code) = failure {
+            self.view.head.counters.count_timer_failure((loaded.version, &definition), id);
+            if self.head.check_quota(name, Work::New).is_ok() {
+                let rejection = (&Trigger::Event(label(timer)), code);
+                self.record_rejection(context, loaded, rejection, Details::default(), meter);
+            }
+        }
+        let Some(mut change) = change else { return self.spend_timer(loaded, id, meter) };
+        if !definition.is_final(change.to) {
+            if self.head.check_quota(name, Work::Existing).is_err() {
+                let earliest_ms = now_ms.saturating_add(MIN_TIMEOUT_MS_OVER_QUOTA);
+                change.started.postpone(earliest_ms, earliest_ms);
+            } else if is_loop {
+                change.started.postpone(now_ms, now_ms.saturating_add(LOOP_PAUSE_MS));
+            }
+        }
+        self.write_transition(
+            context,
+            loaded,
+            (Cause::Timer(id), change),
+            Details::default(),
+            meter,
+        );
+    }
+
+    /// Fires expired timers within a budget of their own. Later entries fire the rest.
     pub(crate) fn fire_due_timeouts(&mut self, context: &Context) {
         let meter = Meter::default();
-        for _ in 0..MAX_TIMEOUTS_PER_ENTRY {
+        for _ in 0..MAX_INSTANCES_PER_ENTRY {
             let due = self.next_deadline().filter(|(at_ms, _)| *at_ms <= context.timestamp_ms);
             let Some(deadline) = due.filter(|_| !meter.is_exhausted()) else { return };
             let (machine, id) = self.instance_with_deadline(deadline);

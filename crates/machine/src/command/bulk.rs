@@ -4,7 +4,7 @@ use std::fmt;
 
 use quorate_api::bulk::{BulkCounts, MAX_BULK_STEP};
 use quorate_definition::expr::MAX_EXPRESSION_BYTES;
-use quorate_definition::{Hash, check_name};
+use quorate_definition::{Hash, check_path};
 
 use super::error::{CheckError, at_most, malformed};
 use super::reason::Reason;
@@ -90,7 +90,7 @@ pub(crate) struct BulkCursor {
 impl BulkCommand {
     pub(crate) fn check(&self) -> Result<(), CheckError> {
         check_machine(&self.machine)?;
-        self.state.as_deref().map_or(Ok(()), check_name).map_err(malformed("state"))?;
+        self.state.as_deref().map_or(Ok(()), check_path).map_err(malformed("state"))?;
         at_most("where", self.condition.as_ref().map_or(0, String::len), MAX_EXPRESSION_BYTES)?;
         if let BulkAction::Propose { trigger, data, .. } = &self.action {
             trigger.check()?;

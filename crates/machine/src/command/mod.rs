@@ -18,7 +18,7 @@ use quorate_api::proposal::{Expect, Propose};
 use quorate_api::storage::StorageChange;
 use quorate_definition::expr::MAX_EXPRESSION_BYTES;
 use quorate_definition::object::check_object;
-use quorate_definition::{BUILT_IN, Hash, check_id, check_name};
+use quorate_definition::{BUILT_IN, Hash, check_event, check_id, check_name, check_path};
 use quorate_replica::state_machine::Codec;
 
 use crate::command::bulk::BulkCommand;
@@ -237,11 +237,9 @@ impl TakeCommand {
     }
 
     fn check(&self) -> Result<(), CheckError> {
-        for (what, name) in
-            [("machine", &self.machine), ("state", &self.state), ("event", &self.event)]
-        {
-            check_name(name).map_err(malformed(what))?;
-        }
+        check_machine(&self.machine)?;
+        check_path(&self.state).map_err(malformed("state"))?;
+        check_event(&self.event).map_err(malformed("event"))?;
         if !(1..=MAX_TAKE).contains(&self.max) {
             return Err(malformed("max")(format!("must be 1 to {MAX_TAKE}, found {}", self.max)));
         }
@@ -292,7 +290,7 @@ impl ProposeCommand {
         self.trigger.check()?;
         self.create.as_ref().map_or(Ok(()), |context| check_json("context", context))?;
         if let Some(state) = &self.expect.state {
-            check_name(state).map_err(malformed("expect.state"))?;
+            check_path(state).map_err(malformed("expect.state"))?;
         }
         self.data.as_ref().map_or(Ok(()), |data| check_json("data", data))
     }
@@ -301,9 +299,9 @@ impl ProposeCommand {
 impl Trigger {
     fn check(&self) -> Result<(), CheckError> {
         match self {
-            Trigger::Event(name) => check_name(name).map_err(malformed("event")),
+            Trigger::Event(name) => check_event(name).map_err(malformed("event")),
             Trigger::State(name) | Trigger::Force(name) => {
-                check_name(name).map_err(malformed("to"))
+                check_path(name).map_err(malformed("to"))
             }
         }
     }

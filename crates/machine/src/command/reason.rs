@@ -8,6 +8,7 @@ use quorate_definition::expr::{EvalError, EvalErrorKind, Expression};
 use quorate_definition::field::{FieldError, FieldErrorKind};
 use quorate_definition::quoted;
 
+use crate::apply::chart::MAX_MICROSTEPS;
 use crate::command::error::CheckError;
 use crate::command::signed::SignatureError;
 
@@ -144,6 +145,12 @@ pub enum Reason {
     UnknownCursor,
     /// The command needs more work than one log entry may take.
     OverBudget,
+    /// A chain of `always` and `onDone` transitions is longer than
+    /// [`MAX_MICROSTEPS`](crate::MAX_MICROSTEPS).
+    Unsettled {
+        /// The state in which the chain was given up.
+        state: String,
+    },
     /// The instance does not have the expected lease, or no longer exists.
     LeaseLost,
     /// The instance does not have the expected etag.
@@ -222,6 +229,7 @@ impl Reason {
                 RejectionCode::PayloadInvalid
             }
             Reason::Expression { error: EvalError { kind: EvalErrorKind::Cost, .. }, .. }
+            | Reason::Unsettled { .. }
             | Reason::OverBudget => RejectionCode::CostExceeded,
             Reason::GuardFalse { .. } | Reason::Expression { .. } => RejectionCode::GuardFailed,
         }
@@ -290,6 +298,10 @@ impl std::fmt::Display for Reason {
             Reason::InUse { instances } => {
                 write!(f, "cannot delete the machine: it still has {}", counted(*instances))
             }
+            Reason::Unsettled { state } => write!(
+                f,
+                "more than {MAX_MICROSTEPS} `always` and `onDone` transitions in a row; look for a cycle through state {state:?}"
+            ),
             Reason::LeaseLost => f.write_str("the lease has ended; stop working on this instance"),
             Reason::EtagChanged => f.write_str("the instance has changed since it had this etag"),
             Reason::UnknownCursor => {

@@ -2,7 +2,7 @@
 
 use quorate_api::feed::{EventFilter, LogPosition, Position, Start};
 use quorate_api::webhooks::Secret;
-use quorate_definition::{check_id, check_name};
+use quorate_definition::{check_id, check_name, check_path};
 
 use super::error::{CheckError, at_most, malformed};
 
@@ -121,7 +121,7 @@ impl WebhookChange {
                 let EventFilter { machine, id, state } = filter;
                 at_most("url", url.len(), MAX_URL_BYTES)?;
                 machine.as_deref().map_or(Ok(()), check_name).map_err(malformed("machine"))?;
-                state.as_deref().map_or(Ok(()), check_name).map_err(malformed("state"))?;
+                state.as_deref().map_or(Ok(()), check_path).map_err(malformed("state"))?;
                 id.as_deref().map_or(Ok(()), check_id).map_err(malformed("id"))
             }
             WebhookChange::Failed { failure, .. }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use quorate_api::feed::LogPosition;
 use quorate_api::outcome::Committed;
+use quorate_definition::Definition;
 use quorate_definition::expr::{Data, Expression, Scope};
 use quorate_definition::meter::Meter;
-use quorate_definition::{Definition, Handler};
 use serde_json::{Map, Value};
 
 use super::{QueryError, reading};
@@ -170,10 +170,9 @@ impl View {
             words.any(|word| matches!(word, "now" | "time" | "cron" | "nextMonthly"))
         };
         let has_guard = |definition: &Arc<Definition>| {
-            let handler = (definition.state(&take.state).zip(definition.event(&take.event)))
-                .and_then(|(state, event)| definition.handler(state, event));
-            let Some(Handler::Transitions(all)) = handler else { return false };
-            let assignments = all.iter().flat_map(|it| &it.assign);
+            let Some(state) = definition.state(&take.state) else { return false };
+            let all: Vec<_> = definition.transitions(state, &take.event).collect();
+            let assignments = all.iter().flat_map(|it| it.assign.iter().flatten());
             let bounded =
                 assignments.filter(|(field, _)| definition.context()[*field].is_bounded());
             let guards = all.iter().filter_map(|it| it.guard.as_ref());

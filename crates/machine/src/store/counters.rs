@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_api::outcome::RejectionCode;
-use quorate_definition::{Definition, StateId};
+use quorate_definition::{Definition, StateId, TimerId};
 
 use super::Head;
 use super::instance::Cause;
 use super::machine::Handle;
+use crate::apply::timers::label;
 
 /// The label value that stands for all names without a series of their own. No name can equal it.
 pub const OVERFLOW_LABEL: &str = "(other)";
@@ -38,7 +39,8 @@ pub enum Counted {
     Transitions {
         /// The state that they leave.
         from: Arc<str>,
-        /// The event, `(timeout)` or `(force)`.
+        /// The event, `(timeout)`, `(after NAME)` or `(force)`. An event that the definition does not
+        /// name counts under the wildcard that has matched it.
         event: Arc<str>,
         /// The state that they enter.
         to: Arc<str>,
@@ -47,6 +49,13 @@ pub enum Counted {
     Taken {
         /// The state from which they were taken.
         state: Arc<str>,
+    },
+    /// The expirations of a timer in which a transition has failed.
+    TimerFailures {
+        /// The state that declares the timer, or an empty string for the top level.
+        state: Arc<str>,
+        /// The key of the timer under `after`, or `timeout`.
+        timer: Arc<str>,
     },
     /// The commands that were rejected with this code.
     Rejections(RejectionCode),
@@ -57,6 +66,7 @@ pub enum Counted {
 enum Key {
     Transition(Handle, StateId, Cause, StateId),
     Taken(Handle, StateId),
+    TimerFailure(Handle, TimerId),
     Rejection(Option<Handle>, u8),
 }
 
@@ -87,7 +97,7 @@ impl Counters {
         self.add(Key::Transition(version, from, cause, to), 1, || {
             let event = match cause {
                 Cause::Event(event) | Cause::Take(event) => definition.shared_event(event),
-                Cause::Timeout => "(timeout)".into(),
+                Cause::Timer(id) => label(definition.timer(id)).into(),
                 Cause::Force => "(force)".into(),
             };
             let (from, to) = (definition.shared_state(from), definition.shared_state(to));
@@ -102,6 +112,21 @@ impl Counters {
     ) {
         self.add(Key::Taken(version, state), len as u64, || {
             (definition.shared_name(), Counted::Taken { state: definition.shared_state(state) })
+        });
+    }
+
+    pub(crate) fn count_timer_failure(
+        &mut self,
+        (version, definition): (Handle, &Definition),
+        id: TimerId,
+    ) {
+        self.add(Key::TimerFailure(version, id), 1, || {
+            let timer = definition.timer(id);
+            let state = timer.state.map(|state| definition.shared_state(state)).unwrap_or_default();
+            (
+                definition.shared_name(),
+                Counted::TimerFailures { state, timer: Arc::clone(&timer.name) },
+            )
         });
     }
 
@@ -143,6 +168,7 @@ impl Counters {
                     (*from, *event, *to) = (other(), other(), other());
                 }
                 Counted::Taken { state } => *state = other(),
+                Counted::TimerFailures { state, timer } => (*state, *timer) = (other(), other()),
                 Counted::Rejections(_) => {}
             }
             if is_full && find(&series).is_none() {

@@ -57,6 +57,7 @@ pub(crate) enum EventKind<'a> {
         to: &'a str,
     },
     TimedOut {
+        timer: &'a str,
         from: &'a str,
         to: &'a str,
     },
@@ -208,8 +209,8 @@ impl From<EventKind<'_>> for HistoryKind {
             EventKind::Committed { event, from, to } => {
                 HistoryKind::Committed { event: event.into(), from: from.into(), to: to.into() }
             }
-            EventKind::TimedOut { from, to } => {
-                HistoryKind::TimedOut { from: from.into(), to: to.into() }
+            EventKind::TimedOut { timer, from, to } => {
+                HistoryKind::TimedOut { timer: timer.into(), from: from.into(), to: to.into() }
             }
             EventKind::Forced { from, to } => {
                 HistoryKind::Forced { from: from.into(), to: to.into() }

@@ -7,7 +7,7 @@ use quorate_api::feed::LogPosition;
 use quorate_api::token::{Etag, Lease};
 use quorate_definition::expr::Data;
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, JSON_BYTES_PER_UNIT, Meter};
-use quorate_definition::{Definition, MAX_ID_BYTES, StateId, field};
+use quorate_definition::{Definition, MAX_ID_BYTES, StateId, TimerId, field};
 use quorate_replica::state_machine::Context;
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
@@ -17,6 +17,7 @@ use super::history::History;
 use super::index::layout::Indexed;
 use super::log::EventId;
 use super::machine::{Handle, Machine};
+use super::timers::Timers;
 use super::{View, damaged, decode, encode, key};
 use crate::apply::cost::{DECODED_ITEMS_PER_UNIT, WRITE_COST};
 use crate::apply::fire::group_cost;
@@ -24,6 +25,8 @@ use crate::registry::Registry;
 
 /// The logical size of an instance with its index entries, without its id, context and history.
 const INSTANCE_BYTES: usize = 128;
+/// The logical size of each running timer after the first.
+const TIMER_BYTES: usize = 16;
 
 /// One instance of a machine, as it is stored.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -42,11 +45,10 @@ pub(crate) struct Instance {
     /// The event with which it last joined a `sequence`. `None` stands for its creation, which also
     /// orders the instances that are older than the sequence.
     pub(crate) joined: Option<EventId>,
-    /// The time from which the timeout or retention period counts. It differs from `since_ms` only
-    /// if a migration started the timer.
-    pub(crate) timer_ms: u64,
-    /// The time at which the instance must leave its state, in milliseconds since the Unix epoch.
-    pub(crate) deadline_ms: Option<u64>,
+    /// If the instance has ended, the log time from which its retention period counts. It differs
+    /// from `since_ms` if a migration ended it.
+    pub(crate) ended_ms: u64,
+    pub(crate) timers: Timers,
     /// The timestamp and the log position of the last transition.
     pub(crate) changed_ms: u64,
     pub(crate) index: u64,
@@ -58,6 +60,13 @@ pub(crate) struct Instance {
     /// The values of the fields that the definition declares.
     #[serde(with = "super::values")]
     pub(crate) context: Box<[Data]>,
+}
+
+impl Instance {
+    /// The time at which the earliest timer expires, in milliseconds since the Unix epoch.
+    pub(crate) fn deadline_ms(&self) -> Option<u64> {
+        self.timers.first().map(|timer| timer.at_ms)
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -77,44 +86,58 @@ pub(crate) struct Loaded<'a> {
     key: Slice,
 }
 
-/// The new state, context and deadline that a transition gives an instance.
+/// The new state, context and timers that a transition gives an instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StateChange {
-    /// The state after the transition.
+    /// The leaf in which the instance comes to rest.
     pub to: StateId,
     /// The context after the transition; `None` if it is unchanged.
     pub(crate) context: Option<Vec<Data>>,
-    pub(crate) deadline: Deadline,
+    /// The outermost of the instance's states that was exited, even if it was entered again. `None`
+    /// if it has stayed in its leaf.
+    pub(crate) exited: Option<StateId>,
+    /// The timers of the states that were entered.
+    pub(crate) started: Timers,
+    /// Whether a worker's lease continues.
+    pub(crate) keeps_lease: bool,
+    /// The name of the event, if a wildcard has matched it.
+    pub(crate) event_name: Option<Box<str>>,
+}
+
+impl StateChange {
+    /// The name of the event with this number, or of the one that it has matched.
+    pub(crate) fn event_name<'a>(&'a self, definition: &'a Definition, event: u16) -> &'a str {
+        self.event_name.as_deref().unwrap_or_else(|| definition.event_name(event))
+    }
+
+    /// Stops the timers of the states that were exited, and adds the new ones.
+    pub(crate) fn update_timers(&self, definition: &Definition, timers: &mut Timers) {
+        let Some(exited) = self.exited else { return };
+        if definition.is_final(self.to) {
+            *timers = Timers::default();
+        }
+        timers.stop_within(definition, exited);
+        timers.extend(self.started.iter().copied());
+    }
 }
 
 /// The parts of an [`Instance`] that a migration changes.
 pub(crate) struct MigratingInstance {
     pub(crate) state: StateId,
     pub(crate) context: Box<[Data]>,
-    pub(crate) timer_ms: u64,
-    pub(crate) deadline_ms: Option<u64>,
-}
-
-/// The time at which an instance must leave its state.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Deadline {
-    /// The deadline is unchanged, because the instance stays in its state without entering it
-    /// again.
-    Unchanged,
-    /// The new deadline, in milliseconds since the Unix epoch. `None`: the new state has no
-    /// timeout.
-    New(Option<u64>),
+    pub(crate) ended_ms: u64,
+    pub(crate) timers: Timers,
 }
 
 /// The cause of a transition.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Cause {
-    /// A proposed event, given by its position in the definition.
+    /// A proposed event, given by its number or by that of a wildcard, which bounds the metrics.
     Event(u16),
     /// Like `Event`, for a `take`. It starts a lease.
     Take(u16),
-    /// The timeout of the state expired.
-    Timeout,
+    /// This timer has expired.
+    Timer(TimerId),
     /// An operator has forced the instance into the state.
     Force,
 }
@@ -126,8 +149,10 @@ impl Loaded<'_> {
 
     /// The logical size of the instance with its history, in bytes.
     pub(super) fn size(&self) -> u64 {
-        let Instance { context, history, .. } = &self.instance;
-        (INSTANCE_BYTES + self.id.len() + field::bytes(context)) as u64 + history.bytes()
+        let Instance { context, history, timers, .. } = &self.instance;
+        let timer_bytes = TIMER_BYTES * timers.len().saturating_sub(1);
+        (INSTANCE_BYTES + timer_bytes + self.id.len() + field::bytes(context)) as u64
+            + history.bytes()
     }
 
     /// The cost of finding the index entries and the size of the instance.
@@ -187,6 +212,10 @@ impl Machine {
             let fields = version.definition.context();
             let is_valid = |(field, value): (&field::Field, &Data)| field.holds(value);
             usize::from(instance.state.0) < version.definition.state_count()
+                && instance
+                    .timers
+                    .iter()
+                    .all(|it| usize::from(it.id.0) < version.definition.timer_count())
                 && fields.len() == instance.context.len()
                 && fields.iter().zip(&instance.context).all(is_valid)
         });
@@ -198,12 +227,13 @@ impl Machine {
 }
 
 impl Registry {
-    /// Adds an instance of the newest version. The id must be unused.
+    /// Adds an instance of the newest version. The id must be unused, and `change` must have a
+    /// context.
     pub(crate) fn insert_instance(
         &mut self,
         context: &Context,
         (machine, id): (&str, &str),
-        (state, values, deadline_ms): (StateId, Vec<Data>, Option<u64>),
+        change: StateChange,
         original_time_ms: Option<u64>,
         meter: &Meter,
     ) {
@@ -212,20 +242,20 @@ impl Registry {
         let (event, now_ms) = (self.head.log.next_id(), context.timestamp_ms);
         let instance = Instance {
             version: definition.version(),
-            state,
+            state: change.to,
             revision: 0,
             created_ms: original_time_ms.unwrap_or(now_ms),
             since_ms: now_ms,
             entered: event,
             joined: None,
-            timer_ms: now_ms,
-            deadline_ms,
+            ended_ms: if definition.is_final(change.to) { now_ms } else { 0 },
+            timers: change.started,
             changed_ms: 0,
             index: 0,
             sub: 0,
             lease: None,
             history: History::starting_at(event),
-            context: values.into(),
+            context: change.context.unwrap_or_default().into(),
         };
         let (version, key) = (found.versions[&instance.version].handle, key::instance(machine, id));
         let has_indexes = !found.indexes.is_empty();
@@ -238,7 +268,7 @@ impl Registry {
             has_indexes,
             key,
         };
-        let kind = EventKind::Created { to: definition.state_name(state) };
+        let kind = EventKind::Created { to: definition.state_name(change.to) };
         let details = Details { original_time_ms, ..Details::of(context, None) };
         self.record(context, &mut loaded, kind, details, meter);
         self.reindex(id, None, Some(&loaded.index_entries()), meter);
@@ -253,18 +283,19 @@ impl Registry {
         &mut self,
         context: &Context,
         loaded: &mut Loaded<'_>,
-        (cause, change): (Cause, StateChange),
+        (cause, mut change): (Cause, StateChange),
         details: Details<'_>,
         meter: &Meter,
     ) {
         let definition = Arc::clone(&loaded.definition);
         let (from, to) =
             (definition.state_name(loaded.instance.state), definition.state_name(change.to));
+        let values = change.context.take();
         let kind = match cause {
             Cause::Event(event) | Cause::Take(event) => {
-                EventKind::Committed { event: definition.event_name(event), from, to }
+                EventKind::Committed { event: change.event_name(&definition, event), from, to }
             }
-            Cause::Timeout => EventKind::TimedOut { from, to },
+            Cause::Timer(id) => EventKind::TimedOut { timer: &definition.timer(id).name, from, to },
             Cause::Force => EventKind::Forced { from, to },
         };
         let (counters, version) = (&mut self.view.head.counters, (loaded.version, &*definition));
@@ -274,18 +305,33 @@ impl Registry {
         self.change(context, loaded, (kind, details), meter, |Loaded { instance, .. }| {
             instance.lease = match cause {
                 Cause::Take(_) => Some((index, sub)),
-                Cause::Event(_) if change.to == instance.state => instance.lease,
-                Cause::Event(_) | Cause::Timeout | Cause::Force => None,
+                Cause::Event(_) | Cause::Timer(_) | Cause::Force => {
+                    instance.lease.filter(|_| change.keeps_lease)
+                }
             };
             instance.state = change.to;
-            if let Some(context) = change.context {
-                instance.context = context.into();
+            if let Some(values) = values {
+                instance.context = values.into();
             }
-            if let Deadline::New(deadline_ms) = change.deadline {
-                instance.deadline_ms = deadline_ms;
-                (instance.entered, instance.since_ms, instance.timer_ms) = (event, now_ms, now_ms);
+            if let Cause::Timer(id) = cause {
+                instance.timers.stop(id);
+            }
+            change.update_timers(&definition, &mut instance.timers);
+            if change.exited.is_some() {
+                (instance.entered, instance.since_ms) = (event, now_ms);
+                instance.ended_ms = if definition.is_final(change.to) { now_ms } else { 0 };
             }
         });
+    }
+
+    /// Removes a timer that has expired without a transition. This makes no revision.
+    pub(crate) fn spend_timer(&mut self, loaded: &mut Loaded<'_>, id: TimerId, meter: &Meter) {
+        let copy_cost = field::bytes(&loaded.instance.context) / COPY_BYTES_PER_UNIT;
+        meter.charge(WRITE_COST + copy_cost + 2 * loaded.index_cost());
+        let (entries, size) = (loaded.index_entries(), loaded.size());
+        loaded.instance.timers.stop(id);
+        self.reindex(loaded.id, Some(&entries), Some(&loaded.index_entries()), meter);
+        self.save(loaded, size);
     }
 
     /// Moves an instance to the newest version of its machine.
@@ -293,7 +339,7 @@ impl Registry {
         &mut self,
         context: &Context,
         loaded: &mut Loaded<'_>,
-        MigratingInstance { state, context: values, timer_ms, deadline_ms }: MigratingInstance,
+        MigratingInstance { state, context: values, ended_ms, timers }: MigratingInstance,
         meter: &Meter,
     ) {
         let machine = &self.head.machines[loaded.definition.name()];
@@ -305,7 +351,7 @@ impl Registry {
             let instance = &mut loaded.instance;
             (instance.version, instance.state, instance.context) =
                 (latest.version(), state, values);
-            (instance.timer_ms, instance.deadline_ms) = (timer_ms, deadline_ms);
+            (instance.ended_ms, instance.timers) = (ended_ms, timers);
         });
     }
 

@@ -31,6 +31,7 @@ pub(crate) mod queue;
 pub(crate) mod quota;
 pub(crate) mod retention;
 pub(crate) mod signatures;
+pub(crate) mod timers;
 mod values;
 pub(crate) mod webhooks;
 

@@ -11,7 +11,6 @@ use std::iter::{self, Peekable};
 
 use quorate_definition::expr::Data;
 use quorate_definition::meter::Meter;
-use quorate_definition::{Definition, Handler, StateId, Transition};
 
 use super::index::build::IndexSet;
 use super::index::keys::{self, Bytes, Generation, Kind, NO_FILTER};
@@ -101,13 +100,6 @@ impl View {
     }
 }
 
-fn transitions<'a>(definition: &'a Definition, state: StateId, event: &str) -> &'a [Transition] {
-    match definition.event(event).and_then(|event| definition.handler(state, event)) {
-        Some(Handler::Transitions(all)) => all,
-        Some(Handler::Ignore) | None => &[],
-    }
-}
-
 impl Machine {
     /// Whether `event` has a transition that no full `limit` without `per` rules out.
     fn may_take(&self, (version, state): Slot, event: &str, meter: &Meter) -> bool {
@@ -117,7 +109,9 @@ impl Machine {
             Some((_, Some(_))) | None => false,
         };
         meter.charge(VERSION_COST);
-        transitions(definition, state, event).iter().any(|transition| !is_full(transition.target))
+        definition
+            .transitions(state, event)
+            .any(|transition| !transition.target.is_some_and(is_full))
     }
 }
 
@@ -225,7 +219,7 @@ impl<'a> Source<'a> {
             is_used |= to.is_some();
             self.meter.charge(VERSION_COST);
             to.is_none()
-                || to == gated_target(definition, state, transitions(definition, state, event))
+                || to == gated_target(definition, state, definition.transitions(state, event))
         });
         is_sound && is_used
     }

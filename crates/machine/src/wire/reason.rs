@@ -13,7 +13,7 @@ use crate::command::signed::SignatureError;
 pub(super) struct ReasonProto {
     #[prost(
         oneof = "ReasonKind",
-        tags = "1, 2, 3, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26"
+        tags = "1, 2, 3, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27"
     )]
     kind: Option<ReasonKind>,
 }
@@ -70,6 +70,8 @@ enum ReasonKind {
     EtagChanged(()),
     #[prost(message, tag = "26")]
     UnknownCursor(()),
+    #[prost(string, tag = "27")]
+    Unsettled(String),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -272,6 +274,7 @@ impl From<Reason> for ReasonProto {
             Reason::NotFinal { state } => ReasonKind::NotFinal(state),
             Reason::InUse { instances } => ReasonKind::InUse(instances),
             Reason::UnknownCursor => ReasonKind::UnknownCursor(()),
+            Reason::Unsettled { state } => ReasonKind::Unsettled(state),
             Reason::OverBudget => ReasonKind::OverBudget(()),
             Reason::LeaseLost => ReasonKind::LeaseLost(()),
             Reason::EtagChanged => ReasonKind::EtagChanged(()),
@@ -330,6 +333,7 @@ impl TryFrom<ReasonProto> for Reason {
             ReasonKind::NotFinal(state) => Reason::NotFinal { state },
             ReasonKind::InUse(instances) => Reason::InUse { instances },
             ReasonKind::UnknownCursor(()) => Reason::UnknownCursor,
+            ReasonKind::Unsettled(state) => Reason::Unsettled { state },
             ReasonKind::OverBudget(()) => Reason::OverBudget,
             ReasonKind::LeaseLost(()) => Reason::LeaseLost,
             ReasonKind::EtagChanged(()) => Reason::EtagChanged,

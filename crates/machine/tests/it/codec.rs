@@ -478,8 +478,8 @@ fn check_rejects_invalid_commands() {
         (event("start"), "ok"),
         (event(""), "event: name must not be empty"),
         (
-            event("a b"),
-            "event: invalid character ' ' in name; use ASCII letters, digits, `_` and `-`",
+            event("a/b"),
+            "event: invalid character '/' in name; use ASCII letters, digits, `_` and `-`",
         ),
         (create("job", "a/b ä"), "ok"),
         (

@@ -16,7 +16,7 @@ use quorate_api::definition::{
 };
 use quorate_api::feed::Event;
 use quorate_api::history::{HistoryKind, HistoryList, HistoryPage, HistoryRecord};
-use quorate_api::instance::{Count, Instance, InstanceSummary, ListPage};
+use quorate_api::instance::{Count, Instance, InstanceSummary, ListPage, Timer};
 use quorate_api::migration::{MigrationBatch, MigrationFailure, MigrationPlan, MigrationRow};
 use quorate_api::outcome::{
     Committed, Created, ExplainStep, Ignored, Outcome, ProposalResponse, Rejection, StepKind,
@@ -389,12 +389,14 @@ impl From<Instance> for pb::Instance {
             is_final,
             context,
             deadline_ms,
+            timers,
             created_ms,
             since_ms,
             changed_ms,
             index,
             etag,
         } = instance;
+        let timer = |Timer { name, state, deadline_ms }| pb::Timer { name, state, deadline_ms };
         pb::Instance {
             machine,
             id,
@@ -405,6 +407,7 @@ impl From<Instance> for pb::Instance {
             r#final: is_final,
             context: json_text(context),
             deadline_ms,
+            timers: timers.into_iter().map(timer).collect(),
             created_ms,
             since_ms,
             changed_ms,
@@ -526,7 +529,9 @@ impl From<HistoryRecord> for pb::Record {
             HistoryKind::Committed { event, from, to } => {
                 pb::Record { event: Some(event), ..record("committed", Some(from), Some(to)) }
             }
-            HistoryKind::TimedOut { from, to } => record("timed_out", Some(from), Some(to)),
+            HistoryKind::TimedOut { timer, from, to } => {
+                pb::Record { timer: Some(timer), ..record("timed_out", Some(from), Some(to)) }
+            }
             HistoryKind::Forced { from, to } => record("forced", Some(from), Some(to)),
             HistoryKind::Migrated { to } => record("migrated", None, Some(to)),
             HistoryKind::Deleted { from } => {
@@ -564,6 +569,7 @@ impl From<Event> for pb::Event {
             data,
             context,
             signed,
+            timer,
         } = record.into();
         pb::Event {
             position: position.to_string(),
@@ -584,6 +590,7 @@ impl From<Event> for pb::Event {
             data,
             context,
             signed,
+            timer,
         }
     }
 }

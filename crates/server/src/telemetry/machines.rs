@@ -59,6 +59,7 @@ impl MachineMetrics {
 
 const TRANSITIONS: &str = "quorate_transitions";
 const TAKEN: &str = "quorate_taken_instances";
+const TIMER_FAILURES: &str = "quorate_timer_failures";
 const REJECTIONS: &str = "quorate_rejections";
 
 /// Returns the name of the metric and the labels.
@@ -69,6 +70,9 @@ fn describe(Series { machine, counted }: &Series) -> (&'static str, Vec<(&str, &
             (TRANSITIONS, vec![machine, ("from", from), ("event", event), ("to", to)])
         }
         Counted::Taken { state } => (TAKEN, vec![machine, ("state", state)]),
+        Counted::TimerFailures { state, timer } => {
+            (TIMER_FAILURES, vec![machine, ("state", state), ("timer", timer)])
+        }
         Counted::Rejections(code) => (REJECTIONS, vec![machine, ("code", code.as_str())]),
     }
 }
@@ -80,6 +84,10 @@ impl Collector for MachineMetrics {
         for (name, help) in [
             (TRANSITIONS, "Transitions applied, by machine, from, event and to"),
             (TAKEN, "Instances given out by `take`, by machine and state"),
+            (
+                TIMER_FAILURES,
+                "Expired timers of which a transition failed, by machine, state and timer",
+            ),
             (REJECTIONS, "Commands that the state machine rejected, by machine and code"),
         ] {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;

@@ -1,5 +1,6 @@
 //! `quorate get`: shows an instance.
 
+use quorate_api::instance::Timer;
 use quorate_api::status_codes::Exit;
 
 use crate::context::Context;
@@ -28,7 +29,7 @@ pub(crate) async fn run(context: &mut Context, args: GetArgs) -> Result<Exit, Cl
     }
     let mut rows = vec![
         ("instance", format!("{}/{}", instance.machine, instance.id)),
-        ("state", instance.state),
+        ("state", instance.state.clone()),
         ("revision", instance.revision.to_string()),
         ("etag", instance.etag.to_string()),
         ("allowed", instance.allowed.join(", ")),
@@ -37,9 +38,16 @@ pub(crate) async fn run(context: &mut Context, args: GetArgs) -> Result<Exit, Cl
         ("state since", timestamp(instance.since_ms)),
         ("changed", timestamp(instance.changed_ms)),
     ];
-    if let Some(deadline_ms) = instance.deadline_ms {
-        let name = if instance.is_final { "kept until" } else { "times out" };
-        rows.push((name, timestamp(deadline_ms)));
+    for Timer { name, state, deadline_ms } in instance.timers {
+        let (field, mut value) = match name.as_str() {
+            "retain" => ("kept until", timestamp(deadline_ms)),
+            "timeout" => ("times out", timestamp(deadline_ms)),
+            _ => ("timer", format!("{} {name}", timestamp(deadline_ms))),
+        };
+        if state.as_ref() != Some(&instance.state) {
+            value = format!("{value} ({})", state.as_deref().unwrap_or("top level"));
+        }
+        rows.push((field, value));
     }
     if instance.is_final {
         rows.push(("final", "yes".to_owned()));

@@ -96,8 +96,9 @@ pub(crate) fn change(what: &HistoryKind) -> [String; 4] {
         HistoryKind::Committed { event, from, to } => {
             ["committed".to_owned(), event.clone(), from.clone(), to.clone()]
         }
-        HistoryKind::TimedOut { from, to } => {
-            ["timed out".to_owned(), String::new(), from.clone(), to.clone()]
+        HistoryKind::TimedOut { timer, from, to } => {
+            let event = if timer == "timeout" { String::new() } else { format!("after {timer}") };
+            ["timed out".to_owned(), event, from.clone(), to.clone()]
         }
         HistoryKind::Forced { from, to } => {
             ["forced".to_owned(), String::new(), from.clone(), to.clone()]

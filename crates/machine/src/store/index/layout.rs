@@ -42,17 +42,18 @@ pub(crate) struct Gate {
 }
 
 /// Returns the state whose `limit.per` alone can rule out all of these transitions from `from`.
-pub(crate) fn gated_target(
+pub(crate) fn gated_target<'a>(
     definition: &Definition,
     from: StateId,
-    all: &[Transition],
+    mut all: impl Iterator<Item = &'a Transition> + Clone,
 ) -> Option<StateId> {
-    let to = all.first()?.target;
+    let to = all.clone().next()?.target?;
     let per = definition.declared_limit(to)?.1?;
     let keeps_group = |transition: &Transition| {
-        transition.target == to && transition.assign.iter().all(|(field, _)| *field != per)
+        transition.target == Some(to)
+            && transition.assign.iter().flatten().all(|(field, _)| *field != per)
     };
-    (to != from && all.iter().all(keeps_group)).then_some(to)
+    (to != from && all.all(keeps_group)).then_some(to)
 }
 
 impl Layout {
@@ -104,7 +105,7 @@ impl Layout {
 
     fn add_gates(&mut self, definition: &Definition, from: StateId) {
         let target = |(_, handler): (_, &Handler)| match handler {
-            Handler::Transitions(all) => gated_target(definition, from, all),
+            Handler::Transitions(all) => gated_target(definition, from, all.iter()),
             Handler::Ignore => None,
         };
         let targets: BTreeSet<StateId> = definition.handlers(from).filter_map(target).collect();

@@ -76,7 +76,7 @@ impl Loaded<'_> {
             version: self.version,
             state: instance.state,
             entered: instance.entered,
-            deadline: instance.deadline_ms.map(|at_ms| (at_ms, instance.entered)),
+            deadline: instance.deadline_ms().map(|at_ms| (at_ms, instance.entered)),
             group: group.map(|value| keys::value(&value)),
             machine: self.machine,
             declared: self.has_indexes.then(|| Indexed::of(self)),

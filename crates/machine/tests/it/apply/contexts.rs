@@ -115,7 +115,10 @@ fn an_expired_order_cannot_be_paid_even_if_its_timer_has_not_fired() {
     assert_eq!((inspect(&driver, "2").0, driver.fire_timeouts()), ("Expired".into(), 0));
     let history = driver.registry.history("order", "2", None, 10).unwrap();
     let last = &history.records.last().unwrap().kind;
-    assert_eq!(*last, HistoryKind::TimedOut { from: "New".into(), to: "Expired".into() });
+    assert_eq!(
+        *last,
+        HistoryKind::TimedOut { timer: "timeout".into(), from: "New".into(), to: "Expired".into() }
+    );
 }
 
 #[test]

@@ -15,4 +15,6 @@ mod registry;
 mod rejections;
 mod retries;
 mod signed;
+mod statecharts;
 mod take;
+mod timers;

@@ -17,7 +17,7 @@ fn text(event: &FeedEvent) -> String {
     let name = |kind: HistoryKind| match kind {
         HistoryKind::Created { to } => format!("created {to}"),
         HistoryKind::Committed { event, from, to } => format!("{from} -{event}-> {to}"),
-        HistoryKind::TimedOut { from, to } => format!("{from} -> {to}"),
+        HistoryKind::TimedOut { from, to, .. } => format!("{from} -> {to}"),
         HistoryKind::Forced { from, to } => format!("{from} => {to}"),
         HistoryKind::Migrated { to } => format!("migrated {to}"),
         HistoryKind::Deleted { from } => format!("deleted {from}"),

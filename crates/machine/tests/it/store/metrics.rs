@@ -31,6 +31,9 @@ fn counters(driver: &Driver) -> Vec<String> {
             format!("{machine} {from} {event} {to} {value}")
         }
         Counted::Taken { state } => format!("{machine} taken {state} {value}"),
+        Counted::TimerFailures { state, timer } => {
+            format!("{machine} {state} {timer} failed {value}")
+        }
         Counted::Rejections(code) => format!("{machine} {} {value}", code.as_str()),
     };
     driver.registry.counters().map(line).collect()

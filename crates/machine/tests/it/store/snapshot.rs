@@ -133,7 +133,7 @@ fn the_snapshot_format_is_pinned() {
     let hash = quorate_machine::Hash(sha2::Sha256::digest(snapshot_bytes(&full().registry)).into());
     assert_eq!(
         hash.to_string(),
-        "a71d2442f7e94c72ec5bb997385bfe930ec8a11edbf65a9e3a419d0bbe933783"
+        "ffe6d78a245ec1b30a0616b4f64900db43c90ab475e10ff307080949f96ecf6f"
     );
 }
 

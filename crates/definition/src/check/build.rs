@@ -1,0 +1,109 @@
+//! Builds a [`Definition`] from a draft that has passed validation.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::chart::{Handler, StateId, Timer, TimerId, Transition, index_u16};
+use crate::check::draft::{Draft, DraftHandler, DraftState, DraftTransition};
+use crate::check::events::with_type;
+use crate::definition::{Definition, Sequence};
+use crate::hash::Hash;
+use crate::names::is_wildcard;
+use crate::syntax::canonical::canonical;
+
+pub(crate) fn build(draft: &Draft) -> Definition {
+    let canonical_json = canonical(&draft.to_value());
+    let all = || std::iter::once(&draft.root).chain(&draft.states);
+    let handled = all().flat_map(|state| &state.on).map(|(event, _)| event);
+    let mut events: Vec<&String> = handled.chain(draft.payloads.keys()).collect();
+    events.sort_unstable();
+    events.dedup();
+    let number = |name: &String| {
+        index_u16(events.binary_search(&name).expect("every event was collected above"))
+    };
+
+    let (mut tree, mut timers) = (draft.tree.clone(), Vec::new());
+    for (id, handlers) in handlers(draft, number) {
+        tree.node_mut(id).handlers = handlers.into_iter().collect();
+    }
+    for declared in all() {
+        let state = tree.node_mut(declared.id);
+        (state.always, state.on_done) = (plain(&declared.always), plain(&declared.on_done));
+        (state.entry, state.exit) = (declared.entry.clone(), declared.exit.clone());
+        state.entry_event = declared.entry_event.clone();
+        (state.limit, state.order) = (declared.limit.clone(), declared.order.clone());
+        state.description = declared.description.as_deref().map(Arc::from);
+        state.tags = declared.tags.clone();
+        state.meta = declared.meta.as_ref().map(|meta| canonical(meta).into());
+        for timer in &declared.timers {
+            let mut transitions = plain(&timer.transitions);
+            transitions.iter_mut().for_each(|it| it.reenter |= timer.always_reenters());
+            let (name, schedule) = (timer.name.as_str().into(), timer.schedule.clone());
+            state.timers.push(TimerId(index_u16(timers.len())));
+            timers.push(Timer {
+                state: declared.id,
+                kind: timer.kind,
+                name,
+                schedule,
+                transitions,
+            });
+        }
+    }
+
+    let mut wildcards: Vec<&String> = events.iter().copied().filter(|it| is_wildcard(it)).collect();
+    wildcards.sort_by_key(|wildcard| std::cmp::Reverse(wildcard.len()));
+    let readable = |key: &String| with_type(draft.payloads.get(key).map_or(&[], Vec::as_slice));
+    let state = |path: &String| tree.find(path).expect("validation resolves every state");
+    Definition {
+        name: draft.machine.as_str().into(),
+        version: draft.version,
+        hash: Hash::of(&[canonical_json.as_bytes()]),
+        canonical_json: canonical_json.into(),
+        history_limit: draft.history,
+        has_actions: all().any(|state| !state.entry.is_empty() || !state.exit.is_empty()),
+        timers,
+        wildcards: wildcards.into_iter().map(|key| (number(key), readable(key))).collect(),
+        context: draft.context.clone(),
+        indexes: draft.indexes.clone(),
+        sequence: draft.sequence.as_ref().map(|sequence| Sequence {
+            per: sequence.per,
+            states: sequence.states.iter().map(state).collect(),
+        }),
+        payloads: draft.payloads.iter().map(|(key, it)| (number(key), it.clone())).collect(),
+        migration: draft.migration.clone(),
+        events: events.iter().map(|event| event.as_str().into()).collect(),
+        tree,
+    }
+}
+
+/// Returns the handlers of each state by event number, with `from` expanded.
+fn handlers(
+    draft: &Draft,
+    number: impl Fn(&String) -> u16,
+) -> BTreeMap<Option<StateId>, BTreeMap<u16, Handler>> {
+    let mut all: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
+    // Descendants come first, so a state's own transitions precede those of its ancestors.
+    for DraftState { id, on, .. } in draft.states.iter().rev().chain([&draft.root]) {
+        for (event, handler) in on {
+            let event = number(event);
+            if matches!(handler, DraftHandler::Ignore) {
+                all.entry(*id).or_default().insert(event, Handler::Ignore);
+            }
+            for DraftTransition { transition, from, .. } in handler.transitions() {
+                for source in from.iter().copied().map(Some).chain(from.is_empty().then_some(*id)) {
+                    let handler = all.entry(source).or_default().entry(event);
+                    if let Handler::Transitions(list) =
+                        handler.or_insert(Handler::Transitions(Vec::new()))
+                    {
+                        list.push(Transition { source, ..transition.clone() });
+                    }
+                }
+            }
+        }
+    }
+    all
+}
+
+fn plain(drafts: &[DraftTransition]) -> Vec<Transition> {
+    drafts.iter().map(|draft| draft.transition.clone()).collect()
+}

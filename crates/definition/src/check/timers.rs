@@ -1,0 +1,242 @@
+//! Reads the timers of a state: `after`, `timeout` with `onTimeout`, and `retain`.
+
+use crate::chart::{Schedule, StateId, TimerKind};
+use crate::check::document::StateReader;
+use crate::check::draft::{DraftState, DraftTimer, DraftTransition};
+use crate::check::keys::{TIMER_KEYS, check_keys};
+use crate::check::members::{find, object, string};
+use crate::check::transitions::{MAX_TIMEOUT_MS, duration_ms};
+use crate::check::wording::{join, quoted};
+use crate::diagnostic::Span;
+use crate::expr::Type;
+use crate::expr::parser::Declarations;
+use crate::names::check_name;
+use crate::syntax::tree::{Item, Member, Value};
+
+/// The maximum number of timers of a state and its ancestors, which all run at the same time.
+pub const MAX_RUNNING_TIMERS: usize = 32;
+
+impl StateReader<'_, '_> {
+    /// Reads the key `after`, and sorts its timers by key.
+    pub(crate) fn after(&mut self, members: &[Member], path: &str, draft: &mut DraftState) {
+        let Some(found) = find(members, "after") else { return };
+        let path = join(path, "after");
+        for member in object(&found.item, &path, self.report).unwrap_or_default() {
+            let path = join(&path, &member.key);
+            let timer = if member.key.starts_with(|c: char| c.is_ascii_digit()) {
+                self.fixed_timer(member, &path, draft.id)
+            } else {
+                self.named_timer(member, &path, draft.id)
+            };
+            draft.timers.extend(timer);
+        }
+        draft.timers.sort_by(|a, b| a.name.cmp(&b.name));
+    }
+
+    /// Reads a timer whose key is a duration, or a number of milliseconds as in XState.
+    fn fixed_timer(
+        &mut self,
+        member: &Member,
+        path: &str,
+        state: Option<StateId>,
+    ) -> Option<DraftTimer> {
+        let transitions = self.eventless(member, path, state);
+        let delay_ms = member.key.parse().ok().or_else(|| duration_ms(&member.key));
+        let Some(delay_ms) = delay_ms.filter(|_| check_name(&member.key).is_ok()) else {
+            let hint = "use a number and a unit, such as \"15m\", or a number of milliseconds";
+            self.report.error(member.key_span, path, "invalid duration", Some(hint.to_owned()));
+            return None;
+        };
+        let schedule = self.fixed(Some(delay_ms), TimerKind::After, member.key_span, path)?;
+        let (kind, name) = (TimerKind::After, member.key.clone());
+        Some(DraftTimer { kind, name, schedule, written: None, transitions })
+    }
+
+    /// Reads a table with `at` or `delay`, and with `transitions` or the keys of one transition.
+    fn named_timer(
+        &mut self,
+        member: &Member,
+        path: &str,
+        state: Option<StateId>,
+    ) -> Option<DraftTimer> {
+        let Member { key: name, key_span, item } = member;
+        if let Err(error) = check_name(name) {
+            self.report.error(*key_span, path, error.to_string(), None);
+        } else if name == "timeout" || name == "retain" {
+            let hint = Some("choose another name for this timer".to_owned());
+            self.report.error(*key_span, path, format!("`{name}` is a reserved name"), hint);
+        }
+        let members = item.value.members().unwrap_or_default();
+        let (when, rest): (Vec<_>, Vec<_>) =
+            members.iter().cloned().partition(|it| it.key == "at" || it.key == "delay");
+        let [when] = &when[..] else {
+            let message = format!("timer {} requires either `at` or `delay`", quoted(name));
+            let hint = "for example, `{ delay = \"15m\", target = \"Late\" }`; or use a duration as the key";
+            self.report.error(*key_span, path, message, Some(hint.to_owned()));
+            return None;
+        };
+        let transitions = if let Some(listed) = find(&rest, "transitions") {
+            check_keys(members, path, &TIMER_KEYS, self.report);
+            self.eventless(listed, &join(path, "transitions"), state)
+        } else {
+            let item = Item { value: Value::Object(rest), span: item.span };
+            self.eventless(&Member { key: name.clone(), key_span: *key_span, item }, path, state)
+        };
+        let (kind, path) = (TimerKind::After, join(path, &when.key));
+        let schedule = if when.key == "at" {
+            let names = Declarations { context: self.context, event: None };
+            Schedule::At(self.expression(
+                &when.item,
+                &path,
+                &[Type::Timestamp, Type::Int],
+                names,
+            )?)
+        } else if let Value::Int(delay_ms) = when.item.value {
+            self.fixed(u64::try_from(delay_ms).ok(), kind, when.item.span, &path)?
+        } else {
+            self.delay(&when.item, kind, &path)?
+        };
+        let written = Some(when.item.value.clone());
+        Some(DraftTimer { kind, name: name.clone(), schedule, written, transitions })
+    }
+
+    /// Reads the key `retain`: how long an instance stays in a final state before it is deleted.
+    pub(crate) fn retain(&mut self, members: &[Member], path: &str, draft: &mut DraftState) {
+        let Some(found) = find(members, "retain") else { return };
+        let path = join(path, "retain");
+        if !draft.is_final {
+            let hint = Some("add `type = \"final\"` if this state is final".to_owned());
+            self.report.error(found.key_span, &path, "`retain` applies only to final states", hint);
+            return;
+        }
+        if self.tree.node(draft.id).parent.is_some() {
+            let message = "`retain` applies only to final states at the top level";
+            let hint = Some("a nested final state does not end the instance".to_owned());
+            self.report.error(found.key_span, &path, message, hint);
+            return;
+        }
+        let Some(text) = string(&found.item, &path, self.report) else { return };
+        let Some(limit_ms) = duration_ms(text).filter(|it| (1..=MAX_TIMEOUT_MS).contains(it))
+        else {
+            let message = "`retain` must be a duration between 1 millisecond and 100 years";
+            let hint = Some("for example, \"90d\"".to_owned());
+            self.report.error(found.item.span, &path, message, hint);
+            return;
+        };
+        draft.timers.push(DraftTimer {
+            kind: TimerKind::Retain,
+            name: "retain".to_owned(),
+            schedule: Schedule::Fixed(limit_ms),
+            written: Some(Value::string(text)),
+            transitions: Vec::new(),
+        });
+    }
+
+    /// Reads the keys `timeout` and `onTimeout` of a state. They must appear together.
+    pub(crate) fn timeout(&mut self, members: &[Member], path: &str, draft: &mut DraftState) {
+        let (timeout, then) = (find(members, "timeout"), find(members, "onTimeout"));
+        let (Some(timeout), Some(then)) = (timeout, then) else {
+            if let Some(alone) = timeout.or(then) {
+                let other = if alone.key == "timeout" { "onTimeout" } else { "timeout" };
+                let message = format!("`{}` requires `{other}`", alone.key);
+                let hint = Some(format!("add `{other}` to this state"));
+                self.report.error(alone.key_span, &join(path, &alone.key), message, hint);
+            }
+            return;
+        };
+        let (timeout_path, then_path) = (join(path, "timeout"), join(path, "onTimeout"));
+        if draft.is_final {
+            let message = "a final state cannot have a timeout";
+            let hint = Some("remove it, or remove `type` if the state is not final".to_owned());
+            self.report.error(timeout.key_span, &timeout_path, message, hint);
+            return;
+        }
+        let transitions = self.eventless(then, &then_path, draft.id);
+        if transitions.last().is_some_and(|last| last.transition.guard.is_some()) {
+            let message = "the last `onTimeout` transition cannot have a guard";
+            let hint = "add a fallback without a guard; a timeout must always cause a transition";
+            self.report.error(then.key_span, &then_path, message, Some(hint.to_owned()));
+        }
+        if transitions.iter().any(|it: &DraftTransition| it.transition.target.is_none()) {
+            let message = "an `onTimeout` transition requires a `target`";
+            let hint = Some("use `after` for a timer that stays in its state".to_owned());
+            self.report.error(then.key_span, &then_path, message, hint);
+        }
+        let (kind, written) = (TimerKind::Timeout, Some(timeout.item.value.clone()));
+        if let Some(schedule) = self.delay(&timeout.item, kind, &timeout_path) {
+            let name = "timeout".to_owned();
+            draft.timers.push(DraftTimer { kind, name, schedule, written, transitions });
+        }
+    }
+
+    /// Reads a duration, or an expression that yields one.
+    fn delay(&mut self, item: &Item, kind: TimerKind, path: &str) -> Option<Schedule> {
+        let text = string(item, path, self.report)?;
+        if duration_ms(text.strip_prefix('-').unwrap_or(text)).is_some() {
+            return self.fixed(duration_ms(text), kind, item.span, path);
+        }
+        // Texts like `15` or `15 min` are mistyped durations. Do not parse them as expressions:
+        // `15` would silently mean 15 ms.
+        if text.starts_with(|c: char| c.is_ascii_digit())
+            && text.chars().all(|c| c.is_ascii_alphanumeric() || c == ' ' || c == '.')
+        {
+            let hint = Some("use a number and a unit, such as \"15m\" or \"1h30m\"".to_owned());
+            self.report.error(item.span, path, "invalid duration", hint);
+            return None;
+        }
+        let names = Declarations { context: self.context, event: None };
+        self.expression(item, path, &[Type::Int, Type::Duration], names).map(Schedule::Delay)
+    }
+
+    /// Checks the range of a constant duration. `None` stands for a negative one.
+    fn fixed(
+        &mut self,
+        delay_ms: Option<u64>,
+        kind: TimerKind,
+        span: Span,
+        path: &str,
+    ) -> Option<Schedule> {
+        let (min_ms, message) = match kind {
+            TimerKind::After => (0, "a delay must be between 0 and 100 years"),
+            TimerKind::Timeout | TimerKind::Retain => {
+                (1, "a timeout must be between 1 millisecond and 100 years")
+            }
+        };
+        let delay_ms = delay_ms.filter(|delay_ms| (min_ms..=MAX_TIMEOUT_MS).contains(delay_ms));
+        if delay_ms.is_none() {
+            self.report.error(span, path, message, None);
+        }
+        delay_ms.map(Schedule::Fixed)
+    }
+
+    /// Checks the rules for timers that involve other states.
+    pub(crate) fn check_timers(&mut self, root: &DraftState, states: &[DraftState]) {
+        let (tree, draft) = (self.tree, |id: StateId| &states[usize::from(id.0)]);
+        for state in std::iter::once(root).chain(states) {
+            let ancestors = state.id.into_iter().flat_map(|id| tree.ancestors(id));
+            let running =
+                root.timers.len() + ancestors.map(|id| draft(id).timers.len()).sum::<usize>();
+            if running > MAX_RUNNING_TIMERS && !state.is_final && !state.timers.is_empty() {
+                let message = format!(
+                    "too many timers in a state and its ancestors: {running} (limit {MAX_RUNNING_TIMERS})"
+                );
+                self.report.error(state.key_span, &state.key_path, message, None);
+            }
+            let timeout = state.timers.last().filter(|timer| timer.kind == TimerKind::Timeout);
+            let target = timeout.and_then(|timer| timer.transitions.last()?.transition.target);
+            let Some(target) = target else { continue };
+            let mut entered = tree.entered(tree.domain(state.id, target, true), target);
+            if entered.any(|id| draft(id).limit.is_some()) {
+                let message =
+                    "the last `onTimeout` transition cannot target a state with a `limit`";
+                let hint = Some("add a fallback to a state without a `limit`".to_owned());
+                self.report.error(
+                    state.key_span,
+                    &join(&state.key_path, "onTimeout"),
+                    message,
+                    hint,
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Decides when a timer expires and what it then does, without changing anything.
+
+use quorate_api::outcome::RejectionCode;
+use quorate_definition::expr::Data;
+use quorate_definition::{
+    Definition, MAX_TIMEOUT_MS, Schedule, StateId, Timer, TimerId, TimerKind, Transition,
+};
+
+use crate::apply::chart::{Macrostep, Mode};
+use crate::apply::fire::{EvalContext, check_capacity, scope};
+use crate::command::reason::Reason;
+use crate::store::instance::StateChange;
+use crate::store::timers::{RunningTimer, Timers};
+
+/// Starts a timer at `eval.now_ms`. An `after` timer whose expression is null does not start.
+pub(crate) fn start(
+    definition: &Definition,
+    eval: &EvalContext<'_>,
+    id: TimerId,
+) -> Result<Option<RunningTimer>, Reason> {
+    let (Timer { kind, schedule, .. }, now_ms) = (definition.timer(id), eval.now_ms);
+    let running = |at_ms| Ok(Some(RunningTimer { at_ms, id, started_ms: now_ms }));
+    let expression = match schedule {
+        Schedule::Fixed(delay_ms) => return running(now_ms.saturating_add(*delay_ms)),
+        Schedule::Delay(expression) | Schedule::At(expression) => expression,
+    };
+    let (scope, is_after) = (scope(definition, eval, &[]), *kind == TimerKind::After);
+    let value = if is_after { expression.eval_optional(&scope) } else { expression.eval(&scope) };
+    let value = value.map_err(|error| Reason::eval_failed(expression, error))?;
+    if value == Data::Null {
+        return Ok(None);
+    }
+    if matches!(schedule, Schedule::At(_)) {
+        // A time in the past is kept, because it orders the timers that are overdue.
+        return running(u64::try_from(value.as_instant_ms()).unwrap_or(0));
+    }
+    let value_ms = u64::try_from(value.as_delay_ms()).unwrap_or(0);
+    running(now_ms.saturating_add(value_ms.clamp(u64::from(!is_after), MAX_TIMEOUT_MS)))
+}
+
+/// Stands in for a timer whose expression has failed. It expires after 1 ms, so that the instance
+/// does not stay in its state for ever.
+pub(crate) fn failed(eval: &EvalContext<'_>, id: TimerId) -> RunningTimer {
+    RunningTimer { at_ms: eval.now_ms.saturating_add(1), id, started_ms: eval.now_ms }
+}
+
+/// What an expired timer does.
+pub(crate) struct Expiry {
+    /// `None` if the timer is spent without a transition.
+    pub(crate) change: Option<StateChange>,
+    /// Why the first transition that has failed did so. A false guard and a full state are no
+    /// failures.
+    pub(crate) failure: Option<RejectionCode>,
+}
+
+/// Takes the first transition of a timer that is enabled and succeeds.
+pub(crate) fn expire(definition: &Definition, eval: &EvalContext<'_>, timer: &Timer) -> Expiry {
+    let scope = scope(definition, eval, &[]);
+    let is_enabled = |transition: &&Transition| {
+        transition.guard.as_ref().is_none_or(|guard| guard.eval(&scope) == Ok(Data::Bool(true)))
+    };
+    let take = |transition: &Transition| {
+        let change = Macrostep::new(definition, eval, Mode::Timed).expire(transition)?;
+        check_capacity(definition, eval, &change).map(|()| change)
+    };
+    let mut failure = None;
+    for transition in timer.transitions.iter().filter(is_enabled) {
+        match take(transition).map_err(|reason| reason.code()) {
+            Ok(change) => return Expiry { change: Some(change), failure },
+            Err(RejectionCode::LimitReached) => {}
+            Err(code) => failure = failure.or(Some(code)),
+        }
+    }
+    let Some(last) = timer.transitions.last().filter(|_| timer.kind == TimerKind::Timeout) else {
+        return Expiry { change: None, failure };
+    };
+    // A timeout keeps its guarantee, with as much of its last transition as works.
+    eval.meter.start_instance();
+    let change = take(&Transition { assign: [].into(), ..last.clone() })
+        .or_else(|_| Macrostep::new(definition, eval, Mode::Forced).expire(last))
+        .expect("a forced macrostep cannot fail");
+    Expiry { change: Some(change), failure: failure.or(Some(RejectionCode::LimitReached)) }
+}
+
+/// An instance before it migrates from one version to the next.
+pub(crate) struct Migrating<'a> {
+    pub(crate) definition: &'a Definition,
+    pub(crate) state: StateId,
+    pub(crate) timers: &'a Timers,
+    /// When its retention period began, if it has ended.
+    pub(crate) ended_ms: u64,
+    /// Whether the migration has assignments.
+    pub(crate) assigns: bool,
+}
+
+/// Returns the timers of an instance that migrates to `eval.state` of `new`. `rename` translates the
+/// path of an old parent.
+///
+/// A timer continues the old one with the same name in the corresponding state: it keeps its start,
+/// or stays spent, but the new version decides how long it lasts. Other timers start now.
+pub(crate) fn migrate<'a>(
+    old: &Migrating<'a>,
+    new: &Definition,
+    eval: &EvalContext<'_>,
+    rename: impl Fn(&'a str) -> &'a str,
+) -> Timers {
+    let corresponds = |before: &Timer, after: &Timer| {
+        let is_same_state = match (before.state, after.state) {
+            (Some(from), Some(to)) => {
+                (from, to) == (old.state, eval.state)
+                    || rename(old.definition.state_name(from)) == new.state_name(to)
+            }
+            (from, to) => from == to,
+        };
+        before.name == after.name && is_same_state
+    };
+    let start_at = |now_ms, id| start(new, &EvalContext { now_ms, ..*eval }, id);
+    let not_past =
+        |timer: RunningTimer| RunningTimer { at_ms: timer.at_ms.max(eval.now_ms), ..timer };
+    let carry_over = |id: TimerId| {
+        let after = new.timer(id);
+        if after.kind == TimerKind::Retain && old.definition.is_final(old.state) {
+            return start_at(old.ended_ms, id).ok()?.map(not_past);
+        }
+        let mut declared = old.definition.timers(old.state);
+        let Some(previous) = declared.find(|it| corresponds(old.definition.timer(*it), after))
+        else {
+            return start_at(eval.now_ms, id).unwrap_or(Some(failed(eval, id)));
+        };
+        let kept = RunningTimer { id, ..*old.timers.iter().find(|it| it.id == previous)? };
+        match (&old.definition.timer(previous).schedule, &after.schedule) {
+            // The context may have changed since the timer started, so evaluating the same
+            // expression again could move the deadline.
+            (Schedule::Delay(a), Schedule::Delay(b)) | (Schedule::At(a), Schedule::At(b))
+                if a.text() == b.text() && !old.assigns =>
+            {
+                Some(kept)
+            }
+            _ => start_at(kept.started_ms, id).map_or(Some(kept), |timer| timer.map(not_past)),
+        }
+    };
+    let mut timers = Timers::default();
+    eval.meter.charge(new.timers(eval.state).count().saturating_sub(1) * old.timers.len().max(1));
+    timers.extend(new.timers(eval.state).filter_map(carry_over));
+    timers
+}
+
+/// The name of a timer where that of an event is expected: in metrics, and in the record of a
+/// failure. No event can have this name.
+pub(crate) fn label(timer: &Timer) -> String {
+    match timer.kind {
+        TimerKind::After => format!("(after {})", timer.name),
+        TimerKind::Timeout | TimerKind::Retain => format!("({})", timer.name),
+    }
+}

@@ -2,8 +2,8 @@
 //! diagrams.
 //!
 //! [`parse`](fn@parse) turns TOML or JSON into an immutable [`Definition`], or into [`Diagnostic`]s
-//! that point into the source. The language is described in `docs/machines.md`. This crate does no
-//! I/O and does not depend on the replication engine.
+//! that point into the source. The language is described in `docs/machines.md` and
+//! `docs/expressions.md`. This crate does no I/O and does not depend on the replication engine.
 //!
 //! ```
 //! use quorate_definition::{Format, parse};

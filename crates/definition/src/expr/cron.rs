@@ -37,6 +37,8 @@ impl Schedule {
             return Err(ScheduleError::TooLong);
         }
         let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed);
+        // Most implementations read `5/15` as `5-59/15`; croner calls that sloppy.
+        let parser = parser.sloppy_ranges(true);
         let schedule = Schedule(parser.build().parse(text).map_err(ScheduleError::Syntax)?.pattern);
         if schedule.ever_fires() { Ok(schedule) } else { Err(ScheduleError::Never) }
     }

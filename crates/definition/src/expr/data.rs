@@ -45,8 +45,8 @@ impl Data {
         !matches!(self, Data::Json(_) | Data::List(_) | Data::Map(_))
     }
 
-    /// Converts a timestamp, or an integer in Unix milliseconds, to Unix milliseconds. Rounds up, so
-    /// that a timer is never early.
+    /// Converts a timestamp, or an integer in Unix milliseconds, to Unix milliseconds. Rounds up,
+    /// so that a timer is never early.
     ///
     /// # Panics
     /// If the value has another type.

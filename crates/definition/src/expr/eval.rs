@@ -398,8 +398,8 @@ impl Evaluator<'_> {
     }
 }
 
-/// Combines booleans with `||` if `decisive` is true, and with `&&` otherwise. As in CEL, a decisive
-/// operand absorbs the errors of all others. Running out of budget is not absorbed.
+/// Combines booleans with `||` if `decisive` is true, and with `&&` otherwise. As in CEL, a
+/// decisive operand absorbs the errors of all others. Running out of budget is not absorbed.
 #[inline]
 fn decide(
     decisive: bool,

@@ -136,10 +136,14 @@ impl Function {
                 _ => Err(E::Conversion),
             },
             (F::Int, [D::Double(number)]) => number.truncate().map(D::Int).ok_or(E::Overflow),
-            (F::Int, [D::String(text)]) => text.parse().map(D::Int).map_err(|_| E::Conversion),
+            (F::Int, [D::String(text)]) => {
+                text.trim_ascii().parse().map(D::Int).map_err(|_| E::Conversion)
+            }
             (F::Int, [D::Timestamp(time)]) => Ok(D::Int(time.seconds())),
             (F::Double, [D::Int(number)]) => Ok(D::Double((*number).into())),
-            (F::Double, [D::String(text)]) => double(text.parse().map_err(|_| E::Conversion)?),
+            (F::Double, [D::String(text)]) => {
+                double(text.trim_ascii().parse().map_err(|_| E::Conversion)?)
+            }
             (F::String, [D::Double(number)]) => Ok(D::String(number.to_cel_string().into())),
             (F::String, [D::Timestamp(time)]) => Ok(D::String(time.to_string().into())),
             (F::String, [D::Duration(length)]) => Ok(D::String(length.to_string().into())),

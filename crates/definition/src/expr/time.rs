@@ -113,7 +113,8 @@ impl Timestamp {
     }
 
     /// Like [`parse`](Self::parse), but also reads what databases and spreadsheets export: a space
-    /// for the `T`, an offset such as `+02` or `+0200`, no offset (which means UTC), or only a date.
+    /// for the `T`, an offset such as `+02` or `+0200`, no offset (which means UTC), or only a
+    /// date.
     pub fn parse_loose(text: &str) -> Option<Timestamp> {
         let (date, time) = text.split_once([' ', 'T', 't']).unwrap_or((text, "00:00:00"));
         let (clock, zone) = time.split_at(time.find(['+', '-', 'Z', 'z']).unwrap_or(time.len()));
@@ -151,8 +152,8 @@ impl Timestamp {
         Timestamp::from_civil(self.civil().checked_add(Span::new().try_months(months).ok()?).ok()?)
     }
 
-    /// The first time after `after` that is `self` plus a multiple of `period` months, which must be
-    /// positive. Counting from the anchor keeps a short month from shifting all later dates.
+    /// The first time after `after` that is `self` plus a multiple of `period` months, which must
+    /// be positive. Counting from the anchor keeps a short month from shifting all later dates.
     pub(super) fn next_monthly(self, period: i64, after: Timestamp) -> Option<Timestamp> {
         let month = |civil: DateTime| i64::from(civil.year()) * 12 + i64::from(civil.month());
         let elapsed = (month(after.civil()) - month(self.civil())).max(0) / period * period;

@@ -1,8 +1,8 @@
 //! Checks a value against its declaration, and converts it to the form in which it is stored.
 //!
 //! The value may come from JSON, an expression, a default or an older version, and so may be less
-//! specific than its field: a string for a timestamp, an integer for a double, an object without the
-//! members that have defaults.
+//! specific than its field: a string for a timestamp, an integer for a double, an object without
+//! the members that have defaults.
 
 use std::sync::Arc;
 

@@ -2,8 +2,8 @@
 //!
 //! Keys are sorted by UTF-16 code units (section 3.2.3), strings are escaped as in ECMAScript
 //! (3.2.2.2), and there is no white space. Integers are exact, where the RFC would round those
-//! beyond 2^53; the check of a definition warns of them. Floats have the digits of the RFC, but keep
-//! a fraction or an exponent, so that they are read back as floats.
+//! beyond 2^53; the check of a definition warns of them. Floats have the digits of the RFC, but
+//! keep a fraction or an exponent, so that they are read back as floats.
 
 use std::fmt::Write as _;
 

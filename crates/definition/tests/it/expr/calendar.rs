@@ -67,6 +67,9 @@ fn schedules_fire_at_these_times() {
         ("* * * * *", "2027-03-15 10:21:00, 2027-03-15 10:22:00"),
         ("*/25 10 * * *", "2027-03-15 10:25:00, 2027-03-15 10:50:00, 2027-03-16 10:00:00"),
         ("5,59 9-23/14 * * *", "2027-03-15 23:05:00, 2027-03-15 23:59:00, 2027-03-16 09:05:00"),
+        ("5/25 * * * *", "2027-03-15 10:30:00, 2027-03-15 10:55:00, 2027-03-15 11:05:00"),
+        // croniter 8.0.1 reads `3-3` as every hour.
+        ("0 3-3 * * *", "2027-03-16 03:00:00, 2027-03-17 03:00:00"),
         ("0 0 31 * *", "2027-03-31, 2027-05-31, 2027-07-31, 2027-08-31"),
         ("0 0 29 2 *", "2028-02-29, 2032-02-29"),
         ("0 0 * * 0", "2027-03-21, 2027-03-28"),
@@ -106,7 +109,6 @@ fn a_schedule_that_is_invalid_or_never_fires_is_refused() {
         cron('0 0 0 * * *') => refused: invalid schedule
         cron('60 * * * *') => refused: invalid schedule
         cron('*/0 * * * *') => refused: invalid schedule
-        cron('5/15 * * * *') => refused: invalid schedule
         cron('0 22-2 * * *') => refused: invalid schedule
         cron('0 0 * * 8') => refused: invalid schedule
         cron('@reboot') => refused: invalid schedule

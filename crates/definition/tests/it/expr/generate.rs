@@ -4,15 +4,17 @@ use fastrand::Rng;
 
 /// The rules for one type each: its letter, its leaves, and its other forms with their precedence.
 ///
-/// `$T5` stands for an expression of the type `T`, in parentheses only if its precedence is below 5.
+/// `$T5` stands for an expression of the type `T`, in parentheses only if its precedence is below
+/// 5.
 /// `$T` is `$T0`. `%Tv` declares the variable `v` of the type `T` for the rest of the form.
 ///
 /// The types are bool, int, double (F), string, timestamp, duration, list of int, list of string
 /// (W), map of int, object, and list of objects (R).
 ///
 /// Two kinds of brackets mark the documented differences from CEL, and are removed for Quorate:
-/// `«»` is around a double that has to be finite, and `‹›` around an operand that CEL's checker would
-/// not compare with a number of the other type.
+/// `«»` is around a double that has to be finite, and `‹›` around an operand that Google's checker
+/// refuses: a number that is compared with one of the other type, or one from which the checker of
+/// cel-expr-python 0.1.4 would infer too narrow a type for its neighbours.
 type Rule = (char, &'static [&'static str], &'static [(u8, &'static str)]);
 
 #[rustfmt::skip]
@@ -77,7 +79,7 @@ const GRAMMAR: &[Rule] = &[
         (7, "duration(string($I5 % 100000) + 'm')"), (7, "duration($D)"),
     ]),
     ('L', &["ctx.ns", "[1]", "[1, 2,]", "[0, 1, 0]"], &[
-        (7, "[$I]"), (7, "[$I, $I, $I]"), (4, "$L4 + $L5"), (4, "[] + $L5"),
+        (7, "[$I]"), (7, "[$I, $I, $I]"), (4, "$L4 + $L5"), (4, "‹[]› + $L5"),
         (7, "$L7.map(%Ix, $I)"), (7, "$L7.map(%Iy, $B, $I)"), (7, "$L7.filter(%Ix, $B)"),
         (7, "$R7.map(%Oit, $I)"), (7, "[$L, $L][$I5 % 2]"),
     ]),
@@ -88,13 +90,13 @@ const GRAMMAR: &[Rule] = &[
         (7, "{'a': $I, 'b': $I}"), (7, "{'' + $S5: $I}"), (7, "{'a': $I, 'x' + $S5: $I}"),
     ]),
     ('O', &["ctx.items[0]", "{'sku': 'b', 'qty': 1}"], &[
-        (7, "{'qty': $I, 'sku': '' + $S5}"), (7, "$R7[$I5 % 2]"),
+        (7, "{'qty': $I, 'sku': ‹'' + $S5›}"), (7, "$R7[$I5 % 2]"),
     ]),
     ('R', &["ctx.items"], &[(7, "[$O, $O]"), (7, "$R7.filter(%Oit, $B)"), (4, "$R4 + $R5")]),
 ];
 
-/// Returns an expression with the marks that [`Rule`] describes. Its value has an exact JSON form in
-/// both implementations, so a timestamp or a duration becomes a string.
+/// Returns an expression with the marks that [`Rule`] describes. Its value has an exact JSON form
+/// in both implementations, so a timestamp or a duration becomes a string.
 pub(super) fn marked(random: &mut Rng) -> String {
     let form = [
         "$B",

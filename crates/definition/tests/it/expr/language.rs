@@ -40,6 +40,12 @@ fn valid_cel_that_used_to_be_refused_has_its_value() {
     );
 }
 
+/// As in cel-expr-python 0.1.4. Rust's own parsers refuse these.
+#[test]
+fn conversions_to_numbers_ignore_surrounding_whitespace() {
+    check(r"int(' 12\n') == double('\t12.0 ') => true");
+}
+
 #[test]
 fn an_unset_optional_field_equals_null() {
     check(
@@ -221,5 +227,18 @@ fn no_pair_of_operands_breaks_the_invariants() {
         for (a, b) in operands().flat_map(|a| operands().map(move |b| (a, b))) {
             invariants::check(&form.replace('A', "\0").replace('B', b).replace('\0', a));
         }
+    }
+}
+
+/// Checks the rows of the tables in `docs/expressions.md` that have an expression and its value.
+#[test]
+fn documented_values_are_accurate() {
+    let page = include_str!("../../../../../docs/expressions.md");
+    let tables = page.split("\n\n").filter(|block| block.starts_with("| Expression | Value |"));
+    let rows: Vec<&str> = tables.flat_map(|table| table.lines().skip(2)).collect();
+    assert_eq!(rows.len(), 17, "the page lost its examples");
+    for row in rows {
+        let cells: Vec<&str> = row.split('`').collect();
+        assert_eq!(run(&cells[1].replace("\\|", "|")), cells[3]);
     }
 }

@@ -4,6 +4,7 @@ mod bounds;
 pub(crate) mod bulk;
 pub(crate) mod contexts;
 mod create_if_missing;
+mod data;
 mod edge_cases;
 mod fire;
 mod import;

@@ -95,6 +95,56 @@ async fn imported_records_keep_their_original_times() {
 }
 
 #[tokio::test]
+async fn every_type_reads_back_exactly() {
+    let (_cluster, mut stub) = start().await;
+    let fields = json!({
+        "args": { "type": "json" },
+        "at": { "type": "timestamp" },
+        "every": { "type": "duration" },
+        "rates": { "type": "map", "items": "double", "default": { "a": 0.5 } },
+    });
+    let definition = BILL.replace(r#"{"n":{"type":"int","default":0}}"#, &fields.to_string());
+    stub.define(define("bill", &definition)).await.unwrap();
+    let given = r#"{"args": [18446744073709551615, -9223372036854775808, 1.50, {"b": null}],
+        "at": "2030-01-31T09:00:00.000000001+01:00", "every": "15m",
+        "rates": {"a": 0.30000000000000004, "b": 5e-324, "c": 1e20, "d": -0.0, "e": 3}}"#;
+    let stored = json!({
+        "args": [u64::MAX, i64::MIN, 1.5, { "b": null }],
+        "at": "2030-01-31T08:00:00.000000001Z",
+        "every": "900s",
+        "rates": { "a": 0.1 + 0.2, "b": 5e-324, "c": 1e20, "d": 0.0, "e": 3.0 },
+    })
+    .to_string();
+    // What was read can be written again.
+    for (id, context) in [("1", given), ("2", &stored)] {
+        let request = pb::CreateRequest { context: text(context), ..create("bill", id) };
+        assert_eq!(stub.create(request).await.unwrap().into_inner().outcome(), "created");
+    }
+    let r#where = text("ctx.at > timestamp('2030-01-31T08:00:00Z') && ctx.rates.e == 3");
+    let list =
+        pb::ListRequest { machine: "bill".into(), r#where, context: true, ..Default::default() };
+    let rows = stub.list(list).await.unwrap().into_inner().instances;
+    assert_eq!(rows.iter().map(|row| row.context()).collect::<Vec<_>>(), [&stored, &stored]);
+    let history =
+        pb::HistoryRequest { machine: "bill".into(), id: "1".into(), ..Default::default() };
+    assert_eq!(stub.history(history).await.unwrap().into_inner().records[0].context(), stored);
+    let watch = pb::WatchRequest { from: text("oldest"), ..Default::default() };
+    let mut feed = stub.watch(watch).await.unwrap().into_inner();
+    let in_feed = loop {
+        if let Some(context) =
+            feed.message().await.unwrap().unwrap().event.and_then(|it| it.context)
+        {
+            break context;
+        }
+    };
+    assert_eq!(in_feed, stored);
+
+    let context = text(&given.replace("18446744073709551615", "18446744073709551616"));
+    let refused = stub.create(pb::CreateRequest { context, ..create("bill", "3") }).await;
+    assert_eq!(refused.unwrap_err().code(), Code::InvalidArgument);
+}
+
+#[tokio::test]
 async fn instance_lifecycle() {
     let (_cluster, mut stub) = start().await;
     let defined = stub.define(define("bill", BILL)).await.unwrap().into_inner();

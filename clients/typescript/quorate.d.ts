@@ -43,6 +43,8 @@ export interface Instance {
   final: boolean;
   context: Record<string, unknown>;
   deadline_ms?: number;
+  /** The running timers, in the order in which they fire. */
+  timers?: { name: string; state?: string; deadline_ms: number }[];
   created_ms: number;
   since_ms: number;
   changed_ms: number;
@@ -68,6 +70,8 @@ export interface Event {
   id?: string;
   outcome: "created" | "committed" | "timed_out" | "forced" | "migrated" | "deleted" | "defined";
   event?: string;
+  /** For `timed_out`: the key of the timer under `after`, or `timeout`. */
+  timer?: string;
   from?: string;
   to?: string;
   revision: number;

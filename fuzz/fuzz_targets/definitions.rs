@@ -1,10 +1,15 @@
 //! Parses a definition as TOML and as JSON. Errors must render, and the canonical form of a valid
-//! definition must parse to the same hash.
+//! definition must parse to the same hash. An instance of it must come to rest after every event
+//! and timer, in a bounded number of revisions.
 
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use quorate_machine::{Format, parse};
+use quorate_machine::{
+    Command, Definition, Expect, Format, ProposeCommand, Registry, Trigger, parse,
+};
+use quorate_raft::types::EntryId;
+use quorate_replica::state_machine::{Context, StateMachine};
 
 fuzz_target!(|source: &str| {
     for format in [Format::Toml, Format::Json] {
@@ -16,6 +21,46 @@ fuzz_target!(|source: &str| {
         if let Some(definition) = checked.definition {
             let canonical = parse(definition.canonical_json(), Format::Json).definition;
             assert_eq!(canonical.expect("the canonical form is valid").hash(), definition.hash());
+            run(&definition);
         }
     }
 });
+
+/// Forces an instance into each of the first states, and tries events and timers there.
+fn run(definition: &Definition) {
+    let (mut registry, machine) = (Registry::new(), definition.name());
+    let (canonical_json, hash) = (definition.canonical_json().to_owned(), definition.hash());
+    let (mut index, mut now_ms, mut revision) = (1, 0, 0);
+    let context = |index, now_ms| Context::new(EntryId::new(1, index), now_ms);
+    registry.apply(&context(index, now_ms), Command::Define { canonical_json, hash });
+    for state in definition.states().take(8) {
+        let path = definition.state_name(state).to_owned();
+        let events = definition.allowed(state).take(4).map(|it| it.replace('*', "x"));
+        let triggers = [Trigger::State(path.clone()), Trigger::Force(path)];
+        for trigger in
+            triggers.into_iter().chain(events.map(Trigger::Event)).map(Some).chain([None])
+        {
+            index += 1;
+            if let Some(trigger) = trigger {
+                let proposal = ProposeCommand {
+                    machine: machine.to_owned(),
+                    id: "1".to_owned(),
+                    trigger,
+                    data: None,
+                    expect: Expect::default(),
+                    roles: None,
+                    create: Some("{}".to_owned()),
+                };
+                registry.apply(&context(index, now_ms), Command::Propose(proposal));
+            } else {
+                now_ms = now_ms.max(registry.wake_at_ms().unwrap_or(0));
+                registry.wake(&context(index, now_ms));
+                assert!(!registry.has_due_timeouts(now_ms), "a loop of timers spins");
+            }
+            let Ok(instance) = registry.instance(machine, "1") else { continue };
+            assert!(definition.state(&instance.state).is_some_and(|it| definition.is_leaf(it)));
+            assert!(instance.revision <= revision + 100 + 32 + 2);
+            revision = instance.revision;
+        }
+    }
+}

@@ -69,6 +69,7 @@ class Instance(TypedDict, total=False):
     final: bool
     context: dict[str, Any]
     deadline_ms: int
+    timers: list[dict[str, Any]]
     etag: str
 
 
@@ -80,6 +81,7 @@ class Event(TypedDict, total=False):
     id: str
     outcome: str
     event: str
+    timer: str
     to: str
     revision: int
     time_ms: int

@@ -3,7 +3,7 @@
 //! States and events are identified by their index in the order of their names. A version never changes, so the
 //! indexes are the same on every node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::chart::{
@@ -411,9 +411,19 @@ impl Definition {
     /// Returns the events and wildcards that have a transition in `state`, sorted by name. Guards
     /// and roles are not considered.
     pub fn allowed(&self, state: StateId) -> impl Iterator<Item = &str> {
-        let handled: BTreeSet<u16> = self.handlers(state).map(|(event, _)| event).collect();
-        let names = handled.into_iter().map(|event| self.event_name(event));
-        names.filter(move |name| self.transitions(state, name).next().is_some())
+        let mut handlers: Vec<_> = self.handlers(state).collect();
+        // The sort is stable, so the innermost handler of each event remains.
+        handlers.sort_by_key(|(event, _)| *event);
+        handlers.dedup_by_key(|(event, _)| *event);
+        handlers.into_iter().filter_map(move |(event, handler)| {
+            let name = self.event_name(event);
+            let is_allowed = if self.wildcards.is_empty() {
+                !handler.transitions().is_empty()
+            } else {
+                self.transitions(state, name).next().is_some()
+            };
+            is_allowed.then_some(name)
+        })
     }
 
     /// Returns whether the definition names this event, or has a wildcard that matches it.

@@ -3,7 +3,8 @@
 //!
 //! [`parse`](fn@parse) turns TOML or JSON into an immutable [`Definition`], or into [`Diagnostic`]s
 //! that point into the source. The language is described in `docs/machines.md` and
-//! `docs/expressions.md`. This crate does no I/O and does not depend on the replication engine.
+//! `docs/statecharts.md`, and its expressions in `docs/expressions.md`. This crate does no I/O and
+//! does not depend on the replication engine.
 //!
 //! ```
 //! use quorate_definition::{Format, parse};

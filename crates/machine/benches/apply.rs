@@ -26,6 +26,24 @@ on.touch = { target = "Open", reenter = true }
 on.deposit = { target = "Open", guard = "event.amount < 1000", assign.balance = "ctx.balance + event.amount" }
 "#;
 
+/// `MACHINE`, with its state at depth three. `refresh` exits and enters all three levels.
+const NESTED: &str = r#"
+format = 1
+machine = "account"
+version = 1
+initial = "Active"
+context.balance = { type = "int", default = 0 }
+events.deposit.payload.amount = { type = "int", min = 1 }
+[states.Active]
+initial = "Verified"
+on.refresh = { target = "Active", reenter = true }
+[states.Active.states.Verified]
+initial = "Open"
+[states.Active.states.Verified.states.Open]
+on.touch = { target = "Open", reenter = true }
+on.deposit = { target = "Open", guard = "event.amount < 1000", assign.balance = "ctx.balance + event.amount" }
+"#;
+
 struct Bench {
     registry: Registry,
     index: u64,
@@ -33,9 +51,9 @@ struct Bench {
 }
 
 impl Bench {
-    fn new() -> Bench {
+    fn new(machine: &str) -> Bench {
         let mut bench = Bench { registry: Registry::new(), index: 0, reply: Vec::new() };
-        let definition = parse(MACHINE, Format::Toml).definition.expect("the machine is valid");
+        let definition = parse(machine, Format::Toml).definition.expect("the machine is valid");
         let canonical_json = definition.canonical_json().to_owned();
         bench.apply(&encode(&Command::Define { canonical_json, hash: definition.hash() }));
         for id in 0..INSTANCES {
@@ -95,7 +113,7 @@ fn take() -> Command {
 fn apply(criterion: &mut Criterion) {
     let mut run = |name: &str, command: fn(u64) -> Command, expected: fn(&Reply) -> bool| {
         let commands: Vec<Bytes> = (0..INSTANCES).map(|id| encode(&command(id))).collect();
-        let mut bench = Bench::new();
+        let mut bench = Bench::new(if name.contains("depth_three") { NESTED } else { MACHINE });
         assert!(expected(&bench.apply(&commands[0])), "{name} measures the wrong path");
         let mut commands = commands.iter().cycle();
         criterion.bench_function(name, |bencher| {
@@ -110,6 +128,8 @@ fn apply(criterion: &mut Criterion) {
         |id| propose(id, "deposit", Some(r#"{"amount":5000}"#)),
         |reply| matches!(reply, Reply::Rejected(_)),
     );
+    run("apply/depth_three", |id| propose(id, "touch", None), committed);
+    run("apply/depth_three_all_levels", |id| propose(id, "refresh", None), committed);
     run("apply/take", |_| take(), |reply| matches!(reply, Reply::Taken(_)));
 }
 

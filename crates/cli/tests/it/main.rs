@@ -15,6 +15,7 @@ mod operations;
 mod overwrite;
 mod recover;
 mod support;
+mod timers;
 mod tls;
 mod tokens;
 mod tour;

@@ -39,11 +39,11 @@ pub(crate) struct Event<'a> {
 
 impl Event<'_> {
     /// Returns the values for expressions that serve several events, and were therefore parsed with
-    /// other `fields` than this one has. The only field that it can lack is `type`.
+    /// other `fields` than this one has. Only `type` can be missing, or of another type.
     pub(crate) fn project(&self, fields: &[Field]) -> Vec<Data> {
         let value = |field: &Field| match field::position(self.fields, &field.name) {
-            Some(index) => self.values[index].clone(),
-            None => Data::String(self.name.into()),
+            Some(index) if self.fields[index].kind == field.kind => self.values[index].clone(),
+            Some(_) | None => Data::String(self.name.into()),
         };
         fields.iter().map(value).collect()
     }

@@ -69,6 +69,32 @@ mod tests {
         })
     }
 
+    /// Sixteen levels are left and entered until the chain is too long, for 16 transitions of each
+    /// of 32 overdue timers, and then for the proposal.
+    #[test]
+    fn the_cost_of_a_chart_that_never_rests_is_bounded() {
+        let timers = r#"after = { 0 = { target = "Deep" }, 1h = {} }"#;
+        let deep = (1..16).fold(format!("{{ {timers}, always = '#Choice' }}"), |child, _| {
+            format!("{{ initial = 'X', {timers}, states.X = {child} }}")
+        });
+        let retry = vec!["{ guard = 'true', target = 'Deep' }"; 16].join(", ");
+        let after: String =
+            (0..32).map(|ms| format!("after.0{}ms = [{retry}]\n", "0".repeat(ms))).collect();
+        let text = format!(
+            "format = 1\nmachine = 'm'\nversion = 1\ninitial = 'A'\nstates.Deep = {deep}\n\
+             states.Choice.always = {{ guard = 'true', target = 'Deep' }}\n\
+             [states.A]\non.go = 'Deep'\n{after}"
+        );
+        let definition = parse(&text, Format::Toml).definition.unwrap();
+        let (canonical_json, hash) = (definition.canonical_json().to_owned(), definition.hash());
+        let registry = &mut Registry::new();
+        apply(registry, Command::Define { canonical_json, hash });
+        apply(registry, Command::Create { machine: "m".into(), id: "1".into(), context: None });
+        let (reply, cost) = apply(registry, propose("go"));
+        assert!(matches!(reply, Reply::Rejected(_)), "{reply:?}");
+        assert!(cost < 6 * super::MACROSTEP_BUDGET, "{cost}");
+    }
+
     /// Nodes of different releases must stop a batch, or reject a command, at the same point.
     #[test]
     fn costs_are_stable() {

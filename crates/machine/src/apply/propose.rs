@@ -224,7 +224,7 @@ fn initialize(
         ..EvalContext::at(state.unwrap_or(definition.initial()), 0, meter)
     };
     let values = initial_context(definition, given, context.actor.as_deref(), &eval)?;
-    let eval = EvalContext { context: &values, ..eval };
+    let eval = EvalContext { context: &values, actor: context.actor.as_deref(), ..eval };
     let mut change = chart::start(definition, &eval, state)?;
     change.context.get_or_insert(values);
     Ok(change)

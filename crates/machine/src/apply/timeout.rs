@@ -62,7 +62,9 @@ impl Registry {
         let (name, timer, now_ms) = (definition.name(), definition.timer(id), context.timestamp_ms);
         meter.start_instance();
         let occupancy = Occupancy { machine: &self.head.machines[name], view: self };
-        let eval = EvalContext::of(loaded, context, None, occupancy, meter);
+        // The caller of the command that finds a timer overdue has nothing to do with it.
+        let eval =
+            EvalContext { actor: None, ..EvalContext::of(loaded, context, None, occupancy, meter) };
         let Expiry { change, failure } = expire(&definition, &eval, timer);
         if let Some(code) = failure {
             self.view.head.counters.count_timer_failure((loaded.version, &definition), id);

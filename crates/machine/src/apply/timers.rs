@@ -7,6 +7,7 @@ use quorate_definition::{
 };
 
 use crate::apply::chart::{Macrostep, Mode};
+use crate::apply::cost::MACROSTEP_BUDGET;
 use crate::apply::fire::{EvalContext, check_capacity, scope};
 use crate::command::reason::Reason;
 use crate::store::instance::StateChange;
@@ -32,7 +33,8 @@ pub(crate) fn start(
     }
     if matches!(schedule, Schedule::At(_)) {
         // A time in the past is kept, because it orders the timers that are overdue.
-        return running(u64::try_from(value.as_instant_ms()).unwrap_or(0));
+        let at_ms = u64::try_from(value.as_instant_ms()).unwrap_or(0);
+        return running(at_ms.min(now_ms.saturating_add(MAX_TIMEOUT_MS)));
     }
     let value_ms = u64::try_from(value.as_delay_ms()).unwrap_or(0);
     running(now_ms.saturating_add(value_ms.clamp(u64::from(!is_after), MAX_TIMEOUT_MS)))
@@ -63,8 +65,12 @@ pub(crate) fn expire(definition: &Definition, eval: &EvalContext<'_>, timer: &Ti
         let change = Macrostep::new(definition, eval, Mode::Timed).expire(transition)?;
         check_capacity(definition, eval, &change).map(|()| change)
     };
-    let mut failure = None;
+    let (mut failure, max_spent) = (None, eval.meter.spent().saturating_add(MACROSTEP_BUDGET));
     for transition in timer.transitions.iter().filter(is_enabled) {
+        if eval.meter.spent() > max_spent {
+            failure = failure.or(Some(RejectionCode::CostExceeded));
+            break;
+        }
         match take(transition).map_err(|reason| reason.code()) {
             Ok(change) => return Expiry { change: Some(change), failure },
             Err(RejectionCode::LimitReached) => {}

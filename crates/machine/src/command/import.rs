@@ -1,7 +1,7 @@
 //! Creations and proposals that bring in records from another system.
 
 use quorate_api::history::MAX_ORIGINAL_TIME_MS;
-use quorate_definition::check_name;
+use quorate_definition::check_path;
 
 use super::error::{CheckError, malformed};
 use super::{Command, ProposeCommand, check_instance, check_json};
@@ -89,7 +89,7 @@ impl ImportCommand {
             ImportCommand::Instance { machine, id, context, state, original_time_ms } => {
                 check_instance(machine, id)?;
                 context.as_ref().map_or(Ok(()), |context| check_json("context", context))?;
-                state.as_deref().map_or(Ok(()), check_name).map_err(malformed("state"))?;
+                state.as_deref().map_or(Ok(()), check_path).map_err(malformed("state"))?;
                 original_time_ms.unwrap_or_default()
             }
             ImportCommand::Event { proposal, original_time_ms } => {

@@ -40,6 +40,20 @@ fn documented_definitions_and_errors_are_accurate() {
     assert_eq!((accepted, refused), (4, 1));
 }
 
+/// The blocks of `docs/statecharts.md` are definitions without their first three keys.
+#[test]
+fn documented_statecharts_are_valid() {
+    let page = include_str!("../../../../docs/statecharts.md");
+    let blocks: Vec<_> =
+        page.split("```toml\n").skip(1).map(|it| it.split_once("```").unwrap().0).collect();
+    assert_eq!(blocks.len(), 4);
+    for block in blocks {
+        let checked =
+            parse(&format!("format = 1\nmachine = 'm'\nversion = 1\n{block}"), Format::Toml);
+        assert!(checked.errors.is_empty() && checked.warnings.is_empty(), "{block}\n{checked:?}");
+    }
+}
+
 /// Each example command in the rejection table of `docs/machines.md` gives the documented code and
 /// message.
 #[test]

@@ -32,8 +32,9 @@ This page is generated. After changing a metric or an alert, run
 ## Machines and queues
 
 `quorate_state_*`, `quorate_transitions_total`, `quorate_taken_instances_total`,
-`quorate_rejections_total` and the metrics with the label `webhook` describe the replicated state.
-Every node reports the whole cluster, so combine nodes with `max`, never with `sum`:
+`quorate_rejections_total`, `quorate_timer_failures_total` and the metrics with the label `webhook`
+describe the replicated state. Every node reports the whole cluster, so combine nodes with `max`,
+never with `sum`:
 
 ```promql
 max by (machine, state) (quorate_state_instances)
@@ -45,8 +46,9 @@ max by (machine, from, event, to) (rate(quorate_transitions_total[5m]))
   `quorate_webhook_failures_total` is replicated, and does not start again.
 - Steps of a transaction that is rolled back do not count, nor do retries that get a cached reply.
   Requests that are refused before they reach the log are not in `quorate_rejections_total`.
-- The event is `(timeout)` for a timeout, and `(force)` for a forced transition.
-- About 1,000 states have gauges, those of the oldest machines first. The three counters together
+- The event is `(timeout)` for a timeout, `(after NAME)` for another timer, and `(force)` for a
+  forced transition. An event that the definition does not name counts under its wildcard.
+- About 1,000 states have gauges, those of the oldest machines first. The four counters together
   have about 1,000 series, in the order of first use. One machine gets 200 of each. The rest are
   summed up under the label value `(other)`, as are rejections for unknown machines.
 - The series of a machine or a webhook disappear when it is deleted.
@@ -216,6 +218,19 @@ async fn machines_have_series_until_they_are_deleted_and_retries_do_not_count() 
         assert_eq!(cluster.check(delete).await.0, 200);
     }
     page_when(&cluster, r#"machine="job""#, false).await;
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_timer_whose_assignment_fails_is_counted() {
+    let cluster = Cluster::one().await;
+    let job = format!(
+        "{JOB}context.n = {{ type = 'int', default = 0 }}\nstates.Queued.after.0.assign.n = '1 / ctx.n'"
+    );
+    cluster.check(put_toml("/v1/machines/job", &job)).await;
+    cluster.post("/v1/machines/job/instances", r#"{"id":"a"}"#).await;
+    let series = r#"quorate_timer_failures_total{machine="job",state="Queued",timer="0"} 1"#;
+    page_when(&cluster, series, true).await;
     cluster.stop().await;
 }
 

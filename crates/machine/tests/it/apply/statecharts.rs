@@ -2,11 +2,12 @@
 //! those of `docs/statecharts.md`.
 
 use quorate_machine::{
-    Command, Counted, HistoryKind, Limits, MAX_MICROSTEPS, Reply, TakeCommand, Trigger,
+    Command, Counted, Decision, EvalContext, Expect, HistoryKind, Limits, MAX_MICROSTEPS, Meter,
+    Payload, Reply, TakeCommand, Trigger, fire,
 };
 use quorate_replica::state_machine::StateMachine;
 
-use crate::support::{Driver, propose, summary};
+use crate::support::{Driver, definition, propose, summary};
 
 /// The machine `m` with the instance `1`. Its context has the integer `n` and the string `log`.
 pub(super) struct Chart {
@@ -288,6 +289,55 @@ fn a_wildcard_reads_its_payload_from_the_declaration_of_the_event_or_its_own() {
     assert_eq!((chart.get().context["n"].as_i64(), &*chart.log()), (Some(5), "pay.card"));
     assert!(chart.send("pay.cash").starts_with("payload_invalid: "));
     assert!(chart.send(r#"pay.card data={"sum":3}"#).starts_with("payload_invalid: "));
+}
+
+#[test]
+fn a_payload_field_called_type_hides_the_name_only_if_it_is_a_string() {
+    let mut chart = Chart::new(
+        r#"
+        initial = "A"
+        events.number.payload.type = { type = "int", default = 7 }
+        events.text.payload.type = { type = "string", default = "own" }
+        states.A.on."*".assign.log = "ctx.log + ' ' + event.type"
+        "#,
+    );
+    assert_eq!(chart.trace("number"), "number");
+    assert_eq!(chart.trace("text"), "own");
+}
+
+#[test]
+fn the_actor_is_the_caller_also_at_creation_but_a_timer_has_none() {
+    let mut chart = Chart::define(
+        r#"
+        initial = "A"
+        states.A.entry.log = "ctx.log + ' ' + (actor == null ? 'nobody' : actor)"
+        states.A.after.1m = { target = "A", reenter = true }
+        states.A.on.touch = "A"
+        "#,
+    );
+    chart.driver.actor = Some("ann".into());
+    chart.driver.line("create m/1");
+    chart.driver.clock_offset_ms += 60_000;
+    assert_eq!(chart.trace("touch"), "nobody");
+    assert_eq!(chart.log(), "ann nobody");
+}
+
+#[test]
+fn deciding_a_transition_with_one_timer_allocates_nothing_at_any_depth() {
+    let leaf = "{ timeout = '1m', onTimeout = 'A', on.go = { target = 'A', reenter = true } }";
+    let parent = |child: &str| format!("{{ initial = 'A', states.A = {child} }}");
+    for state in [leaf.to_owned(), parent(&parent(leaf))] {
+        let head = "format = 1\nmachine = 'm'\nversion = 1\ninitial = 'A'";
+        let definition = definition(&format!("{head}\nstates.A = {state}"));
+        let (meter, trigger) = (Meter::default(), Trigger::Event("go".into()));
+        let eval = EvalContext::at(definition.initial_leaf(definition.initial()), 1, &meter);
+        let allocations = allocation_counter::measure(|| {
+            let decision =
+                fire(&definition, &eval, &trigger, &Payload::new(None), &Expect::default());
+            assert!(matches!(decision, Decision::Transition { .. }));
+        });
+        assert_eq!(allocations.count_total, 0);
+    }
 }
 
 #[test]

@@ -283,3 +283,14 @@ fn a_migration_keeps_the_start_of_running_timers_and_does_not_revive_spent_ones(
     let long = ("long".to_owned(), chart.get().created_ms + 120 * MINUTE_MS);
     assert_eq!(chart.running(), [("5m".to_owned(), chart.driver.now_ms() + 5 * MINUTE_MS), long]);
 }
+
+#[test]
+fn a_deadline_is_at_most_a_hundred_years_away() {
+    let chart = Chart::new(
+        "initial = 'A'\nstates.A.after.x = { at = '9223372036854775807', target = 'A' }",
+    );
+    assert_eq!(
+        chart.get().deadline_ms,
+        Some(chart.driver.now_ms() + 100 * 365 * 24 * 60 * MINUTE_MS)
+    );
+}

@@ -1,9 +1,12 @@
-//! Random expressions, payloads and conditions never cause a panic. To run more cases:
+//! Random expressions, payloads, conditions and charts never cause a panic. To run more cases:
 //! `QUORATE_FUZZ_CASES=1000000 cargo test --release -p quorate-machine --test it model::fuzz`.
+
+use std::sync::Arc;
 
 use quorate_api::proposal::Expect;
 use quorate_machine::{
-    BulkCommand, Command, Filter, Format, ProposeCommand, Registry, TakeCommand, Trigger, parse,
+    BulkCommand, Command, Definition, Filter, Format, ProposeCommand, Registry, TakeCommand,
+    Trigger, parse,
 };
 use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::state_machine::{Context, StateMachine};
@@ -161,5 +164,161 @@ fn expression(random: &mut Random, kind: &str, depth: u32) -> String {
         }
         ("string", _) => format!("({text} + {text})"),
         _ => format!("({list} + [{int}])"),
+    }
+}
+
+#[test]
+fn random_nested_charts_never_panic_and_come_to_rest() {
+    let cases = std::env::var("QUORATE_FUZZ_CASES").map_or(300, |cases| cases.parse().unwrap());
+    let mut accepted = 0;
+    for seed in 1..=cases {
+        let random = &mut fastrand::Rng::with_seed(seed);
+        if let Some(definition) = chart(random) {
+            play_chart(random, &definition);
+            accepted += 1;
+        }
+    }
+    assert!(accepted * 3 > cases, "only {accepted} of {cases} definitions were valid");
+}
+
+const PATHS: [&str; 9] = ["A", "A.X", "A.X.P", "A.X.Done", "A.Y", "A.Done", "B", "C", "Done"];
+
+/// A chart with the states in [`PATHS`], whose expressions often fail and whose chains and timers
+/// often loop.
+fn chart(random: &mut fastrand::Rng) -> Option<Arc<Definition>> {
+    let mut root = chart_state(random, "");
+    root["format"] = 1.into();
+    root["machine"] = "m".into();
+    root["version"] = 1.into();
+    root["context"] = json!({
+        "n": { "type": "int", "default": 0, "max": 20 }, "o": { "type": "int", "optional": true },
+    });
+    let definition = parse(&root.to_string(), Format::Json).definition?;
+    let canonical = Definition::from_canonical_json(definition.canonical_json());
+    assert_eq!(canonical.as_ref(), Ok(&*definition));
+    Some(definition)
+}
+
+fn chart_state(random: &mut fastrand::Rng, path: &str) -> Value {
+    let mut state = json!({});
+    for key in ["entry", "exit"] {
+        if random.u8(..4) == 0 {
+            state[key] = json!({ "n": chart_number(random) });
+        }
+    }
+    if path.ends_with("Done") {
+        state["type"] = "final".into();
+        return state;
+    }
+    let name = |child: &'static str| {
+        let (parent, name) = child.rsplit_once('.').unwrap_or(("", child));
+        (parent == path).then_some((child, name))
+    };
+    for (child, name) in PATHS.into_iter().filter_map(name) {
+        state["states"][name] = chart_state(random, child);
+        if state["initial"].is_null() || random.u8(..8) == 0 {
+            state["initial"] = name.into();
+        }
+    }
+    for event in ["a", "a.b", "a.*", "*"] {
+        match random.u8(..8) {
+            0 => state["on"][event] = "ignore".into(),
+            1..4 => state["on"][event] = chart_transitions(random),
+            4 if path.is_empty() => {
+                state["on"][event] = json!({ "from": ["A.X", "B"], "target": "A" })
+            }
+            _ => {}
+        }
+    }
+    if random.u8(..4) == 0 {
+        state["always"] = json!([chart_transition(random, true)]);
+    }
+    if random.u8(..3) == 0 {
+        state["after"][random.u8(..20).to_string()] = chart_transitions(random);
+    }
+    if random.u8(..4) == 0 {
+        let key = if random.bool() { "at" } else { "delay" };
+        let when = format!("({})", chart_number(random));
+        state["after"]["t"] = json!({ key: when, "transitions": chart_transitions(random) });
+    }
+    if path.is_empty() {
+        return state;
+    }
+    if state["states"].is_object() && random.bool() {
+        state["onDone"] = chart_transitions(random);
+    }
+    if random.u8(..4) == 0 {
+        let last = json!({ "target": "#B", "assign": { "n": chart_number(random) } });
+        let first = json!({ "target": "#C", "guard": "ctx.n > 2" });
+        (state["timeout"], state["onTimeout"]) = ("9ms".into(), json!([first, last]));
+    }
+    if path != "B" && random.u8(..6) == 0 {
+        state["limit"] = json!({ "max": 1, "per": "ctx.n" });
+    }
+    state
+}
+
+fn chart_transitions(random: &mut fastrand::Rng) -> Value {
+    let is_guarded = random.bool();
+    json!([chart_transition(random, true), chart_transition(random, is_guarded)])
+}
+
+fn chart_transition(random: &mut fastrand::Rng, is_guarded: bool) -> Value {
+    let mut transition = json!({ "reenter": random.bool() });
+    if random.u8(..4) > 0 {
+        transition["target"] = format!("#{}", random.choice(PATHS).unwrap()).into();
+    }
+    if is_guarded {
+        transition["guard"] = format!("{} < {}", chart_number(random), random.u8(..4)).into();
+    }
+    if random.bool() {
+        transition["assign"] = json!([{ "n": chart_number(random) }, { "o": "ctx.n" }]);
+    }
+    transition
+}
+
+fn chart_number(random: &mut fastrand::Rng) -> &'static str {
+    random
+        .choice(["0", "ctx.n", "ctx.n + 1", "ctx.n + 7", "ctx.o", "9 / ctx.n", "now % 5"])
+        .unwrap()
+}
+
+/// Sends random commands to two instances, and checks them after each one.
+fn play_chart(random: &mut fastrand::Rng, definition: &Definition) {
+    let (mut registry, mut now_ms) = (Registry::new(), 0);
+    let (canonical_json, hash) = (definition.canonical_json().to_owned(), definition.hash());
+    registry.apply(&Context::new(EntryId::new(1, 1), 0), Command::Define { canonical_json, hash });
+    for index in 2..20 {
+        now_ms += random.u64(..6);
+        let context = Context::new(EntryId::new(1, index), now_ms).with_level(1);
+        let (id, state) = (random.choice(["1", "2"]).unwrap(), random.choice(PATHS).unwrap());
+        let before = registry.instance("m", id).map_or(0, |instance| instance.revision);
+        let event = random.choice(["a", "a.b", "a.c", "z"]).unwrap();
+        let proposal =
+            |trigger: &str| crate::support::propose(&format!("m/{id} {trigger} create={{}}"));
+        match random.u8(..8) {
+            0 => drop(registry.apply(&context, proposal(&format!(">{state}")))),
+            1 => drop(registry.apply(&context, proposal(&format!("!{state}")))),
+            2 => drop(registry.apply(&context, Command::Take(TakeCommand::new("m", state, event)))),
+            3 => {
+                registry.wake(&context);
+                assert!(!registry.has_due_timeouts(now_ms));
+            }
+            _ => drop(registry.apply(&context, proposal(event))),
+        }
+        let Ok(instance) = registry.instance("m", id) else { continue };
+        let leaf = definition.state(&instance.state).unwrap();
+        assert!(definition.is_leaf(leaf));
+        // A loop of timers is cut off after 100, and then only the running ones still fire.
+        assert!(instance.revision - before <= 100 + 32 + 2);
+        let mut running: Vec<_> =
+            instance.timers.iter().map(|it| (it.state.as_deref(), &*it.name)).collect();
+        for timer in definition.timers(leaf).map(|timer| definition.timer(timer)) {
+            let key = (timer.state.map(|state| definition.state_name(state)), &*timer.name);
+            let position = running.iter().position(|it| *it == key);
+            assert!(position.is_some() || key.1 != "timeout", "a timeout is never spent");
+            position.map(|position| running.remove(position));
+        }
+        assert_eq!(running, [], "only active states have timers, and each runs once");
     }
 }

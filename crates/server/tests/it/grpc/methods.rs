@@ -145,6 +145,30 @@ async fn every_type_reads_back_exactly() {
 }
 
 #[tokio::test]
+async fn instances_list_their_timers_and_the_feed_names_the_one_that_fired() {
+    const CHART: &str = r#"{"format":1,"machine":"chart","version":1,"initial":"P","after":{"2d":"P"},
+        "states":{"P":{"initial":"A","states":{"A":{"after":{"0":"B"}},"B":{"after":{"1d":"A"}}}}}}"#;
+    let (_cluster, mut stub) = start().await;
+    stub.define(define("chart", CHART)).await.unwrap();
+    assert_eq!(stub.create(create("chart", "1")).await.unwrap().into_inner().state(), "P.A");
+    let watch = pb::WatchRequest { from: text("oldest"), ..Default::default() };
+    let mut feed = stub.watch(watch).await.unwrap().into_inner();
+    let fired = loop {
+        let event = bounded(feed.message()).await.unwrap().unwrap().event;
+        if let Some(event) = event.filter(|event| event.outcome == "timed_out") {
+            break event;
+        }
+    };
+    assert_eq!((fired.timer(), fired.to()), ("0", "P.B"));
+    let get = pb::InstanceRequest { machine: "chart".into(), id: "1".into(), ..Default::default() };
+    let instance = stub.get(get).await.unwrap().into_inner();
+    let timers: Vec<_> =
+        instance.timers.iter().map(|it| (&*it.name, it.state.as_deref())).collect();
+    assert_eq!(timers, [("1d", Some("P.B")), ("2d", None)]);
+    assert_eq!(instance.deadline_ms, Some(instance.timers[0].deadline_ms));
+}
+
+#[tokio::test]
 async fn instance_lifecycle() {
     let (_cluster, mut stub) = start().await;
     let defined = stub.define(define("bill", BILL)).await.unwrap().into_inner();

@@ -1,9 +1,12 @@
 //! What a command needs to talk to a cluster: a client and the output.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::definition::MachineDefinition;
+use quorate_api::status_codes::Exit;
 use quorate_client::{Client, ClientError, RetryPolicy};
+use quorate_machine::{Definition, Format};
 
 use crate::error::CliError;
 use crate::options::GlobalArgs;
@@ -48,6 +51,15 @@ pub(crate) fn monitored_client(
     let client = Client::new(config.clone())?;
     tokio::spawn(report_stalls(client.clone(), config, timeout));
     Ok(client)
+}
+
+/// Parses a definition that the cluster has returned.
+pub(crate) fn parse_definition(found: &MachineDefinition) -> Result<Arc<Definition>, CliError> {
+    let checked = quorate_machine::parse(&found.definition.to_string(), Format::Json);
+    checked.definition.ok_or_else(|| {
+        CliError::new(Exit::Error, format!("cannot read the definition of {}", found.machine))
+            .hint("use the same version of quorate as the cluster")
+    })
 }
 
 /// The names of the states and events of a definition.

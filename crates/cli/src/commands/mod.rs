@@ -8,7 +8,7 @@ mod completions;
 mod debug;
 mod doctor;
 mod instance;
-mod machine;
+pub(crate) mod machine;
 pub(crate) mod node;
 mod storage;
 mod top;
@@ -22,7 +22,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::options::GlobalArgs;
 use crate::output::Output;
-use crate::{dev, import};
+use crate::{dev, export, import, scenario};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -55,7 +55,7 @@ pub(crate) fn command_line() -> clap::Command {
     };
     let (client_flags, all_flags) =
         (hidden(&["endpoint", "timeout"]), hidden(&["endpoint", "timeout", "certs"]));
-    let offline = ["dev", "cert", "init", "check", "log", "recover", "completions"]
+    let offline = ["dev", "cert", "init", "check", "test", "log", "recover", "completions"]
         .map(|name| (name, &all_flags));
     let nodes = ["server", "config"].map(|name| (name, &client_flags));
     let hide = |all: clap::Command, (name, flags): (&str, &Vec<clap::Arg>)| {
@@ -85,6 +85,8 @@ pub(crate) enum Command {
     Init(machine::init::InitArgs),
     /// Validate machine definitions without a cluster
     Check(machine::check::CheckArgs),
+    /// Run scenario files against a definition, without a cluster
+    Test(scenario::TestArgs),
     /// Upload machine definitions
     Apply(machine::apply::ApplyArgs),
     /// List and show machines
@@ -122,8 +124,10 @@ pub(crate) enum Command {
     /// Manage webhooks
     #[command(subcommand, arg_required_else_help = true)]
     Webhook(webhook::WebhookCommand),
-    /// Import proposals from a CSV or JSON Lines file (resumable)
+    /// Import instances or an event log from a CSV or JSON Lines file (resumable)
     Import(import::ImportArgs),
+    /// Export instances or their histories as CSV or JSON Lines
+    Export(export::ExportArgs),
     /// Show a live view of the cluster
     Top(top::TopArgs),
     /// Diagnose cluster problems
@@ -165,6 +169,7 @@ pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, C
         Command::Key(command) => auth::key::run(&mut context()?, command).await,
         Command::Init(args) => machine::init::run(output, args),
         Command::Check(args) => machine::check::run(output, args),
+        Command::Test(args) => scenario::run(output, &args),
         Command::Apply(args) => machine::apply::run(&mut context()?, args).await,
         Command::Machine(command) => machine::run(&mut context()?, command).await,
         Command::Diagram(args) => machine::diagram::run(output, global, args).await,
@@ -183,6 +188,7 @@ pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, C
         Command::Watch(args) => watch::run(&mut context()?, args).await,
         Command::Webhook(command) => webhook::run(&mut context()?, command).await,
         Command::Import(args) => import::run(&mut context()?, global, args).await,
+        Command::Export(args) => export::run(&mut context()?, args).await,
         Command::Top(args) => top::run(output, global, &args).await,
         Command::Doctor => doctor::run(output, global).await,
         Command::Cluster(command) => cluster::run(&mut context()?, command).await,

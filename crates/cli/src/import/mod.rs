@@ -1,10 +1,14 @@
 //! `quorate import`: proposes the rows of a file. Running it again on the same file resumes it.
 //!
 //! The first pass (`scan`) validates every `row` of the `source` and hashes the file; if a row is
-//! invalid, nothing is proposed. The second pass (`runner`) sends batches in a `session`, within a
-//! sliding `window`, and writes the `rejected` rows and the `report`.
+//! invalid, nothing is proposed. A `mapping` gives `csv` cells their meaning and their types. The
+//! last pass (`runner`) sends batches in a `session`, within a sliding `window`, and writes the
+//! `rejected` rows and the `report`. A `dry_run` applies the rows in memory instead.
 
+mod csv;
+mod dry_run;
 mod known_ids;
+mod mapping;
 mod progress;
 mod rejected;
 mod report;
@@ -19,12 +23,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_api::definition::MachineDefinition;
 use quorate_api::header::format_session;
 use quorate_api::status_codes::Exit;
 use quorate_client::RetryPolicy;
+use quorate_machine::{Definition, did_you_mean};
 
-use crate::context::{Context, Vocabulary, monitored_client};
+use crate::context::{Context, monitored_client, parse_definition};
 use crate::error::CliError;
 use crate::import::progress::Progress;
 use crate::import::rejected::{RejectedFile, refuse_overwrite};
@@ -39,13 +43,13 @@ use crate::output::{number, pluralize};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct ImportArgs {
-    /// A .csv or .jsonl file. CSV needs an `id` column and an `event` or `to` column; other columns
-    /// become event data
+    /// A .csv or .jsonl file with the column `id`, and `event` or `to` for a log, or `state` or
+    /// `status` for a table
     file: PathBuf,
     /// The machine to import into
     #[arg(long)]
     machine: String,
-    /// Validate and count the rows without proposing them
+    /// Try the rows on an empty copy of the machine in memory, and change nothing
     #[arg(long)]
     dry_run: bool,
     /// Maximum number of instances with a proposal in flight
@@ -54,6 +58,8 @@ pub(crate) struct ImportArgs {
     /// Where to write rejected rows [default: FILE.rejected.csv]
     #[arg(long, value_name = "FILE")]
     rejected: Option<PathBuf>,
+    #[command(flatten)]
+    options: mapping::Options,
 }
 
 /// The default of `--timeout`: how long an import waits without any response.
@@ -72,7 +78,7 @@ pub(crate) async fn run(
     quorate_machine::check_name(machine)
         .map_err(|reason| CliError::usage(format!("`{machine}`: {reason}")))?;
     refuse_overwrite(&args.file, args.rejected.as_deref())?;
-    let source = Source::open(&args.file)?;
+    let mut source = Source::open(&args.file, args.options.clone())?;
     let mut progress = Progress::check(source.bytes);
     let found = scan(&source, machine, &mut progress)?;
     if found.rows == 0 {
@@ -87,20 +93,32 @@ pub(crate) async fn run(
         watchdog: Watchdog::new(timeout),
     });
     let definition = match session.definition().await {
-        Ok(definition) => definition,
+        Ok(definition) => parse_definition(&definition)?,
         Err(failure) => {
             progress.finish();
             return Err(failure);
         }
     };
+    source.definition = Some(Arc::clone(&definition));
+    check_types(&source, &definition, &mut progress)?;
     let unknown_rows = warn_unknown_names(&definition, &found);
     let file = source.path.to_string_lossy().into_owned();
     if args.dry_run {
+        let counts = dry_run::run(&source, &definition, args.rejected, &mut progress)?;
         progress.finish();
         let Scan { rows, ids, ids_exact, events, targets, .. } = found;
         let machine = args.machine;
-        let report =
-            DryRunReport { file, machine, dry_run: true, rows, ids, ids_exact, events, targets };
+        let report = DryRunReport {
+            file,
+            machine,
+            dry_run: true,
+            rows,
+            ids,
+            ids_exact,
+            events,
+            targets,
+            counts,
+        };
         report.write(&mut context.output)?;
         return Ok(Exit::Ok);
     }
@@ -109,7 +127,7 @@ pub(crate) async fn run(
             "{machine} has none of the events or states in this file; nothing was proposed"
         );
         return Err(CliError::usage(what)
-            .hint("check --machine; `quorate machine list` shows all machines"));
+            .hint("check --machine, or translate the file's values with --map VALUE=NAME"));
     }
     let mut report = Report {
         file,
@@ -126,7 +144,33 @@ pub(crate) async fn run(
     Ok(Exit::Ok)
 }
 
-/// The second pass over the file: proposes all rows. It fills in `report` even if it fails.
+/// Converts every cell once, so that none fails after the first row has been proposed.
+fn check_types(
+    source: &Source,
+    definition: &Definition,
+    progress: &mut Progress,
+) -> Result<(), CliError> {
+    let mut rows = source.rows()?;
+    for column in rows.unused_columns() {
+        let fields = definition.context().iter().map(|field| field.name.as_str());
+        warn(&format!(
+            "column `{column}` is not imported: it is no field of the context{}",
+            suggest(column, fields)
+        ));
+    }
+    while !source.is_jsonl
+        && let Some(row) = rows.next_row()?
+    {
+        progress.checked(row.number, rows.bytes_read());
+    }
+    Ok(())
+}
+
+fn suggest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
+    did_you_mean(name, known).map(|name| format!("; did you mean `{name}`?")).unwrap_or_default()
+}
+
+/// The last pass over the file: proposes all rows. It fills in `report` even if it fails.
 async fn propose_all(
     args: &ImportArgs,
     source: &Source,
@@ -153,7 +197,10 @@ async fn propose_all(
     if let Err(failure) = ran {
         let rows = report.counts.rows();
         note(&format!("stopped after {} of {} rows", number(rows), number(report.rows)));
-        return Err(failure.hint("run the same command again to resume; no row is applied twice"));
+        let resume = "run the same command again to resume; no row is applied twice";
+        let hint =
+            failure.hint.as_ref().map_or(resume.to_owned(), |it| format!("{it}; then {resume}"));
+        return Err(failure.hint(hint));
     }
     if !source.is_unchanged() {
         let what = format!("{} was modified during the import", source.path.display());
@@ -166,19 +213,17 @@ async fn propose_all(
 
 /// Warns about events and states that the machine lacks, and returns the number of rows that use
 /// them.
-fn warn_unknown_names(definition: &MachineDefinition, found: &Scan) -> u64 {
-    let words = Vocabulary::of(definition);
+fn warn_unknown_names(definition: &Definition, found: &Scan) -> u64 {
+    let states = || definition.states().map(|state| definition.state_name(state));
+    let events = (found.events.iter().filter(|(name, _)| !definition.knows_event(name)))
+        .map(|(name, rows)| ("event", name, *rows, suggest(name, definition.events())));
+    let targets = (found.targets.iter().filter(|(name, _)| definition.state(name).is_none()))
+        .map(|(name, rows)| ("state", name, *rows, suggest(name, states())));
     let mut unknown_rows = 0;
-    let named = [("event", &words.events, &found.events), ("state", &words.states, &found.targets)];
-    for (kind, known, names) in named {
-        for (name, rows) in names.iter().filter(|(name, _)| !known.contains(name)) {
-            let machine = &definition.machine;
-            warn(&format!(
-                "{machine} has no {kind} `{name}`: {} will be rejected",
-                pluralize(*rows, "row", "rows")
-            ));
-            unknown_rows += rows;
-        }
+    for (kind, name, rows, hint) in events.chain(targets) {
+        let (machine, count) = (definition.name(), pluralize(rows, "row", "rows"));
+        warn(&format!("{machine} has no {kind} `{name}`: {count} will be rejected{hint}"));
+        unknown_rows += rows;
     }
     unknown_rows
 }

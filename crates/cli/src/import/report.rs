@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_api::outcome::Outcome;
 use serde::Serialize;
 
 use crate::error::CliError;
@@ -16,6 +17,7 @@ pub(crate) struct Counts {
     pub(crate) created: u64,
     /// The number of instances that existed before this import.
     pub(crate) existed: u64,
+    /// Rows that made a transition, or that created their instance in its present state.
     pub(crate) committed: u64,
     pub(crate) ignored: u64,
     pub(crate) rejected: u64,
@@ -57,11 +59,49 @@ pub(crate) struct DryRunReport {
     pub(crate) ids_exact: bool,
     /// Rows by event.
     pub(crate) events: BTreeMap<String, u64>,
-    /// Rows by target state.
+    /// Rows by target state or present state.
     pub(crate) targets: BTreeMap<String, u64>,
+    #[serde(flatten)]
+    pub(crate) counts: Counts,
 }
 
 impl Counts {
+    /// Counts the outcome of a row, or `None` if its reply has expired. An outcome at or before
+    /// `start_index` is from an earlier import. Returns the code and the detail of a rejection.
+    pub(crate) fn add(
+        &mut self,
+        outcome: Option<Outcome>,
+        start_index: u64,
+    ) -> Option<(&'static str, String)> {
+        let (count, index, reason) = match outcome {
+            None => (&mut self.reply_expired, None, None),
+            Some(Outcome::Created(created)) => (&mut self.committed, Some(created.index), None),
+            Some(Outcome::Committed(committed)) => {
+                (&mut self.committed, Some(committed.index), None)
+            }
+            Some(Outcome::Ignored(ignored)) => (&mut self.ignored, Some(ignored.index), None),
+            Some(Outcome::Rejected(rejection)) => {
+                let code = rejection.code.as_str();
+                *self.rejected_by_code.entry(code.to_owned()).or_default() += 1;
+                (&mut self.rejected, rejection.index, Some((code, rejection.detail)))
+            }
+        };
+        *count += 1;
+        self.replayed += u64::from(index.is_some_and(|index| index <= start_index));
+        reason
+    }
+
+    fn outcome_rows(&self) -> impl Iterator<Item = Vec<String>> {
+        let codes = self.rejected_by_code.iter();
+        [
+            row("committed", self.committed),
+            row("ignored", self.ignored),
+            row("rejected", self.rejected),
+        ]
+        .into_iter()
+        .chain(codes.map(|(code, count)| row(&format!("- {code}"), *count)))
+    }
+
     /// The number of completed rows.
     pub(crate) fn rows(&self) -> u64 {
         self.committed + self.ignored + self.rejected + self.reply_expired
@@ -83,13 +123,8 @@ impl Report {
             row("rows", self.rows),
             row("instances created", counts.created),
             row("instances existing", counts.existed),
-            row("committed", counts.committed),
-            row("ignored", counts.ignored),
-            row("rejected", counts.rejected),
         ];
-        rows.extend(
-            counts.rejected_by_code.iter().map(|(code, count)| row(&format!("- {code}"), *count)),
-        );
+        rows.extend(counts.outcome_rows());
         if counts.reply_expired > 0 {
             rows.push(row("imported earlier (reply expired)", counts.reply_expired));
         }
@@ -119,6 +154,7 @@ impl DryRunReport {
         let mut rows = vec![row("rows", self.rows), vec!["ids".to_owned(), ids]];
         rows.extend(self.events.iter().map(|(name, count)| row(&format!("event {name}"), *count)));
         rows.extend(self.targets.iter().map(|(name, count)| row(&format!("to {name}"), *count)));
+        rows.extend(self.counts.outcome_rows());
         output.table(&["DRY RUN", &self.machine], rows)
     }
 }

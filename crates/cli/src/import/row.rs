@@ -1,7 +1,8 @@
-//! One row of an import: the instance, the proposal, and the position in the file.
+//! One row of an import: what it asks for, and its position in the file.
 
-use quorate_api::proposal::Propose;
-use serde_json::{Map, Value};
+use quorate_api::batch::Mutation;
+use quorate_machine::{MAX_DATA_BYTES, check_event, check_id, check_path};
+use serde_json::Value;
 
 /// A valid row of the imported file.
 #[derive(Clone, Debug)]
@@ -11,97 +12,89 @@ pub(crate) struct Row {
     pub(crate) number: u64,
     /// The first line of the row in the file, from 1.
     pub(crate) line: u64,
-    /// The id of the instance.
-    pub(crate) id: String,
     /// Whether the row's instance must be created before the row is proposed. Set by `Runner`.
     pub(crate) creates: bool,
-    /// The proposal built from this row of the imported file: an event or a target state, and
-    /// optional data.
-    pub(crate) propose: Propose,
-    /// The original cells of this imported row. If the row is rejected, they are copied to the file
-    /// that lists the rejected rows.
+    /// All that the row says: an id, one of `event`, `to` and `state`, and optionally data, a
+    /// context and a time.
+    pub(crate) fields: Mutation,
+    /// The original cells, for the file of rejected rows.
     pub(crate) cells: Vec<String>,
 }
 
-/// The instance id, event, target state and data from one row of the imported file, before
-/// validation.
-#[derive(Default, Debug)]
-pub(crate) struct RowFields {
-    pub(crate) id: String,
-    pub(crate) event: String,
-    pub(crate) to: String,
-    pub(crate) data: Map<String, Value>,
-}
-
-impl RowFields {
-    /// Validates the cells of one row of the imported file. Returns the instance id and the
-    /// proposal that the row describes.
-    ///
-    /// # Errors
-    /// A message that says why the row is invalid.
-    pub(crate) fn check(self) -> Result<(String, Propose), String> {
-        quorate_machine::check_id(&self.id).map_err(|reason| format!("`id`: {reason}"))?;
-        let (name, column) = match (self.event.is_empty(), self.to.is_empty()) {
-            (false, true) => (&self.event, "event"),
-            (true, false) => (&self.to, "to"),
-            (false, false) => {
-                return Err("`event` and `to` are mutually exclusive".to_owned());
-            }
-            (true, true) => {
-                return Err("either `event` or `to` is required".to_owned());
-            }
-        };
-        let check = if column == "event" {
-            quorate_machine::check_event
-        } else {
-            quorate_machine::check_path
-        };
-        check(name).map_err(|reason| format!("`{column}`: {reason}"))?;
-        let data = (!self.data.is_empty()).then_some(self.data);
+/// Validates the fields of a row, without the definition. The error is a message for the user.
+pub(crate) fn check(fields: &Mutation) -> Result<(), String> {
+    check_id(&fields.id).map_err(|reason| format!("`id`: {reason}"))?;
+    let (column, checked) = match (&fields.event, &fields.to, &fields.state) {
+        (Some(event), None, None) => ("event", check_event(event)),
+        (None, Some(state), None) => ("to", check_path(state)),
+        (None, None, Some(_)) if fields.data.is_some() => {
+            return Err("a row with `state` cannot have `data`".to_owned());
+        }
+        (None, None, Some(state)) => ("state", check_path(state)),
+        (None, None, None) => return Err("either `event`, `to` or `state` is required".to_owned()),
+        _ => return Err("`state`, `event` and `to` are mutually exclusive".to_owned()),
+    };
+    checked.map_err(|reason| format!("`{column}`: {reason}; --map translates values"))?;
+    for (what, object) in [("data", &fields.data), ("context", &fields.context)] {
         // Skip the exact size check if the data fits even in the worst case, in which JSON escaping
         // turns each byte into six.
         let most =
             |(key, value): (&String, &Value)| Some(6 * (key.len() + value.as_str()?.len() + 2));
-        let most = data.iter().flatten().map(most).sum::<Option<usize>>();
-        if let Some(data) = &data
-            && most.is_none_or(|bytes| bytes > quorate_machine::MAX_DATA_BYTES)
-        {
-            let bytes = serde_json::to_string(data).map_err(|error| error.to_string())?.len();
-            if bytes > quorate_machine::MAX_DATA_BYTES {
-                let max_bytes = quorate_machine::MAX_DATA_BYTES;
-                return Err(format!("the data is too large: {bytes} bytes (maximum {max_bytes})"));
+        let most = object.iter().flatten().map(most).sum::<Option<usize>>();
+        if most.is_none_or(|bytes| bytes > MAX_DATA_BYTES) {
+            let bytes = serde_json::to_string(object).map_err(|error| error.to_string())?.len();
+            if bytes > MAX_DATA_BYTES {
+                return Err(format!(
+                    "the {what} is too large: {bytes} bytes (maximum {MAX_DATA_BYTES})"
+                ));
             }
         }
-        let some = |text: String| (!text.is_empty()).then_some(text);
-        Ok((
-            self.id,
-            Propose { event: some(self.event), to: some(self.to), data, ..Propose::default() },
-        ))
     }
+    Ok(())
 }
 
 impl Row {
+    /// Whether the row is an instance in its present state, and so has no proposal.
+    pub(crate) fn is_instance(&self) -> bool {
+        self.fields.state.is_some()
+    }
+
+    /// Takes the request that creates the row's instance, without a machine or a request id.
+    pub(crate) fn take_creation(&mut self) -> Mutation {
+        let (context, state) = (self.fields.context.take(), self.fields.state.clone());
+        Mutation { context, state, ..self.common() }
+    }
+
+    /// Like [`Row::take_creation`], for the proposal.
+    pub(crate) fn take_proposal(&mut self) -> Mutation {
+        let Mutation { event, to, data, .. } = &mut self.fields;
+        Mutation { event: event.take(), to: to.take(), data: data.take(), ..self.common() }
+    }
+
+    fn common(&self) -> Mutation {
+        let (id, original_time_ms) = (self.fields.id.clone(), self.fields.original_time_ms);
+        Mutation { id, original_time_ms, ..Mutation::default() }
+    }
+
     /// The approximate memory of the row in bytes: the cells, a second copy of them in the
-    /// proposal, and the fixed fields.
+    /// requests, and the fixed fields.
     pub(crate) fn weight(&self) -> usize {
         let cells = self.cells.iter().map(|cell| cell.len() + 64).sum::<usize>();
-        2 * cells + self.id.len() + 256
+        2 * cells + self.fields.id.len() + 256
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::RowFields;
+    use super::{MAX_DATA_BYTES, Mutation, check};
 
     #[test]
     fn data_is_measured_as_json() {
         let fits = |text: &str| {
-            let data = [("k".to_owned(), text.repeat(quorate_machine::MAX_DATA_BYTES / 6).into())]
-                .into_iter()
-                .collect();
-            RowFields { id: "a".to_owned(), event: "go".to_owned(), to: String::new(), data }
-                .check()
-                .is_ok()
+            let data = [("k".to_owned(), text.repeat(MAX_DATA_BYTES / 6).into())];
+            let (id, event) = ("a".to_owned(), Some("go".to_owned()));
+            let data = Some(data.into_iter().collect());
+            check(&Mutation { id, event, data, ..Mutation::default() }).is_ok()
         };
         assert!(fits("x") && !fits("\u{1}"));
     }

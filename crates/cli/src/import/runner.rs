@@ -1,4 +1,4 @@
-//! The second pass of an import proposes the rows: rows with the same id one after the other, rows
+//! The last pass of an import proposes the rows: rows with the same id one after the other, rows
 //! with different ids concurrently. `Window` limits how far the file is read ahead.
 //!
 //! ```text
@@ -32,7 +32,7 @@ const MAX_BATCH_WEIGHT: usize = 2 << 20;
 /// The interval between two updates of the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The state of the second pass of an import, which proposes the rows.
+/// The state of the last pass of an import, which proposes the rows.
 pub(crate) struct Runner<'a> {
     session: Arc<Session>,
     /// The commit index at the start of this import. A reply with a log index at or below it is a
@@ -55,6 +55,11 @@ pub(crate) struct Runner<'a> {
 
 /// The rows of a batch and their outcomes, in the same order.
 type CompletedBatch = (Vec<Row>, Vec<Option<Outcome>>);
+
+/// Whether the outcome of a creation means that the instance does not exist.
+pub(crate) fn is_refused(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Rejected(reason) if reason.code != RejectionCode::AlreadyExists)
+}
 
 impl<'a> Runner<'a> {
     pub(crate) fn new(
@@ -125,11 +130,11 @@ impl<'a> Runner<'a> {
     /// with the same id.
     fn admit(&mut self, mut row: Row) {
         self.window.admit(row.weight());
-        row.creates = self.known.insert(&row.id);
-        match self.queues.get_mut(&row.id) {
+        row.creates = row.is_instance() || self.known.insert(&row.fields.id);
+        match self.queues.get_mut(&row.fields.id) {
             Some(queue) => queue.push_back(row),
             None => {
-                self.queues.insert(row.id.clone(), VecDeque::new());
+                self.queues.insert(row.fields.id.clone(), VecDeque::new());
                 self.ready.push_back(row);
             }
         }
@@ -149,10 +154,7 @@ impl<'a> Runner<'a> {
                 && let Some(mut row) = self.ready.pop_front()
             {
                 bytes += row.weight();
-                lines.push(match row.creates {
-                    true => self.session.creation(&row, acknowledged),
-                    false => self.session.proposal(&mut row, acknowledged),
-                });
+                lines.push(self.session.request(&mut row, acknowledged));
                 rows.push(row);
             }
             let session = Arc::clone(&self.session);
@@ -165,26 +167,27 @@ impl<'a> Runner<'a> {
     /// Records the outcome of a request for one row of the imported file. Then queues the next
     /// request for the same instance, if there is one.
     fn settle(&mut self, mut row: Row, outcome: Option<Outcome>) -> Result<(), CliError> {
-        let queue = self.queues.get_mut(&row.id).expect("each row in flight has a lane");
-        let is_refused = matches!(&outcome, Some(Outcome::Rejected(reason)) if reason.code != RejectionCode::AlreadyExists);
-        if std::mem::take(&mut row.creates) && !is_refused {
+        let queue = self.queues.get_mut(&row.fields.id).expect("each row in flight has a lane");
+        if std::mem::take(&mut row.creates) && !outcome.as_ref().is_some_and(is_refused) {
             // A repeated import gets the stored reply `Created` again. Count the instance as new
             // only if it was created after this import began.
-            match outcome {
+            match &outcome {
                 Some(Outcome::Created(created)) if created.index > self.start_index => {
                     self.counts.created += 1
                 }
                 Some(_) | None => self.counts.existed += 1,
             }
-            self.ready.push_back(row);
-            return Ok(());
+            if !row.is_instance() {
+                self.ready.push_back(row);
+                return Ok(());
+            }
         }
         match queue.pop_front() {
             Some(next) => self.ready.push_back(next),
-            None => drop(self.queues.remove(&row.id)),
+            None => drop(self.queues.remove(&row.fields.id)),
         }
         let (Row { number, line, cells, .. }, is_forgotten) = (row, outcome.is_none());
-        let reason = self.count(outcome)?;
+        let reason = self.counts.add(outcome, self.start_index);
         let text = (reason.is_some() || is_forgotten).then_some(RejectedRow {
             number,
             line,
@@ -192,35 +195,5 @@ impl<'a> Runner<'a> {
             reason,
         });
         self.window.complete(number, text).iter().try_for_each(|row| self.rejected.write(row))
-    }
-
-    /// Adds the outcome of one imported row to `counts`. If the cluster rejected the row, returns
-    /// the reason.
-    fn count(
-        &mut self,
-        outcome: Option<Outcome>,
-    ) -> Result<Option<(&'static str, String)>, CliError> {
-        let counts = &mut *self.counts;
-        let (count, index, reason) = match outcome {
-            None => (&mut counts.reply_expired, None, None),
-            Some(Outcome::Committed(committed)) => {
-                (&mut counts.committed, Some(committed.index), None)
-            }
-            Some(Outcome::Ignored(ignored)) => (&mut counts.ignored, Some(ignored.index), None),
-            Some(Outcome::Rejected(rejection)) => {
-                let code = rejection.code.as_str();
-                *counts.rejected_by_code.entry(code.to_owned()).or_default() += 1;
-                (&mut counts.rejected, rejection.index, Some((code, rejection.detail)))
-            }
-            Some(Outcome::Created(_)) => {
-                return Err(CliError::new(
-                    Exit::Error,
-                    "unexpected outcome `created` for a proposal",
-                ));
-            }
-        };
-        *count += 1;
-        counts.replayed += u64::from(index.is_some_and(|index| index <= self.start_index));
-        Ok(reason)
     }
 }

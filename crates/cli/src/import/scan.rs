@@ -22,8 +22,10 @@ pub(crate) struct Scan {
     pub(crate) ids_exact: bool,
     /// Rows by event.
     pub(crate) events: BTreeMap<String, u64>,
+    /// Rows by target state or present state.
     pub(crate) targets: BTreeMap<String, u64>,
-    /// The session id of the import: a hash of the imported file's content and the machine name.
+    /// The session id of the import: a hash of the file's content and the machine name, and for a
+    /// table also of the options.
     pub(crate) session: u128,
 }
 
@@ -43,11 +45,13 @@ pub(crate) fn scan(
         targets: BTreeMap::new(),
         session: 0,
     };
+    let mut is_table = true;
     while let Some(row) = rows.next_row()? {
         found.rows = row.number;
-        found.ids += u64::from(known.insert(&row.id));
-        count(&mut found.events, row.propose.event);
-        count(&mut found.targets, row.propose.to);
+        is_table &= row.is_instance();
+        found.ids += u64::from(known.insert(&row.fields.id));
+        count(&mut found.events, row.fields.event);
+        count(&mut found.targets, row.fields.to.or(row.fields.state));
         progress.checked(row.number, rows.bytes_read());
     }
     if known.has_forgotten() {
@@ -59,6 +63,12 @@ pub(crate) fn scan(
     // because a name has no zero byte.
     hash.update(&[0]);
     hash.update(machine.as_bytes());
+    // Creating an instance again does no harm, so a table can be retried with other options. The
+    // events of a log would be applied twice.
+    if is_table {
+        hash.update(&[0]);
+        hash.update(source.options.fingerprint().as_bytes());
+    }
     found.session =
         u128::from_be_bytes(*hash.finish().as_ref().first_chunk().expect("a SHA-256 has 32 bytes"));
     Ok(found)
@@ -84,7 +94,12 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("rows.csv");
         std::fs::write(&path, "id,event\n1,open\n").unwrap();
-        let found = scan(&Source::open(&path).unwrap(), "door", &mut Progress::check(0)).unwrap();
+        let found = scan(
+            &Source::open(&path, Default::default()).unwrap(),
+            "door",
+            &mut Progress::check(0),
+        )
+        .unwrap();
         assert_eq!(found.session, 0xbe75d00b0e682df1f52c31098b5622d7);
     }
 }

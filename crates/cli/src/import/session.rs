@@ -10,7 +10,6 @@ use quorate_api::definition::MachineDefinition;
 use quorate_api::header::SessionRequest;
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::{ProblemCode, WasApplied};
-use quorate_api::proposal::Propose;
 use quorate_api::status_codes::Exit;
 use quorate_client::{Client, ClientError};
 
@@ -45,17 +44,15 @@ pub(crate) struct Watchdog {
 }
 
 impl Session {
-    /// Builds the request that creates the instance for `row`. `acknowledged`: the sequence number
-    /// up to which the cluster may drop stored replies.
-    pub(crate) fn creation(&self, row: &Row, acknowledged: u64) -> Mutation {
-        self.line(row, 2 * row.number - 1, acknowledged)
-    }
-
-    /// Builds the request that proposes `row`. It moves the proposal out of `row.propose`, which is
-    /// empty afterwards.
-    pub(crate) fn proposal(&self, row: &mut Row, acknowledged: u64) -> Mutation {
-        let Propose { event, to, data, expect, .. } = std::mem::take(&mut row.propose);
-        Mutation { event, to, data, expect, ..self.line(row, 2 * row.number, acknowledged) }
+    /// Takes the next request out of `row`: its creation if it `creates`, or else its proposal.
+    /// `acknowledged` is the sequence number up to which the cluster may drop stored replies.
+    pub(crate) fn request(&self, row: &mut Row, acknowledged: u64) -> Mutation {
+        let (line, sequence) = match row.creates {
+            true => (row.take_creation(), 2 * row.number - 1),
+            false => (row.take_proposal(), 2 * row.number),
+        };
+        let request = SessionRequest { session: self.id, sequence, acknowledged };
+        Mutation { machine: self.machine.clone(), request: Some(request.to_string()), ..line }
     }
 
     /// Sends `lines`, one for each of `rows`, and retries until all have a response. An outcome is
@@ -141,13 +138,6 @@ impl Session {
         })
     }
 
-    fn line(&self, row: &Row, sequence: u64, acknowledged: u64) -> Mutation {
-        let request = SessionRequest { session: self.id, sequence, acknowledged };
-        let (machine, id, request) =
-            (self.machine.clone(), row.id.clone(), Some(request.to_string()));
-        Mutation { machine, id, request, ..Mutation::default() }
-    }
-
     /// Retries `call` until the cluster replies. Returns `None` if an earlier import sent the same
     /// request and the cluster no longer stores the reply.
     ///
@@ -190,7 +180,11 @@ impl Session {
             | ClientError::Refused { .. }
             | ClientError::InvalidResponse { .. }
             | _ => {
-                let failure = CliError::from(error);
+                let is_forbidden = matches!(&error, ClientError::Refused { problem, .. } if problem.code == ProblemCode::Forbidden);
+                let mut failure = CliError::from(error);
+                if is_forbidden {
+                    failure = failure.hint("only an operator can import states and original times; a log without its time column (--ignore) needs the role proposer");
+                }
                 Err(match line {
                     Some(line) => failure.context(format_args!("line {line}")),
                     None => failure,
@@ -268,9 +262,9 @@ mod tests {
         let client = Client::new(ClientConfig::new(vec![endpoint]).with_retry(retry)).unwrap();
         let session =
             Session { client, machine: "m".to_owned(), id: 1, watchdog: Watchdog::new(timeout) };
-        let (id, propose) = ("a".to_owned(), Propose::default());
-        let row = Row { number: 1, line: 1, id, creates: true, propose, cells: Vec::new() };
-        let lines = vec![session.creation(&row, 0); 2];
+        let fields = Mutation { id: "a".to_owned(), ..Mutation::default() };
+        let mut row = Row { number: 1, line: 1, creates: true, fields, cells: Vec::new() };
+        let lines = vec![session.request(&mut row, 0); 2];
         session.send_batch(&[row.clone(), row], lines).await
     }
 

@@ -1,85 +1,98 @@
 //! Reads the rows of a CSV or JSON Lines file, one at a time, so that a large file does not take
 //! much memory. Every error is reported with its line.
 
-use std::cell::Cell;
 use std::fs::File;
-use std::io;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::SystemTime;
 
+use quorate_api::batch::Mutation;
 use quorate_api::status_codes::Exit;
 use quorate_api::strict::check_json;
+use quorate_machine::Definition;
 use ring::digest::{Context, SHA256};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 
 use crate::error::CliError;
-use crate::import::row::{Row, RowFields};
+use crate::import::csv::Parser;
+use crate::import::mapping::{Mapping, Options};
+use crate::import::row::{self, Row};
 
 /// The maximum size of a row, in bytes. Without it, an unclosed quote would read the rest of the
 /// file into one cell.
 pub(crate) const MAX_ROW_BYTES: u64 = 1024 * 1024;
-/// The initial capacity of the buffer for a row, in bytes.
-const TYPICAL_ROW_BYTES: usize = 256;
 /// The size of a read from the file, in bytes.
 const BUFFER_BYTES: usize = 64 * 1024;
+/// How the file of rejected rows shows a line of JSON.
+const JSON_COLUMNS: [&str; 7] = ["id", "event", "to", "state", "time", "data", "context"];
 
-/// A file to import.
+/// A file to import, and how to read it.
 #[derive(Clone, Debug)]
 pub(crate) struct Source {
     pub(crate) path: PathBuf,
     pub(crate) bytes: u64,
+    pub(crate) options: Options,
+    /// Gives cells their types, once it has been read from the cluster.
+    pub(crate) definition: Option<Arc<Definition>>,
     modified: Option<SystemTime>,
-    is_jsonl: bool,
+    pub(crate) is_jsonl: bool,
 }
 
 /// Reads the rows of an imported file one at a time, from first to last.
-pub(crate) struct Rows {
-    path: PathBuf,
-    reader: Reader,
+pub(crate) struct Rows<'a> {
+    source: &'a Source,
+    input: BufReader<HashedFile>,
+    /// `None` for JSON Lines.
+    csv: Option<(Parser, Mapping)>,
     /// The names of the columns, in the order of the file.
     pub(crate) columns: Vec<String>,
-    next_number: u64,
+    /// The number and the first line of the last row.
+    number: u64,
+    line: u64,
 }
 
-enum Reader {
-    Csv(csv::Reader<MeteredFile>),
-    Jsonl { reader: BufReader<MeteredFile>, line: u64 },
-}
-
-/// A file reader that counts and hashes the bytes and limits the size of a row.
-struct MeteredFile {
+/// A file reader that counts and hashes the bytes.
+struct HashedFile {
     file: File,
     hash: Context,
     bytes: u64,
-    last_byte: u8,
-    /// The number of bytes read since the end of the last row, to enforce the size limit of a row.
-    since_row: Cell<u64>,
 }
 
-/// A line of a `.jsonl` file.
+/// A line of a `.jsonl` file. The last fields are those that `quorate export` adds.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct JsonRow {
     id: String,
-    #[serde(default)]
-    event: String,
-    #[serde(default)]
-    to: String,
-    #[serde(default)]
-    data: Map<String, Value>,
+    event: Option<String>,
+    to: Option<String>,
+    #[serde(alias = "status")]
+    state: Option<String>,
+    data: Option<Map<String, Value>>,
+    context: Option<Map<String, Value>>,
+    time: Option<Value>,
+    created_at: Option<Value>,
+    updated_at: Option<Value>,
+    #[serde(rename = "revision")]
+    _revision: Option<IgnoredAny>,
+    #[serde(rename = "version")]
+    _version: Option<IgnoredAny>,
 }
+
+/// The fields and the cells of a row; `None` at the end of the file.
+type Found = Option<(Mutation, Vec<String>)>;
 
 impl Source {
     /// Checks that `path` is a regular file, and determines its format from the extension. Does not
     /// read the file.
-    pub(crate) fn open(path: &Path) -> Result<Source, CliError> {
+    pub(crate) fn open(path: &Path, options: Options) -> Result<Source, CliError> {
         let metadata =
             std::fs::metadata(path).map_err(|error| CliError::file(path, "read", &error))?;
         if !metadata.is_file() {
             let what = format!(
-                "{} is not a regular file; an import reads its input twice",
+                "{} is not a regular file; an import reads its input more than once",
                 path.display()
             );
             return Err(CliError::usage(what).hint("save the rows to a file first"));
@@ -94,38 +107,40 @@ impl Source {
                 return Err(CliError::usage(what).hint("use the extension .csv or .jsonl"));
             }
         };
-        let modified = metadata.modified().ok();
-        Ok(Source { path: path.to_owned(), bytes: metadata.len(), modified, is_jsonl })
+        if is_jsonl
+            && !(options.rename.is_empty() && options.ignore.is_empty() && options.null.is_none())
+        {
+            return Err(CliError::usage("--rename, --ignore and --null apply only to CSV files"));
+        }
+        let (path, bytes, modified) = (path.to_owned(), metadata.len(), metadata.modified().ok());
+        Ok(Source { path, bytes, options, definition: None, modified, is_jsonl })
     }
 
     /// Opens the file to import, and returns a reader that starts at the first row.
-    pub(crate) fn rows(&self) -> Result<Rows, CliError> {
-        let file =
-            File::open(&self.path).map_err(|error| CliError::file(&self.path, "read", &error))?;
-        let metered = MeteredFile {
-            file,
-            hash: Context::new(&SHA256),
-            bytes: 0,
-            last_byte: 0,
-            since_row: Cell::new(0),
-        };
-        let path = self.path.clone();
-        if self.is_jsonl {
-            let reader =
-                Reader::Jsonl { reader: BufReader::with_capacity(BUFFER_BYTES, metered), line: 0 };
-            let columns = ["id", "event", "to", "data"].map(str::to_owned).to_vec();
-            return Ok(Rows { path, reader, columns, next_number: 1 });
+    pub(crate) fn rows(&self) -> Result<Rows<'_>, CliError> {
+        let file = File::open(&self.path).map_err(|error| self.failure(1, &error))?;
+        let file = HashedFile { file, hash: Context::new(&SHA256), bytes: 0 };
+        let mut input = BufReader::with_capacity(BUFFER_BYTES, file);
+        let start = input.fill_buf().map_err(|error| self.failure(1, &error))?;
+        if start.starts_with("\u{feff}".as_bytes()) {
+            input.consume(3);
         }
-        let mut csv = csv::ReaderBuilder::new()
-            .has_headers(false)
-            .flexible(true)
-            // Use only LF as the row terminator, so that line numbers are also correct in CRLF
-            // files. The function `cells` strips the CR.
-            .terminator(csv::Terminator::Any(b'\n'))
-            .buffer_capacity(BUFFER_BYTES)
-            .from_reader(metered);
-        let columns = header(&path, &mut csv)?;
-        Ok(Rows { path, reader: Reader::Csv(csv), columns, next_number: 1 })
+        let (mut csv, mut columns) = (None, JSON_COLUMNS.map(str::to_owned).to_vec());
+        if !self.is_jsonl {
+            let mut parser = Parser::new();
+            let header = parser.next(&mut input).map_err(|error| self.failure(parser.line, &error));
+            let Some(header) = header? else {
+                let what = format!("{} is empty; expected a header line", self.path.display());
+                return Err(CliError::new(Exit::Error, what));
+            };
+            let names = header.into_iter().map(|cell| String::from_utf8(cell.bytes));
+            columns = (names.collect::<Result<_, _>>())
+                .map_err(|_| self.invalid(parser.line, "the header is not valid UTF-8"))?;
+            let mapping = Mapping::new(&columns, &self.options, self.definition.as_ref())
+                .map_err(|reason| self.invalid(parser.line, &reason))?;
+            csv = Some((parser, mapping));
+        }
+        Ok(Rows { source: self, input, csv, columns, number: 0, line: 0 })
     }
 
     /// Whether the file has not changed since `open`.
@@ -133,213 +148,118 @@ impl Source {
         let metadata = std::fs::metadata(&self.path);
         metadata.is_ok_and(|now| now.len() == self.bytes && now.modified().ok() == self.modified)
     }
+
+    fn invalid(&self, line: u64, reason: &str) -> CliError {
+        CliError::new(Exit::Error, format!("{}: line {line}: {reason}", self.path.display()))
+    }
+
+    fn failure(&self, line: u64, error: &io::Error) -> CliError {
+        match error.kind() == io::ErrorKind::InvalidData {
+            true => self.invalid(line, &error.to_string()),
+            false => CliError::file(&self.path, "read", error),
+        }
+    }
 }
 
-impl Rows {
+impl Rows<'_> {
     /// The next row, or `None` at the end.
     pub(crate) fn next_row(&mut self) -> Result<Option<Row>, CliError> {
-        let read = match &mut self.reader {
-            Reader::Csv(csv) => next_csv(&self.path, csv, &self.columns)?,
-            Reader::Jsonl { reader, line } => next_jsonl(&self.path, reader, line)?,
-        };
-        let Some((line, parts, cells)) = read else { return Ok(None) };
-        let (id, propose) = parts.check().map_err(|reason| invalid(&self.path, line, &reason))?;
-        let number = self.next_number;
-        self.next_number += 1;
-        Ok(Some(Row { number, line, id, creates: false, propose, cells }))
+        let found = if self.source.is_jsonl { self.next_jsonl() } else { self.next_csv() };
+        let found = found.map_err(|error| self.source.failure(self.line, &error))?;
+        let Some((fields, cells)) = found else { return Ok(None) };
+        row::check(&fields).map_err(|reason| self.source.invalid(self.line, &reason))?;
+        self.number += 1;
+        Ok(Some(Row { number: self.number, line: self.line, creates: false, fields, cells }))
+    }
+
+    /// The columns whose cells are not imported, although the user has not said so.
+    pub(crate) fn unused_columns(&self) -> impl Iterator<Item = &str> {
+        self.csv.iter().flat_map(|(_, mapping)| mapping.unused())
     }
 
     /// The number of bytes read so far.
     pub(crate) fn bytes_read(&self) -> u64 {
-        match &self.reader {
-            Reader::Csv(csv) => csv.get_ref().bytes,
-            Reader::Jsonl { reader, .. } => reader.get_ref().bytes,
-        }
+        self.input.get_ref().bytes
     }
 
     /// The hash of the bytes read so far. After `next_row` has returned `None`, it is the hash of
     /// the whole file.
     pub(crate) fn into_hash(self) -> Context {
-        match self.reader {
-            Reader::Csv(csv) => csv.into_inner().hash,
-            Reader::Jsonl { reader, .. } => reader.into_inner().hash,
+        self.input.into_inner().hash
+    }
+
+    fn next_csv(&mut self) -> io::Result<Found> {
+        let Some((parser, mapping)) = &mut self.csv else { return Ok(None) };
+        let record = parser.next(&mut self.input);
+        self.line = parser.line;
+        let Some(record) = record? else { return Ok(None) };
+        let (len, expected) = (record.len(), self.columns.len());
+        if len != expected {
+            return Err(invalid(format!(
+                "the row has {len} columns, but the header has {expected}"
+            )));
         }
+        let (mut cells, mut quoted) = (Vec::with_capacity(len), Vec::with_capacity(len));
+        for (cell, column) in record.into_iter().zip(&self.columns) {
+            let text = String::from_utf8(cell.bytes);
+            cells.push(text.map_err(|_| invalid(format!("column `{column}` is not valid UTF-8")))?);
+            quoted.push(cell.is_quoted);
+        }
+        let null = self.source.options.null.as_deref().unwrap_or_default();
+        let values = cells.iter().zip(quoted);
+        let values = values.map(|(text, is_quoted)| (is_quoted || text != null).then_some(&**text));
+        let fields = mapping.fields(&values.collect::<Vec<_>>()).map_err(invalid)?;
+        Ok(Some((fields, cells)))
+    }
+
+    fn next_jsonl(&mut self) -> io::Result<Found> {
+        let mut bytes = Vec::new();
+        while bytes.trim_ascii().is_empty() {
+            bytes.clear();
+            if self.input.by_ref().take(MAX_ROW_BYTES + 1).read_until(b'\n', &mut bytes)? == 0 {
+                return Ok(None);
+            }
+            self.line += 1;
+            if bytes.len() as u64 > MAX_ROW_BYTES {
+                return Err(invalid(format!("the line is longer than {MAX_ROW_BYTES} bytes")));
+            }
+        }
+        let text =
+            str::from_utf8(&bytes).map_err(|_| invalid("the line is not valid UTF-8"))?.trim();
+        let row: JsonRow = serde_json::from_str(text).map_err(|error| invalid(message(&error)))?;
+        check_json(text).map_err(|error| invalid(error.to_string()))?;
+
+        let options = &self.source.options;
+        let time = row.time.or(row.created_at).or(row.updated_at);
+        let time = time.map(|time| time.as_str().map_or_else(|| time.to_string(), str::to_owned));
+        let original_time_ms = time.as_ref().map(|time| options.original_time_ms(time)).transpose();
+        let names = [row.event, row.to, row.state];
+        let [event, to, state] = names.each_ref().map(|name| options.name(name.as_ref()?));
+        let objects = [row.data, row.context].map(|it| it.filter(|it| !it.is_empty()));
+        let texts = objects.each_ref().map(|it| serde_json::to_string(it.as_ref()?).ok());
+        let cells = [Some(row.id.clone())].into_iter().chain(names).chain([time]).chain(texts);
+        let [data, context] = objects;
+        let original_time_ms = original_time_ms.map_err(invalid)?;
+        let fields = Mutation {
+            id: row.id,
+            event,
+            to,
+            state,
+            data,
+            context,
+            original_time_ms,
+            ..Mutation::default()
+        };
+        Ok(Some((fields, cells.map(Option::unwrap_or_default).collect())))
     }
 }
 
-impl Read for MeteredFile {
+impl Read for HashedFile {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.since_row.get() > MAX_ROW_BYTES {
-            let reason =
-                format!("the row exceeds {MAX_ROW_BYTES} bytes; check for an unclosed quote");
-            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
-        }
         let count = self.file.read(buffer)?;
         self.hash.update(&buffer[..count]);
         self.bytes += count as u64;
-        self.last_byte = buffer[..count].last().copied().unwrap_or(self.last_byte);
-        self.since_row.set(self.since_row.get() + count as u64);
         Ok(count)
-    }
-}
-
-/// A row that was read: its line number, its cells by column, and its cells in the order of the
-/// file. `None` at the end of the file.
-type Found = Option<(u64, RowFields, Vec<String>)>;
-
-fn header(path: &Path, csv: &mut csv::Reader<MeteredFile>) -> Result<Vec<String>, CliError> {
-    let Some((_, columns)) = cells(path, csv, &[])? else {
-        let what = format!("{} is empty; expected a header line", path.display());
-        return Err(CliError::new(Exit::Error, what));
-    };
-    let found = columns.join(", ");
-    let has = |name: &str| columns.iter().any(|column| column == name);
-    let bad = |reason: String| Err(invalid(path, 1, &reason));
-    if !has("id") {
-        return bad(format!("missing column `id`; found: {found}"));
-    }
-    if !has("event") && !has("to") {
-        return bad(format!("missing column `event` or `to`; found: {found}"));
-    }
-    for (position, column) in columns.iter().enumerate() {
-        if column.is_empty() {
-            return bad(format!("column {} has no name", position + 1));
-        }
-        if columns[..position].contains(column) {
-            return bad(format!("duplicate column `{column}`"));
-        }
-    }
-    Ok(columns)
-}
-
-fn next_csv(
-    path: &Path,
-    csv: &mut csv::Reader<MeteredFile>,
-    columns: &[String],
-) -> Result<Found, CliError> {
-    let Some((line, cells)) = cells(path, csv, columns)? else { return Ok(None) };
-    if cells.len() != columns.len() {
-        let reason =
-            format!("the row has {} columns, but the header has {}", cells.len(), columns.len());
-        return Err(invalid(path, line, &reason));
-    }
-    let mut parts = RowFields::default();
-    for (column, cell) in columns.iter().zip(&cells) {
-        match column.as_str() {
-            "id" => parts.id.clone_from(cell),
-            "event" => parts.event.clone_from(cell),
-            "to" => parts.to.clone_from(cell),
-            _ => {
-                parts.data.insert(column.clone(), Value::String(cell.clone()));
-            }
-        }
-    }
-    Ok(Some((line, parts, cells)))
-}
-
-/// The next CSV record and the number of its first line. Blank lines are skipped.
-fn cells(
-    path: &Path,
-    csv: &mut csv::Reader<MeteredFile>,
-    columns: &[String],
-) -> Result<Option<(u64, Vec<String>)>, CliError> {
-    let mut record = csv::ByteRecord::with_capacity(TYPICAL_ROW_BYTES, columns.len());
-    loop {
-        let before = csv.position().line();
-        let more =
-            csv.read_byte_record(&mut record).map_err(|error| read_failure(path, before, error))?;
-        csv.get_ref().since_row.set(0);
-        if !more {
-            return Ok(None);
-        }
-        if record.len() > 1 || record.get(0) != Some(b"\r") {
-            break;
-        }
-    }
-    let line = first_line(csv, &record);
-    let last = record.len().saturating_sub(1);
-    let mut texts = Vec::with_capacity(record.len());
-    for (position, bytes) in record.iter().enumerate() {
-        let bytes =
-            if position == last { bytes.strip_suffix(b"\r").unwrap_or(bytes) } else { bytes };
-        let text = std::str::from_utf8(bytes).map_err(|_| {
-            let name = columns
-                .get(position)
-                .map_or_else(|| (position + 1).to_string(), |name| format!("`{name}`"));
-            invalid(path, line, &format!("column {name} is not valid UTF-8"))
-        })?;
-        texts.push(text.to_owned());
-    }
-    Ok(Some((line, texts)))
-}
-
-/// Returns the number of the line on which `record` starts, by counting back from the reader's
-/// current line. The record's own position from the `csv` crate is not used, because it is wrong
-/// after blank lines.
-fn first_line(csv: &csv::Reader<MeteredFile>, record: &csv::ByteRecord) -> u64 {
-    let inner = record.as_slice().iter().filter(|byte| **byte == b'\n').count() as u64;
-    let file = csv.get_ref();
-    // The last line of a file may have no line feed.
-    let ended = csv.position().byte() < file.bytes || file.last_byte == b'\n';
-    csv.position().line().saturating_sub(inner + u64::from(ended))
-}
-
-fn read_failure(path: &Path, line: u64, error: csv::Error) -> CliError {
-    let text = error.to_string();
-    match error.into_kind() {
-        csv::ErrorKind::Io(error) if error.kind() != io::ErrorKind::InvalidData => {
-            CliError::file(path, "read", &error)
-        }
-        csv::ErrorKind::Io(error) => invalid(path, line, &error.to_string()),
-        csv::ErrorKind::Utf8 { .. }
-        | csv::ErrorKind::UnequalLengths { .. }
-        | csv::ErrorKind::Seek
-        | csv::ErrorKind::Serialize(_)
-        | csv::ErrorKind::Deserialize { .. }
-        | _ => invalid(path, line, &text),
-    }
-}
-
-fn next_jsonl(
-    path: &Path,
-    reader: &mut BufReader<MeteredFile>,
-    line: &mut u64,
-) -> Result<Found, CliError> {
-    loop {
-        let mut bytes = Vec::new();
-        let mut bounded = reader.by_ref().take(MAX_ROW_BYTES + 1);
-        bounded
-            .read_until(b'\n', &mut bytes)
-            .map_err(|error| CliError::file(path, "read", &error))?;
-        reader.get_ref().since_row.set(0);
-        if bytes.is_empty() {
-            return Ok(None);
-        }
-        *line += 1;
-        if bytes.len() as u64 > MAX_ROW_BYTES {
-            return Err(invalid(
-                path,
-                *line,
-                &format!("the line is longer than {MAX_ROW_BYTES} bytes"),
-            ));
-        }
-        let text = std::str::from_utf8(&bytes)
-            .map_err(|_| invalid(path, *line, "the line is not valid UTF-8"))?;
-        let text = text.strip_prefix('\u{feff}').filter(|_| *line == 1).unwrap_or(text).trim();
-        if text.is_empty() {
-            continue;
-        }
-        let row = serde_json::from_str::<JsonRow>(text)
-            .map_err(|error| invalid(path, *line, &message(&error)))?;
-        check_json(text).map_err(|error| invalid(path, *line, &error.to_string()))?;
-        let data = if row.data.is_empty() {
-            String::new()
-        } else {
-            Value::Object(row.data.clone()).to_string()
-        };
-        let cells = vec![row.id.clone(), row.event.clone(), row.to.clone(), data];
-        let parts = RowFields { id: row.id, event: row.event, to: row.to, data: row.data };
-        return Ok(Some((*line, parts, cells)));
     }
 }
 
@@ -350,6 +270,6 @@ fn message(error: &serde_json::Error) -> String {
     format!("{text} (column {})", error.column())
 }
 
-fn invalid(path: &Path, line: u64, reason: &str) -> CliError {
-    CliError::new(Exit::Error, format!("{}: line {line}: {reason}", path.display()))
+fn invalid(reason: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason.into())
 }

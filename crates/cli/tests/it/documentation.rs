@@ -175,6 +175,17 @@ fn cli_docs_match_the_output() {
         .check(0, &["out:cluster.members", "out:./node-1"]);
 }
 
+#[test]
+fn the_guides_to_import_export_and_scenarios_work() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start(1, &dir.path().join("data"));
+    for page in ["import-export.md", "scenarios.md"] {
+        let examples = examples(page, dir.path());
+        assert!(examples.len() >= 2, "{page} lost its examples");
+        run(examples, dir.path(), &dev.endpoints);
+    }
+}
+
 /// The examples in docs/recipes.md must give the output that the document shows, without a cluster.
 #[test]
 fn recipes_match_the_output() {

@@ -67,7 +67,9 @@ fn importing_the_sample_twice_is_idempotent() {
     let dev = with_incident(3, dir.path());
     let file = write(dir.path(), "sample.csv", sample_text("incidents-sample.csv"));
     let expected = expected();
+    let dry = dev.run(&["import", &file, "--machine", "incident", "--dry-run", "-o", "json"]);
     let first = import(&dev, &file, "incident");
+    assert_eq!(counts(&dry.json()), counts(&first), "a dry run predicts the outcomes");
     assert_eq!(
         [&first["rows"], &first["created"], &first["committed"], &first["rejected"]],
         [
@@ -213,7 +215,20 @@ fn a_broken_file_is_refused_with_the_line_before_anything_is_proposed() {
     let table: &[(&str, &[u8], &str)] = &[
         ("empty.csv", b"", "is empty"),
         ("no-id.csv", b"name,event\na,start\n", "line 1: missing column `id`; found: name, event"),
-        ("no-event.csv", b"id,state\na,start\n", "line 1: missing column `event` or `to`"),
+        ("no-event.csv", b"id,note\na,start\n", "line 1: missing column `event` or `to`"),
+        ("states.csv", b"id,state,status\n", "line 1: `state` and `status` both name the state"),
+        (
+            "quote.csv",
+            b"id,event,note\na,start,\"x\nb,start,y\n",
+            "line 2: column 3 has an unclosed quote",
+        ),
+        (
+            "zone.csv",
+            b"id,event,time\na,start,2024-01-02 03:04:05\n",
+            "give its zone with --time-zone",
+        ),
+        ("old.csv", b"id,event,time\na,start,1969-12-31T00:00:00Z\n", "is before 1970"),
+        ("late.csv", b"id,event,time\na,start,2999-01-01T00:00:00Z\n", "is in the future"),
         ("twice.csv", b"id,event,id\na,start,b\n", "line 1: duplicate column `id`"),
         (
             "short.csv",
@@ -235,15 +250,15 @@ fn a_broken_file_is_refused_with_the_line_before_anything_is_proposed() {
         (
             "neither.csv",
             b"id,event,to\na,start,\nb,,\n",
-            "line 3: either `event` or `to` is required",
+            "line 3: either `event`, `to` or `state` is required",
         ),
         (
             "both.csv",
             b"id,event,to\na,start,Running\n",
-            "line 2: `event` and `to` are mutually exclusive",
+            "line 2: `state`, `event` and `to` are mutually exclusive",
         ),
         ("no-name.csv", b"id,event\n,start\n", "line 2: `id`: id must not be empty"),
-        ("space.csv", b"id,event\na,\"start now\"\n", "line 2: `event`: invalid character"),
+        ("space.csv", b"id,event\na,\"start*now\"\n", "line 2: `event`: invalid character"),
         ("endless.csv", long.as_bytes(), "line 2: the row exceeds"),
         (
             "key.jsonl",
@@ -283,6 +298,9 @@ fn a_dry_run_counts_and_proposes_nothing() {
         run.check(0, &["err:lifecycle has no event `strat`: 1 row will be rejected"]).json();
     assert_eq!([&report["rows"], &report["ids"]], [&json!(3), &json!(2)], "{run:#?}");
     assert_eq!(report["events"], json!({"start": 1, "stop": 1, "strat": 1}));
+    assert_eq!(report["rejected_by_code"], json!({"unknown_event": 1}));
+    run.check(0, &["err:line 4: unknown_event", "err:did you mean `start`?"]);
+    assert!(!Path::new(&format!("{file}.rejected.csv")).exists());
     assert_eq!(dev.run(&["count", "lifecycle", "-o", "json"]).json()["total"], 0);
     dev.run(&["import", &file, "--machine", "lifecicle", "--dry-run"])
         .check(5, &["err:did you mean"]);

@@ -3,6 +3,7 @@
 
 mod generated_clients;
 mod grpcurl;
+mod process_mining;
 mod proxies;
 mod sse;
 mod tools;

@@ -52,7 +52,7 @@ struct CheckReport {
 pub(crate) fn run(output: &mut Output, args: CheckArgs) -> Result<Exit, CliError> {
     let CheckArgs { files, strict, run, context } = args;
     if let Some(steps) = run {
-        return check_and_simulate(output, &files, context, &steps);
+        return check_and_simulate(output, &files, context.as_deref(), &steps);
     }
     let mut reports = Vec::new();
     let mut unreadable = None;
@@ -97,13 +97,11 @@ pub(crate) fn run(output: &mut Output, args: CheckArgs) -> Result<Exit, CliError
 fn check_and_simulate(
     output: &mut Output,
     files: &[PathBuf],
-    context: Option<String>,
+    context: Option<&str>,
     steps: &str,
 ) -> Result<Exit, CliError> {
     let [file] = files else { return Err(CliError::usage("--run requires exactly one file")) };
-    if let Some(context) = &context {
-        json_object("--context", context)?;
-    }
+    let context = context.map(|text| json_object("--context", text)).transpose()?;
     let source = DefinitionFile::read(file)?;
     source.print_diagnostics();
     match &source.checked.definition {

@@ -9,15 +9,15 @@ use crate::error::CliError;
 use crate::output::stderr::note;
 
 /// A definition file with its diagnostics.
-pub(super) struct DefinitionFile {
-    pub(super) path: PathBuf,
-    pub(super) text: String,
-    pub(super) format: Format,
-    pub(super) checked: quorate_machine::Checked,
+pub(crate) struct DefinitionFile {
+    pub(crate) path: PathBuf,
+    pub(crate) text: String,
+    pub(crate) format: Format,
+    pub(crate) checked: quorate_machine::Checked,
 }
 
 impl DefinitionFile {
-    pub(super) fn read(path: &Path) -> Result<DefinitionFile, CliError> {
+    pub(crate) fn read(path: &Path) -> Result<DefinitionFile, CliError> {
         let name = path.to_string_lossy();
         let Some(format) = Format::of_file_name(&name) else {
             return Err(CliError::usage(format!(
@@ -39,7 +39,7 @@ impl DefinitionFile {
     }
 
     /// Writes errors and warnings to stderr.
-    pub(super) fn print_diagnostics(&self) {
+    pub(crate) fn print_diagnostics(&self) {
         for diagnostic in self.checked.errors.iter().chain(&self.checked.warnings) {
             note(diagnostic.render(&self.path.to_string_lossy(), &self.text).trim_end());
             note("");

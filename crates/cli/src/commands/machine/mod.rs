@@ -4,7 +4,7 @@
 pub(crate) mod apply;
 pub(crate) mod check;
 pub(crate) mod diagram;
-mod file;
+pub(crate) mod file;
 pub(crate) mod init;
 pub(crate) mod migrate;
 mod simulate;

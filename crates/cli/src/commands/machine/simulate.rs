@@ -1,14 +1,16 @@
 //! `quorate check --run`: simulates one instance without a cluster.
 
-use quorate::{Context, EntryId, Index, StateMachine, Term};
+use quorate_api::batch::Mutation;
+use quorate_api::outcome::Outcome;
 use quorate_api::status_codes::Exit;
-use quorate_machine::{Command, Definition, ProposeCommand, Registry, Reply, Trigger};
+use quorate_machine::Definition;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::error::CliError;
 use crate::options::json_object;
 use crate::output::{Output, OutputFormat};
+use crate::simulation::{Caller, START_MS, Simulation};
 
 /// The id of the temporary instance that `check --run` creates.
 const ID: &str = "simulated";
@@ -24,16 +26,6 @@ struct StepResult {
     context: Option<Map<String, Value>>,
 }
 
-/// A local state machine with one instance and a simulated clock.
-struct Simulation<'a> {
-    registry: Registry,
-    machine: &'a str,
-    index: u64,
-    now_ms: u64,
-    /// The user that sends the next simulated event, such as `ann` in the step `ann: ship`.
-    actor: Option<String>,
-}
-
 /// Simulates one instance of `definition` without a cluster. `steps` is the value of `--run`: a
 /// list of events and waiting times. Prints the state of the instance after each step.
 ///
@@ -42,29 +34,26 @@ struct Simulation<'a> {
 pub(super) fn run(
     output: &mut Output,
     definition: &Definition,
-    context: Option<String>,
+    context: Option<Map<String, Value>>,
     steps: &str,
 ) -> Result<Exit, CliError> {
-    let mut simulation = Simulation {
-        registry: Registry::new(),
-        machine: definition.name(),
-        index: 0,
-        now_ms: 0,
-        actor: None,
-    };
-    let (canonical_json, hash) = (definition.canonical_json().to_owned(), definition.hash());
-    simulation.apply(Command::Define { canonical_json, hash });
-    let create =
-        Command::Create { machine: simulation.machine.to_owned(), id: ID.to_owned(), context };
+    let mut simulation = Simulation::new(definition, START_MS);
+    let create = Mutation { id: ID.to_owned(), context, ..Mutation::default() };
     let mut rows = Vec::new();
-    let mut rejected = simulation.play("(new)", create, &mut rows);
+    let outcome = simulation.mutate(create, Caller::default());
+    let mut rejected = report(&simulation, "(new)", outcome, &mut rows);
     for step in split(steps) {
         if let Some(later) = step.strip_prefix('+') {
             let later = humantime::parse_duration(later).map_err(|error| {
                 CliError::usage(format!("--run: {step:?} is not a valid duration: {error}"))
                     .hint("for example: +30m")
             })?;
-            simulation.wait(step, u64::try_from(later.as_millis()).unwrap_or(u64::MAX), &mut rows);
+            wait(
+                &mut simulation,
+                step,
+                u64::try_from(later.as_millis()).unwrap_or(u64::MAX),
+                &mut rows,
+            );
             continue;
         }
         let (actor, proposal) = match step.split_once(": ") {
@@ -73,25 +62,13 @@ pub(super) fn run(
             }
             _ => (None, step),
         };
-        simulation.actor = actor;
-        let (event, data) = proposal
-            .split_once(' ')
-            .map_or((proposal, None), |(event, data)| (event, Some(data.trim())));
-        if let Some(data) = data {
-            json_object(&format!("--run: {event}"), data)?;
-        }
-        let proposal = ProposeCommand {
-            machine: simulation.machine.to_owned(),
-            id: ID.to_owned(),
-            trigger: Trigger::Event(event.to_owned()),
-            data: data.map(str::to_owned),
-            expect: Default::default(),
-            roles: None,
-            create: None,
-        };
-        let name = step.strip_suffix(data.unwrap_or_default()).unwrap_or(step).trim();
-        let reason = simulation.play(name, Command::Propose(proposal), &mut rows);
-        rejected = rejected.or(reason);
+        let (event, data) = proposal.split_at(proposal.find('{').unwrap_or(proposal.len()));
+        let name = step.strip_suffix(data).unwrap_or(step).trim();
+        let data = (!data.is_empty()).then(|| json_object(&format!("--run: {name}"), data));
+        let (id, event, data) = (ID.to_owned(), Some(event.trim().to_owned()), data.transpose()?);
+        let proposal = Mutation { id, event, data, ..Mutation::default() };
+        let outcome = simulation.mutate(proposal, Caller { actor, roles: None });
+        rejected = rejected.or(report(&simulation, name, outcome, &mut rows));
     }
     match output.format {
         OutputFormat::Json => output.value(&rows)?,
@@ -107,59 +84,44 @@ pub(super) fn run(
     }
 }
 
-impl Simulation<'_> {
-    fn next_entry(&mut self) -> Context {
-        self.index += 1;
-        Context::new(EntryId { term: Term(1), index: Index(self.index) }, self.now_ms)
-            .with_actor(self.actor.clone())
-            .with_level(self.registry.max_feature_level())
-    }
-
-    fn apply(&mut self, command: Command) -> Reply {
-        let context = self.next_entry();
-        self.registry.apply(&context, command)
-    }
-
-    /// Applies a command. Returns the reason if it is rejected.
-    fn play(&mut self, step: &str, command: Command, rows: &mut Vec<StepResult>) -> Option<String> {
-        let reply = self.apply(command);
-        if let Reply::Rejected(rejected) = &reply {
-            let code = rejected.reason.code().as_str();
-            rows.push(self.row(step, format!("rejected: {code}")));
-            return Some(format!("{code}: {}", rejected.reason));
+/// Adds the row for an outcome. Returns the reason if it is a rejection.
+fn report(
+    simulation: &Simulation,
+    step: &str,
+    outcome: Outcome,
+    rows: &mut Vec<StepResult>,
+) -> Option<String> {
+    let (outcome, reason) = match outcome {
+        Outcome::Created(_) | Outcome::Committed(_) => ("done".to_owned(), None),
+        Outcome::Ignored(_) => ("ignored".to_owned(), None),
+        Outcome::Rejected(rejection) => {
+            let code = rejection.code.as_str();
+            (format!("rejected: {code}"), Some(format!("{code}: {}", rejection.detail)))
         }
-        let outcome = if matches!(reply, Reply::Ignored(_)) { "ignored" } else { "done" };
-        rows.push(self.row(step, outcome.to_owned()));
-        None
-    }
+    };
+    rows.push(StepResult::of(simulation, step, outcome));
+    reason
+}
 
-    /// Advances the simulated clock by `later_ms`. Adds a row for each timeout that expires
-    /// meanwhile.
-    fn wait(&mut self, step: &str, later_ms: u64, rows: &mut Vec<StepResult>) {
-        let until_ms = self.now_ms.saturating_add(later_ms);
-        while let Some(at_ms) = self.registry.wake_at_ms().filter(|at_ms| *at_ms <= until_ms) {
-            self.now_ms = at_ms;
-            let context = self.next_entry();
-            self.registry.wake(&context);
-            rows.push(self.row(step, "timed out".to_owned()));
-            if rows.len() > MAX_ROWS {
-                break;
-            }
-        }
-        self.now_ms = until_ms;
+/// Advances the simulated clock by `later_ms`. Adds a row for each timer that fires meanwhile.
+fn wait(simulation: &mut Simulation, step: &str, later_ms: u64, rows: &mut Vec<StepResult>) {
+    let until_ms = simulation.now_ms.saturating_add(later_ms);
+    while rows.len() <= MAX_ROWS && simulation.advance(until_ms) {
+        rows.push(StepResult::of(simulation, step, "timed out".to_owned()));
     }
+    simulation.now_ms = until_ms;
+}
 
-    fn row(&self, step: &str, outcome: String) -> StepResult {
-        let (step, instance) = (step.to_owned(), self.registry.instance(self.machine, ID).ok());
-        let Some(instance) = instance else {
+impl StepResult {
+    fn of(simulation: &Simulation, step: &str, outcome: String) -> StepResult {
+        let step = step.to_owned();
+        let Some(instance) = simulation.instance(ID) else {
             return StepResult { step, outcome, state: None, revision: None, context: None };
         };
         let (revision, context) = (Some(instance.revision), Some(instance.context));
         StepResult { step, outcome, state: Some(instance.state), revision, context }
     }
-}
 
-impl StepResult {
     fn row(self) -> Vec<String> {
         let StepResult { step, outcome, state, revision, context } = self;
         let revision = revision.map(|revision| revision.to_string()).unwrap_or_default();

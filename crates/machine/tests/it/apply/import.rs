@@ -56,6 +56,39 @@ fn an_instance_is_imported_in_its_present_state_with_timers_from_the_log_time() 
 }
 
 #[test]
+fn an_import_into_a_nested_state_starts_its_timers_but_runs_nothing() {
+    let mut driver = driver();
+    driver.define(
+        r#"
+        format = 1
+        machine = "order"
+        version = 2
+        initial = "Open"
+        entry = { n = "1" }
+        context.n = { type = "int", default = 0 }
+        context.since = { type = "timestamp", defaultExpr = "created" }
+        states.Done.type = "final"
+        [states.Open]
+        initial = "New"
+        entry = { n = "2" }
+        after.1d = "Done"
+        states.New.always = "Paid"
+        states.Paid.after.1h = "New"
+        "#,
+    );
+    for (state, leaf, timers) in [("Open", "Open.New", 1), ("Open.Paid", "Open.Paid", 2)] {
+        driver.apply(&instance(state, Some(state), Some(5_000)));
+        let found = driver.registry.instance("order", state).unwrap();
+        assert_eq!((found.state.as_str(), found.timers.len()), (leaf, timers));
+        let expected = serde_json::json!({"n": 0, "since": "1970-01-01T00:00:05Z"});
+        assert_eq!(serde_json::Value::Object(found.context), expected);
+    }
+    // An original time alone changes nothing about the creation.
+    let reply = driver.apply(&instance("1", None, Some(5_000)));
+    assert_eq!(summary(&reply), "created order/1 Open.Paid r1");
+}
+
+#[test]
 fn an_import_respects_limits_and_existing_instances() {
     let mut driver = driver();
     for (id, state, expected) in [
@@ -63,7 +96,7 @@ fn an_import_respects_limits_and_existing_instances() {
         ("2", "Paid", "created"),
         ("3", "Paid", "limit_reached"),
         ("1", "Done", "already_exists"),
-        ("4", "Payed", "no_transition"),
+        ("4", "Refunded", "no_transition"),
         ("4", "Done", "created"),
     ] {
         let reply = summary(&driver.apply(&instance(id, Some(state), None)));

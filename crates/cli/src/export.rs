@@ -1,0 +1,338 @@
+//! `quorate export`: writes the instances of a machine, or their histories, a page at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, IsTerminal, Write};
+
+use quorate_api::history::{HistoryKind, HistoryRecord};
+use quorate_api::instance::InstanceSummary;
+use quorate_api::status_codes::Exit;
+use quorate_api::text::escape_lines;
+use quorate_client::{Client, ClientError, HistoryQuery, ListQuery, PageQuery};
+use quorate_machine::Kind;
+use serde_json::{Map, Value};
+
+use crate::context::{Context, parse_definition};
+use crate::error::CliError;
+use crate::output::pages::PAGE_LEN;
+use crate::output::stderr::warn;
+use crate::output::{OutputFormat, pluralize, timestamp};
+use crate::time::utc_ms;
+
+const INSTANCE_COLUMNS: &[&str] =
+    &["id", "state", "created_at", "updated_at", "revision", "version"];
+const HISTORY_COLUMNS: &[&str] = &[
+    "id",
+    "revision",
+    "time",
+    "outcome",
+    "event",
+    "from",
+    "to",
+    "code",
+    "actor",
+    "log_time",
+    "original_time",
+    "version",
+    "data",
+];
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct ExportArgs {
+    /// The machine name
+    machine: String,
+    /// Export one row for each transition, rather than for each instance
+    #[arg(long)]
+    history: bool,
+    /// The file format [default: csv, or jsonl with --output jsonl]
+    #[arg(long)]
+    format: Option<Format>,
+    /// Only export instances that are in this state
+    #[arg(long)]
+    state: Option<String>,
+    /// Only export instances that match this condition, e.g. 'ctx.amount > 100'
+    #[arg(long = "where", value_name = "CONDITION")]
+    condition: Option<String>,
+    /// Only export rows whose `time` or `updated_at` is at or after this time, e.g. 2026-01-31
+    #[arg(long, value_name = "TIME", value_parser = utc_ms)]
+    since: Option<u64>,
+    /// Only export rows whose `time` or `updated_at` is before this time
+    #[arg(long, value_name = "TIME", value_parser = utc_ms)]
+    until: Option<u64>,
+    /// Include rejected proposals in the history
+    #[arg(long, requires = "history")]
+    rejections: bool,
+}
+
+#[derive(Copy, Clone, PartialEq, Eq, Debug, clap::ValueEnum)]
+enum Format {
+    Csv,
+    Jsonl,
+}
+
+struct Exporter<'a> {
+    client: &'a Client,
+    args: &'a ExportArgs,
+    format: Format,
+    columns: &'static [&'static str],
+    /// The context fields of all versions, which CSV has as columns.
+    fields: BTreeSet<String>,
+    /// For each version, the fields of the type `json`, whose strings keep their quotes.
+    json_fields: BTreeMap<u64, BTreeSet<String>>,
+    /// The output that has not been written yet.
+    text: String,
+}
+
+pub(crate) async fn run(context: &mut Context, args: ExportArgs) -> Result<Exit, CliError> {
+    let format = match (args.format, context.output.format) {
+        (Some(format), _) => format,
+        (None, OutputFormat::Table) => Format::Csv,
+        (None, OutputFormat::Jsonl) => Format::Jsonl,
+        (None, OutputFormat::Json) => {
+            return Err(
+                CliError::usage("an export cannot be one JSON document").hint("use --format jsonl")
+            );
+        }
+    };
+    let mut exporter = Exporter {
+        client: &context.client,
+        args: &args,
+        format,
+        columns: if args.history { HISTORY_COLUMNS } else { INSTANCE_COLUMNS },
+        fields: BTreeSet::new(),
+        json_fields: BTreeMap::new(),
+        text: String::new(),
+    };
+    if format == Format::Csv {
+        exporter.header().await?;
+    }
+    let mut query = ListQuery::default().with_context(true).with_limit(PAGE_LEN);
+    (query.state, query.condition) = (args.state.clone(), args.condition.clone());
+    if args.history {
+        exporter.histories(query).await?
+    } else {
+        exporter.instances(query).await?
+    }
+    Ok(Exit::Ok)
+}
+
+impl Exporter<'_> {
+    fn failure(&self, error: ClientError) -> CliError {
+        CliError::from_read(error, &self.args.machine)
+    }
+
+    async fn header(&mut self) -> Result<(), CliError> {
+        let (client, machine) = (self.client, &self.args.machine);
+        let mut query = PageQuery::default().with_limit(PAGE_LEN);
+        let versions = loop {
+            let page = client.machines(&query).await?;
+            let found = page.machines.into_iter().find(|it| it.machine == *machine);
+            // If there is no such machine, the first page of rows says so.
+            if found.is_some() || page.cursor.is_none() {
+                break found.map(|it| it.versions).unwrap_or_default();
+            }
+            query.cursor = page.cursor;
+        };
+        for version in versions {
+            let found = client.machine_version(machine, version).await;
+            let definition = parse_definition(&found.map_err(|error| self.failure(error))?)?;
+            let fields = definition.context().iter();
+            self.fields.extend(fields.clone().map(|field| field.name.clone()));
+            let json = fields.filter(|field| field.kind.kind() == Kind::Json);
+            self.json_fields.insert(version, json.map(|field| field.name.clone()).collect());
+        }
+        self.text = self.columns.join(",");
+        self.text.extend(self.fields.iter().map(|name| format!(",ctx.{name}")));
+        self.text.push('\n');
+        Ok(())
+    }
+
+    async fn instances(&mut self, mut query: ListQuery) -> Result<(), CliError> {
+        loop {
+            let page = self.client.list(&self.args.machine, &query).await;
+            let page = page.map_err(|error| self.failure(error))?;
+            for row in page.instances {
+                let InstanceSummary {
+                    id, state, created_ms, changed_ms, revision, version, ..
+                } = row;
+                let cells = [
+                    id.into(),
+                    state.into(),
+                    time(created_ms),
+                    time(changed_ms),
+                    revision.into(),
+                    version.into(),
+                ];
+                self.row(changed_ms, &cells, version, row.context)?;
+            }
+            query.cursor = page.cursor;
+            if !self.flush()? || query.cursor.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn histories(&mut self, mut query: ListQuery) -> Result<(), CliError> {
+        let (client, machine, mut incomplete) = (self.client, &self.args.machine, 0);
+        loop {
+            let list = client.histories(machine, &query).await;
+            let list = list.map_err(|error| self.failure(error))?;
+            for mut page in list.histories {
+                let (mut latest_ms, mut is_complete) = (0, page.oldest_revision == 1);
+                loop {
+                    for record in page.records {
+                        self.record(&page.id, record, &mut latest_ms)?;
+                    }
+                    let Some(next) = page.next else { break };
+                    if !self.flush()? {
+                        return Ok(());
+                    }
+                    let rest = HistoryQuery::default().with_from(next).with_limit(PAGE_LEN);
+                    page = match client.history(machine, &page.id, &rest).await {
+                        Ok(page) => page,
+                        // The instance was deleted or its history cut since the last page.
+                        Err(ClientError::Refused { status: 404 | 410, .. }) => {
+                            is_complete = false;
+                            break;
+                        }
+                        Err(error) => return Err(self.failure(error)),
+                    };
+                }
+                incomplete += u64::from(!is_complete);
+            }
+            query.cursor = list.cursor;
+            if !self.flush()? || query.cursor.is_none() {
+                break;
+            }
+        }
+        if incomplete > 0 {
+            let histories = pluralize(incomplete, "history is", "histories are");
+            warn(&format!("{histories} incomplete, because records were discarded or deleted"));
+        }
+        Ok(())
+    }
+
+    /// Adds a record of an instance whose earlier rows reach to `latest_ms`.
+    fn record(
+        &mut self,
+        id: &str,
+        record: HistoryRecord,
+        latest_ms: &mut u64,
+    ) -> Result<(), CliError> {
+        // Every row has an event, because pm4py drops those without an activity.
+        let label = |event: &str| Some(event.to_owned());
+        let (outcome, event, from, to, code) = match record.kind {
+            HistoryKind::Created { to } => ("created", label("(create)"), None, Some(to), None),
+            HistoryKind::Committed { event, from, to } => {
+                ("committed", Some(event), Some(from), Some(to), None)
+            }
+            HistoryKind::TimedOut { from, to, timer } => {
+                let event = if timer == "timeout" {
+                    format!("({timer})")
+                } else {
+                    format!("(after {timer})")
+                };
+                ("timed_out", Some(event), Some(from), Some(to), None)
+            }
+            HistoryKind::Forced { from, to } => {
+                ("forced", label("(force)"), Some(from), Some(to), None)
+            }
+            HistoryKind::Migrated { to } => ("migrated", label("(migrate)"), None, Some(to), None),
+            HistoryKind::Rejected { event, to, state, code } if self.args.rejections => {
+                ("rejected", event, Some(state), to, Some(code.as_str()))
+            }
+            HistoryKind::Rejected { .. } | HistoryKind::Deleted { .. } | HistoryKind::Defined => {
+                return Ok(());
+            }
+        };
+        // Process-mining tools sort by time, so an earlier one would reorder the transitions.
+        *latest_ms = record.original_time_ms.unwrap_or(record.time_ms).max(*latest_ms);
+        let cells = [
+            id.into(),
+            record.revision.into(),
+            time(*latest_ms),
+            outcome.into(),
+            event.into(),
+            from.into(),
+            to.into(),
+            code.into(),
+            record.actor.into(),
+            time(record.time_ms),
+            record.original_time_ms.map(time).into(),
+            record.version.into(),
+            record.data.into(),
+        ];
+        self.row(*latest_ms, &cells, record.version, record.context)
+    }
+
+    fn row(
+        &mut self,
+        time_ms: u64,
+        cells: &[Value],
+        version: u64,
+        context: Option<Map<String, Value>>,
+    ) -> Result<(), CliError> {
+        let ExportArgs { since, until, .. } = self.args;
+        if !(since.unwrap_or(0)..until.unwrap_or(u64::MAX)).contains(&time_ms) {
+            return Ok(());
+        }
+        if self.format == Format::Jsonl {
+            let context = context.map_or(Value::Null, Value::Object);
+            let members = self.columns.iter().zip(cells).chain([(&"context", &context)]);
+            let members = members.filter(|(_, value)| !value.is_null());
+            let members: Vec<_> =
+                members.map(|(name, value)| format!("\"{name}\":{value}")).collect();
+            self.text.extend(["{", &members.join(","), "}\n"]);
+            return Ok(());
+        }
+        let Some(json_fields) = self.json_fields.get(&version) else {
+            let what =
+                format!("version {version} was applied during the export, which is incomplete");
+            return Err(CliError::new(Exit::Error, what).hint("run the export again"));
+        };
+        for cell in cells {
+            push_cell(&mut self.text, Some(cell).filter(|cell| !cell.is_null()), false);
+        }
+        for name in &self.fields {
+            let value = context.as_ref().and_then(|context| context.get(name));
+            push_cell(&mut self.text, value, json_fields.contains(name));
+        }
+        self.text.pop();
+        self.text.push('\n');
+        Ok(())
+    }
+
+    /// Writes the rows so far. Returns false if the reader has closed the pipe.
+    fn flush(&mut self) -> Result<bool, CliError> {
+        let (text, mut stdout) = (std::mem::take(&mut self.text), io::stdout().lock());
+        // A file gets the exact data, but a terminal must not get its escape sequences.
+        let text = if stdout.is_terminal() { escape_lines(&text) } else { text.as_str().into() };
+        match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
+            Ok(()) => Ok(true),
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
+            Err(error) => {
+                Err(CliError::new(Exit::Error, format!("cannot write to stdout: {error}")))
+            }
+        }
+    }
+}
+
+fn time(time_ms: u64) -> Value {
+    timestamp(time_ms).into()
+}
+
+/// Appends a CSV cell and a comma. As in PostgreSQL, no value is an empty cell and the empty string
+/// is `""`; the `csv` crate cannot write that difference.
+fn push_cell(row: &mut String, value: Option<&Value>, as_json: bool) {
+    if let Some(value) = value {
+        let text = match value.as_str().filter(|_| !as_json) {
+            Some(text) => text,
+            None => &value.to_string(),
+        };
+        if text.is_empty() || text.contains([',', '"', '\r', '\n']) {
+            row.extend(["\"", &text.replace('"', "\"\""), "\""]);
+        } else {
+            row.push_str(text);
+        }
+    }
+    row.push(',');
+}

@@ -1,0 +1,210 @@
+//! Plays the steps of a scenario, and checks their expectations.
+
+use quorate_api::batch::Mutation;
+use quorate_api::history::{HistoryKind, MAX_ORIGINAL_TIME_MS};
+use quorate_api::instance::{Instance, Timer};
+use quorate_api::outcome::Outcome;
+use quorate_machine::{Definition, Filter, Kind, is_within_path};
+use serde_json::Value;
+use toml::Spanned;
+
+use super::file::{Deadline, Delay, Expect, Fault, Scenario, Step, Time};
+use crate::output::timestamp;
+use crate::simulation::{Caller, Simulation};
+
+/// The instance of a step that names none.
+const DEFAULT_ID: &str = "1";
+/// Ends a step in which timers keep starting each other.
+const MAX_TIMERS_PER_STEP: usize = 100_000;
+
+/// Runs a scenario in an empty registry, up to its first failure.
+pub(super) fn run(
+    definition: &Definition,
+    scenario: &Scenario,
+    start_ms: u64,
+) -> Result<(), Fault> {
+    let mut simulation = Simulation::new(definition, start_ms);
+    for step in &scenario.steps {
+        let id = step.get_ref().id.as_deref().unwrap_or(DEFAULT_ID);
+        play(&mut simulation, definition, id, step).map_err(|fault| {
+            let now = timestamp(simulation.now_ms);
+            let hint = match simulation.instance(id) {
+                Some(Instance { state, context, .. }) => {
+                    format!("at {now}, instance {id} is in {state} with {}", Value::Object(context))
+                }
+                None => format!("at {now}, instance {id} does not exist"),
+            };
+            Fault { hint: Some(hint), ..fault }
+        })?;
+    }
+    Ok(())
+}
+
+fn play(
+    simulation: &mut Simulation,
+    definition: &Definition,
+    id: &str,
+    spanned: &Spanned<Step>,
+) -> Result<(), Fault> {
+    let (step, first_index) = (spanned.get_ref(), simulation.index + 1);
+    let mutation = Mutation {
+        id: id.to_owned(),
+        context: step.create.as_ref().map(|context| context.0.clone()),
+        state: step.start_in.clone(),
+        event: step.event.clone(),
+        to: step.to.clone(),
+        data: step.data.as_ref().map(|data| data.0.clone()),
+        ..Mutation::default()
+    };
+    let caller = Caller { actor: step.actor.clone(), roles: step.roles.clone() };
+    let writes = step.create.is_some() || step.event.is_some() || step.to.is_some();
+    let outcome = writes.then(|| simulation.mutate(mutation, caller));
+
+    let until_ms = match (step.skip, step.until) {
+        (Some(Delay(delay_ms)), _) => simulation.now_ms.saturating_add(delay_ms),
+        (_, Some(Time(time_ms))) => time_ms,
+        (None, None) => simulation.now_ms,
+    };
+    if !(simulation.now_ms..=MAX_ORIGINAL_TIME_MS).contains(&until_ms) {
+        return Err(Fault::at(spanned, "the clock cannot go back, or beyond the year 9999"));
+    }
+    if (0..=MAX_TIMERS_PER_STEP).all(|_| simulation.advance(until_ms)) {
+        return Err(Fault::at(spanned, format!("more than {MAX_TIMERS_PER_STEP} timers fired")));
+    }
+
+    let rejection = match &outcome {
+        Some(Outcome::Rejected(it)) => Some((it.code.as_str(), it.detail.clone())),
+        Some(_) | None => failed_timer(simulation, id, first_index),
+    };
+    match (&step.expect.rejected, rejection) {
+        (None, None) => {}
+        (None, Some((code, detail))) => {
+            return Err(Fault::at(spanned, format!("unexpected rejection: {code}: {detail}")));
+        }
+        (Some(expected), Some((code, _))) if expected.get_ref() == code => {}
+        (Some(expected), found) => {
+            let found = found.map_or("none".to_owned(), |(code, why)| format!("{code}: {why}"));
+            return Err(mismatch(expected, "rejection", expected.get_ref(), found));
+        }
+    }
+    let instance = simulation.instance(id);
+    equal(
+        step.expect.ignored.as_ref(),
+        "ignored =",
+        &matches!(outcome, Some(Outcome::Ignored(_))),
+    )?;
+    equal(step.expect.exists.as_ref(), "exists =", &instance.is_some())?;
+    let Expect { state, revision, context, condition, timers, .. } = &step.expect;
+    let reads = state.is_some() || revision.is_some() || condition.is_some() || timers.is_some();
+    match instance {
+        Some(instance) => check(simulation, definition, &instance, &step.expect),
+        None if reads || !context.is_empty() => {
+            Err(Fault::at(spanned, "the instance does not exist"))
+        }
+        None => Ok(()),
+    }
+}
+
+/// The first transition of a timer that has failed since the entry `first_index`.
+fn failed_timer(
+    simulation: &Simulation,
+    id: &str,
+    first_index: u64,
+) -> Option<(&'static str, String)> {
+    let mut from = None;
+    loop {
+        let page = simulation.registry.history(&simulation.machine, id, from, usize::MAX).ok()?;
+        for record in page.records.into_iter().filter(|record| record.index >= first_index) {
+            if let HistoryKind::Rejected { event, state, code, .. } = record.kind {
+                let (timer, time) = (event.unwrap_or_default(), timestamp(record.time_ms));
+                return Some((code.as_str(), format!("{timer} failed in {state} at {time}")));
+            }
+        }
+        from = Some(page.next?);
+    }
+}
+
+fn check(
+    simulation: &Simulation,
+    definition: &Definition,
+    instance: &Instance,
+    expect: &Expect,
+) -> Result<(), Fault> {
+    if let Some(state) = &expect.state
+        && !is_within_path(&instance.state, state.get_ref())
+    {
+        return Err(mismatch(state, "state", state.get_ref(), &instance.state));
+    }
+    equal(expect.revision.as_ref(), "revision", &instance.revision)?;
+    for (name, expected) in &expect.context {
+        let Some(field) = definition.context().iter().find(|field| field.name == *name) else {
+            return Err(Fault::at(expected, format!("the context has no field `{name}`")));
+        };
+        // This gives `15m` and `900s`, or `2` and `2.0`, the same form.
+        let value = &expected.get_ref().0;
+        let value = match value.as_str().filter(|_| field.kind.kind() != Kind::Json) {
+            Some(text) => field.parse_text(text),
+            None => field.parse_text(&value.to_string()),
+        };
+        let value = value.map_err(|error| Fault::at(expected, format!("the expected {error}")))?;
+        let found = instance.context.get(name);
+        if found != Some(&value) {
+            let found = found.map_or("no value".to_owned(), Value::to_string);
+            return Err(mismatch(expected, &format!("ctx.{name} ="), value, found));
+        }
+    }
+    if let Some(condition) = &expect.condition {
+        let text = Some(condition.get_ref().clone());
+        let filter = Filter { condition: text, now_ms: simulation.now_ms, ..Filter::default() };
+        let found = simulation.registry.list(&simulation.machine, &filter, usize::MAX, None);
+        let (found, _) = found.map_err(|error| Fault::at(condition, error.to_string()))?;
+        if found.iter().all(|row| row.id != instance.id) {
+            return Err(Fault::at(condition, "the condition is not true"));
+        }
+    }
+    let Some(timers) = &expect.timers else { return Ok(()) };
+    let describe = |timer: &Timer| format!("{} at {}", path(timer), timestamp(timer.deadline_ms));
+    let mut left: Vec<&Timer> = instance.timers.iter().collect();
+    for (name, deadline) in timers.get_ref() {
+        let Some(place) = left.iter().position(|it| it.name == *name || path(it) == *name) else {
+            let running: Vec<_> = instance.timers.iter().map(describe).collect();
+            return Err(mismatch(deadline, "timer", name, format!("[{}]", running.join(", "))));
+        };
+        let found_ms = left.remove(place).deadline_ms;
+        let expected_ms = match *deadline.get_ref() {
+            Deadline::Any => found_ms,
+            Deadline::After(Delay(delay_ms)) => simulation.now_ms.saturating_add(delay_ms),
+            Deadline::At(Time(time_ms)) => time_ms,
+        };
+        if expected_ms != found_ms {
+            let what = format!("timer {name} at");
+            return Err(mismatch(deadline, &what, timestamp(expected_ms), timestamp(found_ms)));
+        }
+    }
+    left.first().map_or(Ok(()), |it| Err(mismatch(timers, "no other", "timer", describe(it))))
+}
+
+/// The name of a timer with that of its state.
+fn path(timer: &Timer) -> String {
+    timer.state.as_ref().map_or(timer.name.clone(), |state| format!("{state}.{}", timer.name))
+}
+
+fn equal<T: PartialEq + ToString>(
+    expected: Option<&Spanned<T>>,
+    what: &str,
+    found: &T,
+) -> Result<(), Fault> {
+    match expected.filter(|expected| expected.get_ref() != found) {
+        Some(item) => Err(mismatch(item, what, item.get_ref().to_string(), found.to_string())),
+        None => Ok(()),
+    }
+}
+
+fn mismatch<T>(
+    item: &Spanned<T>,
+    what: &str,
+    expected: impl std::fmt::Display,
+    found: impl std::fmt::Display,
+) -> Fault {
+    Fault::at(item, format!("expected {what} {expected}, found {found}"))
+}

@@ -1,0 +1,97 @@
+//! One machine in a real registry in memory, with a simulated clock. `check --run`, `test` and
+//! `import --dry-run` use it instead of a cluster.
+
+use quorate::{Context, EntryId, Index, StateMachine, Term};
+use quorate_api::batch::Mutation;
+use quorate_api::instance::Instance;
+use quorate_api::outcome::{Outcome, Rejection, RejectionCode};
+use quorate_machine::{Command, Definition, ProposeCommand, Registry, Reply, Trigger};
+use serde_json::Value;
+
+/// The time at which a simulation starts by default: 2026-01-01T00:00:00Z.
+pub(crate) const START_MS: u64 = 1_767_225_600_000;
+
+/// Who proposes. By default, an unnamed caller with every role.
+#[derive(Default, Debug)]
+pub(crate) struct Caller {
+    pub(crate) actor: Option<String>,
+    pub(crate) roles: Option<Vec<String>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Simulation {
+    pub(crate) registry: Registry,
+    pub(crate) machine: String,
+    /// The index of the last simulated log entry.
+    pub(crate) index: u64,
+    pub(crate) now_ms: u64,
+}
+
+impl Simulation {
+    pub(crate) fn new(definition: &Definition, now_ms: u64) -> Simulation {
+        let machine = definition.name().to_owned();
+        let mut simulation = Simulation { registry: Registry::new(), machine, index: 0, now_ms };
+        let (canonical_json, hash) = (definition.canonical_json().to_owned(), definition.hash());
+        simulation.apply(Command::Define { canonical_json, hash }, None);
+        simulation
+    }
+
+    pub(crate) fn apply(&mut self, command: Command, actor: Option<String>) -> Reply {
+        let context = self.next_entry().with_actor(actor);
+        self.registry.apply(&context, command)
+    }
+
+    /// Applies a creation or a proposal to the simulated machine, whichever `mutation` names.
+    pub(crate) fn mutate(
+        &mut self,
+        mutation: Mutation,
+        Caller { actor, roles }: Caller,
+    ) -> Outcome {
+        let Mutation { id, event, to, context, data, state, original_time_ms, .. } = mutation;
+        let [context, data] = [context, data].map(|it| it.map(|it| Value::Object(it).to_string()));
+        let machine = self.machine.clone();
+        let command = match event.map(Trigger::Event).or(to.map(Trigger::State)) {
+            None => Command::creation(machine, id, context, state, original_time_ms),
+            Some(trigger) => {
+                let (expect, create) = (Default::default(), None);
+                let proposal = ProposeCommand { machine, id, trigger, data, expect, roles, create };
+                Command::proposal(proposal, original_time_ms)
+            }
+        };
+        if let Err(error) = command.check() {
+            // The registry would reject it too, but without the details.
+            let rejection = Rejection::new(RejectionCode::PayloadInvalid, error.to_string());
+            return Outcome::Rejected(rejection);
+        }
+        #[expect(clippy::wildcard_enum_match_arm, reason = "these commands have no other replies")]
+        match self.apply(command, actor) {
+            Reply::Created(created) => Outcome::Created(created),
+            Reply::Committed(committed) => Outcome::Committed(committed),
+            Reply::Ignored(ignored) => Outcome::Ignored(ignored),
+            Reply::Rejected(rejected) => Outcome::Rejected(self.registry.describe(rejected)),
+            other => unreachable!("{other:?} in reply to a creation or a proposal"),
+        }
+    }
+
+    /// Advances the clock to the next timer and fires it, or to `until_ms` if none is due by then.
+    /// Returns whether it has stopped at a timer.
+    pub(crate) fn advance(&mut self, until_ms: u64) -> bool {
+        let due_ms = self.registry.wake_at_ms().filter(|at_ms| *at_ms <= until_ms);
+        self.now_ms = self.now_ms.max(due_ms.unwrap_or(until_ms));
+        if due_ms.is_some() {
+            let context = self.next_entry();
+            self.registry.wake(&context);
+        }
+        due_ms.is_some()
+    }
+
+    pub(crate) fn instance(&self, id: &str) -> Option<Instance> {
+        self.registry.instance(&self.machine, id).ok()
+    }
+
+    fn next_entry(&mut self) -> Context {
+        self.index += 1;
+        Context::new(EntryId { term: Term(1), index: Index(self.index) }, self.now_ms)
+            .with_level(self.registry.max_feature_level())
+    }
+}

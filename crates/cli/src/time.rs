@@ -1,0 +1,148 @@
+//! Reads the times that databases and data frames write.
+
+use jiff::Timestamp;
+use jiff::fmt::temporal::{DateTimeParser, Pieces};
+use jiff::tz::TimeZone;
+
+/// How to read times that do not explain themselves.
+#[derive(clap::Args, Clone, Default, Debug)]
+pub(crate) struct TimeFormat {
+    /// The zone of times without an offset, e.g. UTC, Europe/Berlin or +02:00
+    #[arg(long, value_name = "ZONE", value_parser = zone, allow_hyphen_values = true)]
+    pub(crate) time_zone: Option<TimeZone>,
+    /// Read numeric times as Unix time in this unit
+    #[arg(long, value_name = "UNIT")]
+    pub(crate) time_unit: Option<Unit>,
+}
+
+#[derive(Copy, Clone, Debug, clap::ValueEnum)]
+pub(crate) enum Unit {
+    S,
+    Ms,
+    Us,
+    Ns,
+}
+
+fn zone(text: &str) -> Result<TimeZone, jiff::Error> {
+    DateTimeParser::new().parse_time_zone(text)
+}
+
+impl TimeFormat {
+    /// Parses RFC 3339, its variants in SQL, or a Unix time. The error is a message for the user.
+    pub(crate) fn parse(&self, text: &str) -> Result<Timestamp, String> {
+        let invalid = || format!("`{text}` is not a time such as 2024-01-02 03:04:05+00");
+        let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+        if whole.parse::<i64>().is_ok() && fraction.bytes().all(|byte| byte.is_ascii_digit()) {
+            let digits = match self.time_unit {
+                Some(Unit::S) => 9,
+                Some(Unit::Ms) => 6,
+                Some(Unit::Us) => 3,
+                Some(Unit::Ns) => 0,
+                None => {
+                    return Err(format!("`{text}` is a number; give its unit with --time-unit"));
+                }
+            };
+            let nanoseconds = format!("{whole}{fraction:0<digits$.digits$}").parse().ok();
+            let time = nanoseconds.and_then(|count| Timestamp::from_nanosecond(count).ok());
+            return time.ok_or_else(|| format!("`{text}` is out of range; check --time-unit"));
+        }
+        // BigQuery and Ruby put a space before the zone.
+        let joined = match text.rsplit_once(' ') {
+            Some((time, "UTC")) => &format!("{time}Z"),
+            Some((time, offset)) if offset.starts_with(['+', '-']) => &format!("{time}{offset}"),
+            Some(_) | None => text,
+        };
+        let pieces = Pieces::parse(joined).map_err(|_| invalid())?;
+        let zone = pieces.to_numeric_offset().map(TimeZone::fixed).or(self.time_zone.clone());
+        let zone =
+            zone.ok_or_else(|| format!("`{text}` has no offset; give its zone with --time-zone"))?;
+        zone.to_timestamp(pieces.date().to_datetime(pieces.time().unwrap_or_default()))
+            .map_err(|_| invalid())
+    }
+
+    /// Like [`TimeFormat::parse`], in milliseconds since the Unix epoch.
+    pub(crate) fn parse_ms(&self, text: &str) -> Result<u64, String> {
+        u64::try_from(self.parse(text)?.as_millisecond())
+            .map_err(|_| format!("`{text}` is before 1970"))
+    }
+}
+
+/// Parses a time in UTC unless it has an offset, in milliseconds since the Unix epoch.
+pub(crate) fn utc_ms(text: &str) -> Result<u64, String> {
+    let format = TimeFormat { time_zone: Some(TimeZone::UTC), time_unit: None };
+    format
+        .parse_ms(text)
+        .map_err(|_| format!("`{text}` is not a time such as 2026-01-31T08:00:00Z"))
+}
+
+/// This host's clock, in milliseconds since the Unix epoch.
+pub(crate) fn now_ms() -> u64 {
+    u64::try_from(Timestamp::now().as_millisecond()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::tz::TimeZone;
+
+    use super::{TimeFormat, Unit, zone};
+
+    fn read(text: &str, time_zone: Option<TimeZone>, time_unit: Option<Unit>) -> String {
+        let time = TimeFormat { time_zone, time_unit }.parse(text);
+        time.map_or_else(|error| error, |time| time.to_string())
+    }
+
+    #[test]
+    fn times_with_an_offset_need_no_option() {
+        for (text, expected) in [
+            ("2024-01-02T03:04:05Z", "2024-01-02T03:04:05Z"),
+            ("2024-01-02 03:04:05.123456+00", "2024-01-02T03:04:05.123456Z"),
+            ("2024-01-02 08:34:05+05:30", "2024-01-02T03:04:05Z"),
+            ("2024-01-02 03:04:05.123456789+00:00", "2024-01-02T03:04:05.123456789Z"),
+            ("2024-01-01 19:04:05 -0800", "2024-01-02T03:04:05Z"),
+            ("2024-01-02 03:04:05 UTC", "2024-01-02T03:04:05Z"),
+            // PostgreSQL 18 writes offsets with seconds for old times, here in Africa/Monrovia.
+            ("1971-01-02 02:19:35-00:44:30", "1971-01-02T03:04:05Z"),
+        ] {
+            assert_eq!(read(text, None, None), expected);
+            assert_eq!(read(text, zone("-03:00").ok(), Some(Unit::S)), expected);
+        }
+    }
+
+    #[test]
+    fn a_zone_or_a_unit_is_never_guessed() {
+        for text in ["2024-01-02 03:04:05", "2024-01-02"] {
+            assert!(read(text, None, None).ends_with("--time-zone"), "{text}");
+        }
+        for text in ["1704164645", "20240102"] {
+            assert!(read(text, zone("UTC").ok(), None).ends_with("--time-unit"), "{text}");
+        }
+        for text in ["", "infinity", "0000-00-00 00:00:00", "01/02/2024", "1.5e9"] {
+            assert!(
+                read(text, zone("UTC").ok(), Some(Unit::S)).contains("is not a time"),
+                "{text}"
+            );
+        }
+        assert!(read("1704164645123", None, Some(Unit::S)).contains("out of range"));
+    }
+
+    #[test]
+    fn local_times_follow_daylight_saving_time() {
+        let berlin = || zone("CET-1CEST,M3.5.0,M10.5.0/3").ok();
+        assert_eq!(read("2024-01-02", berlin(), None), "2024-01-01T23:00:00Z");
+        assert_eq!(read("2024-07-02 03:04:05", berlin(), None), "2024-07-02T01:04:05Z");
+        assert_eq!(read("2024-10-27 02:30:00", berlin(), None), "2024-10-27T00:30:00Z");
+    }
+
+    #[test]
+    fn unix_times_are_exact() {
+        for (text, unit) in [
+            ("1704164645.123000", Unit::S),
+            ("1704164645123", Unit::Ms),
+            ("1704164645123.0", Unit::Ms),
+            ("1704164645123000", Unit::Us),
+            ("1704164645123000000", Unit::Ns),
+        ] {
+            assert_eq!(read(text, None, Some(unit)), "2024-01-02T03:04:05.123Z");
+        }
+    }
+}

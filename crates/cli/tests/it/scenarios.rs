@@ -1,0 +1,116 @@
+//! `quorate test`, and the examples that it runs.
+
+use std::path::Path;
+
+use crate::support::run::{Run, quorate, write};
+
+const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/machines");
+
+const LAMP: &str = r#"
+format = 1
+machine = "lamp"
+version = 1
+initial = "Off"
+context.n = { type = "int", default = 0, max = 2 }
+context.wait = { type = "duration", default = "15m" }
+[states.Off]
+on.on = { target = "On", roles = ["owner"] }
+on.off = "ignore"
+on.spin = "Spinning"
+[states.On]
+initial = "Bright"
+after.1h = "Broken"
+states.Bright.after.dim = { delay = "ctx.wait", target = "Dim", assign = { n = "ctx.n + 1" } }
+states.Dim = {}
+[states.Spinning]
+after.1s = { target = "Spinning", reenter = true }
+[states.Broken]
+type = "final"
+retain = "1d"
+"#;
+
+fn test(dir: &Path, text: &str) -> Run {
+    write(dir, "lamp.toml", LAMP);
+    quorate(&["test", &write(dir, "lamp.test.toml", text)])
+}
+
+/// A scenario whose `steps` are on line 5.
+fn scenario(steps: &str) -> String {
+    format!("[[scenario]]\nname = \"s\"\nsteps = [\n{{ create = {{}} }},\n{steps}\n]\n")
+}
+
+#[test]
+fn the_examples_pass_and_have_no_warnings() {
+    quorate(&["test", EXAMPLES])
+        .check(0, &["out:subscription.test", "out:approval.test", "err:, 0 failed"]);
+    for name in ["subscription", "approval"] {
+        quorate(&["check", "--strict", &format!("{EXAMPLES}/{name}.toml")]).check(0, &[]);
+    }
+    quorate(&["test", EXAMPLES, "--filter", "no such name"]).check(2, &["err:no scenario"]);
+}
+
+#[test]
+fn expectations_that_hold_pass() {
+    let steps = r#"
+        { event = "off", expect = { ignored = true, revision = 1, timers = {} } },
+        { event = "on", roles = [], expect.rejected = "forbidden" },
+        { to = "On.Bright", roles = ["owner"], expect.state = "On" },
+        { skip = "5m", expect.timers = { dim = "10m", "On.1h" = 2026-01-01T01:00:00Z } },
+        { skip = "10m", expect = { state = "On.Dim", context = { n = 1, wait = "15m" } } },
+        { id = "b", create = { n = 2 }, startIn = "On", expect.timers = { dim = true, 1h = "1h" } },
+        { id = "b", skip = "15m", expect.rejected = "invariant_violated" },
+        { expect.where = "ctx.n == 1 && time == timestamp('2026-01-01T00:30:00Z')" },
+        { until = 2026-01-03, expect.exists = false },"#;
+    test(tempfile::tempdir().expect("a directory").path(), &scenario(steps))
+        .check(0, &["err:1 passed"]);
+}
+
+#[test]
+fn every_kind_of_expectation_can_fail() {
+    let dir = tempfile::tempdir().expect("a directory");
+    for (steps, message) in [
+        (r#"{ event = "on", expect.state = "On.B" }"#, "expected state On.B, found On.Bright"),
+        (r#"{ event = "o*" }"#, "event: invalid character"),
+        (r#"{ event = "of" }"#, "unexpected rejection: unknown_event"),
+        (r#"{ event = "on", expect.rejected = "final" }"#, "expected rejection final, found none"),
+        (r#"{ event = "x", expect.rejected = "final" }"#, "found unknown_event"),
+        (r#"{ event = "on", expect.ignored = true }"#, "expected ignored = true, found false"),
+        ("{ expect.exists = false }", "expected exists = false, found true"),
+        ("{ expect.revision = 2 }", "expected revision 2, found 1"),
+        ("{ expect.context.n = 1 }", "expected ctx.n = 1, found 0"),
+        ("{ expect.context.m = 1 }", "the context has no field `m`"),
+        (r#"{ expect.where = "ctx.n > 0" }"#, "the condition is not true"),
+        (r#"{ id = "b", create = { n = 1 } }, { expect.where = "ctx.n > 0" }"#, "is not true"),
+        (r#"{ expect.where = "ctx.m > 0" }"#, "invalid `where`"),
+        (r#"{ id = "b", expect.state = "Off" }"#, "the instance does not exist"),
+        ("{ expect.timers.dim = true }", "expected timer dim, found []"),
+        (r#"{ event = "on", expect.timers.dim = "1m" }"#, "found 2026-01-01T00:15:00.000Z"),
+        (r#"{ event = "on", expect.timers.dim = true }"#, "no other timer, found On.1h"),
+        ("{ until = 2025-01-01 }", "cannot go back"),
+        (
+            r#"{ id = "b", create = { n = 2 }, startIn = "On" }, { id = "b", skip = "20m" }"#,
+            "unexpected rejection: invariant_violated",
+        ),
+        (r#"{ event = "spin" }, { skip = "99d" }"#, "timers fired"),
+    ] {
+        let expected = [&format!("err:{message}"), "err:lamp.test.toml:5:", "out:FAILED"];
+        test(dir.path(), &scenario(steps)).check(1, &expected);
+    }
+}
+
+#[test]
+fn an_invalid_file_is_refused_with_the_position() {
+    let dir = tempfile::tempdir().expect("a directory");
+    for (steps, message) in [
+        (r#"{ event = "on", state = "On" }"#, "unknown field `state`"),
+        (r#"{ expect.stat = "On" }"#, "unknown field `stat`"),
+        (r#"{ event = "on", skip = "1m" }"#, "only one of"),
+        (r#"{ skip = "1month" }"#, "is not a duration"),
+        ("{ data = {} }", "require `event` or `to`"),
+    ] {
+        test(dir.path(), &scenario(steps)).check(2, &[&format!("err:{message}"), "err:toml:5:"]);
+    }
+    test(dir.path(), "").check(2, &["err:no scenarios"]);
+    test(dir.path(), &format!("definition = 'no.toml'\n{}", scenario("")))
+        .check(2, &["err:no.toml"]);
+}

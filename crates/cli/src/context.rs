@@ -69,21 +69,20 @@ pub(crate) struct Vocabulary {
 }
 
 impl Vocabulary {
-    /// Collects the state and event names from the canonical JSON of a definition. Events are at
-    /// `states.NAME.on.EVENT` and `on.EVENT`.
+    /// Collects the state and event names from the canonical JSON of a definition. States are
+    /// given by their paths, and events include wildcards.
     pub(crate) fn of(definition: &MachineDefinition) -> Vocabulary {
         let mut words = Vocabulary { states: Vec::new(), events: Vec::new() };
-        let Some(states) =
-            definition.definition.get("states").and_then(|states| states.as_object())
-        else {
-            return words;
-        };
-        words.states.extend(states.keys().cloned());
-        // Transitions that several states share are at the top level.
-        for place in states.values().chain([&definition.definition]) {
-            let on = place.get("on").and_then(|on| on.as_object());
-            words.events.extend(on.into_iter().flat_map(|on| on.keys().cloned()));
+        let mut unvisited = vec![(String::new(), &definition.definition)];
+        while let Some((prefix, state)) = unvisited.pop() {
+            let members = |key| state.get(key).and_then(|it| it.as_object()).into_iter().flatten();
+            words.events.extend(members("on").map(|(event, _)| event.clone()));
+            for (name, child) in members("states") {
+                words.states.push(format!("{prefix}{name}"));
+                unvisited.push((format!("{prefix}{name}."), child));
+            }
         }
+        words.states.sort();
         words.events.sort();
         words.events.dedup();
         words

@@ -38,6 +38,7 @@ pub mod meter;
 mod names;
 pub mod object;
 mod parse;
+mod paths;
 mod suggest;
 mod syntax;
 
@@ -59,5 +60,6 @@ pub use names::{
     check_path, is_wildcard, is_within_path,
 };
 pub use parse::{Checked, MAX_SOURCE_BYTES, parse, parse_bytes};
+pub use paths::ancestor_paths;
 pub use suggest::did_you_mean;
 pub use syntax::format::Format;

@@ -4,11 +4,21 @@ import { hasRole, request, watch } from "./api.js";
 import { breakable, dateTime, el, encode, inputs, instanceLink, machineLink, main, milliseconds, number, propertyTable, render, section, showError, since, table, values } from "./parts.js";
 
 /** Formats a change of an instance or a machine as a short description for the user. */
-export function describeChange({ outcome, event, from, to, code, state }) {
+export function describeChange({ outcome, event, from, to, code, state, timer }) {
   if (outcome === "rejected") return el("span", { class: "bad" }, `${event ?? to} rejected in ${state}: ${code}`);
   if (outcome === "committed") return `${from} ─${event}→ ${to}`;
-  const word = outcome.replace("_", " ");
+  const word = timer && timer !== "timeout" ? `after ${timer}` : outcome.replace("_", " ");
   return from && to ? `${from} → ${to} (${word})` : `${word} ${to ?? from ?? ""}`;
+}
+
+/** Whether the state `path` is `ancestor` or one of its descendants. */
+const isWithin = (path, ancestor) => `${path}.`.startsWith(`${ancestor}.`);
+
+/** The transitions that the state `path`, its ancestors and the top level declare for an event or a wildcard. */
+function transitionsOf(definition, path, event) {
+  const states = path.split(".").reduce((outer, name) => [outer[0].states[name], ...outer], [definition]);
+  const applies = ({ from }) => !from || [from].flat().some((source) => isWithin(path, source));
+  return states.flatMap((state) => state.on?.[event] ?? []).filter((transition) => transition !== "ignore" && applies(transition));
 }
 
 export async function machines(signal, repeat) {
@@ -47,7 +57,8 @@ export async function machine(signal, repeat, name) {
     render(fresh, el("label", {}, "Id", el("input", { placeholder: "generated", size: 20 })), inputs(definition.context), el("button", {}, "Create"));
     const count = await request(`${path}/count`);
     const button = (one) => el("button", { "aria-pressed": String(one === state), "data-state": one }, one);
-    render(states, table(["State", "#Instances"], Object.entries(count.states).map(([one, instances]) => [button(one), number(instances)]), ""));
+    const counts = Object.entries({ ...count.states, ...count.parents }).sort(([one], [other]) => (`${one}.` < `${other}.` ? -1 : 1));
+    render(states, table(["State", "#Instances"], counts.map(([one, instances]) => [button(one), number(instances)]), ""));
     shown.textContent = state ? `in ${state}` : "";
     const query = new URLSearchParams({ older_than: "1ms", limit, ...(state && { state }) });
     const page = await request(`${path}/instances?${query}`);
@@ -94,19 +105,20 @@ export async function instance(signal, repeat, name, id) {
   );
   let [definition, pending] = [undefined, false];
   const payload = (event) => definition.events?.[event]?.payload;
-  const transitions = (event, from) => [definition.states[from].on?.[event] ?? definition.on?.[event]].flat();
+  const transitions = (event, from) => transitionsOf(definition, from, event);
   const isOpen = (transition) => !transition.roles?.length || transition.roles.some((role) => hasRole(role, name));
   const refresh = async () => {
     const now = await request(path);
     if (definition?.version !== now.version) definition = (await request(`/v1/machines/${encode(name)}?version=${now.version}`)).definition;
     render(state, propertyTable([
       ["State", el("span", { class: "state" }, now.state)], ["Revision", String(now.revision)], ["Time in state", since(now.since_ms)],
-      ...(now.deadline_ms ? [[now.final ? "Kept until" : "Times out", dateTime(now.deadline_ms)]] : []),
+      ...(now.timers ?? []).map((timer) => [timerLabel(timer, now.state), dateTime(timer.deadline_ms)]),
       ["Version", String(now.version)], ["Context", el("pre", {}, JSON.stringify(now.context, null, 1))],
     ]));
     const form = (event) => {
       const about = transitions(event, now.state).map((transition) => transition.description).filter(Boolean).join(" ");
-      return el("form", { "data-event": event }, inputs(payload(event)), el("button", { disabled: pending }, event), about && el("span", { class: "hint" }, about));
+      const named = event.endsWith("*") && el("label", {}, "Event", el("input", { "data-name": "", required: true, size: 18, placeholder: event }));
+      return el("form", { "data-event": event }, named || "", inputs(payload(event)), el("button", { disabled: pending }, event), about && el("span", { class: "hint" }, about));
     };
     const possible = now.allowed.filter((event) => transitions(event, now.state).some(isOpen));
     const hint = now.final ? "This state is final." : "No event leads out of this state.";
@@ -125,9 +137,10 @@ export async function instance(signal, repeat, name, id) {
     pending = true;
     form.querySelector("button").disabled = true;
     try {
+      const named = form.querySelector("[data-name]")?.value;
       const data = payload(event) && values(form, payload(event));
       render(steps, el("p", { class: "soft" }, "Waiting for a quorum …"));
-      render(steps, outcome(await request(`${path}/proposals?explain=true`, { event, data })));
+      render(steps, outcome(await request(`${path}/proposals?explain=true`, { event: named ?? event, data })));
       form.reset();
     } catch (error) {
       render(steps, el("p", { class: "bad" }, error.message));
@@ -137,6 +150,12 @@ export async function instance(signal, repeat, name, id) {
   });
   watch({ machine: name, id }, signal, () => refresh().catch(() => {}));
   await repeat(signal, 5000, refresh);
+}
+
+/** Names a running timer of an instance in the state `leaf`. */
+function timerLabel({ name, state }, leaf) {
+  const label = { retain: "Kept until", timeout: "Times out" }[name] ?? `Timer ${name}`;
+  return state && state !== leaf ? `${label} (${state})` : label;
 }
 
 /** Renders the response to a proposal, and a timeline of the steps that the proposal went through on the nodes. */

@@ -94,17 +94,25 @@ export function chart(values, label) {
 
 /** Builds an HTML form control for each declared field of an instance's context or an event's payload. */
 export function inputs(fields) {
+  const text = (value) => (typeof value === "object" ? JSON.stringify(value) : String(value));
   return Object.entries(fields ?? {}).map(([name, field]) => {
-    const required = !field.optional && field.default === undefined;
-    const placeholder = field.default !== undefined ? String(field.default) : field.optional ? "optional" : undefined;
-    if (field.type === "bool") {
-      const choices = [...(required ? [] : [""]), "true", "false"].map((value) => el("option", { value }, value || placeholder));
+    const required = !field.optional && field.default === undefined && !field.defaultExpr;
+    const placeholder = field.default !== undefined ? text(field.default) : required ? undefined : "optional";
+    if (field.type === "bool" || field.type === "enum") {
+      const choices = [...(required ? [] : [""]), ...(field.values ?? ["true", "false"])].map((value) => el("option", { value }, value || placeholder));
       return el("label", {}, name, el("select", { name }, choices));
     }
     if (field.type === "list") return el("label", {}, `${name} (one per line)`, el("textarea", { name, placeholder, rows: 2 }));
+    if (JSON_TYPES.includes(field.type)) return el("label", {}, `${name} (JSON)`, el("textarea", { name, required, placeholder, rows: 2 }));
     return el("label", {}, name, el("input", { name, required, placeholder, size: 18, inputmode: field.type === "int" ? "numeric" : undefined }));
   });
 }
+
+/** The types of fields whose values are entered as JSON. */
+const JSON_TYPES = ["json", "map", "object"];
+
+/** Parses JSON without rounding its numbers, if the browser can. */
+const parseJson = (text) => JSON.parse(text, (_, value, context) => (typeof value === "number" && JSON.rawJSON ? JSON.rawJSON(context.source) : value));
 
 /** Parses a 64-bit integer without rounding. */
 function parseInteger(text) {
@@ -116,12 +124,13 @@ function parseInteger(text) {
 
 /** Reads the input elements of `form` that are named in `fields`, and returns their values as an object. Empty inputs are left out. */
 export function values(form, fields) {
-  const read = { int: parseInteger, bool: (text) => text === "true", string: String };
+  const scalars = { int: parseInteger, bool: (text) => text === "true", double: parseJson, list: parseJson };
+  const reader = (type) => scalars[type] ?? (JSON_TYPES.includes(type) ? parseJson : String);
   const entries = Object.entries(fields ?? {}).map(([name, field]) => {
     const { value } = form.querySelector(`[name="${CSS.escape(name)}"]`);
     if (value === "") return [name, undefined];
-    if (field.type !== "list") return [name, read[field.type](value)];
-    return [name, value.split("\n").filter(Boolean).map(read[field.items])];
+    if (field.type !== "list") return [name, reader(field.type)(value)];
+    return [name, value.split("\n").filter(Boolean).map(reader(field.items.type ?? field.items))];
   });
   return Object.fromEntries(entries.filter(([, value]) => value !== undefined));
 }

@@ -212,6 +212,47 @@ fn a_proposal_shows_its_steps_and_other_changes_appear_live() {
 
 #[test]
 #[ignore = "needs chromium"]
+fn a_nested_machine_shows_its_parents_timers_and_inherited_events() {
+    let mut browser = Browser::start().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let dev = Dev::start(&dir.path().join("data"), &[]).unwrap();
+    let definition = dir.path().join("plan.toml");
+    let text = r#"
+        format = 1
+        machine = "plan"
+        version = 1
+        initial = "Active"
+        events."invoice.*".payload = { lines = { type = "json" }, rate = { type = "double" } }
+        states.Active.initial = "Trial"
+        states.Active.after.30d = ".Paid"
+        states.Active.on."invoice.*" = ".Paid"
+        states.Active.states = { Trial = {}, Paid = {} }
+    "#;
+    std::fs::write(&definition, text).unwrap();
+    run(&dev, &["apply", definition.to_str().unwrap()]);
+    run(&dev, &["create", "plan/p1"]);
+    let shows = |text| format!("document.querySelector('main').innerText.includes('{text}')");
+    browser.open(&dev.console).unwrap();
+    browser.wait("document.querySelector('nav')").unwrap();
+    browser.value("location.hash = '#/machine/plan'").unwrap();
+    browser.click("[data-state=Active]").unwrap();
+    browser.wait(&format!("{} && {}", shows("in Active"), shows("p1"))).unwrap();
+    browser.value("location.hash = '#/instance/plan/p1'").unwrap();
+    browser.wait(&shows("Timer 30d (Active)")).unwrap();
+    for (input, text) in
+        [("[name=lines]", "[1]"), ("[name=rate]", "0.5"), ("[data-name]", "invoice.was paid")]
+    {
+        browser.wait(&format!("document.querySelector('{input}')")).unwrap();
+        browser.value(&format!("document.querySelector('{input}').focus()")).unwrap();
+        browser.type_text(text).unwrap();
+    }
+    browser.press_enter().unwrap();
+    browser.wait(&shows("Active.Trial ─invoice.was paid→ Active.Paid")).unwrap();
+    browser.wait(&shows(r#"{"lines":[1],"rate":0.5}"#)).unwrap();
+}
+
+#[test]
+#[ignore = "needs chromium"]
 fn the_leader_is_killed_from_the_page_and_no_acknowledged_change_is_lost() {
     let mut browser = Browser::start().unwrap();
     let dir = tempfile::tempdir().unwrap();

@@ -42,7 +42,7 @@ pub struct EventFilter {
     /// Only events of this instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// Only events that lead into this state.
+    /// Only events that lead into this state or one of its descendants.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
 }

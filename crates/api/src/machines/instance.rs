@@ -142,9 +142,12 @@ pub struct Count {
     pub version: u64,
     /// The number of all instances, or of those that satisfy `where`.
     pub total: u64,
-    /// The number of instances in each state: every state of the newest version, and the states of
-    /// older versions that have instances.
+    /// The number of instances in each leaf state: every leaf of the newest version, and the leaves
+    /// of older versions that have instances. They add up to `total`.
     pub states: BTreeMap<String, u64>,
+    /// The number of instances within each ancestor of those states. Absent if none is nested.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub parents: BTreeMap<String, u64>,
     /// The position in the feed at which the instances were counted. Absent if the cluster has
     /// applied no command yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]

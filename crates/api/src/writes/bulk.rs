@@ -18,7 +18,7 @@ pub const MAX_BULK_STEP: u32 = 1_000;
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Bulk {
-    /// Only instances in this state.
+    /// Only instances in this state or its descendants.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
     /// Only instances for which this expression is true, such as `ctx.tenant == 'acme'`.

@@ -49,7 +49,7 @@ pub struct Expect {
     /// The revision that the instance must have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
-    /// The state that the instance must be in.
+    /// The state that the instance must be in, which may be a parent of its leaf.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
     /// The lease that `take` returned, which must not have ended.

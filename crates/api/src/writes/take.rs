@@ -13,7 +13,7 @@ use crate::token::Lease;
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Take {
-    /// The state to take an instance from.
+    /// The state to take an instance from. A parent includes its descendants.
     pub state: String,
     /// The event to propose to the instance.
     pub event: String,

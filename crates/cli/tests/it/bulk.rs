@@ -86,3 +86,16 @@ fn an_interrupted_operation_resumes_and_changes_no_instance_twice() {
         assert_eq!(once["matched"], JOBS);
     }
 }
+
+#[test]
+fn counts_and_hints_name_nested_states() {
+    let (dir, dev) = start();
+    let nested = JOB.replace("version = 1", "version = 2")
+        + "states.Open.initial = 'New'\nstates.Open.states.New.on.'is seen' = 'Seen'\n"
+        + "states.Open.states.Seen = {}";
+    dev.run(&["apply", &write(dir.path(), "job.toml", &nested)]).check(0, &[]);
+    dev.run(&["propose", "job/1", "is seen", "--create"]).check(0, &["out:Open.Seen"]);
+    run(&dev, "count job").check(0, &["out:Open (all)  1\nOpen.New    0\nOpen.Seen   1\n"]);
+    run(&dev, "propose job/1 xyz").check(3, &["err:close, is seen, touch"]);
+    run(&dev, "propose job/1 --to Xyz").check(3, &["err:Closed, Open, Open.New, Open.Seen"]);
+}

@@ -154,7 +154,7 @@ impl PageQuery {
 #[derive(Clone, Default, Debug)]
 #[non_exhaustive]
 pub struct ListQuery {
-    /// Only instances in this state.
+    /// Only instances in this state or its descendants.
     pub state: Option<String>,
     /// Only instances that have been in their state at least this long, oldest first.
     pub older_than: Option<Duration>,

@@ -18,7 +18,7 @@ const MIN_REQUEST_WAIT: Duration = Duration::from_millis(1);
 #[derive(Clone, Default, Debug)]
 #[non_exhaustive]
 pub struct WaitQuery {
-    /// The states that end the wait. If there are none, any final state does.
+    /// The states that end the wait, with their descendants. If there are none, any final state does.
     pub states: Vec<String>,
     /// How long to wait.
     pub max_wait: Option<Duration>,

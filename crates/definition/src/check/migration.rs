@@ -37,8 +37,15 @@ impl StateReader<'_, '_> {
             .and_then(|states| object(&states.item, "migrate.states", self.report));
         for member in renamed.unwrap_or_default() {
             let path = join("migrate.states", &member.key);
+            if matches!(member.item.value, Value::Object(_)) {
+                let hint = r#"put a path in quotes, as in `"Active.Trial" = "Trial"`"#.to_owned();
+                self.report.error(member.item.span, &path, "expected a state", Some(hint));
+                continue;
+            }
             let Some(target) = string(&member.item, &path, self.report) else { continue };
-            if self.is_target(target, member.item.span, &path) && target != member.key {
+            // A nested state that keeps its path may be an exception to the entry of its parent.
+            let has_effect = target != member.key || target.contains('.');
+            if self.is_target(target, member.item.span, &path) && has_effect {
                 states.insert(member.key.clone(), target.to_owned());
             }
         }

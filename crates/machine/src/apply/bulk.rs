@@ -9,7 +9,8 @@ use quorate_replica::state_machine::Context;
 
 use crate::apply::condition::Condition;
 use crate::apply::cost::{LOOKUP_COST, SEEK_COST, VERSION_COST};
-use crate::apply::fire::{Decision, EvalContext, Occupancy, fire};
+use crate::apply::fire::{Decision, EvalContext, fire};
+use crate::apply::limit::Occupancy;
 use crate::apply::payload::Payload;
 use crate::apply::{machine_not_found, reject};
 use crate::command::Trigger;

@@ -20,7 +20,7 @@ use quorate_definition::meter::ITEMS_PER_UNIT;
 use quorate_definition::{Assignments, Definition, State, StateId, Transition};
 
 use crate::apply::cost::{MACROSTEP_BUDGET, TRANSITION_COST};
-use crate::apply::fire::{EvalContext, admit, scope};
+use crate::apply::fire::{EvalContext, scope};
 use crate::apply::timers;
 use crate::command::reason::{FieldSource, Reason};
 use crate::store::instance::StateChange;
@@ -83,8 +83,8 @@ impl<'a> Macrostep<'a> {
             to: eval.state,
             context: None,
             exited: None,
+            stayed_within: Some(eval.state),
             started: Timers::default(),
-            keeps_lease: true,
             event_name: None,
         };
         let max_spent = eval.meter.spent().saturating_add(MACROSTEP_BUDGET);
@@ -110,12 +110,10 @@ impl<'a> Macrostep<'a> {
     /// Takes the transition of a timer.
     pub(crate) fn expire(mut self, transition: &Transition) -> Result<StateChange, Reason> {
         self.microstep(transition.source, transition, Event::default(), &[])?;
-        self.change.keeps_lease = self.change.exited.is_none();
         self.finish()
     }
 
     /// Goes on as if the leaf had just been entered, for an instance that has migrated into it.
-    #[expect(dead_code, reason = "migration does not use it yet")]
     pub(crate) fn resume(mut self) -> Result<StateChange, Reason> {
         let leaf = self.definition.node(self.change.to);
         self.done.extend(leaf.parent.filter(|_| leaf.is_final));
@@ -199,7 +197,12 @@ impl<'a> Macrostep<'a> {
         self.exit_up_to(domain)?;
         self.assign(&transition.assign, values)?;
         self.change.to = self.definition.initial_leaf(target);
-        self.change.keeps_lease &= self.change.to == self.eval.state;
+        let (definition, change) = (self.definition, &mut self.change);
+        while let Some(state) = change.stayed_within
+            && !definition.is_within(change.to, state)
+        {
+            change.stayed_within = definition.parent(state);
+        }
         self.enter_down_to(self.change.to, domain, event)
     }
 
@@ -308,7 +311,9 @@ impl<'a> Macrostep<'a> {
         self.enter_down_to(self.change.to, None, Event::default())?;
         let change = self.finish()?;
         let context = change.context.as_deref().unwrap_or(eval.context);
-        admit(definition, &EvalContext { state: change.to, context, ..*eval })?;
+        if let Some(occupancy) = eval.occupancy {
+            occupancy.admit(definition, None, (change.to, context), eval.meter)?;
+        }
         Ok(change)
     }
 }

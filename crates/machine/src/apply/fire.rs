@@ -4,18 +4,17 @@
 use quorate_api::outcome::RejectionCode;
 use quorate_api::proposal::Expect;
 use quorate_definition::expr::{Data, Scope};
-use quorate_definition::meter::{COPY_BYTES_PER_UNIT, JSON_BYTES_PER_UNIT, Meter};
-use quorate_definition::{Definition, Handler, StateId, Transition, is_wildcard};
+use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
+use quorate_definition::{Definition, Handler, StateId, Transition, is_wildcard, is_within_path};
 use quorate_replica::state_machine::Context;
 
 use crate::apply::chart::{self, Event, Macrostep, Mode};
 use crate::apply::cost::{LOOKUP_COST, MACROSTEP_BUDGET, TRANSITION_COST};
+use crate::apply::limit::Occupancy;
 use crate::apply::payload::Payload;
 use crate::command::Trigger;
 use crate::command::reason::Reason;
-use crate::store::View;
 use crate::store::instance::{Instance, Loaded, StateChange};
-use crate::store::machine::Machine;
 
 /// The inputs for deciding a proposal: the instance, the caller and the time.
 #[derive(Copy, Clone, Debug)]
@@ -33,13 +32,6 @@ pub struct EvalContext<'a> {
     /// The other instances of the machine, needed to check a state's limit on its number of
     /// instances.
     pub(crate) occupancy: Option<Occupancy<'a>>,
-}
-
-/// The instance counts needed to check a `limit`.
-#[derive(Copy, Clone, Debug)]
-pub(crate) struct Occupancy<'a> {
-    pub(crate) machine: &'a Machine,
-    pub(crate) view: &'a View,
 }
 
 impl<'a> EvalContext<'a> {
@@ -137,8 +129,11 @@ pub fn fire(
 }
 
 fn conflict(state: &str, revision: u64, expect: &Expect) -> Option<Reason> {
-    let expected_state =
-        expect.state.as_deref().filter(|expected| *expected != state).map(str::to_owned);
+    let expected_state = expect
+        .state
+        .as_deref()
+        .filter(|expected| !is_within_path(state, expected))
+        .map(str::to_owned);
     let expected_revision = expect.revision.filter(|expected| *expected != revision);
     let fits = expected_state.is_none() && expected_revision.is_none();
     (!fits).then(|| Reason::Conflict {
@@ -349,44 +344,13 @@ fn permit(
     }
 }
 
-/// Checks the `limit` of the target state.
+/// Checks the limits of the states in which the instance comes to rest.
 pub(crate) fn check_capacity(
     definition: &Definition,
     eval: &EvalContext<'_>,
     change: &StateChange,
 ) -> Result<(), Reason> {
-    let context = change.context.as_deref().unwrap_or(eval.context);
-    eval.meter.charge(group_cost(definition, change.to, context));
-    // Skip the limit check if the instance stays in the same state and the same `limit.per` group:
-    // the number of instances does not grow.
-    let stays = change.to == eval.state
-        && definition.limit(change.to, context) == definition.limit(eval.state, eval.context);
-    if stays {
-        Ok(())
-    } else {
-        admit(definition, &EvalContext { state: change.to, context, ..*eval })
-    }
-}
-
-/// The cost of comparing or looking up the `limit.per` value of an instance in `state`.
-pub(crate) fn group_cost(definition: &Definition, state: StateId, context: &[Data]) -> usize {
-    let group = definition.limit(state, context).and_then(|(_, group)| group);
-    group.map_or(0, |group| LOOKUP_COST + group.bytes() / JSON_BYTES_PER_UNIT)
-}
-
-/// Checks that the state `eval.state` can accept one more instance without exceeding its instance
-/// limit.
-pub(crate) fn admit(definition: &Definition, eval: &EvalContext<'_>) -> Result<(), Reason> {
-    let Some((max, group)) = definition.limit(eval.state, eval.context) else { return Ok(()) };
-    let Some(Occupancy { machine, view }) = eval.occupancy else { return Ok(()) };
-    let state = definition.state_name(eval.state);
-    let count = match &group {
-        Some(group) => view.group_count(machine, state, group),
-        None => machine.count_in(state),
-    };
-    if count < max {
-        return Ok(());
-    }
-    let group = group.filter(|group| *group != Data::Null).map(|group| group.to_string());
-    Err(Reason::StateLimit { state: state.to_owned(), max, group })
+    let Some(occupancy) = eval.occupancy else { return Ok(()) };
+    let to = (change.to, change.context.as_deref().unwrap_or(eval.context));
+    occupancy.admit(definition, Some((eval.state, eval.context)), to, eval.meter)
 }

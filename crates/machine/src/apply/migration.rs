@@ -2,6 +2,7 @@
 //! may pass through several versions, following the `migrate` rules of each, but its history
 //! records a single migration.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use quorate_definition::meter::{ITEMS_PER_UNIT, Meter};
 use quorate_definition::{Definition, Migration, StateId};
 use quorate_replica::state_machine::Context;
 
+use crate::apply::chart::{Macrostep, Mode};
 use crate::apply::cost::{LOOKUP_COST, VERSION_COST};
 use crate::apply::fields::{migrated_context, predecessor};
 use crate::apply::fire::EvalContext;
@@ -78,11 +80,10 @@ impl Machine {
     fn migration_target<'a>(
         &'a self,
         shortcuts: &'a Shortcuts,
-        (version, state): (u64, StateId),
+        (version, mut state): (u64, StateId),
         meter: &Meter,
     ) -> Result<&'a str, Blocker> {
         let mut old = self.definition(version);
-        let mut name = old.state_name(state);
         // A step costs less here than in a migration, so a chain that is too long here fails there.
         let own = Meter::default();
         for new in self.migration_path(shortcuts, version) {
@@ -92,11 +93,14 @@ impl Machine {
             let cost = LOOKUP_COST + new.context().len();
             own.charge(cost);
             meter.charge(cost);
-            name = renamed_state(old, new, name);
-            check_step(old, new, name)?;
+            state = new_leaf(old, new, state).map_err(|state| Blocker::NoState {
+                version: new.version(),
+                state: state.into(),
+            })?;
+            check_fields(old, new)?;
             old = new;
         }
-        Ok(name)
+        Ok(old.state_name(state))
     }
 
     /// The (version, state) pairs that have instances, except those of the newest version.
@@ -278,7 +282,7 @@ fn read_plan_cursor(cursor: &str) -> Option<(u64, StateId)> {
     Some((version.parse().ok()?, StateId(state.parse().ok()?)))
 }
 
-/// Computes the state, context and deadline that the instance would have after a migration to the
+/// Computes the state, context and timers that the instance would have after a migration to the
 /// newest version.
 fn migrate_to_latest(
     machine: &Machine,
@@ -287,9 +291,9 @@ fn migrate_to_latest(
     now_ms: u64,
     meter: &Meter,
 ) -> Result<MigratingInstance, Reason> {
-    let Instance { state, ended_ms, .. } = *instance;
+    let Instance { state, ended_ms, lease, created_ms, .. } = *instance;
     let (context, timers) = (instance.context.clone(), instance.timers.clone());
-    let start = MigratingInstance { state, context, ended_ms, timers };
+    let start = MigratingInstance { state, context, ended_ms, timers, lease, has_moved_on: false };
     let mut before = definition;
     // The chain of versions has a budget of its own, so that an instance does not fail because of
     // its position in the batch.
@@ -300,10 +304,45 @@ fn migrate_to_latest(
                 return Err(Reason::OverBudget);
             }
             let old = std::mem::replace(&mut before, next);
-            migrate_one_version(old, next, migrating, (id, instance.created_ms), now_ms, &own)
+            migrate_one_version(old, next, migrating, (id, created_ms), now_ms, &own)
         });
+    let migrated =
+        migrated.and_then(|it| settle(machine.latest(), it, (id, created_ms), now_ms, &own));
     meter.charge(own.spent());
     migrated
+}
+
+/// Takes the `always` and `onDone` transitions that are enabled after a migration. Without them,
+/// an instance could be left in a state that only chooses the next one.
+fn settle(
+    definition: &Definition,
+    mut migrated: MigratingInstance,
+    (id, created_ms): (&str, u64),
+    now_ms: u64,
+    meter: &Meter,
+) -> Result<MigratingInstance, Reason> {
+    if !definition.may_continue(migrated.state) {
+        return Ok(migrated);
+    }
+    meter.start_instance();
+    let eval = EvalContext::at(migrated.state, 0, meter);
+    let eval = EvalContext { id, context: &migrated.context, now_ms, created_ms, ..eval };
+    let change = Macrostep::new(definition, &eval, Mode::Proposed).resume()?;
+    change.update_timers(definition, &mut migrated.timers);
+    let lease = migrated.lease.filter(|claim| claim.survives(definition, &change));
+    let (state, has_moved_on) = (change.to, change.exited.is_some());
+    Ok(MigratingInstance {
+        state,
+        context: change.context.map_or(migrated.context, Into::into),
+        ended_ms: if has_moved_on && definition.is_final(state) {
+            now_ms
+        } else {
+            migrated.ended_ms
+        },
+        timers: migrated.timers,
+        lease,
+        has_moved_on,
+    })
 }
 
 /// The `migrate` rules of `new`, if they apply to the version `old`.
@@ -311,19 +350,24 @@ fn migration_of<'a>(old: &Definition, new: &'a Definition) -> Option<&'a Migrati
     new.migration().filter(|migration| migration.from == old.version())
 }
 
-/// Translates a state name of `old` to its name in `new`, following the renames in
-/// `migrate.states`.
-fn renamed_state<'a>(old: &Definition, new: &'a Definition, name: &'a str) -> &'a str {
-    let renamed = migration_of(old, new).and_then(|migration| migration.states.get(name));
-    renamed.map_or(name, String::as_str)
+/// Translates a path of `old`, following the renames in `migrate.states`.
+fn renamed_state<'a>(old: &Definition, new: &Definition, path: &'a str) -> Cow<'a, str> {
+    migration_of(old, new).map_or(path.into(), |migration| migration.rename(path))
 }
 
-/// Checks that `new` has `state`, and that each of its required fields gets a value.
-fn check_step(old: &Definition, new: &Definition, state: &str) -> Result<(), Blocker> {
+/// Returns the leaf of `new` for the instances in a leaf of `old`, or the path that `new` lacks.
+fn new_leaf<'a>(
+    old: &'a Definition,
+    new: &Definition,
+    leaf: StateId,
+) -> Result<StateId, Cow<'a, str>> {
+    let path = renamed_state(old, new, old.state_name(leaf));
+    new.successor(&path).map(|state| new.initial_leaf(state)).ok_or(path)
+}
+
+/// Checks that each required field of `new` gets a value.
+fn check_fields(old: &Definition, new: &Definition) -> Result<(), Blocker> {
     let version = new.version();
-    if new.state(state).is_none() {
-        return Err(Blocker::NoState { version, state: state.to_owned() });
-    }
     let assigned = |index| {
         migration_of(old, new)
             .is_some_and(|migration| migration.assign.iter().any(|(field, _)| *field == index))
@@ -338,7 +382,7 @@ fn check_step(old: &Definition, new: &Definition, state: &str) -> Result<(), Blo
     }
 }
 
-/// Migrates the state, context and deadline of an instance from `old` to `new`.
+/// Migrates the state, context and timers of an instance from `old` to `new`.
 fn migrate_one_version(
     old: &Definition,
     new: &Definition,
@@ -347,11 +391,14 @@ fn migrate_one_version(
     now_ms: u64,
     meter: &Meter,
 ) -> Result<MigratingInstance, Reason> {
-    let MigratingInstance { state, context: values, ended_ms, timers } = migrating;
+    let MigratingInstance { state, context: values, ended_ms, timers, lease, .. } = migrating;
     meter.charge(LOOKUP_COST);
     let name = old.state_name(state);
-    let target = renamed_state(old, new, name);
-    let to = new.state(target).ok_or_else(|| Reason::UnknownState { to: target.to_owned() })?;
+    let to = new_leaf(old, new, state).map_err(|to| Reason::UnknownState { to: to.into() })?;
+    let lease = lease.map(|claim| {
+        let path = old.state_name(claim.state());
+        claim.migrate(new, [path, &renamed_state(old, new, path)], to)
+    });
     let scope =
         Scope { context: &values, state: name, id, now_ms, created_ms, ..Scope::empty(meter) };
     let context = migrated_context((old, new), migration_of(old, new), &scope)?;
@@ -366,5 +413,5 @@ fn migrate_one_version(
         (false, true) => now_ms,
         (true, true) => ended_ms,
     };
-    Ok(MigratingInstance { state: to, context, ended_ms, timers })
+    Ok(MigratingInstance { state: to, context, ended_ms, timers, lease, has_moved_on: false })
 }

@@ -9,7 +9,8 @@ use quorate_replica::state_machine::Context;
 
 use crate::apply::chart;
 use crate::apply::fields::initial_context;
-use crate::apply::fire::{Decision, EvalContext, Occupancy, fire};
+use crate::apply::fire::{Decision, EvalContext, fire};
+use crate::apply::limit::Occupancy;
 use crate::apply::payload::Payload;
 use crate::apply::{instance_not_found, machine_not_found, reject, state_of};
 use crate::command::reason::Reason;

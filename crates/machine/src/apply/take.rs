@@ -7,12 +7,13 @@ use quorate_api::proposal::Expect;
 use quorate_api::token::Lease;
 use quorate_definition::expr::{Data, Expression};
 use quorate_definition::meter::Meter;
-use quorate_definition::{Definition, field};
+use quorate_definition::{field, is_within_path};
 use quorate_replica::state_machine::Context;
 
 use crate::apply::condition::Condition;
 use crate::apply::cost::{LOOKUP_COST, VERSION_COST};
-use crate::apply::fire::{Decision, EvalContext, Occupancy, check_static, fire};
+use crate::apply::fire::{Decision, EvalContext, check_static, fire};
+use crate::apply::limit::Occupancy;
 use crate::apply::payload::Payload;
 use crate::apply::{machine_not_found, reject};
 use crate::command::reason::Reason;
@@ -22,8 +23,9 @@ use crate::registry::Registry;
 use crate::store::View;
 use crate::store::event::Details;
 use crate::store::instance::{Cause, Loaded, StateChange};
+use crate::store::lease::Claim;
 use crate::store::machine::Machine;
-use crate::store::queue::{Queue, QueueCursor};
+use crate::store::queue::{Place, Queue, QueueCursor};
 
 /// How many instances in a row a command passes over before it gives up.
 const MAX_MISSES: usize = 32;
@@ -63,7 +65,7 @@ impl Batch {
         if is_full { 0 } else { take.max as usize - self.instances.len() }
     }
 
-    /// An instance is still in the queue after a self-transition.
+    /// An instance is still in the queue after a transition that does not leave the state.
     fn contains(&self, id: &str) -> bool {
         self.instances.iter().any(|taken| taken.id == id)
     }
@@ -72,7 +74,7 @@ impl Batch {
 /// The result of walking along a queue.
 enum Walk {
     /// The first instance that can take the event, followed by some that were not checked.
-    Found(Vec<(QueueCursor, String)>, Effect),
+    Found(Vec<(Place, String)>, Effect),
     Exhausted,
     GaveUp,
 }
@@ -146,13 +148,13 @@ impl Registry {
         batch: &mut Batch,
         meter: &Meter,
     ) -> Result<bool, Reason> {
-        let (take, mut after) = (search.take, None);
+        let (take, mut after) = (search.take, QueueCursor::default());
         if self.is_held(take) {
             return Ok(false);
         }
         while batch.room(take, meter) > 0 {
             let machine = &self.head.machines[take.machine.as_str()];
-            let mut queue = search.queue(self, machine, after.take(), meter);
+            let mut queue = search.queue(self, machine, &after, meter);
             let walk = self.walk(machine, search, &mut queue, batch, meter);
             drop(queue);
             let (run, effect) = match walk {
@@ -162,7 +164,7 @@ impl Registry {
             };
             // Each transition may fill a limit, so the queue is opened again at the first miss.
             let mut effect = Some(effect);
-            for (cursor, id) in run {
+            for (place, id) in run {
                 if let Some(effect) = effect.take() {
                     let machine = &self.head.machines[take.machine.as_str()];
                     let loaded = self.load_indexed(machine, &id, meter);
@@ -172,7 +174,7 @@ impl Registry {
                 {
                     break;
                 }
-                after = Some(cursor);
+                after.pass(place);
             }
         }
         Ok(false)
@@ -187,7 +189,7 @@ impl Registry {
         meter: &Meter,
     ) -> Walk {
         for _ in 0..=MAX_MISSES {
-            let Some((cursor, id)) = queue.next() else {
+            let Some((place, id)) = queue.next() else {
                 return Walk::Exhausted;
             };
             if meter.is_exhausted() {
@@ -197,7 +199,7 @@ impl Registry {
                 && let Some((_, effect)) = search.check(self, machine, &id, meter)
             {
                 let rest = queue.take(batch.room(search.take, meter).saturating_sub(1));
-                return Walk::Found(std::iter::once((cursor, id)).chain(rest).collect(), effect);
+                return Walk::Found(std::iter::once((place, id)).chain(rest).collect(), effect);
             }
         }
         Walk::GaveUp
@@ -230,6 +232,9 @@ impl Registry {
     ) -> Result<(), Reason> {
         let details = Details::of(context, take.data.as_deref());
         batch.bytes += details.data_bytes();
+        let position = self.head.feed.next_position(context.entry.index.0);
+        let leaves = (loaded.instance.state, change.to);
+        loaded.instance.lease = Some(Claim::new(position, &loaded.definition, &take.state, leaves));
         let committed =
             self.transition(context, &mut loaded, (Cause::Take(event), change), details, meter)?;
         let mut json = Vec::new();
@@ -277,7 +282,7 @@ impl<'a> Search<'a> {
         &self,
         view: &'v View,
         machine: &'v Machine,
-        after: Option<QueueCursor>,
+        after: &QueueCursor,
         meter: &'v Meter,
     ) -> Queue<'v> {
         view.queue(machine, &self.take.state, &self.take.event, &self.equalities, after, meter)
@@ -308,7 +313,7 @@ impl<'a> Search<'a> {
     ) -> Option<Effect> {
         let Loaded { id, instance, definition, .. } = loaded;
         meter.start_instance();
-        if loaded.state_name() != self.take.state
+        if !is_within_path(loaded.state_name(), &self.take.state)
             || instance.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.now_ms)
             || !self.condition.holds(loaded, meter)
             || !view.is_in_turn(machine, loaded, meter)
@@ -340,24 +345,31 @@ fn check_take(
     meter: &Meter,
 ) -> Option<Reason> {
     let TakeCommand { state, event, roles, .. } = take;
-    let check = |definition: &Definition| {
-        let Some(place) = definition.state(state) else {
-            return Some(Reason::UnknownState { to: state.clone() });
-        };
-        check_static(definition, place, event, payload, roles.as_deref(), meter)
-    };
     let latest = machine.latest();
-    let mut reason = check(latest)?;
+    let leaves = latest.state(state).into_iter().flat_map(|state| latest.leaves(state));
     // Instances of older versions may still accept the event.
-    let occupied = machine.occupied(state);
-    for (version, _) in occupied.iter().filter(|(version, _)| *version != latest.version()) {
-        if meter.is_exhausted() {
+    let older = std::iter::once_with(|| machine.occupied(state)).flatten();
+    let older = older.filter(|(version, _)| *version != latest.version());
+    let mut reason = None;
+    for (version, leaf) in leaves.map(|leaf| (latest.version(), leaf)).chain(older) {
+        if reason.is_some() && meter.is_exhausted() {
             return Some(Reason::OverBudget);
         }
-        let older = check(machine.definition(*version))?;
-        if matches!(reason, Reason::UnknownState { .. }) {
-            reason = older;
-        }
+        let definition = machine.definition(version);
+        let found = check_static(definition, leaf, event, payload, roles.as_deref(), meter)?;
+        meter.charge(VERSION_COST);
+        reason = match (reason, found) {
+            (None, Reason::NotHandled { event, .. }) => {
+                Some(Reason::NotHandled { state: state.clone(), event })
+            }
+            // A leaf that handles the event has a more useful reason than its siblings.
+            (Some(Reason::NotHandled { .. }), found)
+                if version == latest.version() && !matches!(found, Reason::NotHandled { .. }) =>
+            {
+                Some(found)
+            }
+            (reason, found) => reason.or(Some(found)),
+        };
     }
-    Some(reason)
+    reason.or_else(|| Some(Reason::UnknownState { to: state.clone() }))
 }

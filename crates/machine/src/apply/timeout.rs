@@ -7,7 +7,8 @@ use quorate_definition::{TimerId, TimerKind};
 use quorate_replica::state_machine::Context;
 
 use crate::apply::cost::MACROSTEP_BUDGET;
-use crate::apply::fire::{EvalContext, Occupancy};
+use crate::apply::fire::EvalContext;
+use crate::apply::limit::Occupancy;
 use crate::apply::timers::{Expiry, expire, label};
 use crate::command::Trigger;
 use crate::registry::Registry;

@@ -1,5 +1,7 @@
 //! Decides when a timer expires and what it then does, without changing anything.
 
+use std::borrow::Cow;
+
 use quorate_api::outcome::RejectionCode;
 use quorate_definition::expr::Data;
 use quorate_definition::{
@@ -100,7 +102,7 @@ pub(crate) struct Migrating<'a> {
 }
 
 /// Returns the timers of an instance that migrates to `eval.state` of `new`. `rename` translates the
-/// path of an old parent.
+/// path of an old state.
 ///
 /// A timer continues the old one with the same name in the corresponding state: it keeps its start,
 /// or stays spent, but the new version decides how long it lasts. Other timers start now.
@@ -108,17 +110,23 @@ pub(crate) fn migrate<'a>(
     old: &Migrating<'a>,
     new: &Definition,
     eval: &EvalContext<'_>,
-    rename: impl Fn(&'a str) -> &'a str,
+    rename: impl Fn(&'a str) -> Cow<'a, str>,
 ) -> Timers {
     let corresponds = |before: &Timer, after: &Timer| {
-        let is_same_state = match (before.state, after.state) {
-            (Some(from), Some(to)) => {
-                (from, to) == (old.state, eval.state)
-                    || rename(old.definition.state_name(from)) == new.state_name(to)
+        before.name == after.name
+            && match (before.state, after.state) {
+                (Some(from), Some(to)) => {
+                    let (from, to) = (old.definition.state_name(from), new.state_name(to));
+                    from == to || rename(from) == to
+                }
+                (from, to) => from == to,
             }
-            (from, to) => from == to,
-        };
-        before.name == after.name && is_same_state
+    };
+    // The leaves correspond whatever their paths, unless the old timer has moved to a parent.
+    let moves_with_leaf = |before: &Timer, after: &Timer| {
+        before.name == after.name
+            && (before.state, after.state) == (Some(old.state), Some(eval.state))
+            && !new.timers(eval.state).any(|other| corresponds(before, new.timer(other)))
     };
     let start_at = |now_ms, id| start(new, &EvalContext { now_ms, ..*eval }, id);
     let not_past =
@@ -128,9 +136,10 @@ pub(crate) fn migrate<'a>(
         if after.kind == TimerKind::Retain && old.definition.is_final(old.state) {
             return start_at(old.ended_ms, id).ok()?.map(not_past);
         }
-        let mut declared = old.definition.timers(old.state);
-        let Some(previous) = declared.find(|it| corresponds(old.definition.timer(*it), after))
-        else {
+        let find = |is_match: &dyn Fn(&Timer, &Timer) -> bool| {
+            old.definition.timers(old.state).find(|it| is_match(old.definition.timer(*it), after))
+        };
+        let Some(previous) = find(&corresponds).or_else(|| find(&moves_with_leaf)) else {
             return start_at(eval.now_ms, id).unwrap_or(Some(failed(eval, id)));
         };
         let kept = RunningTimer { id, ..*old.timers.iter().find(|it| it.id == previous)? };

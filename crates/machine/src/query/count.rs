@@ -1,6 +1,7 @@
 //! Counts the instances that satisfy a condition.
 
 use quorate_api::instance::Count;
+use quorate_definition::ancestor_paths;
 use quorate_definition::meter::Meter;
 
 use super::instances::{Filter, MAX_LIST_SCAN, Selection};
@@ -18,6 +19,16 @@ pub struct Tally {
     pub is_complete: bool,
 }
 
+/// Adds instances to the counts of their leaf and its ancestors.
+pub(super) fn add_to_count(count: &mut Count, leaf: &str, instances: u64) {
+    count.total += instances;
+    count.states.get_mut(leaf).into_iter().for_each(|sum| *sum += instances);
+    // A leaf of one version may be a parent in another.
+    for path in ancestor_paths(leaf) {
+        count.parents.get_mut(path).into_iter().for_each(|sum| *sum += instances);
+    }
+}
+
 impl View {
     /// Starts to count the instances that satisfy `condition`, an expression such as
     /// `ctx.customer == "c7"`. `now_ms` is the value of `now` in it.
@@ -31,7 +42,7 @@ impl View {
         now_ms: u64,
     ) -> Result<Tally, QueryError> {
         let mut count = Count { total: 0, ..self.count(machine)? };
-        count.states.values_mut().for_each(|instances| *instances = 0);
+        count.states.values_mut().chain(count.parents.values_mut()).for_each(|sum| *sum = 0);
         let filter = Filter { condition: Some(condition), now_ms, ..Filter::default() };
         Ok(Tally { filter, after: None, count, is_complete: false })
     }
@@ -57,10 +68,7 @@ impl View {
         };
         let (machine, meter) = (self.machine(&count.machine)?, &Meter::new(MAX_LIST_SCAN));
         let mut selection = Selection::new(machine, filter, meter)?;
-        let mut add = |state: &str| {
-            count.total += 1;
-            count.states.get_mut(state).into_iter().for_each(|instances| *instances += 1);
-        };
+        let mut add = |leaf: &str| add_to_count(count, leaf, 1);
         *after = reading(|| {
             // If the index decides the whole condition, no instance has to be read.
             let decisive = if selection.is_equality { &selection.equalities[..] } else { &[] };

@@ -3,8 +3,8 @@
 use quorate_api::history::HistoryPage;
 use quorate_api::instance::{Instance, InstanceSummary};
 use quorate_definition::expr::{Data, Expression};
-use quorate_definition::field;
 use quorate_definition::meter::Meter;
+use quorate_definition::{field, is_within_path};
 
 use super::{PAGE_BYTES, QueryError, reading};
 use crate::apply::condition::Condition;
@@ -25,9 +25,9 @@ const PAGE_CONTEXT_BYTES: usize = 1 << 20;
 /// Selects the instances that a list query returns.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Filter {
-    /// Only instances in this state.
+    /// Only instances in this state or its descendants.
     pub state: Option<String>,
-    /// Only instances that entered their state at or before this time, in milliseconds since the
+    /// Only instances that entered their leaf at or before this time, in milliseconds since the
     /// Unix epoch.
     pub before_ms: Option<u64>,
     /// Only instances that satisfy this [expression](https://cel.dev), as in `ctx.amount > 100`.
@@ -70,7 +70,7 @@ impl<'a> Selection<'a> {
     fn offer(&mut self, loaded: &Loaded<'_>, accept: impl FnOnce(&Loaded<'_>) -> bool) -> bool {
         self.meter.charge(1);
         self.meter.start_instance();
-        let is_match = self.state.is_none_or(|state| state == loaded.state_name())
+        let is_match = self.state.is_none_or(|state| is_within_path(loaded.state_name(), state))
             && self.condition.holds(loaded, self.meter);
         (!is_match || accept(loaded)) && !self.meter.is_exhausted()
     }

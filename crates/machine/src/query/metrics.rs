@@ -9,12 +9,12 @@ use super::{QueryError, reading};
 use crate::apply::cost::SEEK_COST;
 use crate::store::View;
 use crate::store::counters::{MAX_SERIES, MAX_SERIES_PER_MACHINE, OVERFLOW_LABEL, Series};
-use crate::store::machine::Machine;
+use crate::store::machine::{Machine, Slot};
 
 /// The budget for finding the oldest instances. A state needs one seek for each version in use.
 const AGE_BUDGET: usize = 4 * MAX_SERIES * SEEK_COST;
 
-/// The instances in one state of a machine, in all versions.
+/// The instances in one leaf state of a machine, in all versions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StateUsage {
     /// The machine's name, or [`OVERFLOW_LABEL`].
@@ -62,12 +62,12 @@ impl View {
                 unlisted -= machine.total();
                 let (states, mut rest) = (states_in_use(machine), machine.total());
                 let has_overflow = states.len() > room;
-                for (state, is_final) in states.into_iter().take(room) {
-                    let instances = machine.count_in(&state);
+                for (state, (is_final, slots)) in states.into_iter().take(room) {
+                    let instances = slots.iter().map(|slot| machine.occupants(*slot).count).sum();
                     rest -= instances;
                     let has_age = instances > 0 && !is_final && !meter.is_exhausted();
                     let oldest_since_ms =
-                        has_age.then(|| self.oldest_since_ms(machine, &state, &meter)).flatten();
+                        has_age.then(|| self.oldest_since_ms(machine, &slots, &meter)).flatten();
                     let machine = Arc::clone(name);
                     usage.push(StateUsage { machine, state, instances, oldest_since_ms });
                 }
@@ -77,19 +77,25 @@ impl View {
         })
     }
 
-    fn oldest_since_ms(&self, machine: &Machine, state: &str, meter: &Meter) -> Option<u64> {
-        let (_, id) = self.by_age(machine, &machine.occupied(state), None, meter).next()?;
+    fn oldest_since_ms(&self, machine: &Machine, slots: &[Slot], meter: &Meter) -> Option<u64> {
+        let (_, id) = self.by_age(machine, slots, None, meter).next()?;
         Some(self.load_indexed(machine, &id, meter).instance.since_ms)
     }
 }
 
-/// The states of the newest version and the occupied ones of older versions, and whether each is
-/// final in the newest of those.
-fn states_in_use(machine: &Machine) -> BTreeMap<Arc<str>, bool> {
+/// The leaves of the newest version and the occupied ones of older versions: whether each is final
+/// in the newest of those, and its occupied slots.
+fn states_in_use(machine: &Machine) -> BTreeMap<Arc<str>, (bool, Vec<Slot>)> {
+    let mut states = BTreeMap::<_, (bool, Vec<Slot>)>::new();
+    for (version, state) in machine.all_occupied() {
+        let definition = machine.definition(version);
+        let (is_final, slots) = states.entry(definition.shared_state(state)).or_default();
+        *is_final = definition.is_final(state);
+        slots.push((version, state));
+    }
     let latest = machine.latest();
-    let old = machine.all_occupied().into_iter();
-    old.map(|(version, state)| (machine.definition(version), state))
-        .chain(latest.states().map(|state| (latest, state)))
-        .map(|(definition, state)| (definition.shared_state(state), definition.is_final(state)))
-        .collect()
+    for leaf in latest.states().filter(|state| latest.is_leaf(*state)) {
+        states.entry(latest.shared_state(leaf)).or_default().0 = latest.is_final(leaf);
+    }
+    states
 }

@@ -11,6 +11,7 @@ pub(crate) mod instances;
 pub(crate) mod metrics;
 pub(crate) mod take;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -18,12 +19,13 @@ use std::sync::Arc;
 
 use quorate_api::definition::MachineSummary;
 use quorate_api::instance::Count;
-use quorate_definition::{BUILT_IN, Definition, did_you_mean};
+use quorate_definition::{BUILT_IN, Definition, ancestor_paths, did_you_mean};
 use quorate_replica::state_machine::StorageFailure;
 
+use self::count::add_to_count;
 use self::describe::MAX_SUGGESTION_CANDIDATES;
 use crate::store::View;
-use crate::store::machine::Machine;
+use crate::store::machine::{Machine, Slot};
 use crate::store::principals::Principals;
 use crate::store::webhooks::Webhooks;
 
@@ -209,14 +211,7 @@ impl View {
     /// If the machine does not exist.
     pub fn count(&self, machine: &str) -> Result<Count, QueryError> {
         let found = self.machine(machine)?;
-        let latest = found.latest();
-        let old = found.all_occupied().into_iter();
-        let states = (latest.states().map(|state| latest.state_name(state)))
-            .chain(old.map(|(version, state)| found.definition(version).state_name(state)))
-            .map(|name| (name.to_owned(), found.count_in(name)))
-            .collect();
-        let (version, total) = (latest.version(), found.total());
-        Ok(Count { machine: machine.to_owned(), version, total, states, position: self.feed_end() })
+        Ok(self.count_slots(found, found.latest(), &found.all_occupied()))
     }
 
     /// The number of instances in each state, for one version of the machine.
@@ -226,16 +221,29 @@ impl View {
     pub fn count_version(&self, machine: &str, version: u64) -> Result<Count, QueryError> {
         let definition = self.definition(machine, Some(version))?;
         let found = self.machine(machine)?;
-        let count = |state| found.occupants((version, state)).count;
-        let states =
-            definition.states().map(|it| (definition.state_name(it).to_owned(), count(it)));
-        Ok(Count {
-            machine: machine.to_owned(),
-            version,
-            total: definition.states().map(count).sum(),
-            states: states.collect(),
+        Ok(self.count_slots(found, &definition, &found.occupied_in_version(version)))
+    }
+
+    /// Counts the instances in `slots`. The states of `definition` appear even if they have none.
+    fn count_slots(&self, machine: &Machine, definition: &Definition, slots: &[Slot]) -> Count {
+        let mut count = Count {
+            machine: definition.name().to_owned(),
+            version: definition.version(),
+            total: 0,
+            states: BTreeMap::new(),
+            parents: BTreeMap::new(),
             position: self.feed_end(),
-        })
+        };
+        let leaves = definition.states().filter(|state| definition.is_leaf(*state));
+        let paths = leaves.map(|leaf| definition.state_name(leaf));
+        for path in paths.chain(slots.iter().map(|slot| machine.path(*slot))) {
+            count.states.insert(path.to_owned(), 0);
+            count.parents.extend(ancestor_paths(path).skip(1).map(|it| (it.to_owned(), 0)));
+        }
+        for slot in slots {
+            add_to_count(&mut count, machine.path(*slot), machine.occupants(*slot).count);
+        }
+        count
     }
 
     pub(crate) fn machine(&self, name: &str) -> Result<&Machine, QueryError> {

@@ -6,13 +6,15 @@ use std::sync::Arc;
 
 use quorate_api::feed::LogPosition;
 use quorate_api::outcome::Committed;
-use quorate_definition::Definition;
 use quorate_definition::expr::{Data, Expression, Scope};
 use quorate_definition::meter::Meter;
+use quorate_definition::{Definition, TimerKind, ancestor_paths, is_within_path};
 use serde_json::{Map, Value};
 
 use super::{QueryError, reading};
 use crate::apply::cost::LOOKUP_COST;
+use crate::apply::limit::{Limit, Occupancy, entered_limits};
+use crate::apply::reach::{Reach, reads_time};
 use crate::apply::take::{Effect, Search};
 use crate::command::{MAX_CANDIDATES, TakeCommand};
 use crate::store::View;
@@ -32,7 +34,7 @@ const MAX_FRONT: usize = 32;
 /// The progress of a search through a queue; see [`View::scan_queue`].
 #[derive(Clone, Debug, Default)]
 pub struct Scan {
-    after: Option<QueueCursor>,
+    after: QueueCursor,
     /// The instances that could take the event, in take order. Remove them to search for more.
     pub candidates: Vec<String>,
     /// Whether the scan has reached the end of the queue.
@@ -135,13 +137,13 @@ impl View {
         };
         let (meter, enough) = (Meter::new(budget), take.max as usize + SPARE_CANDIDATES);
         reading(|| {
-            let mut queue = search.queue(self, machine, scan.after.clone(), &meter);
+            let mut queue = search.queue(self, machine, &scan.after, &meter);
             while scan.candidates.len() < enough.min(MAX_CANDIDATES) {
-                let Some((cursor, id)) = queue.next() else {
+                let Some((place, id)) = queue.next() else {
                     scan.is_complete = true;
                     break;
                 };
-                scan.after = Some(cursor);
+                scan.after.pass(place);
                 if search.check(self, machine, &id, &meter).is_some() {
                     scan.candidates.push(id);
                 }
@@ -162,25 +164,24 @@ impl View {
     }
 
     /// Returns whether an instance may become available to `take` by the passing of time alone,
-    /// because the filter, a guard or an assignment to a bounded field reads the time.
+    /// without an event in the feed. That is so if the filter or the transition reads the time, or
+    /// if the instance has an `after` timer, which hides it while overdue and may then do nothing.
     pub fn depends_on_time(&self, take: &TakeCommand) -> bool {
-        // A field or a string that is spelled `now` only causes needless checks.
-        let reads_now = |text: &str| {
-            let mut words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
-            words.any(|word| matches!(word, "now" | "time" | "cron" | "nextMonthly"))
-        };
-        let has_guard = |definition: &Arc<Definition>| {
+        let meter = &Meter::default();
+        let in_version = |definition: &Arc<Definition>| {
             let Some(state) = definition.state(&take.state) else { return false };
-            let all: Vec<_> = definition.transitions(state, &take.event).collect();
-            let assignments = all.iter().flat_map(|it| it.assign.iter().flatten());
-            let bounded =
-                assignments.filter(|(field, _)| definition.context()[*field].is_bounded());
-            let guards = all.iter().filter_map(|it| it.guard.as_ref());
-            guards.chain(bounded.map(|(_, value)| value)).any(|it| reads_now(it.text()))
+            definition.leaves(state).any(|leaf| {
+                meter.charge(LOOKUP_COST);
+                let mut timers = definition.timers(leaf).map(|timer| definition.timer(timer));
+                meter.is_exhausted()
+                    || timers.any(|timer| timer.kind == TimerKind::After)
+                    || Reach::of(definition, leaf, &take.event, meter)
+                        .is_none_or(|reach| reach.depends_on_time())
+            })
         };
         let machine = self.head.machines.get(take.machine.as_str());
-        take.condition.as_deref().is_some_and(reads_now)
-            || machine.is_some_and(|machine| machine.live_versions().any(has_guard))
+        take.condition.as_deref().is_some_and(reads_time)
+            || machine.is_some_and(|machine| machine.live_versions().any(in_version))
     }
 
     /// Returns the context that an instance had after `transition`, or `None` if the instance or
@@ -235,7 +236,8 @@ impl View {
                 // Events without an id are about the machine itself.
                 changes.is_unknown |= event.id.is_empty();
                 changes.may_unblock |= !matches!(event.kind, EventKind::Created { .. });
-                if event.kind.target().is_some_and(|state| states.contains(state)) {
+                let mut entered = event.kind.target().into_iter().flat_map(ancestor_paths);
+                if entered.any(|state| states.contains(state)) {
                     changes.arrivals.push(event.id.to_owned());
                 }
                 true
@@ -271,7 +273,7 @@ impl View {
                 .map(|waiter| (&waiter.take.state, &waiter.take.event))
                 .collect();
             for (state, event) in queues {
-                let queue = self.queue(machine, state, event, &[], None, meter);
+                let queue = self.queue(machine, state, event, &[], &QueueCursor::default(), meter);
                 let front: Vec<_> = queue.take(MAX_FRONT).map(|(_, id)| id).collect();
                 offers.is_partial |= front.len() == MAX_FRONT;
                 ids.extend(front);
@@ -292,7 +294,7 @@ impl View {
                         break;
                     }
                     meter.charge(1);
-                    if waiter.take.state != loaded.state_name()
+                    if !is_within_path(loaded.state_name(), &waiter.take.state)
                         || offered.len() >= waiter.take.max as usize
                         || refused.is_some_and(|other| waiter.proposes_like(other))
                         || !waiter.may_want(&loaded, now_ms, meter)
@@ -319,25 +321,26 @@ impl View {
         })
     }
 
-    /// Counts an offer against the limit of its target state, so that one free slot wakes only one
-    /// waiter. `admitted` has the state and the group of each earlier offer.
+    /// Counts an offer against the limits that it enters, so that one free slot wakes only one
+    /// waiter. `admitted` has the state and the group of each limit that earlier offers enter.
     fn admit_offer(
         &self,
         machine: &Machine,
         Loaded { instance, definition, .. }: &Loaded<'_>,
         (_, change): &Effect,
-        admitted: &mut Vec<(Arc<str>, Option<Data>)>,
+        admitted: &mut Vec<(String, Option<Data>)>,
     ) -> bool {
-        let context = change.context.as_deref().unwrap_or(&instance.context);
-        let limit = definition.limit(change.to, context).filter(|_| change.to != instance.state);
-        let Some((max, group)) = limit else { return true };
-        let target = (definition.shared_state(change.to), group);
-        let count = match &target {
-            (state, Some(group)) => self.group_count(machine, state, group),
-            (state, None) => machine.count_in(state),
+        let to = (change.to, change.context.as_deref().unwrap_or(&instance.context));
+        let entered = || entered_limits(definition, Some((instance.state, &instance.context)), to);
+        let has_room = |limit: Limit<'_>| {
+            let offered = admitted.iter().map(|(state, group)| (state.as_str(), group.as_ref()));
+            let offered = offered.filter(|it| *it == (limit.state, limit.group)).count() as u64;
+            Occupancy { machine, view: self }.count(limit) + offered < limit.max
         };
-        let fits = count + (admitted.iter().filter(|it| **it == target).count() as u64) < max;
-        admitted.extend(fits.then_some(target));
+        let fits = entered().all(has_room);
+        if fits {
+            admitted.extend(entered().map(|it| (it.state.to_owned(), it.group.cloned())));
+        }
         fits
     }
 }

@@ -7,7 +7,7 @@ use quorate_api::feed::{EventFilter, LogPosition};
 use quorate_api::history::{HistoryKind, HistoryRecord};
 use quorate_api::outcome::RejectionCode;
 use quorate_api::signed::Proof;
-use quorate_definition::Definition;
+use quorate_definition::{Definition, is_within_path};
 use quorate_replica::request::RequestId;
 use quorate_replica::state_machine::Context;
 use serde::{Deserialize, Serialize};
@@ -199,7 +199,9 @@ impl<'a> Event<'a> {
 /// Whether a filter selects an event that leads into the state `to`.
 pub(crate) fn matches(filter: &EventFilter, machine: &str, id: &str, to: &str) -> bool {
     let fits = |expected: &Option<String>, found| expected.as_deref().is_none_or(|it| it == found);
-    fits(&filter.machine, machine) && fits(&filter.id, id) && fits(&filter.state, to)
+    fits(&filter.machine, machine)
+        && fits(&filter.id, id)
+        && filter.state.as_deref().is_none_or(|state| is_within_path(to, state))
 }
 
 impl From<EventKind<'_>> for HistoryKind {

@@ -7,7 +7,7 @@ use quorate_api::feed::LogPosition;
 use quorate_api::token::{Etag, Lease};
 use quorate_definition::expr::Data;
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, JSON_BYTES_PER_UNIT, Meter};
-use quorate_definition::{Definition, MAX_ID_BYTES, StateId, TimerId, field};
+use quorate_definition::{Definition, MAX_ID_BYTES, StateId, TimerId, TimerKind, field};
 use quorate_replica::state_machine::Context;
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
@@ -15,12 +15,13 @@ use serde::{Deserialize, Serialize};
 use super::event::{Details, Event, EventKind};
 use super::history::History;
 use super::index::layout::Indexed;
+use super::lease::Claim;
 use super::log::EventId;
 use super::machine::{Handle, Machine};
 use super::timers::Timers;
 use super::{View, damaged, decode, encode, key};
 use crate::apply::cost::{DECODED_ITEMS_PER_UNIT, WRITE_COST};
-use crate::apply::fire::group_cost;
+use crate::apply::limit::group_cost;
 use crate::registry::Registry;
 
 /// The logical size of an instance with its index entries, without its id, context and history.
@@ -53,9 +54,7 @@ pub(crate) struct Instance {
     pub(crate) changed_ms: u64,
     pub(crate) index: u64,
     pub(crate) sub: u32,
-    /// The log position of the `take` whose lease has not ended. Tokens add the epoch to a
-    /// position, but the head knows it, so records do not repeat it.
-    pub(crate) lease: Option<(u64, u32)>,
+    pub(crate) lease: Option<Claim>,
     pub(crate) history: History,
     /// The values of the fields that the definition declares.
     #[serde(with = "super::values")]
@@ -96,10 +95,10 @@ pub struct StateChange {
     /// The outermost of the instance's states that was exited, even if it was entered again. `None`
     /// if it has stayed in its leaf.
     pub(crate) exited: Option<StateId>,
+    /// The innermost state that contains every leaf on the way. `None` for the root.
+    pub(crate) stayed_within: Option<StateId>,
     /// The timers of the states that were entered.
     pub(crate) started: Timers,
-    /// Whether a worker's lease continues.
-    pub(crate) keeps_lease: bool,
     /// The name of the event, if a wildcard has matched it.
     pub(crate) event_name: Option<Box<str>>,
 }
@@ -127,6 +126,9 @@ pub(crate) struct MigratingInstance {
     pub(crate) context: Box<[Data]>,
     pub(crate) ended_ms: u64,
     pub(crate) timers: Timers,
+    pub(crate) lease: Option<Claim>,
+    /// Whether an eventless transition has left the leaf to which the migration led.
+    pub(crate) has_moved_on: bool,
 }
 
 /// The cause of a transition.
@@ -134,7 +136,7 @@ pub(crate) struct MigratingInstance {
 pub(crate) enum Cause {
     /// A proposed event, given by its number or by that of a wildcard, which bounds the metrics.
     Event(u16),
-    /// Like `Event`, for a `take`. It starts a lease.
+    /// Like `Event`, for a `take`. The instance has its new lease already.
     Take(u16),
     /// This timer has expired.
     Timer(TimerId),
@@ -182,7 +184,7 @@ impl View {
 
     /// The lease of the worker that holds an instance.
     pub(crate) fn lease(&self, instance: &Instance) -> Option<Lease> {
-        instance.lease.map(|(index, sub)| Lease(self.position(LogPosition { index, sub })))
+        instance.lease.map(|claim| Lease(self.position(claim.position())))
     }
 
     /// Reads an instance that an index refers to.
@@ -211,7 +213,9 @@ impl Machine {
         let version = self.versions.get(&instance.version).filter(|version| {
             let fields = version.definition.context();
             let is_valid = |(field, value): (&field::Field, &Data)| field.holds(value);
-            usize::from(instance.state.0) < version.definition.state_count()
+            let exists = |state: StateId| usize::from(state.0) < version.definition.state_count();
+            exists(instance.state)
+                && instance.lease.is_none_or(|claim| exists(claim.state()))
                 && instance
                     .timers
                     .iter()
@@ -301,15 +305,14 @@ impl Registry {
         let (counters, version) = (&mut self.view.head.counters, (loaded.version, &*definition));
         counters.count_transition(version, loaded.instance.state, cause, change.to);
         let (event, now_ms) = (self.head.log.next_id(), context.timestamp_ms);
-        let LogPosition { index, sub } = self.head.feed.next_position(context.entry.index.0);
+        let lease = loaded.instance.lease.filter(|claim| match cause {
+            Cause::Take(_) => true,
+            Cause::Timer(id) if definition.timer(id).kind != TimerKind::After => false,
+            Cause::Event(_) | Cause::Timer(_) => claim.survives(&definition, &change),
+            Cause::Force => false,
+        });
         self.change(context, loaded, (kind, details), meter, |Loaded { instance, .. }| {
-            instance.lease = match cause {
-                Cause::Take(_) => Some((index, sub)),
-                Cause::Event(_) | Cause::Timer(_) | Cause::Force => {
-                    instance.lease.filter(|_| change.keeps_lease)
-                }
-            };
-            instance.state = change.to;
+            (instance.state, instance.lease) = (change.to, lease);
             if let Some(values) = values {
                 instance.context = values.into();
             }
@@ -339,9 +342,12 @@ impl Registry {
         &mut self,
         context: &Context,
         loaded: &mut Loaded<'_>,
-        MigratingInstance { state, context: values, ended_ms, timers }: MigratingInstance,
+        migrated: MigratingInstance,
         meter: &Meter,
     ) {
+        let MigratingInstance { state, context: values, ended_ms, timers, lease, has_moved_on } =
+            migrated;
+        let event = self.head.log.next_id();
         let machine = &self.head.machines[loaded.definition.name()];
         let latest = Arc::clone(machine.latest());
         let handle = machine.versions[&latest.version()].handle;
@@ -351,7 +357,10 @@ impl Registry {
             let instance = &mut loaded.instance;
             (instance.version, instance.state, instance.context) =
                 (latest.version(), state, values);
-            (instance.ended_ms, instance.timers) = (ended_ms, timers);
+            (instance.ended_ms, instance.timers, instance.lease) = (ended_ms, timers, lease);
+            if has_moved_on {
+                (instance.entered, instance.since_ms) = (event, context.timestamp_ms);
+            }
         });
     }
 

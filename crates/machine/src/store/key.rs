@@ -86,7 +86,8 @@ pub(crate) fn deadline((at_ms, entered): (u64, EventId)) -> Slice {
 
 /// `value` is [encoded](super::index::keys::value).
 pub(crate) fn group(machine: Handle, state: &str, value: &[u8]) -> Slice {
-    join(GROUP, &[&machine.to_be_bytes(), state.as_bytes(), &[0], value])
+    // A path may be longer than an id.
+    Slice::new(&[&[GROUP][..], &machine.to_be_bytes(), state.as_bytes(), &[0], value].concat())
 }
 
 pub(crate) fn block(number: u64) -> Slice {

@@ -12,7 +12,7 @@ use super::log::EventId;
 /// A number that stands for a version in keys. A machine has the handle of its first version.
 pub(crate) type Handle = u32;
 
-/// A version of a machine and one of its states.
+/// A version of a machine and one of its leaves.
 pub(crate) type Slot = (u64, StateId);
 
 /// One machine. Its instances are in the table.
@@ -24,8 +24,8 @@ pub(crate) struct Machine {
     /// The newest version, and the older ones that have instances. Together they have at most
     /// [`MAX_STATES_IN_USE`](crate::MAX_STATES_IN_USE) states.
     pub(crate) populations: BTreeMap<u64, Population>,
-    /// The instances per state name in all versions, so that checking a limit does not depend on
-    /// the number of versions.
+    /// The instances within each state, by path and in all versions, so that checking a limit does
+    /// not depend on the number of versions or children.
     totals: BTreeMap<Arc<str>, u64>,
     instances: u64,
     /// The logical size of the instances, with their histories and index entries.
@@ -45,7 +45,7 @@ pub(crate) struct Version {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Population {
     pub(crate) total: u64,
-    /// Indexed by `StateId`.
+    /// Indexed by `StateId`. Parents have none.
     pub(crate) states: Vec<Occupants>,
 }
 
@@ -82,8 +82,10 @@ impl Machine {
                 return false;
             }
             for (state, occupants) in definition.states().zip(&population.states) {
-                let total = self.totals.entry(definition.shared_state(state)).or_default();
-                *total = total.saturating_add(occupants.count);
+                for state in definition.ancestors(state) {
+                    let total = self.totals.entry(definition.shared_state(state)).or_default();
+                    *total = total.saturating_add(occupants.count);
+                }
             }
             self.instances = self.instances.saturating_add(population.total);
         }
@@ -111,7 +113,7 @@ impl Machine {
         self.instances
     }
 
-    /// Returns the number of instances in `state`, across all versions.
+    /// Returns the number of instances in `state` and its descendants, across all versions.
     pub(crate) fn count_in(&self, state: &str) -> u64 {
         self.totals.get(state).copied().unwrap_or(0)
     }
@@ -130,9 +132,11 @@ impl Machine {
         occupants.count += 1;
         population.total += 1;
         self.instances += 1;
-        match self.totals.get_mut(definition.state_name(state)) {
-            Some(total) => *total += 1,
-            None => drop(self.totals.insert(definition.shared_state(state), 1)),
+        for state in definition.ancestors(state) {
+            match self.totals.get_mut(definition.state_name(state)) {
+                Some(total) => *total += 1,
+                None => drop(self.totals.insert(definition.shared_state(state), 1)),
+            }
         }
     }
 
@@ -146,7 +150,9 @@ impl Machine {
             self.populations.remove(&version);
         }
         self.instances -= 1;
-        *self.totals.get_mut(definition.state_name(state)).expect("it was counted") -= 1;
+        for state in definition.ancestors(state) {
+            *self.totals.get_mut(definition.state_name(state)).expect("it was counted") -= 1;
+        }
     }
 
     fn population_mut(&mut self, version: u64) -> &mut Population {
@@ -159,12 +165,18 @@ impl Machine {
         in_use.map(|(version, _)| self.definition(*version))
     }
 
-    /// Returns the slots called `state` that have instances.
+    /// Returns the slots within `state` that have instances, oldest version first.
     pub(crate) fn occupied(&self, state: &str) -> Vec<Slot> {
-        let slot =
-            |definition: &Arc<Definition>| Some((definition.version(), definition.state(state)?));
-        let slots = self.versions_in_use().filter_map(slot);
+        let slots = self.versions_in_use().flat_map(|definition| {
+            let leaves = definition.state(state).into_iter().flat_map(|it| definition.leaves(it));
+            leaves.map(|leaf| (definition.version(), leaf))
+        });
         slots.filter(|slot| self.occupants(*slot).count > 0).collect()
+    }
+
+    /// The path of a slot's leaf.
+    pub(crate) fn path(&self, (version, state): Slot) -> &str {
+        self.definition(version).state_name(state)
     }
 
     /// The slots of one version that have instances.

@@ -23,6 +23,7 @@ pub(crate) mod history;
 pub(crate) mod index;
 pub(crate) mod instance;
 pub(crate) mod key;
+pub(crate) mod lease;
 pub(crate) mod log;
 pub(crate) mod machine;
 pub(crate) mod parked;

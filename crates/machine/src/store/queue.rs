@@ -4,9 +4,11 @@
 //! `order`, a `sequence` or an equality on an indexed field, it is one range of the declared
 //! indexes. If a `limit.per` can block the event, it is a merge of the lanes that are not blocked;
 //! see [`index`](super::index).
+//!
+//! Only leaves have queues. That of a parent is a merge of theirs.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::iter::{self, Peekable};
 
 use quorate_definition::expr::Data;
@@ -14,45 +16,87 @@ use quorate_definition::meter::Meter;
 
 use super::index::build::IndexSet;
 use super::index::keys::{self, Bytes, Generation, Kind, NO_FILTER};
-use super::index::layout::{Gate, Indexed, gated_target};
+use super::index::layout::{Gate, Indexed, OrderId};
 use super::instance::Loaded;
 use super::log::EventId;
 use super::machine::{Machine, Slot};
 use super::{View, decode, id_from, key};
 use crate::apply::cost::{LOOKUP_COST, SEEK_COST, VERSION_COST};
+use crate::apply::reach::Reach;
 
 /// After passing this many heads that are blocked or lie before the cursor, a queue continues in
 /// plain order. That bounds the work between two items.
 const MAX_PASSED_HEADS: usize = 256;
 
-/// A place in a queue. It stays valid when instances change. After a build has replaced the
-/// indexes, it stands for the start.
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// How far a queue has been read. It stays valid when instances change. After a build has replaced
+/// the indexes, it stands for the start.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct QueueCursor {
     generation: Option<Generation>,
+    /// Ranks are comparable only among leaves with the same `order`.
+    ranks: BTreeMap<OrderId, Bytes>,
+}
+
+/// The place of an instance in a queue.
+pub(crate) struct Place {
+    generation: Option<Generation>,
+    order: OrderId,
     rank: Bytes,
+}
+
+impl QueueCursor {
+    /// Moves past an instance. All earlier ones must have been passed.
+    pub(crate) fn pass(&mut self, Place { generation, order, rank }: Place) {
+        if self.generation != generation {
+            *self = QueueCursor { generation, ranks: BTreeMap::new() };
+        }
+        self.ranks.insert(order, rank);
+    }
 }
 
 /// Ranks and ids, in ascending order.
 type Ranked<'a> = Box<dyn Iterator<Item = (Bytes, String)> + 'a>;
 
 /// Yields the place and the id of each instance, in take order.
+///
+/// Leaves with the same `order` are sorted together. Between different orders, the first instance
+/// that has waited longest wins, so none of them starves.
 pub(crate) struct Queue<'a> {
     generation: Option<Generation>,
-    ranked: Ranked<'a>,
+    leaves: Vec<(OrderId, Ranked<'a>)>,
+    /// The leaves whose next instance has not been read yet.
+    unread: Vec<usize>,
+    /// The next instance of each other leaf.
+    fronts: BTreeMap<OrderId, Fronts>,
 }
 
-impl Iterator for Queue<'_> {
-    type Item = (QueueCursor, String);
+/// The next rank and id of several lists, with the number of the list.
+type Fronts = BinaryHeap<Reverse<(Bytes, String, usize)>>;
 
-    fn next(&mut self) -> Option<(QueueCursor, String)> {
-        let (rank, id) = self.ranked.next()?;
-        Some((QueueCursor { generation: self.generation, rank }, id))
+impl Iterator for Queue<'_> {
+    type Item = (Place, String);
+
+    fn next(&mut self) -> Option<(Place, String)> {
+        let generation = self.generation;
+        if let [(order, ranked)] = &mut self.leaves[..] {
+            return ranked.next().map(|(rank, id)| (Place { generation, order: *order, rank }, id));
+        }
+        for leaf in self.unread.drain(..) {
+            let (order, ranked) = &mut self.leaves[leaf];
+            let front = ranked.next().map(|(rank, id)| Reverse((rank, id, leaf)));
+            self.fronts.entry(*order).or_default().extend(front);
+        }
+        let entered = |fronts: &Fronts| fronts.peek().map(|Reverse(it)| key::last_number(&it.0));
+        let waiting = self.fronts.iter_mut().filter(|(_, fronts)| !fronts.is_empty());
+        let (order, fronts) = waiting.min_by_key(|(_, fronts)| entered(fronts))?;
+        let Reverse((rank, id, leaf)) = fronts.pop()?;
+        self.unread.push(leaf);
+        Some((Place { generation, order: *order, rank }, id))
     }
 }
 
 impl View {
-    /// Iterates over the instances in `state`, of all versions, that come after `after`.
+    /// Iterates over the instances within `state`, of all versions, that come after `after`.
     ///
     /// It leaves out the instances that wait for their predecessor in a sequence. It may also leave
     /// out those that cannot take `event` or that violate one of the `equalities` on context
@@ -64,23 +108,31 @@ impl View {
         state: &str,
         event: &str,
         equalities: &[(String, Data)],
-        after: Option<QueueCursor>,
+        after: &QueueCursor,
         meter: &'a Meter,
     ) -> Queue<'a> {
         let set = machine.indexes.active.as_ref();
         let generation = set.map(|set| set.generation);
-        let after = after.filter(|after| after.generation == generation).map(|after| after.rank);
-        let mut slots = machine.occupied(state);
-        slots.retain(|slot| machine.may_take(*slot, event, meter));
         let filter = set.and_then(|set| set.layout.filter(equalities));
         let filter = filter.unwrap_or_else(|| NO_FILTER.to_vec());
-        let source = Source { view: self, machine, state: state.to_owned(), slots, filter, meter };
-        let ranked = match set {
-            _ if source.slots.is_empty() => Box::new(iter::empty()),
-            Some(set) => source.indexed(set, event, equalities, after),
-            None => source.plain(after.as_deref()),
+        let mut by_leaf = BTreeMap::<&str, Vec<Slot>>::new();
+        for slot in machine.occupied(state) {
+            if machine.may_take(slot, event, meter) {
+                by_leaf.entry(machine.path(slot)).or_default().push(slot);
+            }
+        }
+        let open = |(state, slots): (&'a str, _)| {
+            let order = set.and_then(|set| set.layout.order_of(state));
+            let after = after.ranks.get(&order).filter(|_| after.generation == generation);
+            let source =
+                Source { view: self, machine, state, slots, filter: filter.clone(), meter };
+            match set {
+                Some(set) => (order, source.indexed(set, event, equalities, after.cloned())),
+                None => (order, source.plain(after.map(Vec::as_slice))),
+            }
         };
-        Queue { generation, ranked }
+        let leaves: Vec<_> = by_leaf.into_iter().map(open).collect();
+        Queue { generation, unread: (0..leaves.len()).collect(), leaves, fronts: BTreeMap::new() }
     }
 
     /// Whether no `sequence` keeps `take` from giving out an instance.
@@ -105,21 +157,20 @@ impl Machine {
     fn may_take(&self, (version, state): Slot, event: &str, meter: &Meter) -> bool {
         let definition = self.definition(version);
         let is_full = |to| match definition.declared_limit(to) {
-            Some((max, None)) => to != state && self.count_in(definition.state_name(to)) >= max,
+            Some((max, None)) => self.count_in(definition.state_name(to)) >= max,
             Some((_, Some(_))) | None => false,
         };
         meter.charge(VERSION_COST);
-        definition
-            .transitions(state, event)
-            .any(|transition| !transition.target.is_some_and(is_full))
+        meter.is_exhausted()
+            || Reach::of(definition, state, event, meter).is_none_or(|it| it.can_avoid(is_full))
     }
 }
 
-/// What a queue is read from.
+/// What the queue of a leaf is read from.
 struct Source<'a> {
     view: &'a View,
     machine: &'a Machine,
-    state: String,
+    state: &'a str,
     /// The versions of the state whose instances may take the event.
     slots: Vec<Slot>,
     filter: Bytes,
@@ -130,9 +181,9 @@ impl<'a> Source<'a> {
     /// All instances that pass the filter, including those that a limit blocks.
     fn plain(&self, after: Option<&[u8]>) -> Ranked<'a> {
         let is_sorted =
-            |set: &&IndexSet| self.filter != NO_FILTER || set.layout.reorders(&self.state);
+            |set: &&IndexSet| self.filter != NO_FILTER || set.layout.reorders(self.state);
         if let Some(set) = self.machine.indexes.active.as_ref().filter(is_sorted) {
-            return self.open(&set.generation.queue(&self.state, &self.filter, &[]), after);
+            return self.open(&set.generation.queue(self.state, &self.filter, &[]), after);
         }
         let after = after.map(|rank| EventId(key::last_number(rank)));
         let by_age = self.view.by_age(self.machine, &self.slots, after, self.meter);
@@ -152,7 +203,7 @@ impl<'a> Source<'a> {
         after: Option<Bytes>,
     ) -> Ranked<'a> {
         let fixed = |field: &str| equalities.iter().find(|(name, _)| name == field).map(|it| &it.1);
-        let key = set.layout.sequence_in(&self.state).and_then(|sequence| fixed(&sequence.per));
+        let key = set.layout.sequence_in(self.state).and_then(|sequence| fixed(&sequence.per));
         if let Some(key) = key.filter(|key| **key != Data::Null) {
             let first = self.first_of_sequence(set, key);
             return Box::new(first.filter(|(rank, _)| Some(rank) > after.as_ref()).into_iter());
@@ -218,8 +269,10 @@ impl<'a> Source<'a> {
             let to = definition.state(&gate.to).filter(is_per_key);
             is_used |= to.is_some();
             self.meter.charge(VERSION_COST);
-            to.is_none()
-                || to == gated_target(definition, state, definition.transitions(state, event))
+            to.is_none_or(|to| {
+                let reach = Reach::of(definition, state, event, self.meter);
+                reach.is_some_and(|reach| reach.gates().any(|gate| gate == to))
+            })
         });
         is_sound && is_used
     }
@@ -240,7 +293,7 @@ struct Merge<'a> {
     /// The group of each lane that has been reached, and its remaining members if it is open.
     lanes: Vec<(Bytes, Option<Ranked<'a>>)>,
     /// The next member of each open lane.
-    fronts: BinaryHeap<Reverse<(Bytes, String, usize)>>,
+    fronts: Fronts,
     /// The lane whose member was yielded last.
     last_lane: Option<usize>,
     /// Replaces all of the above after too many heads were passed.

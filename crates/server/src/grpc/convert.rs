@@ -455,9 +455,9 @@ impl From<ListPage> for pb::InstanceList {
 }
 
 impl From<Count> for pb::Counts {
-    fn from(Count { machine, version, total, states, position }: Count) -> Self {
+    fn from(Count { machine, version, total, states, parents, position }: Count) -> Self {
         let position = position.map(|position| position.to_string());
-        pb::Counts { machine, version, total, states, position }
+        pb::Counts { machine, version, total, states, parents, position }
     }
 }
 

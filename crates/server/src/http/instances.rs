@@ -51,7 +51,7 @@ async fn create_instance(
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct FilterParams {
-    /// Only instances in this state.
+    /// Only instances in this state or its descendants.
     state: Option<String>,
     /// Only instances that have been in their state for at least this long, such as `1h`.
     older_than: Option<String>,

@@ -36,7 +36,7 @@ struct WatchParams {
     machine: Option<String>,
     /// Only events of this instance.
     id: Option<String>,
-    /// Only events that lead to this state.
+    /// Only events that lead to this state or one of its descendants.
     state: Option<String>,
     /// Where to start: after a position, at `oldest`, or at an RFC 3339 time in UTC. By default,
     /// only new events are sent.

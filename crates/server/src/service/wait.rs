@@ -11,7 +11,7 @@ use quorate_api::feed::{EventFilter, Position, Start};
 use quorate_api::history::{HistoryKind, HistoryRecord};
 use quorate_api::instance::Instance;
 use quorate_api::wait::{Arrival, WaitOutcome};
-use quorate_machine::{FeedEvent, QueryError, View};
+use quorate_machine::{FeedEvent, QueryError, View, is_within_path};
 use tokio::time::{Instant, timeout_at};
 
 use super::context::{MAX_TIMEOUT, parse_duration};
@@ -171,7 +171,8 @@ impl Goal {
     }
 
     fn outcome(&self, arrival: Arrival) -> Option<WaitOutcome> {
-        if self.states.contains(&arrival.state) || self.states.is_empty() && arrival.is_final {
+        let is_named = self.states.iter().any(|state| is_within_path(&arrival.state, state));
+        if is_named || self.states.is_empty() && arrival.is_final {
             Some(WaitOutcome::Reached(arrival))
         } else {
             arrival.is_final.then_some(WaitOutcome::Ended(arrival))

@@ -5,6 +5,7 @@
 //! not depend on them.
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::{fmt, io};
 
 use bytes::Bytes;
@@ -68,6 +69,11 @@ pub trait Extension: fmt::Debug {
 
     /// Checks a node's state machine after it has applied a batch.
     fn on_applied(&mut self, machine: &dyn ExtensionMachine) -> Result<(), Violation>;
+
+    /// The coverage counters of this run, by name.
+    fn counters(&self) -> BTreeMap<&'static str, u64> {
+        BTreeMap::new()
+    }
 
     /// Checks a node's state machine at the end of the run, when the own list of `client` has `len`
     /// values.

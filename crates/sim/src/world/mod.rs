@@ -571,7 +571,8 @@ impl World {
         let disks = self.members.values().flat_map(|member| coverage::of_disk(member.disk()));
         let network = coverage::of_network(env.network.counters());
         let mut counters = env.counters.clone();
-        for (name, count) in disks.chain(drawn).chain(network) {
+        let extension = env.extension.iter().flat_map(|extension| extension.counters());
+        for (name, count) in disks.chain(drawn).chain(network).chain(extension) {
             *counters.entry(name).or_default() += count;
         }
         let states = self.members.values().filter_map(SimNode::state).map(Ledger::fingerprint);

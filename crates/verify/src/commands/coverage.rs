@@ -3,8 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use quorate_sim::runner::coverage::expected;
+use quorate_sim::runner::coverage;
 use quorate_sim::world::Report;
+use quorate_verify::declared;
+
+/// The counters that must be hit at least once over many runs.
+pub(super) fn expected() -> Vec<&'static str> {
+    coverage::expected().into_iter().chain(declared::COUNTERS).collect()
+}
 
 #[derive(Default)]
 pub(super) struct Coverage {

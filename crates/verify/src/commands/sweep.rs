@@ -7,13 +7,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::Context;
-use quorate_sim::runner::coverage;
 use quorate_sim::runner::outcome::{RunOutcome, run_to_end};
 use quorate_sim::world::trace::TraceMode;
 use quorate_verify::corpus::{self, CorpusEntry};
 use quorate_verify::run_config::RunConfig;
 
-use super::coverage::{Coverage, print_report};
+use super::coverage::{self, Coverage, print_report};
 use super::parallel::in_order;
 
 #[derive(clap::Args)]

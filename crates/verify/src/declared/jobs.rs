@@ -746,7 +746,7 @@ fn define(version: u64) -> Command {
 }
 
 /// The name of the declared machine whose instances are the test jobs.
-const MACHINE: &str = "jobs";
+pub(super) const MACHINE: &str = "jobs";
 /// The conditions of a `take`. Each version has an index for one of them.
 const UNTRIED: &str = "ctx.tries == 0";
 const OF_ANN: &str = "ctx.owner == 'ann'";

@@ -7,37 +7,43 @@ use std::io;
 use bytes::Bytes;
 use quorate_machine::{Command, Limits, Registry, Reply, StorageChange};
 use quorate_replica::state_machine::{Codec, Context, OnDisk, Snapshot, StateMachine};
-use quorate_sim::MemoryStore;
 use quorate_sim::workload::extension::ExtensionMachine;
 
-use super::jobs::{Observed, is_job};
+use super::charts;
+use super::jobs::{self, is_job};
 use super::versions::VERSIONED;
+
+/// An entry, as one of the two models needs it.
+#[derive(Debug)]
+pub(super) enum Observed {
+    Flat(jobs::Observed),
+    Nested(charts::Observed),
+}
 
 #[derive(Debug)]
 pub(super) struct ObservedRegistry {
+    is_nested: bool,
     pub(super) registry: Registry,
     /// The job commands and timeouts that have not been compared with the model yet.
     pub(super) observed: RefCell<Vec<Observed>>,
 }
 
 impl ObservedRegistry {
-    pub(super) fn new() -> ObservedRegistry {
-        ObservedRegistry { registry: Registry::with_limits(limits()), observed: RefCell::default() }
-    }
-
-    pub(super) fn with_store(store: MemoryStore, cache_bytes: u64) -> ObservedRegistry {
-        let registry = Registry::with_store(store, cache_bytes, limits());
-        ObservedRegistry { registry, observed: RefCell::default() }
+    pub(super) fn new(registry: Registry, is_nested: bool) -> ObservedRegistry {
+        ObservedRegistry { is_nested, registry, observed: RefCell::default() }
     }
 
     fn observe(&mut self, context: &Context, command: Option<(Command, Reply)>) {
-        let observed =
-            Observed::new(context.entry.index, context.timestamp_ms, command, &self.registry);
-        self.observed.get_mut().push(observed);
+        let (index, now_ms, registry) = (context.entry.index, context.timestamp_ms, &self.registry);
+        self.observed.get_mut().push(if self.is_nested {
+            Observed::Nested(charts::Observed::new(index, now_ms, command, registry))
+        } else {
+            Observed::Flat(jobs::Observed::new(index, now_ms, command, registry))
+        });
     }
 }
 
-fn limits() -> Limits {
+pub(super) fn limits() -> Limits {
     Limits { event_block_bytes: 400, max_instances_per_build_step: 1, ..Limits::default() }
 }
 

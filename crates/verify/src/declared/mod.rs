@@ -3,9 +3,10 @@
 //!
 //! - `lifecycle`, whose history is checked for linearizability;
 //! - `jobs`, which uses most features of the definition language and is compared with a reference
-//!   model;
+//!   model. In every third run it is a nested chart, with a model of its own;
 //! - `versioned`, which is redefined again and again.
 
+mod charts;
 mod jobs;
 mod leases;
 mod lifecycle;
@@ -16,7 +17,7 @@ use std::any::Any;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_machine::{Command, Reply, Trigger};
+use quorate_machine::{Command, Registry, Reply, Trigger};
 use quorate_replica::state_machine::Codec;
 use quorate_sim::MemoryStore;
 use quorate_sim::check::Violation;
@@ -30,10 +31,12 @@ use quorate_sim::workload::request::ClientId;
 use quorate_sim::world::World;
 use quorate_sim::world::trace::TraceMode;
 
+pub use self::charts::COUNTERS;
+use self::charts::Charts;
 use self::jobs::{Jobs, is_job};
 use self::leases::Held;
 use self::lifecycle::LIFECYCLE;
-use self::machine::ObservedRegistry;
+use self::machine::{Observed, ObservedRegistry, limits};
 use self::versions::{VERSIONED, Versions};
 
 /// An upper bound on the size of a command that defines a machine.
@@ -42,15 +45,22 @@ const ONE_TRANSITION_PER_WRITE: &str = "a declared machine makes one transition 
 
 /// Builds a simulation whose clients also use declared machines.
 pub fn world(seed: u64, profile: Profile, trace: TraceMode) -> World {
-    World::with_profile(seed, profile, trace)
-        .with_extension(DeclaredMachines { seed, ..DeclaredMachines::default() })
+    let is_nested = seed.is_multiple_of(3);
+    World::with_profile(seed, profile, trace).with_extension(DeclaredMachines {
+        seed,
+        is_nested,
+        ..DeclaredMachines::default()
+    })
 }
 
 #[derive(Debug, Default)]
 struct DeclaredMachines {
     seed: u64,
     clients: BTreeMap<ClientId, ClientState>,
+    /// Whether `charts` is the model of the machine `jobs`.
+    is_nested: bool,
     jobs: Jobs,
+    charts: Charts,
     versions: Versions,
     /// The object number of each instance in the history.
     instances: BTreeMap<String, u64>,
@@ -72,7 +82,7 @@ struct ClientState {
 
 impl Extension for DeclaredMachines {
     fn new_machine(&self) -> Box<dyn ExtensionMachine> {
-        Box::new(ObservedRegistry::new())
+        Box::new(ObservedRegistry::new(Registry::with_limits(limits()), self.is_nested))
     }
 
     fn new_machine_on_disk(
@@ -80,7 +90,8 @@ impl Extension for DeclaredMachines {
         store: MemoryStore,
         cache_bytes: u64,
     ) -> Option<Box<dyn ExtensionMachine>> {
-        Some(Box::new(ObservedRegistry::with_store(store, cache_bytes)))
+        let registry = Registry::with_store(store, cache_bytes, limits());
+        Some(Box::new(ObservedRegistry::new(registry, self.is_nested)))
     }
 
     fn formats(&self) -> Formats {
@@ -113,7 +124,13 @@ impl Extension for DeclaredMachines {
                 lifecycle::own_command(client.to_string(), append.value)
             } else {
                 let rng = &mut state.jobs_rng;
-                let mut command = can_define.then(|| jobs::next_command(rng, &self.jobs))?;
+                let mut command = can_define.then(|| {
+                    if self.is_nested {
+                        self.charts.next_command(rng)
+                    } else {
+                        jobs::next_command(rng, &self.jobs)
+                    }
+                })?;
                 state.leases.fence(&mut command, rng);
                 command
             }
@@ -173,11 +190,14 @@ impl Extension for DeclaredMachines {
     }
 
     fn on_applied(&mut self, machine: &dyn ExtensionMachine) -> Result<(), Violation> {
-        downcast(machine)
-            .observed
-            .take()
-            .iter()
-            .try_for_each(|observed| self.jobs.on_applied(observed))
+        downcast(machine).observed.take().iter().try_for_each(|observed| match observed {
+            Observed::Flat(observed) => self.jobs.on_applied(observed),
+            Observed::Nested(observed) => self.charts.on_applied(observed),
+        })
+    }
+
+    fn counters(&self) -> BTreeMap<&'static str, u64> {
+        self.charts.counters.clone()
     }
 
     fn check_final(

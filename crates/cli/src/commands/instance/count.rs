@@ -26,11 +26,12 @@ pub(crate) async fn run(context: &mut Context, args: CountArgs) -> Result<Exit, 
         context.output.value(&count)?;
         return Ok(Exit::Ok);
     }
-    let mut rows = count
-        .states
-        .iter()
-        .map(|(state, instances)| vec![state.clone(), number(*instances)])
-        .collect::<Vec<_>>();
+    let parents = count.parents.iter().map(|(state, sum)| (state, " (all)", sum));
+    let mut counts: Vec<_> =
+        parents.chain(count.states.iter().map(|it| (it.0, "", it.1))).collect();
+    counts.sort_by(|(one, ..), (other, ..)| one.split('.').cmp(other.split('.')));
+    let row = |(state, suffix, sum): (_, _, &u64)| vec![format!("{state}{suffix}"), number(*sum)];
+    let mut rows: Vec<_> = counts.into_iter().map(row).collect();
     rows.push(vec!["(all)".to_owned(), number(count.total)]);
     context.output.table(&["STATE", "INSTANCES"], rows)?;
     Ok(Exit::Ok)

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use quorate_definition::is_within_path;
 use quorate_definition::meter::Meter;
 use serde::{Deserialize, Serialize};
 
@@ -66,7 +67,10 @@ impl Indexes {
     /// Whether `take` must wait, because a build has yet to find out which instances in `state` are
     /// first in their sequence.
     pub(crate) fn holds(&self, state: &str) -> bool {
-        let has_state = |set: &IndexSet| set.layout.sequence_in(state).is_some();
+        let has_state = |set: &IndexSet| {
+            let mut listed = set.layout.sequence.iter().flat_map(|sequence| &sequence.states);
+            listed.any(|listed| is_within_path(listed, state))
+        };
         self.changes_sequence
             && self.is_building()
             && self.pending.iter().chain(&self.active).any(has_state)

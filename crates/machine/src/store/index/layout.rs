@@ -6,10 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_definition::expr::Data;
-use quorate_definition::{Definition, Handler, StateId, Transition, field};
+use quorate_definition::meter::Meter;
+use quorate_definition::{Definition, StateId, ancestor_paths, field};
 use serde::{Deserialize, Serialize};
 
 use super::keys::{self, Bytes};
+use crate::apply::reach::Reach;
 use crate::store::instance::Loaded;
 use crate::store::log::EventId;
 use crate::store::machine::Machine;
@@ -17,13 +19,18 @@ use crate::store::machine::Machine;
 /// Bounds the work of one transition. Beyond it, `take` has to scan past blocked instances.
 const MAX_GATES: usize = 16;
 
+/// Stands for one `order` within a layout. `None` is first in, first out.
+pub(crate) type OrderId = Option<usize>;
+
 /// The declarations from which the entries of an instance follow.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Layout {
     /// The fields in `indexes`.
     pub(crate) fields: Vec<String>,
-    /// For each state with an `order`, its fields and whether each is descending.
-    orders: BTreeMap<String, Vec<(String, bool)>>,
+    /// The fields of each distinct `order`, and whether each is descending.
+    orders: Vec<Vec<(String, bool)>>,
+    /// For each state that has or inherits an `order`, its position in `orders`.
+    ordered: BTreeMap<String, usize>,
     pub(crate) sequence: Option<Sequence>,
     pub(crate) gates: Vec<Gate>,
 }
@@ -31,29 +38,15 @@ pub(crate) struct Layout {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Sequence {
     pub(crate) per: String,
+    /// The listed states and their descendants.
     pub(crate) states: BTreeSet<String>,
 }
 
-/// Two states with an event that leads from one only to the other, which has a `limit.per`.
+/// A leaf with an event that leads only into the state `to`, which has a `limit.per`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Gate {
     pub(crate) from: String,
     pub(crate) to: String,
-}
-
-/// Returns the state whose `limit.per` alone can rule out all of these transitions from `from`.
-pub(crate) fn gated_target<'a>(
-    definition: &Definition,
-    from: StateId,
-    mut all: impl Iterator<Item = &'a Transition> + Clone,
-) -> Option<StateId> {
-    let to = all.clone().next()?.target?;
-    let per = definition.declared_limit(to)?.1?;
-    let keeps_group = |transition: &Transition| {
-        transition.target == Some(to)
-            && transition.assign.iter().flatten().all(|(field, _)| *field != per)
-    };
-    (to != from && all.all(keeps_group)).then_some(to)
 }
 
 impl Layout {
@@ -68,14 +61,20 @@ impl Layout {
             sequence: sequence.map(|per| Sequence { per, states: BTreeSet::new() }),
             ..Layout::default()
         };
-        let mut seen = BTreeSet::new();
+        let (mut seen, mut seen_leaves) = (BTreeSet::new(), BTreeSet::new());
+        // Gates only save work, so the search for them may stop early.
+        let meter = Meter::default();
         for definition in std::iter::once(latest).chain(machine.versions_in_use().rev()) {
             let is_per_key = |state| matches!(definition.declared_limit(state), Some((_, Some(_))));
             let has_gates = definition.states().any(is_per_key);
-            for state in definition.states().filter(|it| seen.insert(definition.state_name(*it))) {
-                layout.add_state(latest, definition, state);
-                if has_gates && layout.gates.len() < MAX_GATES {
-                    layout.add_gates(definition, state);
+            for state in definition.states() {
+                let name = definition.state_name(state);
+                if seen.insert(name) {
+                    layout.add_state(latest, definition, state);
+                }
+                let is_new_leaf = definition.is_leaf(state) && seen_leaves.insert(name);
+                if is_new_leaf && has_gates && layout.gates.len() < MAX_GATES {
+                    layout.add_gates(definition, state, &meter);
                 }
             }
         }
@@ -85,37 +84,49 @@ impl Layout {
 
     fn add_state(&mut self, latest: &Definition, definition: &Definition, state: StateId) {
         let name = definition.state_name(state);
-        let order = definition.order(state).iter();
-        let order = order.map(|it| (definition.context()[it.field].name.clone(), it.is_descending));
-        if order.len() > 0 {
-            self.orders.insert(name.to_owned(), order.collect());
+        let mut orders = definition.ancestors(state).map(|state| definition.order(state));
+        if let Some(order) = orders.find(|order| !order.is_empty()) {
+            let field = |index: usize| definition.context()[index].name.clone();
+            let order: Vec<_> =
+                order.iter().map(|it| (field(it.field), it.is_descending)).collect();
+            let known = self.orders.iter().position(|known| *known == order);
+            self.ordered.insert(name.to_owned(), known.unwrap_or(self.orders.len()));
+            self.orders.extend(known.is_none().then_some(order));
         }
-        let is_listed = |definition: &Definition, state| {
-            definition.sequence().is_some_and(|it| it.states.binary_search(&state).is_ok())
+        let is_listed = |definition: &Definition, path: &str| {
+            let mut states = ancestor_paths(path).filter_map(|path| definition.state(path));
+            let listed = definition.sequence().map_or(&[][..], |sequence| &sequence.states);
+            states.any(|state| listed.binary_search(&state).is_ok())
         };
-        let renamed = latest.migration().and_then(|migration| migration.states.get(name));
-        let renamed = renamed.filter(|_| latest.state(name).is_none());
-        let joins = renamed.and_then(|to| latest.state(to)).is_some_and(|to| is_listed(latest, to));
+        let is_renamed_into = || {
+            let renamed = latest.migration().filter(|_| latest.state(name).is_none());
+            renamed.is_some_and(|migration| is_listed(latest, &migration.rename(name)))
+        };
         if let Some(sequence) = &mut self.sequence
-            && (joins || is_listed(definition, state))
+            && (is_listed(definition, name) || is_listed(latest, name) || is_renamed_into())
         {
             sequence.states.insert(name.to_owned());
         }
     }
 
-    fn add_gates(&mut self, definition: &Definition, from: StateId) {
-        let target = |(_, handler): (_, &Handler)| match handler {
-            Handler::Transitions(all) => gated_target(definition, from, all.iter()),
-            Handler::Ignore => None,
+    fn add_gates(&mut self, definition: &Definition, from: StateId, meter: &Meter) {
+        let target = |(event, _)| {
+            meter.charge(1);
+            Reach::of(definition, from, definition.event_name(event), meter)?.gates().next()
         };
-        let targets: BTreeSet<StateId> = definition.handlers(from).filter_map(target).collect();
+        let handlers = definition.handlers(from).take_while(|_| !meter.is_exhausted());
+        let targets: BTreeSet<StateId> = handlers.filter_map(target).collect();
         let name = |state| definition.state_name(state).to_owned();
         self.gates.extend(targets.into_iter().map(|to| Gate { from: name(from), to: name(to) }));
     }
 
+    pub(crate) fn order_of(&self, state: &str) -> OrderId {
+        self.ordered.get(state).copied()
+    }
+
     /// Whether the queue of a state differs from its age index.
     pub(crate) fn reorders(&self, state: &str) -> bool {
-        self.orders.contains_key(state) || self.sequence_in(state).is_some()
+        self.order_of(state).is_some() || self.sequence_in(state).is_some()
     }
 
     pub(crate) fn sequence_in(&self, state: &str) -> Option<&Sequence> {
@@ -133,7 +144,8 @@ impl Layout {
     /// The place of an instance in the queue of its state.
     pub(crate) fn rank(&self, instance: &Indexed) -> Bytes {
         let mut rank = Vec::new();
-        for (name, is_descending) in self.orders.get(instance.state_name()).into_iter().flatten() {
+        let order = self.order_of(instance.state_name()).and_then(|order| self.orders.get(order));
+        for (name, is_descending) in order.into_iter().flatten() {
             keys::push_sort_key(&mut rank, instance.get(name), *is_descending);
         }
         rank.extend_from_slice(&instance.entered.0.to_be_bytes());

@@ -50,8 +50,8 @@ pub(super) struct IndexEntries {
     state: StateId,
     entered: EventId,
     deadline: Option<DeadlineKey>,
-    /// The encoded value of the `limit.per` field.
-    group: Option<keys::Bytes>,
+    /// Each state with a `limit.per` that the instance is in, and the encoded value of that field.
+    groups: Vec<(StateId, keys::Bytes)>,
     machine: Handle,
     /// `None` if the machine has no declared indexes.
     pub(super) declared: Option<Indexed>,
@@ -62,22 +62,29 @@ impl IndexEntries {
         (self.version, self.state, self.entered)
     }
 
-    fn group(&self) -> Option<(&str, &[u8])> {
-        self.group.as_deref().map(|value| (self.definition.state_name(self.state), value))
+    fn groups(&self) -> impl Iterator<Item = (&str, &[u8])> {
+        self.groups.iter().map(|(state, value)| (self.definition.state_name(*state), &value[..]))
     }
 }
 
 impl Loaded<'_> {
     pub(super) fn index_entries(&self) -> IndexEntries {
         let Loaded { instance, definition, .. } = self;
-        let group = definition.limit(instance.state, &instance.context).and_then(|(_, per)| per);
+        let group = |state| {
+            let per = definition.declared_limit(state)?.1?;
+            Some((state, keys::value(&instance.context[per])))
+        };
         IndexEntries {
             definition: Arc::clone(definition),
             version: self.version,
             state: instance.state,
             entered: instance.entered,
-            deadline: instance.deadline_ms().map(|at_ms| (at_ms, instance.entered)),
-            group: group.map(|value| keys::value(&value)),
+            // An `at` in the past must not count as overdue at times before it has started.
+            deadline: instance
+                .timers
+                .first()
+                .map(|it| (it.at_ms.max(it.started_ms), instance.entered)),
+            groups: definition.ancestors(instance.state).filter_map(group).collect(),
             machine: self.machine,
             declared: self.has_indexes.then(|| Indexed::of(self)),
         }
@@ -121,9 +128,13 @@ impl Registry {
             }
         }
 
-        if old.and_then(IndexEntries::group) != new.and_then(IndexEntries::group) {
-            old.inspect(|old| self.view.count_in_group(old, -1, meter));
-            new.inspect(|new| self.view.count_in_group(new, 1, meter));
+        for (entries, other, change) in [(old, new, -1), (new, old, 1)] {
+            let Some(entries) = entries else { continue };
+            for group in entries.groups() {
+                if other.is_none_or(|other| other.groups().all(|it| it != group)) {
+                    self.view.count_in_group(entries, group, change, meter);
+                }
+            }
         }
 
         let declared = [old, new].map(|entries| entries?.declared.as_ref());
@@ -178,7 +189,7 @@ impl View {
         decode(&entry.unwrap_or_else(|| damaged("a deadline is missing")))
     }
 
-    /// The number of instances in `state` whose `limit.per` field has the value `group`.
+    /// The number of instances within `state` whose `limit.per` field has the value `group`.
     pub(crate) fn group_count(&self, machine: &Machine, state: &str, group: &Data) -> u64 {
         self.count_at(&key::group(machine.handle, state, &keys::value(group)))
     }
@@ -193,8 +204,13 @@ impl View {
         self.count_at(&key::group(machine.handle, &layout.gates[gate].to, value)) >= max
     }
 
-    fn count_in_group(&mut self, entries: &IndexEntries, change: i64, meter: &Meter) {
-        let Some((state, value)) = entries.group() else { return };
+    fn count_in_group(
+        &mut self,
+        entries: &IndexEntries,
+        (state, value): (&str, &[u8]),
+        change: i64,
+        meter: &Meter,
+    ) {
         let key = key::group(entries.machine, state, value);
         let before = self.count_at(&key);
         let after = before.checked_add_signed(change);
@@ -226,8 +242,7 @@ impl View {
         let set = machine.indexes.active.as_ref()?;
         let filter = set.layout.filter(equalities)?;
         let slots = state.map_or_else(|| machine.all_occupied(), |state| machine.occupied(state));
-        let name = |(version, state): Slot| machine.definition(version).state_name(state);
-        let states: BTreeSet<&str> = slots.into_iter().map(name).collect();
+        let states: BTreeSet<&str> = slots.into_iter().map(|slot| machine.path(slot)).collect();
         let after = after.map(|after| &after.as_bytes()[..after.len().min(MAX_ID_BYTES)]);
         let (mut ranges, mut fronts) = (Vec::new(), BinaryHeap::new());
         for state in states {

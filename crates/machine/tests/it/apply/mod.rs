@@ -12,6 +12,7 @@ mod indexes;
 mod json_features;
 mod metering;
 mod migration;
+mod paths;
 mod registry;
 mod rejections;
 mod retries;

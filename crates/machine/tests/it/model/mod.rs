@@ -3,6 +3,7 @@
 mod event_log;
 mod fuzz;
 mod incidents;
+mod nested_queues;
 mod properties;
 mod queues;
 mod xstate;

@@ -10,6 +10,7 @@ mod docs;
 mod feed;
 mod idempotency;
 mod instances;
+mod nested;
 mod openapi;
 mod probes;
 mod proposals;

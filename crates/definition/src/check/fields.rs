@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::check::document::description;
 use crate::check::keys::{FIELD_KEYS, ITEM_KEYS, check_keys};
 use crate::check::members::{boolean, find, object, string, type_mismatch};
 use crate::check::transitions::report_compile_error;
@@ -75,6 +76,8 @@ impl Field {
             members.extend(bound.as_ref().map(|bound| member(key, source_of(bound))));
         }
         members.extend(self.max_length.map(|length| member("maxLength", Value::Int(length))));
+        let description = self.description.as_ref();
+        members.extend(description.map(|text| member("description", Value::string(text))));
         Value::Object(members)
     }
 }
@@ -125,6 +128,7 @@ fn field(found: &Member, parent: &str, depth: usize, report: &mut Report) -> Opt
     }
     let mut field = declaration(name, (members, found.key_span), path, depth, report)?;
     default(members, path, &mut field, report);
+    field.description = description(members, path, report);
     Some(field)
 }
 

@@ -133,6 +133,7 @@ pub(crate) const FIELD_KEYS: Keys = Keys {
         "min",
         "max",
         "maxLength",
+        "description",
     ],
     unsupported: &["format", "minLength", "pattern"],
 };

@@ -39,6 +39,8 @@ pub struct Field {
     pub default: Option<Data>,
     /// The `defaultExpr` of a context field. It reads no field that has one too.
     pub computed_default: Option<Arc<Expression>>,
+    /// What the field means, for readers of the definition.
+    pub description: Option<String>,
     pub(crate) min: Option<Data>,
     pub(crate) max: Option<Data>,
     /// In characters for a string, in items for a list or a map.
@@ -124,6 +126,7 @@ impl Field {
             values: Vec::new(),
             parts: Vec::new(),
             always_set: 0,
+            description: None,
         }
     }
 

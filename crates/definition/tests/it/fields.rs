@@ -367,3 +367,9 @@ proptest! {
         prop_assert_eq!(Duration::parse(&Duration(length).to_string()), Some(Duration(length)));
     }
 }
+
+#[test]
+fn a_field_keeps_its_description() {
+    let definition = declare("type = 'int', description = 'In cents.'");
+    assert_eq!(definition.context()[0].description.as_deref(), Some("In cents."));
+}

@@ -229,6 +229,7 @@ fn choose(
         let projected = wildcard_fields.map(|fields| event.project(fields));
         let values = projected.as_deref().unwrap_or(event.values);
         let scope = scope(definition, eval, values);
+        let mut is_refused = false;
         for transition in all.iter().filter(|transition| filter(transition)) {
             if eval.meter.spent() > max_spent {
                 return Err(Reason::OverBudget);
@@ -248,7 +249,12 @@ fn choose(
                 Err(reason) if reason.code() == RejectionCode::CostExceeded => return Err(reason),
                 Err(reason) => reason,
             };
+            is_refused |= reason.code() != RejectionCode::GuardFailed;
             failure.get_or_insert(reason);
+        }
+        // Only guards fall through: an outer handler must not undo a role or a limit.
+        if is_refused {
+            break;
         }
     }
     Err(failure.unwrap_or_else(|| unhandled(definition, eval.state, name)))

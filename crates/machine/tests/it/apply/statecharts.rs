@@ -551,12 +551,11 @@ fn a_target_state_is_matched_against_the_leaf_at_rest_and_its_parents() {
 }
 
 #[test]
-fn limits_apply_to_the_state_at_rest_and_a_full_one_falls_through() {
+fn limits_apply_to_the_state_at_rest() {
     let mut chart = Chart::new(
         r#"
         initial = "A"
-        on.go = "Overflow"
-        states.A.on.go = "Gate"
+        states.A.on.go = [{ target = "Gate", guard = "ctx.n == 0" }, "Overflow"]
         states.Gate = { limit.max = 1, always = "Busy" }
         states.Busy.limit.max = 1
         states.Overflow = {}
@@ -565,4 +564,24 @@ fn limits_apply_to_the_state_at_rest_and_a_full_one_falls_through() {
     chart.driver.line("propose m/0 !Gate create={}");
     assert_eq!(chart.send("go"), "A -go-> Busy r2");
     assert_eq!(chart.driver.line("propose m/2 go create={}"), "A -go-> Overflow r2");
+}
+
+#[test]
+fn an_outer_handler_does_not_bypass_roles_or_limits() {
+    let mut chart = Chart::new(
+        r#"
+        initial = "A"
+        on."*" = "Other"
+        states.A.on.go = "Busy"
+        states.A.on.cancel = { target = "Other", roles = ["support"] }
+        states.Busy.limit.max = 1
+        states.Other = {}
+        "#,
+    );
+    chart.driver.line("propose m/0 go create={}");
+    assert!(chart.send("go").starts_with("limit_reached: "));
+    let Command::Propose(mut cancel) = propose("m/1 cancel") else { unreachable!() };
+    cancel.roles = Some(vec!["proposer".to_owned()]);
+    let reply = summary(&chart.driver.apply(&Command::Propose(cancel)));
+    assert!(reply.starts_with("forbidden: "), "{reply}");
 }

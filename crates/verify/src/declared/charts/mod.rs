@@ -210,15 +210,14 @@ impl Charts {
     fn fire(&mut self, id: &str, event: &str) -> Result<(), &'static str> {
         let mut video = self.videos[id].clone();
         video.tries += u64::from(event == "start");
-        let steps = video.steps(event);
-        if steps.is_empty() {
+        let Some(step) = video.steps(event).into_iter().next() else {
             return Err(if video.leaf == "Done" { "final" } else { "no_transition" });
-        }
-        let taken = steps.into_iter().position(|step| self.attempt(id, video.clone(), step));
-        self.count(LIMIT_REACHED, taken != Some(0));
+        };
+        let is_taken = self.attempt(id, video.clone(), step);
+        self.count(LIMIT_REACHED, !is_taken);
         let is_logged = event.starts_with("log") && video.leaf == "Running.Fetch";
-        self.count(FELL_THROUGH, is_logged && self.videos[id].leaf == video.leaf);
-        taken.map(|_| ()).ok_or("limit_reached")
+        self.count(FELL_THROUGH, is_taken && is_logged && self.videos[id].leaf == video.leaf);
+        is_taken.then_some(()).ok_or("limit_reached")
     }
 
     /// Takes a transition and those that follow it, unless a limit forbids the result.

@@ -64,14 +64,18 @@ expected = log.with_name(log.stem + "-expected.json")
 if expected.exists():
     assert counts.items() <= json.loads(expected.read_text()).items(), f"the counts differ from {expected}"
 
-frame = pm4py.format_dataframe(frame, case_id="id", activity_key="to", timestamp_key="time")
-steps, first, _ = pm4py.discover_dfg(frame)
-times, _, _ = pm4py.discover_performance_dfg(frame)
+frame["time"] = pandas.to_datetime(frame["time"])
 seconds = replay()
-assert first == {"New": report["created"]}, first
-assert steps == {step: len(all) for step, all in seconds.items()}, steps
-for step, all in seconds.items():
-    assert times[step]["median"] == statistics.median(all), step
+# As in docs/import-export.md, and then as in pm4py's tutorials.
+named = {"case_id_key": "id", "activity_key": "to", "timestamp_key": "time"}
+formatted = pm4py.format_dataframe(frame.copy(), case_id="id", activity_key="to", timestamp_key="time")
+for events, keys in [(frame, named), (formatted, {})]:
+    steps, first, _ = pm4py.discover_dfg(events, **keys)
+    times, _, _ = pm4py.discover_performance_dfg(events, **keys)
+    assert first == {"New": report["created"]}, first
+    assert steps == {step: len(all) for step, all in seconds.items()}, steps
+    for step, all in seconds.items():
+        assert times[step]["median"] == statistics.median(all), step
 
 step = "Queued_AwaitingAssignment", "Accepted_InProgress"
 print(f"{step[0]} -> {step[1]}: {steps[step]} transitions, median {times[step]['median']:g} s")

@@ -218,7 +218,7 @@ impl Exporter<'_> {
         record: HistoryRecord,
         latest_ms: &mut u64,
     ) -> Result<(), CliError> {
-        // Every row has an event, because pm4py drops those without an activity.
+        // Every row has an event, because pm4py 2.7 drops those without an activity.
         let label = |event: &str| Some(event.to_owned());
         let (outcome, event, from, to, code) = match record.kind {
             HistoryKind::Created { to } => ("created", label("(create)"), None, Some(to), None),

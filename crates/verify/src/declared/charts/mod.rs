@@ -7,7 +7,9 @@ mod workload;
 
 use std::collections::BTreeMap;
 
-use quorate_machine::{Command, ProposeCommand, Registry, Reply, TakeCommand, Trigger};
+use quorate_machine::{
+    Command, ImportCommand, ProposeCommand, Registry, Reply, TakeCommand, Trigger,
+};
 use quorate_raft::types::Index;
 use quorate_sim::check::Violation;
 
@@ -17,7 +19,7 @@ use super::jobs::{MACHINE, reply_text};
 use super::leases::Leases;
 
 /// The coverage counters of the model.
-pub const COUNTERS: [&str; 12] = [
+pub const COUNTERS: [&str; 13] = [
     CHILD_MOVED,
     TIMER_SPENT,
     SEVERAL_TIMERS,
@@ -30,6 +32,7 @@ pub const COUNTERS: [&str; 12] = [
     MIGRATED_SPENT_TIMER,
     MIGRATED_AND_SETTLED,
     MIGRATED_TWICE,
+    IMPORTED,
 ];
 const CHILD_MOVED: &str = "chart: child changed while the parent's timer ran";
 const TIMER_SPENT: &str = "chart: timer spent without a transition";
@@ -43,6 +46,7 @@ const MIGRATED_TIMER: &str = "chart: migrated with timers of parent and child";
 const MIGRATED_SPENT_TIMER: &str = "chart: migrated with a spent timer";
 const MIGRATED_AND_SETTLED: &str = "chart: migration followed by `always`";
 const MIGRATED_TWICE: &str = "chart: migrated across several versions";
+const IMPORTED: &str = "chart: imported into a parent state";
 
 /// An applied command or timer entry, with the reply and the videos afterwards.
 #[derive(Clone, Debug)]
@@ -147,9 +151,15 @@ impl Charts {
                 Ok("defined".to_owned())
             }
             Command::Create { id, context, .. } => {
-                self.create(id, context.as_deref().unwrap_or_default())
+                self.create(id, context.as_deref().unwrap_or_default(), "Queued")
             }
-            Command::Propose(proposal) => self.propose(proposal),
+            Command::Import(ImportCommand::Instance { id, context, state, .. }) => {
+                let state = state.as_deref().unwrap_or("Queued");
+                self.create(id, context.as_deref().unwrap_or_default(), state)
+            }
+            Command::Propose(proposal) | Command::Import(ImportCommand::Event { proposal, .. }) => {
+                self.propose(proposal)
+            }
             Command::Take(take) => self.take(take, reply),
             Command::Delete { id, .. } => {
                 self.fire_timers(id);
@@ -168,18 +178,26 @@ impl Charts {
         }
     }
 
-    fn create(&mut self, id: &str, context: &str) -> Outcome {
+    fn create(&mut self, id: &str, context: &str, state: &str) -> Outcome {
         self.fire_timers(id);
         if self.videos.contains_key(id) {
             return Err("already_exists");
+        }
+        if state != "Queued" && state != running(self.newest) {
+            return Err("no_transition");
         }
         let numbers = context.split(|c: char| !c.is_ascii_digit()).filter_map(|it| it.parse().ok());
         let [owner, size, due_ms] = numbers.collect::<Vec<u64>>()[..] else {
             unreachable!("clients send three numbers")
         };
         let mut video = Video { version: self.newest, owner, size, due_ms, ..Video::default() };
-        video.go(("", Some(video.initial_leaf("Queued")), None), self.now_ms);
-        self.store(id, video);
+        video.go(("", Some(video.initial_leaf(state)), None), self.now_ms);
+        if self.exceeds_limit(&Video::default(), &video) {
+            return Err("limit_reached");
+        }
+        self.count(IMPORTED, state != "Queued");
+        // An import runs no assignments.
+        self.store(id, Video { trail: 0, ..video });
         Ok("created".to_owned())
     }
 
@@ -225,15 +243,7 @@ impl Charts {
         let before = video.clone();
         video.go(step, self.now_ms);
         video.settle(self.now_ms);
-        let is_full = |state, is_per_owner: bool| {
-            let rivals = self.videos.values().filter(|other| {
-                other.is_in(state)
-                    && other.is_odd() == video.is_odd()
-                    && (!is_per_owner || other.owner == video.owner)
-            });
-            video.is_in(state) && !before.is_in(state) && rivals.count() >= 2
-        };
-        if is_full("Running", true) || is_full("Running.Encode", false) {
+        if self.exceeds_limit(&before, &video) {
             return false;
         }
         let has_moved = before.leaf != video.leaf;
@@ -242,6 +252,18 @@ impl Charts {
         self.count(LEASE_KEPT, has_moved && video.leased.is_some());
         self.store(id, video);
         true
+    }
+
+    fn exceeds_limit(&self, before: &Video, video: &Video) -> bool {
+        let is_full = |state, is_per_owner: bool| {
+            let rivals = self.videos.values().filter(|other| {
+                other.is_in(state)
+                    && other.is_odd() == video.is_odd()
+                    && (!is_per_owner || other.owner == video.owner)
+            });
+            video.is_in(state) && !before.is_in(state) && rivals.count() >= 2
+        };
+        is_full("Running", true) || is_full("Running.Encode", false)
     }
 
     /// Gives a changed video its next revision.

@@ -36,11 +36,14 @@ impl Charts {
 
     fn next_step(&self, rng: &mut Rng) -> Command {
         let (machine, id) = (MACHINE.to_owned(), (*pick(rng, &IDS)).to_owned());
+        // Long before the log time, so that a timer that counted from it would be overdue.
+        let original_time_ms = rng.chance(150).then_some(1);
         if rng.chance(300) {
             let (owner, size) = (rng.below(2), rng.below(3));
             let due = (self.now_ms + rng.below(800)).saturating_sub(100);
             let context = Some(format!(r#"{{"owner":{owner},"size":{size},"due":{due}}}"#));
-            return Command::Create { machine, id, context };
+            let state = original_time_ms.map(|_| running(self.newest).to_owned());
+            return Command::creation(machine, id, context, state, original_time_ms);
         }
         let events =
             ["start", "next", "log", "log.slow disk", "renew", "rewind", "retry", "cancel"];
@@ -53,7 +56,8 @@ impl Charts {
         };
         let (expect, data, roles, create) =
             (Expect { state, ..Expect::default() }, None, None, None);
-        Command::Propose(ProposeCommand { machine, id, trigger, data, expect, roles, create })
+        let proposal = ProposeCommand { machine, id, trigger, data, expect, roles, create };
+        Command::proposal(proposal, original_time_ms)
     }
 }
 

@@ -483,3 +483,11 @@ fn a_migration_is_followed_by_eventless_transitions() {
     let rows = jobs.driver.registry.migration("job", 0, None).unwrap().rows;
     assert!(rows[0].error.as_ref().unwrap().starts_with("2: "), "{rows:?}");
 }
+
+#[test]
+fn a_path_without_quotes_in_a_migration_gets_a_hint() {
+    let text = "format = 1\nmachine = 'm'\nversion = 2\ninitial = 'A'\nstates.A = {}
+        migrate = { from = 1, states = { B.C = 'A' } }";
+    let errors = quorate_machine::parse(text, quorate_machine::Format::Toml).errors;
+    assert!(errors[0].render("m.toml", text).contains("put a path in quotes"), "{errors:?}");
+}

@@ -41,6 +41,7 @@ mod parse;
 mod paths;
 mod suggest;
 mod syntax;
+pub mod xstate;
 
 pub use chart::{
     Assignments, Handler, Schedule, SortKey, State, StateId, Timer, TimerId, TimerKind, Transition,
@@ -63,3 +64,7 @@ pub use parse::{Checked, MAX_SOURCE_BYTES, parse, parse_bytes};
 pub use paths::ancestor_paths;
 pub use suggest::did_you_mean;
 pub use syntax::format::Format;
+
+/// A [JSON Schema](https://json-schema.org) (draft 7) of definition files, for editors. It checks
+/// their structure, but not their targets or expressions.
+pub const JSON_SCHEMA: &str = include_str!("../schema.json");

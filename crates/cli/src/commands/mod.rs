@@ -55,8 +55,19 @@ pub(crate) fn command_line() -> clap::Command {
     };
     let (client_flags, all_flags) =
         (hidden(&["endpoint", "timeout"]), hidden(&["endpoint", "timeout", "certs"]));
-    let offline = ["dev", "cert", "init", "check", "test", "log", "recover", "completions"]
-        .map(|name| (name, &all_flags));
+    let offline = [
+        "dev",
+        "cert",
+        "init",
+        "check",
+        "test",
+        "convert",
+        "schema",
+        "log",
+        "recover",
+        "completions",
+    ]
+    .map(|name| (name, &all_flags));
     let nodes = ["server", "config"].map(|name| (name, &client_flags));
     let hide = |all: clap::Command, (name, flags): (&str, &Vec<clap::Arg>)| {
         all.mut_subcommand(name, |command| command.args(flags))
@@ -87,6 +98,10 @@ pub(crate) enum Command {
     Check(machine::check::CheckArgs),
     /// Run scenario files against a definition, without a cluster
     Test(scenario::TestArgs),
+    /// Convert an XState chart to a machine definition, or back
+    Convert(machine::convert::ConvertArgs),
+    /// Print the JSON Schema of definition files, for editors
+    Schema,
     /// Upload machine definitions
     Apply(machine::apply::ApplyArgs),
     /// List and show machines
@@ -170,6 +185,8 @@ pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, C
         Command::Init(args) => machine::init::run(output, args),
         Command::Check(args) => machine::check::run(output, args),
         Command::Test(args) => scenario::run(output, &args),
+        Command::Convert(args) => machine::convert::run(output, args),
+        Command::Schema => output.line(quorate_machine::JSON_SCHEMA.trim_end()).map(|()| Exit::Ok),
         Command::Apply(args) => machine::apply::run(&mut context()?, args).await,
         Command::Machine(command) => machine::run(&mut context()?, command).await,
         Command::Diagram(args) => machine::diagram::run(output, global, args).await,

@@ -188,6 +188,27 @@ fn the_guides_to_import_export_and_scenarios_work() {
 
 /// The examples in docs/recipes.md must give the output that the document shows, without a cluster.
 #[test]
+fn the_xstate_guide_works() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let examples = examples("xstate.md", dir.path());
+    assert_eq!(examples.len(), 2, "the page lost its examples");
+    run(examples, dir.path(), "");
+    let sh = |script: &str| shell(script, dir.path(), "");
+    sh("quorate check upload.toml").check(1, &["err:TODO: guard canRetry"]);
+    sh("quorate convert upload.toml").check(1, &["err:cannot convert upload.toml"]);
+    sh("sed 's/TODO: guard canRetry/ctx.attempts < 3/' upload.toml > a.toml").check(0, &[]);
+    sh("quorate check --strict a.toml && quorate convert a.toml > a.json").check(0, &[]);
+    sh("quorate convert a.json | cmp - a.toml").check(0, &[]);
+    sh("quorate convert a.json --to json > b.json").check(0, &[]);
+    sh("quorate convert b.json --to xstate | cmp - a.json").check(0, &[]);
+    sh("quorate convert b.json").check(1, &["err:--to xstate"]);
+    sh("quorate convert a.toml --to json").check(2, &["err:is a definition"]);
+    sh("quorate diagram a.toml --format dot").check(0, &["out:digraph \"upload\""]);
+    let schema = sh("quorate schema").check(0, &[]).stdout.clone();
+    assert_eq!(schema, include_str!("../../../definition/schema.json"));
+}
+
+#[test]
 fn recipes_match_the_output() {
     let dir = tempfile::tempdir().expect("a directory");
     let examples = examples("recipes.md", dir.path());

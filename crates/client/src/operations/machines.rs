@@ -119,6 +119,7 @@ fn diagram(machine: &str, format: DiagramFormat) -> Operation {
         DiagramFormat::Text => "text",
         DiagramFormat::Svg => "svg",
         DiagramFormat::Mermaid => "mermaid",
+        DiagramFormat::Dot => "dot",
     };
     Operation::get(&["v1", "machines", machine, "diagram"]).query("format", Some(format))
 }

@@ -245,4 +245,6 @@ pub enum DiagramFormat {
     Svg,
     /// Mermaid source.
     Mermaid,
+    /// DOT source for Graphviz.
+    Dot,
 }

@@ -20,7 +20,7 @@ use crate::syntax::json;
 use crate::syntax::tree::{Item, Member, Value, member};
 
 /// The values of `type`.
-const TYPES: [&str; 11] = [
+pub(crate) const TYPES: [&str; 11] = [
     "string",
     "int",
     "double",

@@ -17,6 +17,7 @@ pub(crate) struct Keys {
 pub(crate) const MACHINE_KEYS: Keys = Keys {
     what: "a machine",
     known: &[
+        "$schema",
         "format",
         "machine",
         "version",
@@ -204,6 +205,14 @@ pub(crate) fn check_keys(members: &[Member], path: &str, keys: &Keys, report: &m
             continue;
         }
         let path = join(path, key);
+        if key == "TODO" {
+            let parts = member.item.value.members().filter(|parts| !parts.is_empty());
+            for part in parts.unwrap_or(std::slice::from_ref(member)) {
+                let hint = Some("`quorate convert` could not translate this; replace it".into());
+                report.error(part.key_span, &path, "unfinished conversion", hint);
+            }
+            continue;
+        }
         if keys.unsupported.contains(&key) {
             let message = format!("unsupported key `{key}`");
             report.error(member.key_span, &path, message, Some(alternative(key).to_owned()));
@@ -220,4 +229,42 @@ pub(crate) fn check_keys(members: &[Member], path: &str, keys: &Keys, report: &m
 
 fn list(names: &[&str]) -> String {
     names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn the_json_schema_describes_exactly_the_known_keys() {
+        let schema: serde_json::Value = serde_json::from_str(crate::JSON_SCHEMA).unwrap();
+        let eventless = TRANSITION_KEYS.known.iter().filter(|key| !["from", "roles"].contains(key));
+        let timer: Vec<&str> = TIMER_KEYS.known.iter().chain(eventless).copied().collect();
+        let tables = [
+            ("", MACHINE_KEYS.known),
+            ("state", STATE_KEYS.known),
+            ("event", EVENT_KEYS.known),
+            ("migration", MIGRATION_KEYS.known),
+            ("limit", LIMIT_KEYS.known),
+            ("sequence", SEQUENCE_KEYS.known),
+            ("field", FIELD_KEYS.known),
+            ("item", ITEM_KEYS.known),
+            ("transition", TRANSITION_KEYS.known),
+            ("timer", &timer),
+        ];
+        for (name, known) in tables {
+            let table = if name.is_empty() { &schema } else { &schema["definitions"][name] };
+            let properties = table["properties"].as_object().unwrap();
+            let described: BTreeSet<&str> = properties.keys().map(String::as_str).collect();
+            assert_eq!(described, known.iter().copied().collect(), "{name} in schema.json");
+            for (key, property) in properties {
+                let shared = property["$ref"].as_str().and_then(|it| schema.pointer(&it[1..]));
+                assert!(shared.unwrap_or(property)["description"].is_string(), "{name}.{key}");
+            }
+        }
+        let types = serde_json::json!(crate::check::fields::TYPES);
+        assert_eq!(schema["definitions"]["type"]["enum"], types);
+    }
 }

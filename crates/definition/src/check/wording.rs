@@ -26,3 +26,15 @@ pub fn quoted(text: &str) -> String {
         None => format!("{text:?}"),
     }
 }
+
+/// Formats a duration in the syntax of a definition, as in `1h30m`.
+pub(crate) fn format_duration(mut left_ms: u64) -> String {
+    let mut text = String::new();
+    for (unit, unit_ms) in [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000)] {
+        if left_ms >= unit_ms {
+            text += &format!("{}{unit}", left_ms / unit_ms);
+            left_ms %= unit_ms;
+        }
+    }
+    if left_ms > 0 || text.is_empty() { format!("{text}{left_ms}ms") } else { text }
+}

@@ -9,6 +9,7 @@
 
 mod canonical;
 mod diagram;
+mod examples;
 mod expr;
 mod fields;
 mod indexes;
@@ -16,3 +17,5 @@ mod object;
 mod parse;
 mod parse_limits;
 mod statecharts;
+mod tools;
+mod xstate;

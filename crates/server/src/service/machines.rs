@@ -23,6 +23,7 @@ pub(crate) enum DiagramFormat {
     Text,
     Svg,
     Mermaid,
+    Dot,
 }
 
 impl Service {
@@ -158,6 +159,7 @@ impl Service {
         Ok(read.await?.map(|(definition, others, counts, is_building)| match format {
             DiagramFormat::Svg => diagram::svg(&definition, &counts),
             DiagramFormat::Mermaid => diagram::mermaid(&definition, &counts),
+            DiagramFormat::Dot => diagram::dot(&definition, &counts),
             DiagramFormat::Text => {
                 let mut text = diagram::text(&definition, &counts);
                 if others > 0 {

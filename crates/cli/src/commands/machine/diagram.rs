@@ -30,6 +30,8 @@ pub(crate) enum DiagramFormat {
     Svg,
     /// Mermaid source, for Markdown
     Mermaid,
+    /// DOT source, for Graphviz
+    Dot,
 }
 
 pub(crate) async fn run(
@@ -42,6 +44,7 @@ pub(crate) async fn run(
         DiagramFormat::Text => (quorate_client::DiagramFormat::Text, diagram::text),
         DiagramFormat::Svg => (quorate_client::DiagramFormat::Svg, diagram::svg),
         DiagramFormat::Mermaid => (quorate_client::DiagramFormat::Mermaid, diagram::mermaid),
+        DiagramFormat::Dot => (quorate_client::DiagramFormat::Dot, diagram::dot),
     };
     if Format::of_file_name(source).is_none() {
         quorate_machine::check_name(source).map_err(|reason| {

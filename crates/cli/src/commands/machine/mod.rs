@@ -3,6 +3,7 @@
 
 pub(crate) mod apply;
 pub(crate) mod check;
+pub(crate) mod convert;
 pub(crate) mod diagram;
 pub(crate) mod file;
 pub(crate) mod init;

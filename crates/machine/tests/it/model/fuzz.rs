@@ -12,7 +12,7 @@ use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::state_machine::{Context, StateMachine};
 use serde_json::{Value, json};
 
-use super::xstate::Random;
+use super::random::Random;
 
 #[test]
 fn random_expressions_and_payloads_never_panic() {

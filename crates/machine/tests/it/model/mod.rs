@@ -6,4 +6,5 @@ mod incidents;
 mod nested_queues;
 mod properties;
 mod queues;
+mod random;
 mod xstate;

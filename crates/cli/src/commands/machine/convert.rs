@@ -1,0 +1,66 @@
+//! `quorate convert`: translates between definitions and XState configs.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::path::PathBuf;
+
+use quorate_api::status_codes::Exit;
+use quorate_machine::{Format, xstate};
+
+use crate::error::CliError;
+use crate::output::Output;
+use crate::output::stderr::note;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct ConvertArgs {
+    /// An XState config in JSON, or a definition
+    file: PathBuf,
+    /// What to write to stdout [default: xstate for a .toml file, otherwise toml]
+    #[arg(long, value_enum, value_name = "FORMAT")]
+    to: Option<Target>,
+}
+
+#[derive(Copy, Clone, Debug, clap::ValueEnum)]
+enum Target {
+    /// A definition in TOML
+    Toml,
+    /// A definition in JSON
+    Json,
+    /// An XState 5 config in JSON
+    Xstate,
+}
+
+pub(crate) fn run(output: &mut Output, args: ConvertArgs) -> Result<Exit, CliError> {
+    let ConvertArgs { file, to } = args;
+    let (name, mut source) = (file.to_string_lossy(), String::new());
+    // Read a little more than the limit, so that the converter reports a file that is too large.
+    let limit = xstate::MAX_CONFIG_BYTES as u64 + 1;
+    File::open(&file)
+        .and_then(|opened| opened.take(limit).read_to_string(&mut source))
+        .map_err(|error| CliError::file(&file, "read", &error))?;
+    let stem = file.file_stem().unwrap_or_default().to_string_lossy();
+    let converted = match (Format::of_file_name(&name).unwrap_or(Format::Json), to) {
+        (Format::Toml, Some(Target::Toml | Target::Json)) => {
+            let message = format!("{name} is a definition, which can only be converted to XState");
+            return Err(CliError::usage(message));
+        }
+        (format @ Format::Toml, None) | (format, Some(Target::Xstate)) => {
+            xstate::export(&source, format)
+        }
+        (Format::Json, None | Some(Target::Toml)) => xstate::import(&source, &stem, Format::Toml),
+        (Format::Json, Some(Target::Json)) => xstate::import(&source, &stem, Format::Json),
+    };
+    if let Some(text) = &converted.text {
+        output.line(text.trim_end())?;
+    }
+    for diagnostic in converted.warnings.iter().chain(&converted.errors) {
+        note(diagnostic.render(&name, &source).trim_end());
+        note("");
+    }
+    match (&converted.text, converted.errors.is_empty()) {
+        (_, true) => Ok(Exit::Ok),
+        (None, false) => Err(CliError::new(Exit::Error, format!("cannot convert {name}"))),
+        (Some(_), false) => Err(CliError::new(Exit::Error, "the definition is incomplete")
+            .hint("replace each TODO in it, and run `quorate check`")),
+    }
+}

@@ -1,0 +1,224 @@
+//! What every format shows of a definition: nested nodes, and labeled arrows between them.
+
+use std::collections::BTreeMap;
+
+use quorate_api::text::escape;
+
+use crate::chart::{Assignments, Handler, Schedule, State, StateId, Timer, TimerKind, Transition};
+use crate::check::wording::format_duration;
+use crate::definition::Definition;
+use crate::diagram::Counts;
+
+/// Longer labels are cut, in characters. A transition with `from` repeats its guard for each state.
+const MAX_LABEL_CHARS: usize = 200;
+
+#[derive(Default)]
+pub(super) struct Node {
+    /// The name and the number of instances.
+    pub(super) title: String,
+    pub(super) path: String,
+    /// Actions, and the transitions that no arrow can show.
+    pub(super) notes: Vec<String>,
+    pub(super) parent: Option<usize>,
+    /// In the order of `rank`.
+    pub(super) children: Vec<usize>,
+    pub(super) is_initial: bool,
+    pub(super) is_final: bool,
+    /// The position in a breadth-first search from the initial state.
+    pub(super) rank: usize,
+}
+
+impl Node {
+    pub(super) fn marked_title(&self) -> String {
+        let mark = if self.is_final { "■ " } else { "" };
+        format!("{}{mark}{}", if self.is_initial { "▶ " } else { "" }, self.title)
+    }
+}
+
+pub(super) struct Chart {
+    /// The states by id. A last node stands for the root, if that declares anything.
+    pub(super) nodes: Vec<Node>,
+    /// The top-level nodes in the order of `rank`.
+    pub(super) top: Vec<usize>,
+    /// The labels of the transitions between two nodes, of which neither contains the other.
+    pub(super) arrows: BTreeMap<(usize, usize), Vec<String>>,
+}
+
+impl Chart {
+    pub(super) fn new(definition: &Definition, counts: &Counts) -> Chart {
+        let mut chart = Chart { nodes: Vec::new(), top: Vec::new(), arrows: BTreeMap::new() };
+        let mut totals = vec![None; definition.state_count()];
+        for leaf in definition.states().filter(|id| definition.is_leaf(*id)) {
+            let Some(count) = counts.get(definition.state_name(leaf)) else { continue };
+            definition.ancestors(leaf).for_each(|id| *totals[index(id)].get_or_insert(0) += count);
+        }
+        for (id, total) in definition.states().zip(totals) {
+            let state = definition.node(id);
+            let parent = state.parent.map_or(definition.root(), |parent| definition.node(parent));
+            chart.nodes.push(Node {
+                title: total.map_or(state.name().into(), |n| format!("{} ({n})", state.name())),
+                path: definition.state_name(id).to_owned(),
+                parent: state.parent.map(index),
+                is_initial: parent.initial == Some(id),
+                is_final: state.is_final,
+                ..Node::default()
+            });
+        }
+        for id in definition.states() {
+            chart.add(definition, index(id), definition.node(id));
+        }
+        let root = chart.nodes.len();
+        let name = "any state".to_owned();
+        chart.nodes.push(Node { title: name.clone(), path: name, ..Node::default() });
+        chart.add(definition, root, definition.root());
+        if chart.nodes[root].notes.is_empty() && chart.arrows.range((root, 0)..).next().is_none() {
+            chart.nodes.pop();
+        }
+        chart.sort(definition);
+        chart
+    }
+
+    /// Adds what `state` declares to the node `from`.
+    fn add(&mut self, definition: &Definition, from: usize, state: &State) {
+        for (name, tables) in [("entry", &state.entry), ("exit", &state.exit)] {
+            if !tables.is_empty() {
+                self.nodes[from].notes.push(label(name) + &assigned(definition, tables));
+            }
+        }
+        let mut all: Vec<(String, &[Transition])> = Vec::new();
+        for (event, handler) in &state.handlers {
+            if let Handler::Transitions(transitions) = handler {
+                all.push((definition.event_name(*event).to_owned(), transitions));
+            }
+        }
+        for timer in state.timers.iter().map(|timer| definition.timer(*timer)) {
+            match timer.kind {
+                TimerKind::Retain => {
+                    self.nodes[from].notes.push(format!("deleted {}", when(timer)))
+                }
+                TimerKind::After | TimerKind::Timeout => {
+                    all.push((when(timer), &timer.transitions))
+                }
+            }
+        }
+        all.extend([("always".into(), &state.always[..]), ("onDone".into(), &state.on_done[..])]);
+        for (trigger, transitions) in all {
+            for transition in transitions {
+                self.add_transition(definition, from, &trigger, transition);
+            }
+        }
+    }
+
+    fn add_transition(
+        &mut self,
+        definition: &Definition,
+        from: usize,
+        trigger: &str,
+        transition: &Transition,
+    ) {
+        let mut text = trigger.to_owned();
+        text.extend(transition.guard.iter().map(|guard| format!(" if {}", guard.text)));
+        if !transition.roles.is_empty() {
+            text = format!("{text} for {}", transition.roles.join(" or "));
+        }
+        let text = label(&text);
+        let Some(to) = transition.target.map(index) else {
+            return self.nodes[from].notes.push(text + &assigned(definition, &transition.assign));
+        };
+        let contains = |outer, inner| self.ancestors(inner).any(|node| node == outer);
+        let is_loop = from == to && transition.target.is_some_and(|to| definition.is_leaf(to));
+        if is_loop || !(contains(from, to) || contains(to, from)) {
+            self.arrows.entry((from, to)).or_default().push(text);
+        } else {
+            let note = format!("{text} → {}", self.nodes[to].path);
+            self.nodes[from].notes.push(note);
+        }
+    }
+
+    /// Ranks the nodes, and fills the lists of children.
+    fn sort(&mut self, definition: &Definition) {
+        let count = self.nodes.len();
+        let (mut order, mut is_seen) = (Vec::new(), vec![false; count]);
+        let mut visit = |node: usize, order: &mut Vec<usize>| {
+            if !std::mem::replace(&mut is_seen[node], true) {
+                order.push(node);
+            }
+        };
+        visit(index(definition.initial()), &mut order);
+        let ids: Vec<StateId> = definition.states().collect();
+        for position in 0..count {
+            if position == order.len() {
+                // What is left is unreachable, or reachable from the root, which is last.
+                (0..count).rev().for_each(|node| visit(node, &mut order));
+            }
+            let node = order[position];
+            let initial = ids.get(node).and_then(|id| definition.node(*id).initial).map(index);
+            let targets = self.arrows.range((node, 0)..(node + 1, 0)).map(|((_, to), _)| *to);
+            for next in self.nodes[node].parent.into_iter().chain(initial).chain(targets) {
+                visit(next, &mut order);
+            }
+        }
+        for (rank, node) in order.into_iter().enumerate() {
+            // Arrows into a final state, and out of the root, never point backwards.
+            let shift = if self.nodes[node].is_final { count } else { 0 };
+            self.nodes[node].rank = if node == ids.len() { 0 } else { 1 + rank + shift };
+            match self.nodes[node].parent {
+                Some(parent) => self.nodes[parent].children.push(node),
+                None => self.top.push(node),
+            }
+        }
+    }
+
+    /// A node and the nodes around it, innermost first.
+    pub(super) fn ancestors(&self, node: usize) -> impl Iterator<Item = usize> {
+        std::iter::successors(Some(node), |node| self.nodes[*node].parent)
+    }
+
+    /// All nodes, each before its children.
+    pub(super) fn preorder(&self) -> Vec<usize> {
+        let (mut all, mut waiting) = (Vec::new(), self.top.iter().rev().collect::<Vec<_>>());
+        while let Some(node) = waiting.pop() {
+            all.push(*node);
+            waiting.extend(self.nodes[*node].children.iter().rev());
+        }
+        all
+    }
+
+    /// The ancestors of the ends of an arrow that have the same parent.
+    pub(super) fn siblings(&self, from: usize, to: usize) -> (usize, usize) {
+        let sibling = |from: usize| {
+            let to =
+                self.ancestors(to).find(|to| self.nodes[*to].parent == self.nodes[from].parent);
+            Some((from, to?))
+        };
+        self.ancestors(from).find_map(sibling).unwrap_or((from, to))
+    }
+}
+
+fn index(id: StateId) -> usize {
+    usize::from(id.0)
+}
+
+fn when(timer: &Timer) -> String {
+    match &timer.schedule {
+        Schedule::Fixed(ms) => format!("after {}", format_duration(*ms)),
+        Schedule::Delay(delay) => format!("after {}", delay.text),
+        Schedule::At(time) => format!("at {}", time.text),
+    }
+}
+
+/// The fields that `tables` assign, as in ` / attempts, error`.
+fn assigned(definition: &Definition, tables: &[Assignments]) -> String {
+    let mut fields: Vec<usize> = tables.iter().flatten().map(|(field, _)| *field).collect();
+    fields.sort_unstable();
+    fields.dedup();
+    let names: Vec<&str> = fields.iter().map(|field| &*definition.context()[*field].name).collect();
+    if names.is_empty() { String::new() } else { format!(" / {}", label(&names.join(", "))) }
+}
+
+/// Puts text on one line, and makes control characters visible.
+fn label(text: &str) -> String {
+    let end = text.char_indices().nth(MAX_LABEL_CHARS).map_or(text.len(), |(end, _)| end);
+    let words: Vec<&str> = text[..end].split_whitespace().collect();
+    escape(&words.join(" ")).into_owned() + if end < text.len() { "…" } else { "" }
+}

@@ -1,0 +1,704 @@
+//! From an XState config to a definition.
+//!
+//! Every error here goes with a mark in the output that the checker refuses: a key `TODO`, or a
+//! string that starts with `TODO:` where an expression or a target belongs.
+
+use std::collections::BTreeMap;
+
+use crate::check::members::{find, object};
+use crate::check::transitions::duration_ms;
+use crate::check::wording::{format_duration, join, quoted};
+use crate::diagnostic::{Report, Span};
+use crate::names::{check_event, check_name};
+use crate::parse::MAX_SOURCE_BYTES;
+use crate::syntax::canonical::canonical;
+use crate::syntax::tree::{Item, Member, Value};
+use crate::xstate::table::{
+    Table, as_list, as_object, as_str, get, get_bool, get_object, get_str, is_blank, text,
+};
+use crate::xstate::tree::{Names, ROOT, Tree};
+use crate::xstate::{context, too_large};
+
+/// The keys of a state that are converted.
+const STATE_KEYS: [&str; 16] = [
+    "id",
+    "type",
+    "initial",
+    "description",
+    "tags",
+    "meta",
+    "entry",
+    "exit",
+    "onEntry",
+    "onExit",
+    "on",
+    "after",
+    "always",
+    "onDone",
+    "invoke",
+    "states",
+];
+const TRANSITION_KEYS: [&str; 8] =
+    ["target", "guard", "cond", "actions", "reenter", "internal", "description", "meta"];
+/// Options of XState 4 that select the behavior of XState 5.
+const V4_OPTIONS: [&str; 2] = ["predictableActionArguments", "preserveActionOrder"];
+/// Declarations of types, which have no effect in XState.
+const TYPE_KEYS: [&str; 4] = ["types", "schemas", "schema", "tsTypes"];
+
+/// Converts a config. Returns `None` if it is refused.
+pub(super) fn definition(root: &Item, name: &str, report: &mut Report) -> Option<Item> {
+    let members = object(root, "", report)?;
+    if let (Some(found), Some(_)) = (find(members, "transitions"), find(members, "order")) {
+        let message = "this is the output of `JSON.stringify(machine)`, which loses `always` \
+                       and inline guards";
+        let hint = Some("use `JSON.stringify(machine.config)` instead".to_owned());
+        report.error(found.key_span, "transitions", message, hint);
+        return None;
+    } else if let (Some(found), Some(_)) = (find(members, "format"), find(members, "machine")) {
+        let hint = Some("use `--to xstate` to convert it to XState".to_owned());
+        report.error(found.key_span, "format", "this is already a Quorate definition", hint);
+        return None;
+    }
+    let tree = Tree::new(root, report)?;
+    let saved = saved(members);
+    let (fields, field_names) =
+        context::import(get_object(members, "context"), get_object(saved, "context"), report);
+    let events = tree.nodes.iter().flat_map(|node| get_object(node.members, "on"));
+    let delays = get_object(saved, "delays").iter().map(|delay| (delay.key.as_str(), &delay.item));
+    let mut importer = Importer {
+        tree: &tree,
+        is_v4: is_v4(&tree),
+        events: Names::new(events.map(|event| event.key.as_str()), is_descriptor),
+        fields: field_names,
+        delays: delays.collect(),
+        lifted: BTreeMap::new(),
+        repeated_bytes: 0,
+        report,
+    };
+    let mut out = importer.header(members, name);
+    let mut body = importer.state(ROOT);
+    if importer.repeated_bytes > MAX_SOURCE_BYTES {
+        return too_large("the definition", MAX_SOURCE_BYTES, report);
+    }
+    let position = |key: &str| body.members.iter().position(|member| member.key == key);
+    let rest = position("events").or(position("states")).unwrap_or(body.members.len());
+    out.members.extend(body.members.drain(..rest));
+    out.nest("context", fields);
+    out.members.append(&mut body.members);
+    Some(out.item())
+}
+
+/// What kind of key a transition is under.
+#[derive(Copy, Clone, PartialEq, Eq)]
+enum Trigger {
+    Event,
+    Timeout,
+    Other,
+}
+
+/// The copies that `export` made of the transitions with `from` for one event. By position in the
+/// list and content: the transition, and the paths of the states that have a copy.
+type Copies = BTreeMap<(usize, String), (Table, Vec<Item>)>;
+
+struct Importer<'a, 'r> {
+    tree: &'a Tree<'a>,
+    is_v4: bool,
+    events: Names,
+    fields: Names,
+    delays: BTreeMap<&'a str, &'a Item>,
+    /// By the state that declared them, and by event.
+    lifted: BTreeMap<usize, BTreeMap<String, Copies>>,
+    /// The size of the paths and delays that were written out where the config has short
+    /// references. The conversion stops when they alone exceed the size of a definition.
+    repeated_bytes: usize,
+    report: &'r mut Report,
+}
+
+impl Importer<'_, '_> {
+    fn header(&mut self, members: &[Member], name: &str) -> Table {
+        let mut out = Table::new(Span::default());
+        let span = get(members, "id").map_or(Span::default(), |id| id.span);
+        let mut names = Names::new(std::iter::empty(), |name| check_name(name).is_ok());
+        let id = get_str(members, "id").filter(|id| *id != "(machine)").unwrap_or(name);
+        out.set("format", Value::Int(1));
+        out.put("machine", text(&names.get("machine", id, span, "id", self.report), span));
+        let version = get(members, "version").map(|version| {
+            describe(version).parse().ok().filter(|number| *number >= 1).unwrap_or_else(|| {
+                let message = "replaced the version by 1, because it is not a positive integer";
+                self.report.warning(version.span, "version", message, None);
+                1
+            })
+        });
+        out.set("version", Value::Int(version.unwrap_or(1)));
+        out
+    }
+
+    fn state(&mut self, index: usize) -> Table {
+        let tree = self.tree;
+        let node = &tree.nodes[index];
+        let (members, place, span) = (node.members, node.place.as_str(), node.item.span);
+        let (mut out, mut todo) = (Table::new(span), Table::new(span));
+        if object(node.item, place, self.report).is_none() {
+            todo.put("state", node.item.clone());
+        }
+        // The children come first, because they may hand transitions to this state.
+        let mut states = Table::new(span);
+        for child in &node.children {
+            states.put(&tree.nodes[*child].name, self.state(*child).item());
+        }
+        for member in members {
+            self.other_key(index, member, &mut todo);
+        }
+        if let Some(kind) = find(members, "type") {
+            match as_str(&kind.item) {
+                Some("atomic" | "compound") => {}
+                Some("final") if index != ROOT => out.put("type", kind.item.clone()),
+                _ => self.unsupported(kind, place, &mut todo),
+            }
+        }
+        if let Some(initial) = find(members, "initial") {
+            let long = as_object(&initial.item).filter(|members| members.len() == 1);
+            let key = long.map_or(as_str(&initial.item), |members| get_str(members, "target"));
+            match key.and_then(|key| node.by_key.get(key)) {
+                Some(child) => {
+                    out.put("initial", text(&tree.nodes[*child].name, initial.item.span))
+                }
+                None => self.unsupported(initial, place, &mut todo),
+            }
+        }
+        out.copy(members, &["description"]);
+        if let Some(tags) = get(members, "tags").filter(|tags| !is_blank(tags)) {
+            out.put("tags", Item { value: Value::Array(as_list(tags).to_vec()), span: tags.span });
+        }
+        self.meta(members, place, &["context", "delays", "after", "timeout"], &mut out);
+        for keys in [["entry", "onEntry"], ["exit", "onExit"]] {
+            let found = keys.iter().filter_map(|key| find(members, key));
+            out.list(keys[0], found.flat_map(|found| self.actions(found, place)).collect());
+        }
+        let on = self.handlers(index, &mut todo);
+        out.nest("on", on);
+        self.timers(index, &mut out);
+        let eventless = find(get_object(members, "on"), "").map(|found| (found, join(place, "on")));
+        let mut always = Vec::new();
+        let own = find(members, "always").map(|found| (found, place.to_owned()));
+        for (found, place) in own.into_iter().chain(eventless) {
+            always.extend(self.transitions(index, found, &place, Trigger::Other));
+        }
+        out.list("always", short(always));
+        if let Some(found) = find(members, "onDone") {
+            out.list("onDone", short(self.transitions(index, found, place, Trigger::Other)));
+        }
+        out.nest("TODO", todo);
+        out.nest("states", states);
+        out
+    }
+
+    /// Reports a key of a state unless it is converted or has no effect.
+    fn other_key(&mut self, index: usize, member: &Member, todo: &mut Table) {
+        let (key, place) = (member.key.as_str(), &self.tree.nodes[index].place);
+        let is_root = index == ROOT;
+        let is_converted = if ["on", "after", "states"].contains(&key)
+            || is_root && key == "context"
+        {
+            as_object(&member.item).is_some()
+        } else {
+            STATE_KEYS.contains(&key) || is_root && (key == "version" || V4_OPTIONS.contains(&key))
+        };
+        let may_be_blank = ["on", "after", "context", "history", "activities"];
+        if is_root && TYPE_KEYS.contains(&key) {
+            if !is_blank(&member.item) {
+                let hint = Some("declare types under `context` and `events`".to_owned());
+                self.report.warning(member.key_span, key, format!("left out `{key}`"), hint);
+            }
+        } else if !(is_converted || may_be_blank.contains(&key) && is_blank(&member.item)) {
+            self.unsupported(member, place, todo);
+        }
+    }
+
+    /// Reports a member that has no equivalent, and keeps it under `TODO`.
+    fn unsupported(&mut self, member: &Member, place: &str, todo: &mut Table) {
+        let (message, hint) = match (member.key.as_str(), as_str(&member.item)) {
+            ("type", Some("parallel")) => (
+                "parallel states are not supported".to_owned(),
+                "make each region a machine, or a field of the context",
+            ),
+            ("type", Some("history")) | ("history", _) => (
+                "history states are not supported".to_owned(),
+                "store the previous state in the context, and return to it with guards",
+            ),
+            ("output" | "data", _) => (
+                format!("`{}` is not supported", member.key),
+                "assign the result to the context, which `quorate wait` returns",
+            ),
+            ("initial", Some(name)) => {
+                (format!("unknown initial state {}", quoted(name)), "name a child of this state")
+            }
+            (key, _) => (format!("cannot convert {}", quoted(key)), "it is kept under `TODO`"),
+        };
+        self.report.error(member.key_span, &join(place, &member.key), message, Some(hint.into()));
+        todo.members.push(member.clone());
+    }
+
+    /// Copies `meta`, and restores the keys that `export` saved in it, other than the `special`
+    /// ones.
+    fn meta(&mut self, members: &[Member], place: &str, special: &[&str], out: &mut Table) {
+        let Some(found) = get(members, "meta") else { return };
+        let mut meta = Table::new(found.span);
+        match as_object(found) {
+            Some(all) => {
+                let is_own = |key: &&Member| key.key != "quorate" || as_object(&key.item).is_none();
+                meta.members.extend(all.iter().filter(is_own).cloned());
+            }
+            None => {
+                let message = "moved to `meta.value`, because `meta` must be a table";
+                self.report.warning(found.span, &join(place, "meta"), message, None);
+                meta.put("value", found.clone());
+            }
+        }
+        for member in saved(members) {
+            if member.key == "meta" {
+                meta.put("quorate", member.item.clone());
+            } else if !special.contains(&member.key.as_str()) {
+                out.members.push(member.clone());
+            }
+        }
+        out.nest("meta", meta);
+    }
+
+    /// Converts `on`, and the results of `invoke` to further events.
+    fn handlers(&mut self, index: usize, todo: &mut Table) -> Table {
+        let node = &self.tree.nodes[index];
+        let place = join(&node.place, "on");
+        let mut all = Vec::new();
+        for member in get_object(node.members, "on").iter().filter(|on| !on.key.is_empty()) {
+            let (key, span, here) = (&member.key, member.key_span, join(&place, &member.key));
+            let event = self.events.get("event", key, span, &here, self.report);
+            if key == "*" {
+                self.tree.check_wildcard(index, span, &here, self.report);
+            } else if ["xstate.", "done.state.", "done.invoke.", "error.platform"]
+                .iter()
+                .any(|prefix| key.starts_with(prefix))
+            {
+                let message = "XState raises this event itself; in Quorate it must be proposed";
+                self.report.warning(span, &here, message, None);
+            }
+            if as_list(&member.item).is_empty() {
+                let hint = Some("to ignore the event, write `{}`".to_owned());
+                self.report.warning(span, &here, "left out `[]`, which handles nothing", hint);
+            }
+            let mut transitions = Vec::new();
+            for (item, here) in alternatives(member, &place) {
+                match self.declarer(index, item) {
+                    Some((declarer, position)) => {
+                        let copy = self.transition(declarer, index, item, &here, Trigger::Event);
+                        let content = canonical(&copy.clone().item().value);
+                        let lifted = self.lifted.entry(declarer).or_default();
+                        let copies = lifted.entry(event.clone()).or_default();
+                        let (_, from) = copies.entry((position, content)).or_insert((copy, vec![]));
+                        self.repeated_bytes += node.path.len();
+                        from.push(text(&node.path, span));
+                    }
+                    None => {
+                        transitions.push(self.transition(
+                            index,
+                            index,
+                            item,
+                            &here,
+                            Trigger::Event,
+                        ));
+                    }
+                }
+            }
+            all.push((event, transitions));
+        }
+        all.extend(self.invocations(index, todo));
+        let mut lifted = self.lifted.remove(&index).unwrap_or_default();
+        let mut on = Table::new(node.item.span);
+        for (event, own) in all {
+            let copies = lifted.remove(&event).unwrap_or_default();
+            on.list(&event, handler(own, copies, self.report));
+        }
+        for (event, copies) in lifted {
+            on.list(&event, handler(Vec::new(), copies, self.report));
+        }
+        on
+    }
+
+    /// If `item` is a copy of a transition with `from`: the ancestor that declared it, and its
+    /// position in that list.
+    fn declarer(&self, index: usize, item: &Item) -> Option<(usize, usize)> {
+        let from = get_object(saved(as_object(item)?), "from");
+        let declarer = self.tree.descend(ROOT, get_str(from, "state")?)?;
+        let Value::Int(position) = get(from, "index")?.value else { return None };
+        let is_ancestor = declarer != index && self.tree.is_within(index, declarer);
+        let is_affordable = self.repeated_bytes <= MAX_SOURCE_BYTES;
+        (is_ancestor && is_affordable).then_some((declarer, usize::try_from(position).ok()?))
+    }
+
+    /// Reports each `invoke`, and converts its `onDone` and `onError` to events for a worker.
+    fn invocations(&mut self, index: usize, todo: &mut Table) -> Vec<(String, Vec<Table>)> {
+        let node = &self.tree.nodes[index];
+        let Some(found) = find(node.members, "invoke") else { return Vec::new() };
+        let (mut handlers, mut rest) = (Vec::new(), Vec::new());
+        for (item, place) in alternatives(found, &node.place) {
+            let members = as_object(item).unwrap_or_default();
+            let mut names = ["src", "id"].into_iter().filter_map(|key| get_str(members, key));
+            let actor = names.find(|name| check_event(&format!("{name}.error")).is_ok());
+            let actor = actor.unwrap_or("invoke");
+            let hint =
+                format!("let a worker do this, and propose \"{actor}.done\" or \"{actor}.error\"");
+            self.report.error(item.span, &place, "`invoke` is not supported", Some(hint));
+            let mut kept = Table::new(item.span);
+            for member in members {
+                let result = match member.key.as_str() {
+                    "onDone" => "done",
+                    "onError" => "error",
+                    _ => {
+                        kept.members.push(member.clone());
+                        continue;
+                    }
+                };
+                let transitions = self.transitions(index, member, &place, Trigger::Event);
+                handlers.push((format!("{actor}.{result}"), transitions));
+            }
+            rest.push(if members.is_empty() { item.clone() } else { kept.item() });
+        }
+        todo.list("invoke", rest);
+        handlers
+    }
+
+    /// Converts `after` to `after`, `timeout` and `onTimeout`.
+    fn timers(&mut self, index: usize, out: &mut Table) {
+        let node = &self.tree.nodes[index];
+        let (timers, saved) = (get_object(node.members, "after"), saved(node.members));
+        let place = join(&node.place, "after");
+        let timeout = get_str(saved, "timeout");
+        if let Some(found) = get(saved, "timeout")
+            && timeout.is_none_or(|key| find(timers, key).is_none())
+        {
+            let message = "left out `timeout`, which names no key of `after`";
+            self.report.warning(found.span, &join(&node.place, "meta"), message, None);
+        }
+        let spellings = get_object(saved, "after").iter();
+        let spellings: BTreeMap<_, _> =
+            spellings.filter_map(|key| Some((&key.key, as_str(&key.item)?))).collect();
+        let mut names = Names::new(timers.iter().map(|timer| timer.key.as_str()), is_timer_name);
+        let mut after = Table::new(node.item.span);
+        for member in timers {
+            let (span, here) = (member.key_span, join(&place, &member.key));
+            let is_timeout = timeout == Some(&member.key);
+            let trigger = if is_timeout { Trigger::Timeout } else { Trigger::Other };
+            let mut transitions = self.transitions(index, member, &place, trigger);
+            if transitions.is_empty() {
+                self.report.warning(span, &here, "left out a timer without transitions", None);
+                continue;
+            }
+            let spelling = spellings.get(&member.key).map(|key| (*key).to_owned());
+            let is_duration = |key: &String| key.starts_with(|c: char| c.is_ascii_digit());
+            let duration = spelling.clone().filter(is_duration);
+            if let Some(duration) = duration.or_else(|| self.duration(member, &here)) {
+                if is_timeout {
+                    out.put("timeout", text(&duration, span));
+                    out.list("onTimeout", short(transitions));
+                } else {
+                    after.list(&duration, short(transitions));
+                }
+                continue;
+            }
+            let (key, schedule) = self.delay(member, &here);
+            if is_timeout {
+                out.put("timeout", schedule);
+                out.list("onTimeout", short(transitions));
+                continue;
+            }
+            let mut timer = Table::new(member.item.span).with(key, schedule);
+            match &mut transitions[..] {
+                [only] => timer.members.append(&mut only.members),
+                _ => timer.list("transitions", transitions.into_iter().map(Table::item).collect()),
+            }
+            let name = spelling
+                .unwrap_or_else(|| names.get("delay", &member.key, span, &here, self.report));
+            after.put(&name, timer.item());
+        }
+        out.nest("after", after);
+    }
+
+    /// The duration that a key of `after` stands for, unless it names a delay.
+    fn duration(&mut self, timer: &Member, place: &str) -> Option<String> {
+        let key = timer.key.as_str();
+        if let Ok(ms) = key.parse::<u64>() {
+            return Some(format_duration(ms));
+        }
+        duration_ms(key).filter(|_| !self.delays.contains_key(key))?;
+        let message = "read as a duration; XState 5 fires it at once unless a delay has this name";
+        self.report.warning(timer.key_span, place, message, None);
+        Some(key.to_owned())
+    }
+
+    /// Looks up a named delay. Returns `at` or `delay`, and its value.
+    fn delay(&mut self, timer: &Member, place: &str) -> (&'static str, Item) {
+        let known = self.delays.get(timer.key.as_str()).and_then(|delay| as_object(delay));
+        let known = known.filter(|known| known.len() <= 2).unwrap_or_default();
+        for key in ["at", "delay"] {
+            if let Some(schedule) = get(known, key)
+                && self.repeated_bytes <= MAX_SOURCE_BYTES
+            {
+                self.repeated_bytes += canonical(&schedule.value).len();
+                return (key, schedule.clone());
+            }
+        }
+        let hint = "replace its `TODO` by a duration or an expression";
+        let delay = self.code("delay", &text(&timer.key, timer.key_span), place, hint);
+        ("delay", text(&format!("TODO: {delay}"), timer.key_span))
+    }
+
+    fn transitions(
+        &mut self,
+        source: usize,
+        member: &Member,
+        place: &str,
+        trigger: Trigger,
+    ) -> Vec<Table> {
+        let all = alternatives(member, place);
+        all.map(|(item, place)| self.transition(source, source, item, &place, trigger)).collect()
+    }
+
+    /// Converts a transition of `source`, to be written in `declarer`.
+    fn transition(
+        &mut self,
+        declarer: usize,
+        source: usize,
+        item: &Item,
+        place: &str,
+        trigger: Trigger,
+    ) -> Table {
+        let (mut out, mut todo) = (Table::new(item.span), Table::new(item.span));
+        let members = as_object(item).unwrap_or_default();
+        for member in members {
+            let is_flag = ["reenter", "internal"].contains(&member.key.as_str());
+            if !TRANSITION_KEYS.contains(&member.key.as_str())
+                || is_flag && !matches!(member.item.value, Value::Bool(_))
+                || member.key == "cond" && get(members, "guard").is_some()
+            {
+                self.unsupported(member, place, &mut todo);
+            }
+        }
+        let written = if as_object(item).is_some() { get(members, "target") } else { Some(item) };
+        let written = written.filter(|item| !as_list(item).is_empty() && as_str(item) != Some(""));
+        let target = written.and_then(|written| self.target(source, written, place));
+        if let Some(written) = written {
+            let spelled = match target {
+                _ if self.repeated_bytes > MAX_SOURCE_BYTES => String::new(),
+                Some(target) => self.tree.spell_for_quorate(declarer, target),
+                None => format!("TODO: {}", describe(written)),
+            };
+            self.repeated_bytes += spelled.len();
+            out.put("target", text(&spelled, written.span));
+        }
+        if let Some(guard) = find(members, "guard").or(find(members, "cond")) {
+            let expression = cel(&guard.item).filter(|expr| as_str(expr).is_some()).cloned();
+            let expression = expression.unwrap_or_else(|| {
+                let hint = "replace its `TODO` by an expression";
+                let code = self.code("guard", &guard.item, &join(place, &guard.key), hint);
+                text(&format!("TODO: {code}"), guard.item.span)
+            });
+            out.put("guard", expression);
+        }
+        if let Some(actions) = find(members, "actions") {
+            out.list("assign", self.actions(actions, place));
+        }
+        let asked = get_bool(members, "reenter").or(get_bool(members, "internal").map(|is| !is));
+        let reenter = match target {
+            // XState leaves every state in a transition of the root, even the target.
+            Some(target) if source == ROOT => {
+                if asked == Some(true) && self.tree.declares(ROOT, &["entry", "exit", "after"]) {
+                    let message = "the machine itself cannot be entered again";
+                    let hint = Some("move its actions and timers to a parent state".to_owned());
+                    self.report.error(item.span, place, message, hint);
+                    todo.set("reenter", Value::Bool(true));
+                }
+                !self.tree.ends_the_instance(target)
+            }
+            Some(target) if trigger == Trigger::Timeout => {
+                if asked != Some(true) && self.tree.is_within(target, source) {
+                    let message = "in Quorate, `onTimeout` always enters its state again";
+                    self.report.warning(item.span, place, message, None);
+                }
+                false
+            }
+            // In XState 4, only a target that starts with a dot is internal by default.
+            Some(target) if self.is_v4 => {
+                let first = written.and_then(|written| as_str(as_list(written).first()?));
+                let is_external = first.is_some_and(|target| !target.starts_with('.'));
+                asked.unwrap_or(is_external) && self.tree.is_within(target, source)
+            }
+            Some(_) => asked == Some(true),
+            None => false,
+        };
+        if get_bool(saved(members), "reenter").unwrap_or(reenter) {
+            out.set("reenter", Value::Bool(true));
+        }
+        out.copy(members, &["description"]);
+        let special: &[&str] = if declarer == source { &["reenter"] } else { &["reenter", "from"] };
+        self.meta(members, place, special, &mut out);
+        out.nest("TODO", todo);
+        out
+    }
+
+    fn target(&mut self, source: usize, written: &Item, place: &str) -> Option<usize> {
+        let tree = self.tree;
+        let (message, hint) = match as_list(written) {
+            [only] => match as_str(only).and_then(|target| tree.xstate_target(source, target)) {
+                Some(ROOT) => {
+                    let root = &tree.nodes[ROOT];
+                    let initial = get_str(root.members, "initial");
+                    match initial.and_then(|key| root.by_key.get(key)) {
+                        Some(initial) if source == ROOT => return Some(*initial),
+                        _ => ("the machine itself cannot be a target".to_owned(), "name a state"),
+                    }
+                }
+                Some(target) => return Some(target),
+                None => (
+                    format!("unknown target state {}", quoted(&describe(only))),
+                    "name a sibling, a `.child` or an `#id`",
+                ),
+            },
+            _ => ("several targets need parallel states".to_owned(), "name one state"),
+        };
+        self.report.error(written.span, place, message, Some(hint.to_owned()));
+        None
+    }
+
+    /// Converts each action to a table of its own, because each sees the result of the one before.
+    fn actions(&mut self, member: &Member, place: &str) -> Vec<Item> {
+        let mut tables = Vec::new();
+        for (item, place) in alternatives(member, place) {
+            let mut table = Table::new(item.span);
+            match cel(item).and_then(as_object) {
+                Some(fields) => {
+                    let name = |field: &Member| self.fields.known(&field.key).to_owned();
+                    let renamed = |field: &Member| Member { key: name(field), ..field.clone() };
+                    table.members.extend(fields.iter().map(renamed));
+                }
+                None => {
+                    let hint = "replace its `TODO` by assignments, or use a webhook for an effect";
+                    table.set("TODO", Value::String(self.code("action", item, &place, hint)));
+                }
+            }
+            tables.push(table.item());
+        }
+        tables
+    }
+
+    /// Reports a reference to JavaScript code, and describes it with its parameters.
+    fn code(&mut self, what: &str, item: &Item, place: &str, hint: &str) -> String {
+        let members = as_object(item).unwrap_or_default();
+        let name = as_str(item).or(get_str(members, "type"));
+        let message = match name {
+            Some(name) => format!("the {what} {} is implemented in JavaScript", quoted(name)),
+            None => format!("this {what} has no name; JSON cannot hold an inline function"),
+        };
+        self.report.error(item.span, place, message, Some(hint.to_owned()));
+        let rest = members.iter().filter(|it| it.key != "type" && !is_empty_object(&it.item));
+        let rest = rest.map(|it| format!(", {} {}", it.key, canonical(&it.item.value)));
+        format!("{what} {}{}", name.unwrap_or("without a name"), rest.collect::<String>())
+    }
+}
+
+/// The members of `meta.quorate`.
+fn saved(members: &[Member]) -> &[Member] {
+    get_object(get_object(members, "meta"), "quorate")
+}
+
+/// The items of a list or a single value, each with the keys that lead to it.
+fn alternatives<'a>(
+    member: &'a Member,
+    place: &str,
+) -> impl Iterator<Item = (&'a Item, String)> + use<'a> {
+    let (items, place) = (as_list(&member.item), join(place, &member.key));
+    items.iter().enumerate().map(move |(index, item)| {
+        (item, if items.len() > 1 { format!("{place}[{index}]") } else { place.clone() })
+    })
+}
+
+/// The `expr` of `{"type": "cel", "params": {"expr": …}}`, if there is nothing else.
+fn cel(item: &Item) -> Option<&Item> {
+    let members = as_object(item).filter(|members| members.len() == 2)?;
+    let params = get_object(members, "params");
+    get(params, "expr").filter(|_| get_str(members, "type") == Some("cel") && params.len() == 1)
+}
+
+/// The text of a string, or the JSON of any other value.
+fn describe(item: &Item) -> String {
+    as_str(item).map_or_else(|| canonical(&item.value), str::to_owned)
+}
+
+fn is_empty_object(item: &Item) -> bool {
+    as_object(item).is_some_and(<[Member]>::is_empty)
+}
+
+/// Writes a transition that has only a target as that target.
+fn short(transitions: Vec<Table>) -> Vec<Item> {
+    match &transitions[..] {
+        [only] if only.members.len() == 1 && only.members[0].key == "target" => {
+            vec![only.members[0].item.clone()]
+        }
+        _ => transitions.into_iter().map(Table::item).collect(),
+    }
+}
+
+/// Merges the transitions of a state for one event with those that it declares for descendants.
+fn handler(own: Vec<Table>, copies: Copies, report: &mut Report) -> Vec<Item> {
+    let (mut all, mut own) = (Vec::new(), own.into_iter());
+    for ((position, _), (mut transition, from)) in copies {
+        all.extend(own.by_ref().take(position.saturating_sub(all.len())));
+        transition.set("from", Value::Array(from));
+        transition.members.rotate_right(1);
+        all.push(transition);
+    }
+    all.extend(own);
+    let is_note = |member: &Member| ["description", "meta"].contains(&member.key.as_str());
+    match &all[..] {
+        [only] if only.members.iter().all(is_note) => {
+            for Member { key, key_span, .. } in &only.members {
+                report.warning(
+                    *key_span,
+                    "",
+                    format!("left out `{key}` of an ignored event"),
+                    None,
+                );
+            }
+            vec![text("ignore", only.span)]
+        }
+        _ => short(all),
+    }
+}
+
+/// Whether the config has keys that only XState 4 knows.
+fn is_v4(tree: &Tree<'_>) -> bool {
+    let has =
+        |members: &[Member], keys: &[&str]| keys.iter().any(|key| get(members, key).is_some());
+    let root = tree.nodes[ROOT].members;
+    has(root, &V4_OPTIONS)
+        || has(root, &["schema", "tsTypes"])
+        || tree.nodes.iter().any(|node| {
+            let (on, after) = (get_object(node.members, "on"), get_object(node.members, "after"));
+            let others = ["always", "onDone"].into_iter().filter_map(|key| find(node.members, key));
+            let transitions = on.iter().chain(after).chain(others);
+            let mut transitions = transitions.flat_map(|member| as_list(&member.item));
+            has(node.members, &["onEntry", "onExit"])
+                || has(on, &[""])
+                || transitions
+                    .any(|item| as_object(item).is_some_and(|all| has(all, &["cond", "internal"])))
+        })
+}
+
+fn is_descriptor(key: &str) -> bool {
+    key == "*" || check_event(key.strip_suffix(".*").unwrap_or(key)).is_ok()
+}
+
+pub(super) fn is_timer_name(key: &str) -> bool {
+    check_name(key).is_ok()
+        && key.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
+        && !["timeout", "retain", "Infinity"].contains(&key)
+}

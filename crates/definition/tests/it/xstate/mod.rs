@@ -1,0 +1,407 @@
+//! Tests of the conversion from and to XState. `quorate-machine` compares the behavior.
+
+mod invariants;
+
+use proptest::prelude::*;
+use quorate_definition::xstate::{Converted, export, import};
+use quorate_definition::{Diagnostic, Format, parse};
+use serde_json::{Value, json};
+
+use crate::examples;
+
+/// Converts a config. Returns the definition as JSON.
+fn imported(config: &Value) -> (Value, Converted) {
+    let converted = import(&config.to_string(), "m", Format::Json);
+    invariants::check(&config.to_string());
+    (serde_json::from_str(converted.text.as_ref().unwrap()).unwrap(), converted)
+}
+
+/// A machine that starts in `a`.
+fn machine(a: &Value) -> Value {
+    json!({ "initial": "a", "context": { "n": 0 }, "states": { "a": a, "b": {} } })
+}
+
+/// Converts a definition that starts in `A`. Returns the config and the warnings.
+fn exported(body: &str) -> (Value, Vec<String>) {
+    let source = format!("format = 1\nmachine = \"m\"\nversion = 1\ninitial = \"A\"\n{body}");
+    let converted = export(&source, Format::Toml);
+    assert_eq!(converted.errors, []);
+    assert!(invariants::check(&source));
+    (serde_json::from_str(&converted.text.unwrap()).unwrap(), messages(&converted.warnings))
+}
+
+fn messages(diagnostics: &[Diagnostic]) -> Vec<String> {
+    diagnostics.iter().map(|it| format!("{}: {}", it.path, it.message)).collect()
+}
+
+fn cel(expr: impl Into<Value>) -> Value {
+    json!({ "type": "cel", "params": { "expr": expr.into() } })
+}
+
+#[test]
+fn a_root_handler_gets_reenter() {
+    let mut config = machine(&json!({ "after": { "100": "b" } }));
+    config["states"]["end"] = json!({ "type": "final" });
+    config["on"] = json!({ "reset": ".a", "quit": ".end" });
+    let on = json!({ "reset": { "target": "a", "reenter": true }, "quit": "end" });
+    assert_eq!(imported(&config).0["on"], on);
+}
+
+#[test]
+fn a_root_handler_is_exported_without_reenter_which_would_restart_the_machine() {
+    let states = "[states.A]\nafter.1s = \"B\"\n[states.B]";
+    let (config, warnings) =
+        exported(&format!("on.e = {{ target = \"A\", reenter = true }}\n{states}"));
+    assert_eq!((&config["on"]["e"], warnings), (&json!({ "target": ".A" }), vec![]));
+    let (_, warnings) = exported(&format!("on.e = \"A\"\n{states}"));
+    assert_eq!(
+        warnings,
+        ["on.e: XState leaves the target and enters it again if it is already active"]
+    );
+}
+
+#[test]
+fn a_wildcard_that_would_catch_timers_or_done_events_gets_a_warning() {
+    let warnings = |a: Value| messages(&imported(&machine(&a)).1.warnings);
+    let child = json!({ "x": { "on": { "*": {} } } });
+    assert_eq!(
+        warnings(json!({ "initial": "x", "states": child, "after": { "100": "b" } })),
+        [
+            "states.a.states.x.on.\"*\": in XState, this `*` also swallows the timers of the enclosing states"
+        ]
+    );
+    let done =
+        json!({ "initial": "x", "states": { "x": { "type": "final" } }, "on": { "*": "b" } });
+    assert!(warnings(done)[0].contains("done events"));
+    assert_eq!(warnings(json!({ "initial": "x", "states": child })), [""; 0]);
+    let (_, warnings) = exported("on.\"*\" = \"ignore\"\nstates.A.after.1s = \"A\"");
+    assert!(warnings[0].contains("also catches timers"));
+}
+
+#[test]
+fn consecutive_assignments_are_not_merged() {
+    let tables = [json!({ "n": "ctx.n + 1" }), json!({ "n": "ctx.n * 2" })];
+    let actions = tables.clone().map(cel);
+    let a = json!({ "entry": actions, "exit": actions[0], "on": { "e": { "actions": actions } } });
+    let expected =
+        json!({ "entry": tables, "exit": tables[0], "on": { "e": { "assign": tables } } });
+    assert_eq!(imported(&machine(&a)).0["states"]["a"], expected);
+}
+
+#[test]
+fn an_empty_object_ignores_an_event_and_an_empty_list_is_no_handler() {
+    let on = json!({ "E": {}, "F": [], "G": { "actions": [] }, "H": [{ "guard": cel("true"), "target": "b" }, {}] });
+    let (definition, converted) = imported(&machine(&json!({ "on": on })));
+    let expected =
+        json!({ "E": "ignore", "G": "ignore", "H": [{ "guard": "true", "target": "b" }, {}] });
+    assert_eq!(definition["states"]["a"]["on"], expected);
+    assert_eq!(
+        messages(&converted.warnings),
+        ["states.a.on.F: left out `[]`, which handles nothing"]
+    );
+    assert_eq!(exported("states.A.on.E = \"ignore\"").0["states"]["A"]["on"], json!({ "E": {} }));
+}
+
+#[test]
+fn a_cond_of_xstate_4_is_never_dropped() {
+    let on = |cond| machine(&json!({ "on": { "e": { "target": "b", "cond": cond } } }));
+    assert_eq!(imported(&on(cel("ctx.n > 0"))).0["states"]["a"]["on"]["e"]["guard"], "ctx.n > 0");
+    let (definition, converted) = imported(&on("isReady".into()));
+    assert_eq!(definition["states"]["a"]["on"]["e"]["guard"], "TODO: guard isReady");
+    assert_eq!(converted.errors[0].path, "states.a.on.e.cond");
+}
+
+#[test]
+fn transitions_of_xstate_4_are_external_unless_they_start_with_a_dot() {
+    let on = json!({
+        "": { "target": "b", "cond": cel("ctx.n > 0") },
+        "self": "a",
+        "stay": { "target": "a", "internal": true },
+        "child": ".x",
+        "restart": { "target": ".x", "internal": false },
+        "leave": { "target": "b", "internal": false },
+    });
+    let a = json!({ "initial": "x", "states": { "x": {} }, "on": on, "onEntry": cel(json!({ "n": "1" })) });
+    let a = &imported(&machine(&a)).0["states"]["a"];
+    let expected = json!({
+        "self": { "target": "a", "reenter": true },
+        "stay": "a",
+        "child": ".x",
+        "restart": { "target": ".x", "reenter": true },
+        "leave": "b",
+    });
+    assert_eq!(a["on"], expected);
+    assert_eq!(a["always"], json!({ "target": "b", "guard": "ctx.n > 0" }));
+    assert_eq!(a["entry"], json!({ "n": "1" }));
+}
+
+#[test]
+fn a_stringified_machine_is_refused() {
+    let config = json!({
+        "id": "m", "key": "m", "type": "compound", "order": -1, "transitions": [], "on": {},
+        "initial": { "target": ["#m.a"], "source": "#m", "actions": [], "eventType": null },
+        "states": { "a": { "id": "m.a", "key": "a", "order": 1, "transitions": [] } },
+    });
+    let converted = import(&config.to_string(), "m", Format::Toml);
+    assert_eq!((converted.text, converted.errors.len()), (None, 1));
+    assert!(converted.errors[0].hint.as_ref().unwrap().contains("machine.config"));
+}
+
+#[test]
+fn durations_are_exported_as_numbers_and_targets_as_objects() {
+    let (config, _) = exported(
+        "[states.A]\non.e = \"B\"\nafter.15m = \"B\"\n[states.B]\ntimeout = \"1h\"\nonTimeout = \"B\"",
+    );
+    let a = json!({ "on": { "e": { "target": "B" } }, "after": { "900000": { "target": "B" } } });
+    assert_eq!(config["states"]["A"], a);
+    let after = json!({ "3600000": { "target": "B", "reenter": true } });
+    assert_eq!(config["states"]["B"]["after"], after);
+}
+
+/// `setTimeout` takes a delay of 2^31 ms or more for 1 ms, and XState 5.33.4 passes it on.
+#[test]
+fn a_delay_that_overflows_in_javascript_gets_a_warning() {
+    assert_eq!(exported("states.A.after.24d = \"A\"").1, [""; 0]);
+    assert!(exported("states.A.after.25d = \"A\"").1[0].contains("more than 24.8 days"));
+}
+
+#[test]
+fn ids_and_relative_targets_become_paths() {
+    let on = json!({ "up": "#outer", "in": "#m.a.b", "sibling": "b", "deep": "#top.b", "far": ["#m.c"] });
+    let states = json!({
+        "a": { "id": "top", "initial": "x", "states": { "x": { "on": on }, "b": {} }, "on": { "child": "a.b" } },
+        "b": { "id": "outer" },
+        "c": {},
+    });
+    let (definition, _) = imported(&json!({ "id": "m", "initial": "a", "states": states }));
+    let expected = json!({ "up": "#b", "in": "b", "sibling": "b", "deep": "b", "far": "c" });
+    assert_eq!(definition["states"]["a"]["states"]["x"]["on"], expected);
+    assert_eq!(definition["states"]["a"]["on"]["child"], ".b");
+}
+
+#[test]
+fn invalid_names_are_renamed_and_reported() {
+    let states = json!({
+        "Paid?": { "on": { "user:login": "v1\\.2", "user_login": "ignore", "é": "Paid" } },
+        "Paid": { "on": { "user:login": "Paid?" }, "entry": cel(json!({ "a-b": "1" })) },
+        "v1.2": {},
+        "ignore": {},
+    });
+    let config = json!({ "id": "My (new) chart", "initial": "Paid?", "context": { "a-b": 0 }, "states": states });
+    let (definition, converted) = imported(&config);
+    let expected = json!({
+        "format": 1, "machine": "My_new_chart", "version": 1, "initial": "Paid_2",
+        "context": { "a_b": { "type": "int", "default": 0 } },
+        "states": {
+            "Paid_2": { "on": { "user_login_2": "v1_2", "user_login": "state_ignore", "event": "Paid" } },
+            "Paid": { "on": { "user_login_2": "Paid_2" }, "entry": { "a_b": "1" } },
+            "v1_2": {},
+            "state_ignore": {},
+        },
+    });
+    assert_eq!(definition, expected);
+    assert_eq!((converted.errors.len(), converted.warnings.len()), (0, 7));
+}
+
+#[test]
+fn the_types_of_the_context_are_inferred() {
+    let config = r#"{"initial": "a", "states": {"a": {}}, "context": {
+        "count": 0, "ratio": 1.0, "name": "", "on": true, "error": null, "items": [], "ids": [1],
+        "prices": [1, 2.5], "user": {"name": "ann", "token": null}, "headers": {"a-b": 1}
+    }}"#;
+    let converted = import(config, "m", Format::Toml);
+    assert_eq!((converted.errors, converted.warnings.len()), (vec![], 2));
+    insta::assert_snapshot!(converted.text.unwrap());
+    assert!(invariants::check(config));
+}
+
+/// Everything is reported at its position in the config, and `check` fails on each marked line.
+#[test]
+fn what_cannot_be_converted_is_reported_and_fails_the_check() {
+    let config = r##"{
+  "id": "m",
+  "initial": "a",
+  "output": { "ok": true },
+  "states": {
+    "a": {
+      "entry": ["track", { "type": "notify", "params": { "to": "ops" } }],
+      "exit": [null],
+      "invoke": { "src": "load", "onDone": "b", "onError": "c" },
+      "after": { "SLOW": "b" },
+      "timeout": "5m",
+      "on": {
+        "guarded": { "target": "b", "guard": { "type": "isValid", "params": {} } },
+        "both": { "target": ["#m.c.x", "#m.c.y"] },
+        "lost": "nowhere",
+        "inState": { "target": "b", "in": "#m.c" }
+      }
+    },
+    "b": { "initial": "x", "states": { "x": {}, "h": { "type": "history" } } },
+    "c": { "type": "parallel", "initial": "x", "states": { "x": {}, "y": {} } }
+  }
+}"##;
+    let converted = import(config, "m", Format::Toml);
+    let text = converted.text.unwrap();
+    let place =
+        |it: &Diagnostic| format!("{}:{} {}: {}\n", it.line, it.column, it.path, it.message);
+    insta::assert_snapshot!(converted.errors.iter().map(place).collect::<String>() + "\n" + &text);
+    let mut refused: Vec<usize> =
+        parse(&text, Format::Toml).errors.iter().map(|it| it.line).collect();
+    refused.dedup();
+    let marked = (1..).zip(text.lines()).filter(|(_, line)| line.contains("TODO"));
+    assert_eq!(refused, marked.map(|(number, _)| number).collect::<Vec<usize>>());
+}
+
+#[test]
+fn an_error_of_the_checker_points_into_the_config() {
+    let config = machine(&json!({ "always": { "target": "b", "guard": cel("ctx.missing > 1") } }));
+    let error = &imported(&config).1.errors[0];
+    assert!(config.to_string()[error.span.start..error.span.end].contains("missing"), "{error:?}");
+}
+
+#[test]
+fn null_is_reported_when_toml_cannot_hold_it() {
+    let config = machine(&json!({ "meta": { "x": null, "y": "\u{7f}\u{e0001}\n" } })).to_string();
+    let converted = import(&config, "m", Format::Toml);
+    assert_eq!((converted.errors.len(), converted.warnings.len()), (0, 1));
+    assert!(converted.text.unwrap().contains(r#"meta = { y = "\u007f\U000e0001\n" }"#));
+}
+
+const QUORATE_ONLY: &str = r#"
+history = 10
+indexes = ["ctx.tenant"]
+sequence = { per = "ctx.tenant", states = ["A.X"] }
+meta = { quorate = "mine" }
+on.stop = [{ from = ["A.X", "B"], target = "End", roles = ["operator"] }, { assign = { n = "0" } }]
+
+[context]
+tenant = { type = "string" }
+n = { type = "int", default = 1, min = 0 }
+due = { type = "timestamp", optional = true }
+
+[events.stop]
+payload = { why = { type = "enum", values = ["late"] } }
+
+[states.A]
+initial = "X"
+limit = { max = 1, per = "ctx.tenant" }
+on.stop = { from = "A.X", guard = "ctx.n > 1", target = "B" }
+after.90s = "B"
+after.90000 = "End"
+after.retry = { delay = "ctx.n * 1000", target = "B" }
+timeout = "60m"
+onTimeout = "B"
+
+[states.A.states.X]
+order = ["-ctx.n"]
+on.stop = { guard = "ctx.n > 2", target = "B" }
+
+[states.B]
+after.retry = { at = "ctx.due", transitions = [{ guard = "ctx.n > 1", target = "A" }, {}] }
+after.soon = { delay = 500, target = "A" }
+timeout = "backoff(ctx.n, '1s', '1h')"
+onTimeout = "End"
+
+[states.End]
+type = "final"
+retain = "1d"
+"#;
+
+#[test]
+fn what_only_quorate_has_survives_the_round_trip_with_warnings() {
+    let (config, warnings) = exported(QUORATE_ONLY);
+    let stop = config["states"]["A"]["states"]["X"]["on"]["stop"].as_array().unwrap();
+    let guards: Vec<_> = stop.iter().map(|it| it["guard"]["params"]["expr"].as_str()).collect();
+    assert_eq!(guards, [Some("ctx.n > 2"), Some("ctx.n > 1"), None]);
+    insta::assert_snapshot!(warnings.join("\n"));
+}
+
+#[test]
+fn an_edited_copy_of_a_transition_with_from_keeps_its_change() {
+    let (mut config, _) =
+        exported("on.e = { from = [\"A\", \"B\"], target = \"A\" }\nstates = { A = {}, B = {} }");
+    config["states"]["A"]["on"]["e"]["target"] = "B".into();
+    let expected = json!([{ "from": ["B"], "target": "A" }, { "from": ["A"], "target": "B" }]);
+    assert_eq!(imported(&config).0["on"]["e"], expected);
+}
+
+#[test]
+fn handwritten_charts_convert_without_errors() {
+    for (name, config) in examples::configs() {
+        let converted = import(&config, "m", Format::Toml);
+        assert_eq!(converted.errors, [], "{name}");
+        if name == "checkout.json" {
+            insta::assert_snapshot!(converted.text.unwrap());
+        }
+    }
+}
+
+#[test]
+fn every_example_survives_the_round_trip() {
+    for (name, source) in examples::definitions() {
+        assert!(invariants::check(&source), "{name}");
+    }
+}
+
+#[test]
+fn short_references_cannot_multiply_the_size() {
+    let is_refused = |converted: Converted| {
+        converted.text.is_none()
+            && converted.errors.iter().any(|it| it.message.contains("too large"))
+    };
+    let states =
+        |state: Value| (0..1_000).map(|n| (format!("s{n}"), state.clone())).collect::<Value>();
+    let delays = json!({ "quorate": { "delays": { "d": { "delay": "1".repeat(100_000) } } } });
+    let config = json!({ "initial": "s0", "meta": delays, "states": states(json!({ "after": { "d": "s0" } })) });
+    assert!(is_refused(import(&config.to_string(), "m", Format::Toml)));
+    let from: Vec<_> = (0..1_000).map(|n| format!("s{n}")).collect();
+    let on = json!({ "e": { "from": from, "target": "s0", "description": "x".repeat(4_096) } });
+    let source = json!({ "format": 1, "machine": "m", "version": 1, "initial": "s0", "on": on, "states": states(json!({})) });
+    assert!(is_refused(export(&source.to_string(), Format::Json)));
+}
+
+/// Replaces or adds one value somewhere in `document`, with a key and a value from `donor`.
+fn graft(document: &mut Value, donor: &Value, (place, key, value): (usize, usize, usize)) {
+    fn pointers(value: &Value, at: &str, all: &mut Vec<String>) {
+        all.push(at.to_owned());
+        for (key, value) in value.as_object().into_iter().flatten() {
+            pointers(value, &format!("{at}/{key}"), all);
+        }
+        for (index, value) in value.as_array().into_iter().flatten().enumerate() {
+            pointers(value, &format!("{at}/{index}"), all);
+        }
+    }
+    let pick = |value: &Value, index: usize| {
+        let mut all = Vec::new();
+        pointers(value, "", &mut all);
+        all.swap_remove(index % all.len())
+    };
+    let (place, key) = (pick(document, place), pick(donor, key));
+    let value = donor.pointer(&pick(donor, value)).unwrap().clone();
+    match document.pointer_mut(&place).unwrap() {
+        Value::Object(members) => {
+            drop(members.insert(key.rsplit('/').next().unwrap().into(), value))
+        }
+        other => *other = value,
+    }
+}
+
+#[test]
+fn mutated_documents_keep_the_invariants() {
+    let (config, _) = exported(QUORATE_ONLY);
+    let mut documents = vec![imported(&config).0, config];
+    documents.extend(
+        examples::configs().iter().map(|(_, it)| serde_json::from_str::<Value>(it).unwrap()),
+    );
+    let odd = json!({ "": null, "invoke": [{ "src": "é" }], "cond": -1, "TODO": 0.5, "internal": false, "0": "#" });
+    let edits = prop::collection::vec((any::<bool>(), any::<(usize, usize, usize)>()), 1..3);
+    proptest!(|(index in 0..documents.len() + 8, edits in edits)| {
+        // The first two use the most features.
+        let original = documents.get(index).unwrap_or(&documents[index % 2]);
+        let mut document = original.clone();
+        for (is_odd, edit) in edits {
+            graft(&mut document, if is_odd { &odd } else { original }, edit);
+        }
+        invariants::check(&document.to_string());
+    });
+}

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::chart::{Handler, StateId, Transition};
+use crate::chart::{Handler, StateId, TimerKind, Transition};
 use crate::check::draft::{Draft, DraftState};
 use crate::check::wording::{assignment, join};
 use crate::definition::Definition;
@@ -51,6 +51,7 @@ pub(crate) fn lint(definition: &Definition, draft: &Draft, root: &Item, report: 
         dead_transitions(definition, state, &used, report);
     }
     endless_chains(definition, draft, report);
+    stranding_timeouts(definition, draft, report);
     large_integers(root, &mut KeyPath::default(), report);
 }
 
@@ -181,6 +182,44 @@ fn certain_next(definition: &Definition, leaf: StateId) -> Option<StateId> {
     let is_pointless = always.source == Some(leaf) && always.target.is_some();
     let goes_on = next != leaf || !always.assign.is_empty() || is_pointless;
     (always.guard.is_none() && goes_on).then_some(next)
+}
+
+/// Warns of timeouts whose last transition is followed by `always` or `onDone` transitions that a
+/// `limit` can refuse. The timeout then skips them, and nothing tries them again.
+fn stranding_timeouts(definition: &Definition, draft: &Draft, report: &mut Report) {
+    let (mut sources, mut pending) = (vec![BTreeSet::new(); definition.state_count()], Vec::new());
+    for leaf in
+        definition.states().filter(|it| definition.is_leaf(*it) && !definition.is_final(*it))
+    {
+        let node = definition.node(leaf);
+        let done = node.parent.filter(|_| node.is_final).map(|it| &definition.node(it).on_done);
+        let eventless = definition.active(leaf).map(|state| &state.always).chain(done).flatten();
+        for next in eventless.filter_map(|it| Some(definition.initial_leaf(it.target?))) {
+            sources[usize::from(next.0)].insert(leaf);
+            let mut entered =
+                definition.ancestors(next).take_while(|it| !definition.is_within(leaf, *it));
+            pending
+                .extend(entered.any(|it| definition.declared_limit(it).is_some()).then_some(leaf));
+        }
+    }
+    let mut refusable = BTreeSet::new();
+    while let Some(leaf) = pending.pop() {
+        if refusable.insert(leaf) {
+            pending.extend(&sources[usize::from(leaf.0)]);
+        }
+    }
+    for (id, state) in definition.states().zip(&draft.states) {
+        let mut timers = definition.node(id).timers.iter().map(|it| definition.timer(*it));
+        let timeout = timers.find(|timer| timer.kind == TimerKind::Timeout);
+        let target = timeout.and_then(|timer| timer.transitions.last()?.target);
+        let leaf = target.map(|target| definition.initial_leaf(target));
+        let Some(leaf) = leaf.filter(|leaf| refusable.contains(leaf)) else { continue };
+        let name = definition.state_name(leaf);
+        let message =
+            format!("the timeout leaves instances in {name:?} if a later state is at its `limit`");
+        let hint = Some("end `onTimeout` with a state in which an instance can wait".to_owned());
+        report.warning(state.key_span, &join(&state.key_path, "onTimeout"), message, hint);
+    }
 }
 
 /// Warns of integers that other JSON parsers may round.

@@ -258,10 +258,10 @@ impl<'a> Macrostep<'a> {
         self.eval.meter.charge(state.timers.len().saturating_sub(1));
         for timer in &state.timers {
             let running = match timers::start(self.definition, &self.current(), *timer) {
-                Err(_) if self.mode != Mode::Proposed => Some(timers::failed(self.eval, *timer)),
+                Err(_) if self.mode != Mode::Proposed => timers::failed(self.eval, *timer),
                 result => result?,
             };
-            self.change.started.extend(running);
+            self.change.started.extend([running]);
         }
         Ok(())
     }

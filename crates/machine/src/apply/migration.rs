@@ -395,7 +395,7 @@ fn migrate_one_version(
     meter.charge(LOOKUP_COST);
     let name = old.state_name(state);
     let to = new_leaf(old, new, state).map_err(|to| Reason::UnknownState { to: to.into() })?;
-    let lease = lease.map(|claim| {
+    let lease = lease.filter(|claim| claim.survives_migration(old, new, to)).map(|claim| {
         let path = old.state_name(claim.state());
         claim.migrate(new, [path, &renamed_state(old, new, path)], to)
     });

@@ -15,14 +15,14 @@ use crate::command::reason::Reason;
 use crate::store::instance::StateChange;
 use crate::store::timers::{RunningTimer, Timers};
 
-/// Starts a timer at `eval.now_ms`. An `after` timer whose expression is null does not start.
+/// Starts a timer at `eval.now_ms`. An `after` timer whose expression is null never expires.
 pub(crate) fn start(
     definition: &Definition,
     eval: &EvalContext<'_>,
     id: TimerId,
-) -> Result<Option<RunningTimer>, Reason> {
+) -> Result<RunningTimer, Reason> {
     let (Timer { kind, schedule, .. }, now_ms) = (definition.timer(id), eval.now_ms);
-    let running = |at_ms| Ok(Some(RunningTimer { at_ms, id, started_ms: now_ms }));
+    let running = |at_ms| Ok(RunningTimer { at_ms, id, started_ms: now_ms });
     let expression = match schedule {
         Schedule::Fixed(delay_ms) => return running(now_ms.saturating_add(*delay_ms)),
         Schedule::Delay(expression) | Schedule::At(expression) => expression,
@@ -31,7 +31,7 @@ pub(crate) fn start(
     let value = if is_after { expression.eval_optional(&scope) } else { expression.eval(&scope) };
     let value = value.map_err(|error| Reason::eval_failed(expression, error))?;
     if value == Data::Null {
-        return Ok(None);
+        return running(RunningTimer::NEVER);
     }
     if matches!(schedule, Schedule::At(_)) {
         // A time in the past is kept, because it orders the timers that are overdue.
@@ -134,13 +134,13 @@ pub(crate) fn migrate<'a>(
     let carry_over = |id: TimerId| {
         let after = new.timer(id);
         if after.kind == TimerKind::Retain && old.definition.is_final(old.state) {
-            return start_at(old.ended_ms, id).ok()?.map(not_past);
+            return start_at(old.ended_ms, id).ok().map(not_past);
         }
         let find = |is_match: &dyn Fn(&Timer, &Timer) -> bool| {
             old.definition.timers(old.state).find(|it| is_match(old.definition.timer(*it), after))
         };
         let Some(previous) = find(&corresponds).or_else(|| find(&moves_with_leaf)) else {
-            return start_at(eval.now_ms, id).unwrap_or(Some(failed(eval, id)));
+            return Some(start_at(eval.now_ms, id).unwrap_or(failed(eval, id)));
         };
         let kept = RunningTimer { id, ..*old.timers.iter().find(|it| it.id == previous)? };
         match (&old.definition.timer(previous).schedule, &after.schedule) {
@@ -151,7 +151,11 @@ pub(crate) fn migrate<'a>(
             {
                 Some(kept)
             }
-            _ => start_at(kept.started_ms, id).map_or(Some(kept), |timer| timer.map(not_past)),
+            _ => {
+                let has_started = kept.at_ms != RunningTimer::NEVER;
+                let started_ms = if has_started { kept.started_ms } else { eval.now_ms };
+                Some(start_at(started_ms, id).map_or(kept, not_past))
+            }
         }
     };
     let mut timers = Timers::default();

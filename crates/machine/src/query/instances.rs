@@ -93,7 +93,7 @@ impl View {
             allowed: definition.allowed(instance.state).map(str::to_owned).collect(),
             context: field::to_json(definition.context(), &instance.context),
             deadline_ms: instance.deadline_ms(),
-            timers: instance.timers.iter().map(|timer| timer.describe(&definition)).collect(),
+            timers: instance.timers.scheduled().map(|timer| timer.describe(&definition)).collect(),
             created_ms: instance.created_ms,
             since_ms: instance.since_ms,
             changed_ms: instance.changed_ms,

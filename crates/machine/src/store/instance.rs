@@ -64,7 +64,7 @@ pub(crate) struct Instance {
 impl Instance {
     /// The time at which the earliest timer expires, in milliseconds since the Unix epoch.
     pub(crate) fn deadline_ms(&self) -> Option<u64> {
-        self.timers.first().map(|timer| timer.at_ms)
+        self.timers.scheduled().next().map(|timer| timer.at_ms)
     }
 }
 

@@ -43,6 +43,18 @@ impl Claim {
         change.stayed_within.is_some_and(|state| definition.is_within(state, self.state()))
     }
 
+    /// Whether a migration to `leaf` at most renames the state of the lease. If the instance lands in
+    /// another state that `old` has too, such as the queue, the worker has lost it.
+    pub(crate) fn survives_migration(
+        self,
+        old: &Definition,
+        new: &Definition,
+        leaf: StateId,
+    ) -> bool {
+        let known = new.ancestors(leaf).find_map(|state| old.state(new.state_name(state)));
+        known.is_none_or(|it| old.is_within(it, self.state()) || old.is_within(self.state(), it))
+    }
+
     /// The same lease in another version, in which the instance is in `leaf`. It lasts within the
     /// first of the `paths` that contains the leaf, and otherwise within the leaf.
     pub(crate) fn migrate(self, new: &Definition, paths: [&str; 2], leaf: StateId) -> Claim {

@@ -20,6 +20,10 @@ pub(crate) struct RunningTimer {
 }
 
 impl RunningTimer {
+    /// The `at_ms` of a timer whose expression was null. It is stored so that a migration can tell it
+    /// from one that is spent.
+    pub(crate) const NEVER: u64 = u64::MAX;
+
     pub(crate) fn describe(&self, definition: &Definition) -> quorate_api::instance::Timer {
         let timer = definition.timer(self.id);
         let state = timer.state.map(|state| definition.state_name(state).to_owned());
@@ -40,6 +44,11 @@ struct TimerIdDef(u16);
 pub(crate) struct Timers(SmallVec<[RunningTimer; 1]>);
 
 impl Timers {
+    /// The timers that will expire, in ascending order.
+    pub(crate) fn scheduled(&self) -> impl Iterator<Item = &RunningTimer> {
+        self.0.iter().take_while(|timer| timer.at_ms != RunningTimer::NEVER)
+    }
+
     pub(crate) fn stop(&mut self, id: TimerId) {
         self.0.retain(|timer| timer.id != id);
     }

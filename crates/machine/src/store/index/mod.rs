@@ -82,7 +82,8 @@ impl Loaded<'_> {
             // An `at` in the past must not count as overdue at times before it has started.
             deadline: instance
                 .timers
-                .first()
+                .scheduled()
+                .next()
                 .map(|it| (it.at_ms.max(it.started_ms), instance.entered)),
             groups: definition.ancestors(instance.state).filter_map(group).collect(),
             machine: self.machine,

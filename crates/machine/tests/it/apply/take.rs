@@ -226,6 +226,17 @@ fn a_lease_survives_heartbeats_migrations_and_snapshots() {
 }
 
 #[test]
+fn a_lease_ends_when_a_migration_returns_the_job_to_the_queue() {
+    let mut driver = with_kinds("a");
+    let lease = taken(&mut driver, &queued("start", 1))[0].lease;
+    let next = JOB.replace("version = 1", "version = 2");
+    driver.define(&format!("{next}[migrate]\nfrom = 1\nstates.Running = \"Queued\""));
+    let migrate = Command::Migrate { machine: "job".into(), after: None };
+    assert_eq!(summary(&driver.apply(&migrate)), "1 in version 2, 0 not");
+    assert_eq!(fenced(&mut driver, "start", lease), "lease_lost");
+}
+
+#[test]
 fn a_lease_ends_when_the_worker_loses_the_instance() {
     fn delete(driver: &mut Driver) {
         driver.apply(&Command::Delete { machine: "job".into(), id: "0".into(), force: true });

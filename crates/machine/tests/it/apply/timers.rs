@@ -285,6 +285,22 @@ fn a_migration_keeps_the_start_of_running_timers_and_does_not_revive_spent_ones(
 }
 
 #[test]
+fn a_migration_starts_a_timer_whose_time_was_not_set() {
+    let body = |schedule: &str| {
+        format!(
+            "initial = 'A'\ncontext.due = {{ type = 'int', optional = true }}\n\
+             states.A.after.x = {{ {schedule}, target = 'A' }}"
+        )
+    };
+    let mut chart = Chart::new(&body("at = 'ctx.due'"));
+    assert_eq!((chart.running(), chart.get().deadline_ms), (vec![], None));
+    chart.wait_minutes(2);
+    chart.add_version(2, &body("delay = '1m'"));
+    chart.driver.apply(&Command::Migrate { machine: "m".into(), after: None });
+    assert_eq!(chart.running(), [("x".to_owned(), chart.driver.now_ms() + MINUTE_MS)]);
+}
+
+#[test]
 fn a_deadline_is_at_most_a_hundred_years_away() {
     let chart = Chart::new(
         "initial = 'A'\nstates.A.after.x = { at = '9223372036854775807', target = 'A' }",

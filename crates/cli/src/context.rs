@@ -1,16 +1,18 @@
 //! What a command needs to talk to a cluster: a client and the output.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::definition::MachineDefinition;
 use quorate_api::status_codes::Exit;
-use quorate_client::{Client, ClientError, RetryPolicy};
+use quorate_client::{Client, ClientError, PageQuery, RetryPolicy};
 use quorate_machine::{Definition, Format};
 
 use crate::error::CliError;
 use crate::options::GlobalArgs;
 use crate::output::Output;
+use crate::output::pages::PAGE_LEN;
 use crate::status::report_stalls;
 
 /// The default of `--timeout`.
@@ -51,6 +53,29 @@ pub(crate) fn monitored_client(
     let client = Client::new(config.clone())?;
     tokio::spawn(report_stalls(client.clone(), config, timeout));
     Ok(client)
+}
+
+/// Fetches all versions of a machine; none if it does not exist.
+pub(crate) async fn all_definitions(
+    client: &Client,
+    machine: &str,
+) -> Result<BTreeMap<u64, Arc<Definition>>, CliError> {
+    let mut query = PageQuery::default().with_limit(PAGE_LEN);
+    let versions = loop {
+        let page = client.machines(&query).await?;
+        let found = page.machines.into_iter().find(|it| it.machine == machine);
+        if found.is_some() || page.cursor.is_none() {
+            break found.map(|it| it.versions).unwrap_or_default();
+        }
+        query.cursor = page.cursor;
+    };
+    let mut definitions = BTreeMap::new();
+    for version in versions {
+        let found = client.machine_version(machine, version).await;
+        let found = found.map_err(|error| CliError::from_read(error, machine))?;
+        definitions.insert(version, parse_definition(&found)?);
+    }
+    Ok(definitions)
 }
 
 /// Parses a definition that the cluster has returned.

@@ -7,17 +7,19 @@ use quorate_api::history::{HistoryKind, HistoryRecord};
 use quorate_api::instance::InstanceSummary;
 use quorate_api::status_codes::Exit;
 use quorate_api::text::escape_lines;
-use quorate_client::{Client, ClientError, HistoryQuery, ListQuery, PageQuery};
-use quorate_machine::Kind;
+use quorate_client::{Client, ClientError, HistoryQuery, ListQuery};
+use quorate_machine::{Kind, MAX_DATA_BYTES};
 use serde_json::{Map, Value};
 
-use crate::context::{Context, parse_definition};
+use crate::context::{Context, all_definitions};
 use crate::error::CliError;
 use crate::output::pages::PAGE_LEN;
 use crate::output::stderr::warn;
 use crate::output::{OutputFormat, pluralize, timestamp};
 use crate::time::utc_ms;
 
+/// How many instances get a warning of their own.
+const MAX_NAMED_INSTANCES: u64 = 10;
 const INSTANCE_COLUMNS: &[&str] =
     &["id", "state", "created_at", "updated_at", "revision", "version"];
 const HISTORY_COLUMNS: &[&str] = &[
@@ -78,6 +80,11 @@ struct Exporter<'a> {
     fields: BTreeSet<String>,
     /// For each version, the fields of the type `json`, whose strings keep their quotes.
     json_fields: BTreeMap<u64, BTreeSet<String>>,
+    /// For each version, the fields that have another type in the newest one. An entry is removed
+    /// once the user has been warned.
+    retyped_fields: BTreeMap<u64, Vec<String>>,
+    /// The number of exported instances whose context is too large for an import.
+    oversized: u64,
     /// The output that has not been written yet.
     text: String,
 }
@@ -100,6 +107,8 @@ pub(crate) async fn run(context: &mut Context, args: ExportArgs) -> Result<Exit,
         columns: if args.history { HISTORY_COLUMNS } else { INSTANCE_COLUMNS },
         fields: BTreeSet::new(),
         json_fields: BTreeMap::new(),
+        retyped_fields: BTreeMap::new(),
+        oversized: 0,
         text: String::new(),
     };
     if format == Format::Csv {
@@ -112,6 +121,11 @@ pub(crate) async fn run(context: &mut Context, args: ExportArgs) -> Result<Exit,
     } else {
         exporter.instances(query).await?
     }
+    if exporter.oversized > MAX_NAMED_INSTANCES {
+        let more =
+            pluralize(exporter.oversized - MAX_NAMED_INSTANCES, "context is", "contexts are");
+        warn(&format!("another {more} too large for an import"));
+    }
     Ok(Exit::Ok)
 }
 
@@ -121,22 +135,16 @@ impl Exporter<'_> {
     }
 
     async fn header(&mut self) -> Result<(), CliError> {
-        let (client, machine) = (self.client, &self.args.machine);
-        let mut query = PageQuery::default().with_limit(PAGE_LEN);
-        let versions = loop {
-            let page = client.machines(&query).await?;
-            let found = page.machines.into_iter().find(|it| it.machine == *machine);
-            // If there is no such machine, the first page of rows says so.
-            if found.is_some() || page.cursor.is_none() {
-                break found.map(|it| it.versions).unwrap_or_default();
-            }
-            query.cursor = page.cursor;
-        };
-        for version in versions {
-            let found = client.machine_version(machine, version).await;
-            let definition = parse_definition(&found.map_err(|error| self.failure(error))?)?;
+        // If there is no such machine, the first page of rows says so.
+        let definitions = all_definitions(self.client, &self.args.machine).await?;
+        let latest = definitions.values().next_back().map_or(&[][..], |it| it.context());
+        for (&version, definition) in &definitions {
             let fields = definition.context().iter();
             self.fields.extend(fields.clone().map(|field| field.name.clone()));
+            let retyped = fields.clone().filter(|field| {
+                latest.iter().any(|new| new.name == field.name && new.kind != field.kind)
+            });
+            self.retyped_fields.insert(version, retyped.map(|field| field.name.clone()).collect());
             let json = fields.filter(|field| field.kind.kind() == Kind::Json);
             self.json_fields.insert(version, json.map(|field| field.name.clone()).collect());
         }
@@ -275,6 +283,9 @@ impl Exporter<'_> {
         if !(since.unwrap_or(0)..until.unwrap_or(u64::MAX)).contains(&time_ms) {
             return Ok(());
         }
+        if !self.args.history {
+            self.warn_unless_importable(&cells[0], version, context.as_ref());
+        }
         if self.format == Format::Jsonl {
             let context = context.map_or(Value::Null, Value::Object);
             let members = self.columns.iter().zip(cells).chain([(&"context", &context)]);
@@ -299,6 +310,33 @@ impl Exporter<'_> {
         self.text.pop();
         self.text.push('\n');
         Ok(())
+    }
+
+    /// Warns if an import would refuse the row of an instance, or read other values from it.
+    fn warn_unless_importable(
+        &mut self,
+        id: &Value,
+        version: u64,
+        context: Option<&Map<String, Value>>,
+    ) {
+        for name in self.retyped_fields.remove(&version).unwrap_or_default() {
+            warn(&format!(
+                "`ctx.{name}` has another type in version {version} than in the newest, so an \
+                 import of this CSV can change its values; run `quorate migrate {}` first, or use \
+                 --format jsonl",
+                self.args.machine
+            ));
+        }
+        let bytes = serde_json::to_vec(&context).map_or(0, |json| json.len());
+        if bytes > MAX_DATA_BYTES {
+            self.oversized += 1;
+            if self.oversized <= MAX_NAMED_INSTANCES {
+                warn(&format!(
+                    "the context of {id} has {bytes} bytes, and an import refuses a file with one \
+                     of more than {MAX_DATA_BYTES}; remove the row, or use a backup"
+                ));
+            }
+        }
     }
 
     /// Writes the rows so far. Returns false if the reader has closed the pipe.

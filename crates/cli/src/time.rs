@@ -1,8 +1,9 @@
 //! Reads the times that databases and data frames write.
 
-use jiff::Timestamp;
+use jiff::civil::datetime;
 use jiff::fmt::temporal::{DateTimeParser, Pieces};
 use jiff::tz::TimeZone;
+use quorate_machine::Timestamp;
 
 /// How to read times that do not explain themselves.
 #[derive(clap::Args, Clone, Default, Debug)]
@@ -43,7 +44,7 @@ impl TimeFormat {
                 }
             };
             let nanoseconds = format!("{whole}{fraction:0<digits$.digits$}").parse().ok();
-            let time = nanoseconds.and_then(|count| Timestamp::from_nanosecond(count).ok());
+            let time = nanoseconds.and_then(Timestamp::from_nanos);
             return time.ok_or_else(|| format!("`{text}` is out of range; check --time-unit"));
         }
         // BigQuery and Ruby put a space before the zone.
@@ -56,14 +57,23 @@ impl TimeFormat {
         let zone = pieces.to_numeric_offset().map(TimeZone::fixed).or(self.time_zone.clone());
         let zone =
             zone.ok_or_else(|| format!("`{text}` has no offset; give its zone with --time-zone"))?;
-        zone.to_timestamp(pieces.date().to_datetime(pieces.time().unwrap_or_default()))
-            .map_err(|_| invalid())
+        let local = pieces.date().to_datetime(pieces.time().unwrap_or_default());
+        let nanoseconds = match zone.to_timestamp(local) {
+            Ok(time) => time.as_nanosecond(),
+            // jiff's timestamps end a day before its dates do.
+            Err(_) => {
+                let offset = i128::from(zone.to_offset(jiff::Timestamp::MAX).seconds());
+                local.duration_since(datetime(1970, 1, 1, 0, 0, 0, 0)).as_nanos()
+                    - offset * 1_000_000_000
+            }
+        };
+        Timestamp::from_nanos(nanoseconds)
+            .ok_or_else(|| format!("`{text}` is outside the years 1 to 9999 in UTC"))
     }
 
     /// Like [`TimeFormat::parse`], in milliseconds since the Unix epoch.
     pub(crate) fn parse_ms(&self, text: &str) -> Result<u64, String> {
-        u64::try_from(self.parse(text)?.as_millisecond())
-            .map_err(|_| format!("`{text}` is before 1970"))
+        u64::try_from(self.parse(text)?.floor_ms()).map_err(|_| format!("`{text}` is before 1970"))
     }
 }
 
@@ -77,14 +87,14 @@ pub(crate) fn utc_ms(text: &str) -> Result<u64, String> {
 
 /// This host's clock, in milliseconds since the Unix epoch.
 pub(crate) fn now_ms() -> u64 {
-    u64::try_from(Timestamp::now().as_millisecond()).unwrap_or_default()
+    u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
     use jiff::tz::TimeZone;
 
-    use super::{TimeFormat, Unit, zone};
+    use super::{TimeFormat, Unit, utc_ms, zone};
 
     fn read(text: &str, time_zone: Option<TimeZone>, time_unit: Option<Unit>) -> String {
         let time = TimeFormat { time_zone, time_unit }.parse(text);
@@ -131,6 +141,21 @@ mod tests {
         assert_eq!(read("2024-01-02", berlin(), None), "2024-01-01T23:00:00Z");
         assert_eq!(read("2024-07-02 03:04:05", berlin(), None), "2024-07-02T01:04:05Z");
         assert_eq!(read("2024-10-27 02:30:00", berlin(), None), "2024-10-27T00:30:00Z");
+    }
+
+    /// In jiff 1.1, `Timestamp` ends at 9999-12-30T22:00:00.999999999Z, so that it is a date of the
+    /// year 9999 at any offset. It cannot hold 9999-12-31, which databases use for "never".
+    #[test]
+    fn the_last_day_of_9999_is_a_time() {
+        assert_eq!(jiff::Timestamp::MAX.to_string(), "9999-12-30T22:00:00.999999999Z");
+        for text in ["9999-12-31T00:00:00Z", "9999-12-31T23:59:59.999999999Z"] {
+            assert_eq!(read(text, None, None), text);
+        }
+        let berlin = zone("CET-1CEST,M3.5.0,M10.5.0/3").ok();
+        assert_eq!(read("9999-12-31 23:59:59", berlin, None), "9999-12-31T22:59:59Z");
+        assert_eq!(read("253402300799", None, Some(Unit::S)), "9999-12-31T23:59:59Z");
+        assert_eq!(utc_ms("9999-12-31T23:59:59Z"), Ok(253_402_300_799_000));
+        assert!(read("9999-12-31 23:59:59-01", None, None).contains("outside the years"));
     }
 
     #[test]

@@ -20,6 +20,12 @@ pub enum NameError {
     /// The name contains this character.
     #[error("invalid character {0:?} in name; use ASCII letters, digits, `_` and `-`")]
     InvalidCharacter(char),
+    /// The name of an event contains this character.
+    #[error("invalid character {0:?} in name; use ASCII letters, digits, `_`, `-`, `.` and spaces")]
+    InvalidEventCharacter(char),
+    /// The name of a state contains this character.
+    #[error("invalid character {0:?} in name; use ASCII letters, digits, `_`, `-` and spaces")]
+    InvalidStateCharacter(char),
     /// The name has a dot or a space at its start or end, or next to a dot.
     #[error("a dot or a space in a name must be between other characters")]
     MisplacedSeparator,
@@ -45,7 +51,7 @@ pub enum NameError {
 /// # Errors
 /// Fails unless `text` consists of 1 to 64 ASCII letters, digits, `_` and `-`.
 pub fn check_name(text: &str) -> Result<(), NameError> {
-    check_characters(text, &[])
+    check_characters(text, &[], NameError::InvalidCharacter)
 }
 
 /// Checks the name of an event, such as `invoice.paid`.
@@ -57,7 +63,7 @@ pub fn check_event(text: &str) -> Result<(), NameError> {
     if check_name(text).is_ok() {
         return Ok(());
     }
-    check_characters(text, b". ")?;
+    check_characters(text, b". ", NameError::InvalidEventCharacter)?;
     text.split('.').try_for_each(check_part)
 }
 
@@ -77,7 +83,7 @@ pub fn check_path(text: &str) -> Result<(), NameError> {
 }
 
 pub(crate) fn check_state_name(text: &str) -> Result<(), NameError> {
-    check_characters(text, b" ").and_then(|()| check_part(text))
+    check_characters(text, b" ", NameError::InvalidStateCharacter).and_then(|()| check_part(text))
 }
 
 /// Returns whether the state with this `path` is `ancestor` or one of its descendants.
@@ -100,7 +106,11 @@ fn check_part(text: &str) -> Result<(), NameError> {
     if is_misplaced { Err(NameError::MisplacedSeparator) } else { Ok(()) }
 }
 
-fn check_characters(text: &str, separators: &[u8]) -> Result<(), NameError> {
+fn check_characters(
+    text: &str,
+    separators: &[u8],
+    invalid: fn(char) -> NameError,
+) -> Result<(), NameError> {
     if text.is_empty() {
         return Err(NameError::EmptyName);
     }
@@ -110,7 +120,7 @@ fn check_characters(text: &str, separators: &[u8]) -> Result<(), NameError> {
     let is_separator = |c: char| u8::try_from(c).is_ok_and(|byte| separators.contains(&byte));
     let is_valid = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-' || is_separator(c);
     match text.chars().find(|c| !is_valid(*c)) {
-        Some(other) => Err(NameError::InvalidCharacter(other)),
+        Some(other) => Err(invalid(other)),
         None => Ok(()),
     }
 }

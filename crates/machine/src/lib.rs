@@ -58,7 +58,7 @@ pub use quorate_api::outcome::{Committed, Created, Ignored, RejectionCode};
 pub use quorate_api::proposal::Expect;
 pub use quorate_api::storage::{StorageChange, StorageSettings, StorageUsage};
 pub use quorate_api::token::{Etag, Lease};
-pub use quorate_definition::expr::{EvalError, EvalErrorKind, Kind};
+pub use quorate_definition::expr::{EvalError, EvalErrorKind, Kind, Timestamp};
 pub use quorate_definition::field::{Field, FieldError, FieldErrorKind};
 pub use quorate_definition::meter::Meter;
 pub use quorate_definition::{

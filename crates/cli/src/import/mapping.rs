@@ -10,9 +10,14 @@ use serde_json::Value;
 use crate::time::{TimeFormat, now_ms};
 
 /// The columns that can hold the original time, in order of preference.
-const TIME_COLUMNS: [&str; 3] = ["time", "created_at", "updated_at"];
+pub(crate) const TIME_COLUMNS: [&str; 3] = ["time", "created_at", "updated_at"];
 /// Columns that `quorate export` writes, and that an import has no use for.
-const EXPORT_COLUMNS: [&str; 3] = ["updated_at", "revision", "version"];
+const EXPORT_COLUMNS: [&str; 2] = ["revision", "version"];
+/// Columns that tell the output of `quorate export --history` from a log.
+pub(crate) const HISTORY_COLUMNS: [&str; 3] = ["revision", "outcome", "log_time"];
+pub(crate) const HISTORY_ERROR: &str = "this is a history export, which cannot be imported; \
+    copy instances with `quorate export` without --history, or restore a backup to keep their \
+    histories";
 /// How far an original time may be ahead of this host's clock.
 const MAX_FUTURE_MS: u64 = 24 * 3_600_000;
 
@@ -87,6 +92,8 @@ enum Role {
     To,
     State,
     Ignored,
+    /// A time in a table that counts only in rows without a preferred one.
+    SpareTime,
     /// `ctx.NAME`
     Context(String),
     /// `data.NAME`, or a bare name that only the event data can have.
@@ -101,8 +108,8 @@ pub(crate) struct Mapping {
     options: Options,
     /// The name in the header, and the meaning, of each column.
     columns: Vec<(String, Role)>,
-    /// The position of the column with the original time.
-    time: Option<usize>,
+    /// The positions of the columns that can hold the original time, in order of preference.
+    times: Vec<usize>,
     is_table: bool,
     /// `None` while the file is checked without the cluster. All values are strings then.
     definition: Option<Arc<Definition>>,
@@ -130,6 +137,9 @@ impl Mapping {
         let position = |name: &str| names.iter().position(|it| it.as_deref() == Some(name));
         let has = |name: &str| position(name).is_some();
         let is_table = !has("event") && !has("to");
+        if HISTORY_COLUMNS.into_iter().all(has) {
+            return Err(HISTORY_ERROR.to_owned());
+        }
         if !has("id") {
             return Err(format!("missing column `id`; found: {found}"));
         }
@@ -150,7 +160,8 @@ impl Mapping {
             }
         }
         let context = definition.map_or(&[][..], |definition| definition.context());
-        let time = TIME_COLUMNS.into_iter().find_map(position);
+        let times: Vec<usize> = TIME_COLUMNS.into_iter().filter_map(position).collect();
+        let is_export = EXPORT_COLUMNS.into_iter().all(has);
         let mut columns = Vec::new();
         for (number, (name, shown)) in names.iter().zip(header).enumerate() {
             let role = match name.as_deref() {
@@ -175,8 +186,14 @@ impl Mapping {
                     _ if find(context, name).is_some() && !has(&format!("ctx.{name}")) => {
                         Role::Shared(name.to_owned())
                     }
-                    _ if time == Some(number) || is_table && EXPORT_COLUMNS.contains(&name) => {
-                        Role::Ignored
+                    _ if times.first() == Some(&number) => Role::Ignored,
+                    _ if is_table && EXPORT_COLUMNS.contains(&name) => Role::Ignored,
+                    _ if is_table && times.contains(&number) => {
+                        if is_export {
+                            Role::Ignored
+                        } else {
+                            Role::SpareTime
+                        }
                     }
                     _ => Role::Data(name.to_owned()),
                 },
@@ -184,13 +201,19 @@ impl Mapping {
             columns.push((shown.clone(), role));
         }
         let (options, definition) = (options.clone(), definition.cloned());
-        Ok(Mapping { options, columns, time, is_table, definition, payloads })
+        Ok(Mapping { options, columns, times, is_table, definition, payloads })
     }
 
     /// The columns of a table that have no place in an instance.
     pub(crate) fn unused(&self) -> impl Iterator<Item = &str> {
         let unused = self.columns.iter().filter(|(_, role)| matches!(role, Role::Data(_)));
         unused.filter(|_| self.is_table).map(|(name, _)| name.as_str())
+    }
+
+    /// The time columns of a table that are dropped in rows with a preferred one.
+    pub(crate) fn spare_times(&self) -> impl Iterator<Item = &str> {
+        let spare = self.columns.iter().filter(|(_, role)| *role == Role::SpareTime);
+        spare.map(|(name, _)| name.as_str())
     }
 
     /// Converts a row, in which NULL is `None`. The error is a message for the user.
@@ -203,13 +226,18 @@ impl Mapping {
                 Role::Event => fields.event = self.options.name(cell),
                 Role::To => fields.to = self.options.name(cell),
                 Role::State => fields.state = self.options.name(cell),
-                Role::Ignored | Role::Context(_) | Role::Data(_) | Role::Shared(_) => {}
+                Role::Ignored
+                | Role::SpareTime
+                | Role::Context(_)
+                | Role::Data(_)
+                | Role::Shared(_) => {}
             }
         }
+        let time = self.times.iter().find(|at| cells[**at].is_some_and(|cell| !cell.is_empty()));
         for (number, ((column, role), cell)) in self.columns.iter().zip(cells).enumerate() {
             let Some(cell) = cell else { continue };
             let in_column = |reason| format!("column `{column}`: {reason}");
-            if self.time == Some(number) && !cell.is_empty() {
+            if time == Some(&number) {
                 fields.original_time_ms =
                     Some(self.options.original_time_ms(cell).map_err(in_column)?);
             }

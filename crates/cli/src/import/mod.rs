@@ -7,6 +7,7 @@
 
 mod csv;
 mod dry_run;
+mod earlier;
 mod known_ids;
 mod mapping;
 mod progress;
@@ -58,6 +59,10 @@ pub(crate) struct ImportArgs {
     /// Where to write rejected rows [default: FILE.rejected.csv]
     #[arg(long, value_name = "FILE")]
     rejected: Option<PathBuf>,
+    /// Raise this number to import a file anew rather than resume, e.g. after deleting its
+    /// instances
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..), value_name = "N")]
+    attempt: u32,
     #[command(flatten)]
     options: mapping::Options,
 }
@@ -80,7 +85,9 @@ pub(crate) async fn run(
     refuse_overwrite(&args.file, args.rejected.as_deref())?;
     let mut source = Source::open(&args.file, args.options.clone())?;
     let mut progress = Progress::check(source.bytes);
-    let found = scan(&source, machine, &mut progress)?;
+    let mut found = scan(&source, machine, &mut progress)?;
+    found.session = found.session.wrapping_add(u128::from(args.attempt - 1));
+    found.spare_time.into_iter().for_each(warn_spare_time);
     if found.rows == 0 {
         warn(&format!("{} has no rows", source.path.display()));
     }
@@ -158,12 +165,20 @@ fn check_types(
             suggest(column, fields)
         ));
     }
+    rows.spare_time_columns().for_each(warn_spare_time);
     while !source.is_jsonl
         && let Some(row) = rows.next_row()?
     {
         progress.checked(row.number, rows.bytes_read());
     }
     Ok(())
+}
+
+fn warn_spare_time(column: &str) {
+    warn(&format!(
+        "`{column}` is dropped in rows that have another time: the original time is the first of \
+         `time`, `created_at` and `updated_at` that is not empty"
+    ));
 }
 
 fn suggest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
@@ -184,10 +199,16 @@ async fn propose_all(
     let mut rejected = RejectedFile::new(&source.path, args.rejected.clone(), &columns)?;
     progress.start(report.rows);
     let max_inflight = usize::try_from(args.inflight).unwrap_or(usize::MAX);
-    let mut runner =
-        Runner::new(session, start_index, max_inflight, &mut report.counts, &mut rejected);
+    let mut runner = Runner::new(
+        Arc::clone(&session),
+        start_index,
+        max_inflight,
+        &mut report.counts,
+        &mut rejected,
+    );
     let ran = runner.run(source, &mut progress).await;
     let completed = runner.completed();
+    let earlier = std::mem::take(&mut runner.earlier);
     drop(runner);
     report.set_time(progress.finish());
     if ran.is_err() {
@@ -208,15 +229,17 @@ async fn propose_all(
             CliError::new(Exit::Error, what).hint("import a copy of the file that does not change")
         );
     }
-    Ok(())
+    earlier.check(&session, args.attempt).await
 }
 
 /// Warns about events and states that the machine lacks, and returns the number of rows that use
 /// them.
 fn warn_unknown_names(definition: &Definition, found: &Scan) -> u64 {
     let states = || definition.states().map(|state| definition.state_name(state));
+    // A wildcard cannot be proposed.
+    let known = || definition.events().filter(|name| definition.knows_event(name));
     let events = (found.events.iter().filter(|(name, _)| !definition.knows_event(name)))
-        .map(|(name, rows)| ("event", name, *rows, suggest(name, definition.events())));
+        .map(|(name, rows)| ("event", name, *rows, suggest(name, known())));
     let targets = (found.targets.iter().filter(|(name, _)| definition.state(name).is_none()))
         .map(|(name, rows)| ("state", name, *rows, suggest(name, states())));
     let mut unknown_rows = 0;

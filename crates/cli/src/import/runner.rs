@@ -17,6 +17,7 @@ use quorate_client::MAX_BATCH_LEN;
 use tokio::task::JoinSet;
 
 use crate::error::CliError;
+use crate::import::earlier::EarlierInstances;
 use crate::import::known_ids::KnownIds;
 use crate::import::progress::Progress;
 use crate::import::rejected::{RejectedFile, RejectedRow};
@@ -43,6 +44,7 @@ pub(crate) struct Runner<'a> {
     rejected: &'a mut RejectedFile,
     window: Window<RejectedRow>,
     known: KnownIds,
+    pub(crate) earlier: EarlierInstances,
     /// Rows waiting for the previous row of their instance. An id is in the map while one of its
     /// rows is ready or in flight, so the map has at most `max_inflight` entries.
     ///
@@ -77,6 +79,7 @@ impl<'a> Runner<'a> {
             rejected,
             window: Window::new(),
             known: KnownIds::new(),
+            earlier: EarlierInstances::default(),
             queues: HashMap::new(),
             ready: VecDeque::new(),
             running: JoinSet::new(),
@@ -175,7 +178,14 @@ impl<'a> Runner<'a> {
                 Some(Outcome::Created(created)) if created.index > self.start_index => {
                     self.counts.created += 1
                 }
-                Some(_) | None => self.counts.existed += 1,
+                Some(_) | None => {
+                    self.counts.existed += 1;
+                    // A rejection by this run has just shown that the instance exists.
+                    if !matches!(&outcome, Some(Outcome::Rejected(it)) if it.index > Some(self.start_index))
+                    {
+                        self.earlier.insert(&row.fields.id);
+                    }
+                }
             }
             if !row.is_instance() {
                 self.ready.push_back(row);

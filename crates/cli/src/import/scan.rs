@@ -27,6 +27,8 @@ pub(crate) struct Scan {
     /// The session id of the import: a hash of the file's content and the machine name, and for a
     /// table also of the options.
     pub(crate) session: u128,
+    /// A time that a line of JSON has besides a preferred one.
+    pub(crate) spare_time: Option<&'static str>,
 }
 
 /// Reads the whole file to be imported. Checks and counts its rows, and computes the session id.
@@ -44,6 +46,7 @@ pub(crate) fn scan(
         events: BTreeMap::new(),
         targets: BTreeMap::new(),
         session: 0,
+        spare_time: None,
     };
     let mut is_table = true;
     while let Some(row) = rows.next_row()? {
@@ -58,6 +61,7 @@ pub(crate) fn scan(
         found.ids = known.len();
         found.ids_exact = false;
     }
+    found.spare_time = rows.spare_time;
     let mut hash = rows.into_hash();
     // The zero byte separates the file from the machine name in the hash. This is unambiguous,
     // because a name has no zero byte.

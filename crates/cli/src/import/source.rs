@@ -18,7 +18,7 @@ use serde_json::{Map, Value};
 
 use crate::error::CliError;
 use crate::import::csv::Parser;
-use crate::import::mapping::{Mapping, Options};
+use crate::import::mapping::{HISTORY_COLUMNS, HISTORY_ERROR, Mapping, Options, TIME_COLUMNS};
 use crate::import::row::{self, Row};
 
 /// The maximum size of a row, in bytes. Without it, an unclosed quote would read the rest of the
@@ -52,6 +52,8 @@ pub(crate) struct Rows<'a> {
     /// The number and the first line of the last row.
     number: u64,
     line: u64,
+    /// A time that a line of JSON has had besides a preferred one.
+    pub(crate) spare_time: Option<&'static str>,
 }
 
 /// A file reader that counts and hashes the bytes.
@@ -75,8 +77,7 @@ struct JsonRow {
     time: Option<Value>,
     created_at: Option<Value>,
     updated_at: Option<Value>,
-    #[serde(rename = "revision")]
-    _revision: Option<IgnoredAny>,
+    revision: Option<IgnoredAny>,
     #[serde(rename = "version")]
     _version: Option<IgnoredAny>,
 }
@@ -140,7 +141,7 @@ impl Source {
                 .map_err(|reason| self.invalid(parser.line, &reason))?;
             csv = Some((parser, mapping));
         }
-        Ok(Rows { source: self, input, csv, columns, number: 0, line: 0 })
+        Ok(Rows { source: self, input, csv, columns, number: 0, line: 0, spare_time: None })
     }
 
     /// Whether the file has not changed since `open`.
@@ -175,6 +176,11 @@ impl Rows<'_> {
     /// The columns whose cells are not imported, although the user has not said so.
     pub(crate) fn unused_columns(&self) -> impl Iterator<Item = &str> {
         self.csv.iter().flat_map(|(_, mapping)| mapping.unused())
+    }
+
+    /// The time columns of a CSV table that are dropped in rows with a preferred one.
+    pub(crate) fn spare_time_columns(&self) -> impl Iterator<Item = &str> {
+        self.csv.iter().flat_map(|(_, mapping)| mapping.spare_times())
     }
 
     /// The number of bytes read so far.
@@ -226,11 +232,20 @@ impl Rows<'_> {
         }
         let text =
             str::from_utf8(&bytes).map_err(|_| invalid("the line is not valid UTF-8"))?.trim();
-        let row: JsonRow = serde_json::from_str(text).map_err(|error| invalid(message(&error)))?;
+        let row: JsonRow = serde_json::from_str(text).map_err(|error| {
+            let members: Map<String, Value> = serde_json::from_str(text).unwrap_or_default();
+            let is_history = HISTORY_COLUMNS.iter().all(|name| members.contains_key(*name));
+            if is_history { invalid(HISTORY_ERROR) } else { invalid(message(&error)) }
+        })?;
         check_json(text).map_err(|error| invalid(error.to_string()))?;
 
         let options = &self.source.options;
-        let time = row.time.or(row.created_at).or(row.updated_at);
+        let times = [row.time, row.created_at, row.updated_at].into_iter().zip(TIME_COLUMNS);
+        let mut times = times.filter_map(|(time, name)| Some((time.filter(|it| *it != "")?, name)));
+        let time = times.next().map(|(time, _)| time);
+        if let Some((_, name)) = times.next().filter(|_| row.revision.is_none()) {
+            self.spare_time = Some(name);
+        }
         let time = time.map(|time| time.as_str().map_or_else(|| time.to_string(), str::to_owned));
         let original_time_ms = time.as_ref().map(|time| options.original_time_ms(time)).transpose();
         let names = [row.event, row.to, row.state];

@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use crate::support::dev::Dev;
-use crate::support::run::write;
+use crate::support::run::{Run, write};
 
 /// Written by `\copy … csv header` of psql 18.6, with the time zone Asia/Kolkata.
 const PSQL: &str = include_str!("../../../../e2e/data/psql-accounts.csv");
@@ -176,4 +176,96 @@ fn an_export_has_every_row_once_across_pages() {
         |id: String| (1..=if id == "0500" { 1_101 } else { 1 }).map(move |at| json!([id, at]));
     let expected: Value = ids().flat_map(history).collect();
     assert_eq!(export(&dev, &["lifecycle", "--history"], &["id", "revision"]), expected);
+}
+
+/// Applies a version of a machine with one state, and with these other lines.
+fn apply(dev: &Dev, dir: &Path, machine: &str, version: u64, lines: &str) -> Run {
+    let head = format!("format = 1\nmachine = '{machine}'\nversion = {version}\ninitial = 'Q'");
+    let file = write(dir, "machine.toml", format!("{head}\nstates.Q.on.go = 'Q'\n{lines}"));
+    let run = dev.run(&["apply", &file]);
+    run.check(0, &[]);
+    run
+}
+
+#[test]
+fn times_survive_an_import_or_cause_a_warning() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (dir, dev) = (dir.path(), Dev::start(1, &dir.path().join("data")));
+    let (old, new) = ("2020-01-01T00:00:00.000Z", "2024-01-01T00:00:00.000Z");
+    // jiff 1.1 has no `Timestamp` for this day: its range ends on 9999-12-30.
+    let (day, end) = ("9999-12-31T00:00:00Z", "9999-12-31T23:59:59Z");
+    let csv =
+        format!("id,state,created_at,updated_at,t\na,Q,,{new},{day}\nb,Q,{old},{new},{end}\n");
+    let line = |id, created, t| json!({"id": id, "state": "Q", "created_at": created, "updated_at": new, "context": {"t": t}});
+    let jsonl = format!("{}\n{}\n", line("a", "", day), line("b", old, end));
+    let expected = json!([[new, {"t": day}], [old, {"t": end}]]);
+    for (format, text) in [("csv", csv), ("jsonl", jsonl)] {
+        let import = |machine: &str, text: &str| {
+            let file = write(dir, &format!("rows.{format}"), text);
+            dev.run(&["import", &file, "--machine", machine])
+        };
+        let copy = format!("{format}-copy");
+        for machine in [format, &copy] {
+            apply(&dev, dir, machine, 1, "context.t.type = 'timestamp'");
+        }
+        import(format, &text).check(0, &["err:`updated_at` is dropped"]);
+        import(&copy, &dev.run(&["export", format, "--format", format]).stdout).check(0, &[]);
+        assert_eq!(export(&dev, &[&copy], &["created_at", "context"]), expected);
+
+        let history = dev.run(&["export", format, "--history", "--format", format]);
+        import(&copy, &history.stdout).check(1, &["err:history export", "err:without --history"]);
+    }
+}
+
+#[test]
+fn an_export_warns_about_rows_that_an_import_would_refuse_or_change() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (dir, dev) = (dir.path(), Dev::start(1, &dir.path().join("data")));
+    let double = "context.s = { type = 'list', items = 'string' }\n\
+                  states.Q.on.double.assign.s = 'ctx.s + ctx.s'";
+    apply(&dev, dir, "big", 1, double);
+    let context = json!({"s": vec!["x".repeat(4_000); 10]}).to_string();
+    dev.run(&["create", "big/a", "--context", &context]).check(0, &[]);
+    let warns = |arguments: &[&str]| dev.run(arguments).check(0, &[]).stderr.contains("warning");
+    assert!(!warns(&["export", "big"]));
+    dev.run(&["propose", "big/a", "double"]).check(0, &[]);
+    for format in ["csv", "jsonl"] {
+        dev.run(&["export", "big", "--format", format]).check(0, &["err:\"a\" has 80067 bytes"]);
+    }
+
+    apply(&dev, dir, "m", 1, "context.j.type = 'string'");
+    dev.run(&["create", "m/a", "--context", r#"{"j":"123"}"#]).check(0, &[]);
+    apply(&dev, dir, "m", 2, "context.j.type = 'json'");
+    dev.run(&["export", "m"]).check(0, &["err:`ctx.j` has another type", "err:quorate migrate m"]);
+    assert!(!warns(&["export", "m", "--format", "jsonl"]));
+    assert!(!warns(&["migrate", "m"]) && !warns(&["export", "m"]));
+}
+
+#[test]
+fn a_migration_that_loses_values_is_announced() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (dir, dev) = (dir.path(), Dev::start(1, &dir.path().join("data")));
+    let int = "{ type = 'int', default = 7 }";
+    let first = format!("context = {{ n = {int}, gone = {int}, wide = {int} }}");
+    let second = "context.n = { type = 'string', default = '' }\ncontext.wide.type = 'double'";
+    for machine in ["lossy", "saved"] {
+        apply(&dev, dir, machine, 1, &first);
+        dev.run(&["create", &format!("{machine}/a")]).check(0, &[]);
+    }
+    let losses = ["err:1 to 2 resets the field `n`", "err:1 to 2 drops the field `gone`"];
+    assert!(!apply(&dev, dir, "lossy", 2, second).check(0, &losses).stderr.contains("`wide`"));
+    // The loss is on the way to the newest version.
+    apply(&dev, dir, "lossy", 3, second).check(0, &losses);
+    dev.run(&["migrate", "lossy", "--dry-run"]).check(0, &losses);
+    dev.run(&["migrate", "lossy"]).check(0, &losses);
+    assert_eq!(export(&dev, &["lossy"], &["context"])[0][0]["n"], "");
+
+    apply(&dev, dir, "saved", 2, second).check(0, &losses);
+    let rules = "[migrate]\nfrom = 1\ncontext = { n.type = 'int', gone.type = 'int' }\n\
+                 assign.n = 'string(ctx.n + ctx.gone)'";
+    let applied = apply(&dev, dir, "saved", 3, &format!("{second}\n{rules}"));
+    for run in [applied, dev.run(&["migrate", "saved"])] {
+        assert!(!run.check(0, &[]).stderr.contains("the field"), "{run:#?}");
+    }
+    assert_eq!(export(&dev, &["saved"], &["context"])[0][0]["n"], "14");
 }

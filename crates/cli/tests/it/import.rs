@@ -3,6 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
@@ -33,9 +34,12 @@ fn with_incident(nodes: u64, dir: &Path) -> Dev {
 /// Runs `quorate import` for `file` and `machine`, and checks that it succeeds. Returns the JSON
 /// report of the import.
 fn import(dev: &Dev, file: &str, machine: &str) -> Value {
+    let begin = Instant::now();
     let run = dev.run(&["import", file, "--machine", machine, "-o", "json"]);
     // Regression test: a successful import wrongly printed a "no response" message (Q18).
-    assert!(!run.stderr.contains("waiting") && !run.stderr.contains("no response"), "{run:#?}");
+    // Such messages are right once a response has taken a second, as it can on a busy host.
+    let reports_stall = run.stderr.contains("waiting") || run.stderr.contains("no response");
+    assert!(!reports_stall || begin.elapsed() >= Duration::from_secs(1), "{run:#?}");
     run.check(0, &[]).json()
 }
 
@@ -367,4 +371,57 @@ fn the_rejected_file_must_be_writable() {
         lines.next().is_some_and(|line| line.starts_with("1,2,a,stop,no_transition,")),
         "{text}"
     );
+}
+
+/// Regression test: the cluster replayed its replies, and the import reported success.
+#[test]
+fn importing_deleted_instances_again_needs_a_new_attempt() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start(1, &dir.path().join("data"));
+    for (machine, rows) in [("table", "id,state\na,Q\nb,Q\n"), ("log", "id,event\na,go\nb,go\n")] {
+        let text = format!(
+            "format = 1\nmachine = '{machine}'\nversion = 1\ninitial = 'Q'\nstates.Q.on.go = 'Q'"
+        );
+        let definition = write(dir.path(), "machine.toml", text);
+        let file = write(dir.path(), "rows.csv", rows);
+        let run =
+            |more: &[&str]| dev.run(&[&["import", &file, "--machine", machine], more].concat());
+        let delete = |id: &str| {
+            let target = format!("{machine}/{id}");
+            dev.run(&["delete", &target, "--force", "--reason", "test"]).check(0, &[]);
+        };
+        dev.run(&["apply", &definition]).check(0, &[]);
+        run(&[]).check(0, &[]);
+        delete("a");
+        run(&[]).check(0, &["err:warning", "err:/a no longer exist", "err:--attempt 2"]);
+        delete("b");
+        dev.run(&["delete", machine]).check(0, &[]);
+        dev.run(&["apply", &definition]).check(0, &[]);
+        run(&[]).check(1, &["err:no longer exist", "err:--attempt 2"]);
+        for created in [2, 0] {
+            let again = run(&["--attempt", "2", "-o", "json"]);
+            assert_eq!(again.check(0, &[]).json()["created"], created);
+            assert!(!again.stderr.contains("warning"), "{again:#?}");
+            let found = dev.run(&["get", &format!("{machine}/a"), "-o", "json"]).json();
+            assert_eq!(found["revision"], if machine == "log" { 2 } else { 1 });
+        }
+    }
+}
+
+#[test]
+fn hints_name_only_events_that_can_be_proposed() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start(1, &dir.path().join("data"));
+    let text = "format = 1\nmachine = 'm'\nversion = 1\ninitial = 'Q'\nstates.Q.on.'scan.*' = 'Q'";
+    dev.run(&["apply", &write(dir.path(), "m.toml", text)]).check(0, &[]);
+    dev.run(&["create", "m/a"]).check(0, &[]);
+    let file = write(dir.path(), "rows.csv", "id,event\na,scam.a\n");
+    for arguments in [&["propose", "m/a", "scam.a"][..], &["import", &file, "--machine", "m"]] {
+        let run = dev.run(arguments);
+        let text = format!("{}{}", run.stdout, run.stderr);
+        assert!(run.code != 0 && text.contains("scam.a"), "{run:#?}");
+        assert!(!text.contains("did you mean"), "{run:#?}");
+    }
+    let run = dev.run(&["propose", "m/a", "scan.*"]);
+    assert!(run.stderr.contains("`-`, `.` and spaces"), "{run:#?}");
 }

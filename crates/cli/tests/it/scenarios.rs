@@ -60,7 +60,8 @@ fn expectations_that_hold_pass() {
         { id = "b", create = { n = 2 }, startIn = "On", expect.timers = { dim = true, 1h = "1h" } },
         { id = "b", skip = "15m", expect.rejected = "invariant_violated" },
         { expect.where = "ctx.n == 1 && time == timestamp('2026-01-01T00:30:00Z')" },
-        { until = 2026-01-03, expect.exists = false },"#;
+        { until = 2026-01-03, expect.exists = false },
+        { until = 9999-12-31T23:59:59Z, expect.exists = false },"#;
     test(tempfile::tempdir().expect("a directory").path(), &scenario(steps))
         .check(0, &["err:1 passed"]);
 }

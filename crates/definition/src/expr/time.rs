@@ -127,7 +127,8 @@ impl Timestamp {
         Timestamp::parse(&format!("{date}T{}{zone}", clock.trim_end()))
     }
 
-    pub(super) fn from_nanos(nanos: i128) -> Option<Timestamp> {
+    /// Converts nanoseconds since the Unix epoch. Returns `None` outside the years 1 to 9999.
+    pub fn from_nanos(nanos: i128) -> Option<Timestamp> {
         let second = i128::from(SECOND);
         let (seconds, nanos) = (nanos.div_euclid(second), nanos.rem_euclid(second));
         Timestamp::new(seconds.try_into().ok()?, nanos.try_into().ok()?)

@@ -2,7 +2,7 @@
 
 use quorate_api::outcome::Rejection;
 use quorate_definition::expr::Expression;
-use quorate_definition::{Definition, did_you_mean};
+use quorate_definition::{Definition, did_you_mean, is_wildcard};
 
 use crate::command::reason::{FieldSource, Reason};
 use crate::command::reply::Rejected;
@@ -66,7 +66,9 @@ impl View {
         }
         let definition = definition?;
         let fields = match reason {
-            Reason::UnknownEvent { .. } => return Some(Box::new(definition.events())),
+            Reason::UnknownEvent { .. } => {
+                return Some(Box::new(definition.events().filter(|name| !is_wildcard(name))));
+            }
             Reason::UnknownState { .. } => {
                 return Some(Box::new(
                     definition.states().map(|state| definition.state_name(state)),

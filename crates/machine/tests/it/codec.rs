@@ -479,7 +479,7 @@ fn check_rejects_invalid_commands() {
         (event(""), "event: name must not be empty"),
         (
             event("a/b"),
-            "event: invalid character '/' in name; use ASCII letters, digits, `_` and `-`",
+            "event: invalid character '/' in name; use ASCII letters, digits, `_`, `-`, `.` and spaces",
         ),
         (create("job", "a/b ä"), "ok"),
         (

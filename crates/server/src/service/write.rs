@@ -239,7 +239,7 @@ pub(super) fn validate(command: &Command) -> Result<Option<Rejection>> {
         }
         Err(CheckError::Malformed { detail }) => Err(ApiError::invalid_argument(
             detail,
-            "names may contain ASCII letters, digits, `_` and `-`; ids may be any text without control characters",
+            "names may contain ASCII letters, digits, `_` and `-`, and those of events and states also dots and spaces; ids may be any text without control characters",
         )),
     }
 }

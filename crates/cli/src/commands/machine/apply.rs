@@ -7,11 +7,12 @@ use quorate_api::status_codes::Exit;
 use quorate_client::DefinitionFormat;
 use quorate_machine::{Definition, Format};
 
-use super::short;
+use super::{lost_fields, short};
 use crate::commands::machine::file::DefinitionFile;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::OutputFormat;
+use crate::output::stderr::warn;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct ApplyArgs {
@@ -41,6 +42,16 @@ pub(crate) async fn run(context: &mut Context, args: ApplyArgs) -> Result<Exit, 
             .apply(definition.name(), format, source.text)
             .await
             .map_err(|error| CliError::from_write(error).context(source.path.display()))?;
+        if applied.created && applied.version > 1 {
+            let checked = match context.client.migration(&applied.machine).await {
+                Ok(plan) => lost_fields::warn_about(&context.client, &plan).await,
+                Err(error) => Err(error.into()),
+            };
+            // The definition has been applied, so the command must not fail.
+            if let Err(error) = checked {
+                warn(&format!("cannot check what a migration would lose: {}", error.message));
+            }
+        }
         // With `jsonl`, print each result at once, so that the user sees the applied definitions
         // even if a later file is refused.
         if context.output.format == OutputFormat::Jsonl {

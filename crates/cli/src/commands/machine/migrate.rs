@@ -4,6 +4,7 @@ use quorate_api::migration::{MigrationPlan, MigrationRow};
 use quorate_api::problem::WasApplied;
 use quorate_api::status_codes::Exit;
 
+use super::lost_fields;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::number;
@@ -25,6 +26,7 @@ pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit
         .migration(machine)
         .await
         .map_err(|error| CliError::from_read(error, machine))?;
+    lost_fields::warn_about(&context.client, &plan).await?;
     let is_blocked = plan.rows.iter().any(|row| row.to.is_none());
     if dry_run || is_blocked {
         show(context, &plan)?;

@@ -7,6 +7,7 @@ pub(crate) mod convert;
 pub(crate) mod diagram;
 pub(crate) mod file;
 pub(crate) mod init;
+mod lost_fields;
 pub(crate) mod migrate;
 mod simulate;
 

@@ -1,0 +1,56 @@
+//! Warns about the context fields whose values a migration does not carry over.
+
+use std::collections::BTreeSet;
+
+use quorate_api::migration::MigrationPlan;
+use quorate_client::Client;
+use quorate_machine::{Definition, Field};
+
+use crate::context::all_definitions;
+use crate::error::CliError;
+use crate::output::stderr::warn;
+
+/// Warns about each field that instances in `plan` lose on their way to the newest version.
+pub(super) async fn warn_about(client: &Client, plan: &MigrationPlan) -> Result<(), CliError> {
+    let mut pending: BTreeSet<u64> = plan.rows.iter().map(|row| row.version).collect();
+    if pending.is_empty() {
+        return Ok(());
+    }
+    let definitions = all_definitions(client, &plan.machine).await?;
+    while let Some(version) = pending.pop_first() {
+        // As in the cluster: the newest version that names this one, or else the next.
+        let mut newer = definitions.values().filter(|it| it.version() > version);
+        let named = newer.clone().rfind(|it| it.migration().is_some_and(|it| it.from == version));
+        let (Some(old), Some(new)) = (definitions.get(&version), named.or(newer.next())) else {
+            continue;
+        };
+        for field in old.context() {
+            let Some(loss) = loss(field, version, new) else { continue };
+            warn(&format!(
+                "migrating {} from version {version} to {} {loss}; to keep its values, first apply \
+                 a version with `migrate.from = {version}` that reads it in `migrate.assign`",
+                plan.machine,
+                new.version(),
+            ));
+        }
+        pending.insert(new.version());
+    }
+    Ok(())
+}
+
+/// Describes what happens to a `field` of `version`, unless `new` keeps it or has a rule for it.
+fn loss(field: &Field, version: u64, new: &Definition) -> Option<String> {
+    let (name, rules) = (&field.name, new.migration().filter(|rules| rules.from == version));
+    let Some(index) = new.context().iter().position(|it| it.name == *name) else {
+        let is_read = rules.is_some_and(|rules| {
+            !rules.assign.is_empty() && rules.readable.iter().any(|it| it.name == *name)
+        });
+        return (!is_read).then(|| format!("drops the field `{name}`"));
+    };
+    let successor = &new.context()[index];
+    let is_assigned = rules.is_some_and(|rules| rules.assign.iter().any(|(at, _)| *at == index));
+    // Without a default, the migration is blocked.
+    let has_default = successor.default.is_some() || successor.computed_default.is_some();
+    (has_default && !is_assigned && !successor.kind.continues(&field.kind))
+        .then(|| format!("resets the field `{name}` to its default, because its type changes"))
+}

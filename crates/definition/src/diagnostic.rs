@@ -184,6 +184,11 @@ impl Report {
         !self.errors.kept.is_empty()
     }
 
+    /// Whether another warning would be shown, and so deserves a hint.
+    pub(crate) fn keeps_warnings(&self) -> bool {
+        self.warnings.kept.len() < MAX_DIAGNOSTICS
+    }
+
     pub(crate) fn error_count(&self) -> usize {
         self.errors.kept.len() + self.errors.omitted
     }

@@ -14,6 +14,7 @@ use crate::diagnostic::{Report, Span};
 use crate::expr::parser::Declarations;
 use crate::field::Field;
 use crate::names::{MAX_NAME_BYTES, check_name, is_wildcard, matches_wildcard};
+use crate::syntax::format::Format;
 use crate::syntax::tree::{Item, Member, Value, object_kind};
 
 /// The maximum number of states of a machine, including parents.
@@ -113,7 +114,11 @@ fn payloads(members: &[Member], report: &mut Report) -> BTreeMap<String, Vec<Fie
 
 fn format_number(root: &Item, members: &[Member], report: &mut Report) {
     let Some(found) = find(members, "format") else {
-        let hint = format!("add {} at the top", assignment(report, "format", "1"));
+        let mut hint = format!("add {} at the top", assignment(report, "format", "1"));
+        let has = |key| find(members, key).is_some();
+        if report.format == Format::Json && has("initial") && !has("machine") {
+            hint = format!("if this is an XState config, use `quorate convert`; otherwise {hint}");
+        }
         report.error(root_span(root), "format", "missing key `format`", Some(hint));
         return;
     };

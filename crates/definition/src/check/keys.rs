@@ -1,7 +1,7 @@
 //! The keys that each part of a definition accepts.
 
 use crate::check::wording::{join, quoted};
-use crate::diagnostic::Report;
+use crate::diagnostic::{Report, Span};
 use crate::syntax::tree::Member;
 
 /// The keys of one kind of table.
@@ -208,8 +208,7 @@ pub(crate) fn check_keys(members: &[Member], path: &str, keys: &Keys, report: &m
         if key == "TODO" {
             let parts = member.item.value.members().filter(|parts| !parts.is_empty());
             for part in parts.unwrap_or(std::slice::from_ref(member)) {
-                let hint = Some("`quorate convert` could not translate this; replace it".into());
-                report.error(part.key_span, &path, "unfinished conversion", hint);
+                unfinished(part.key_span, &path, report);
             }
             continue;
         }
@@ -225,6 +224,12 @@ pub(crate) fn check_keys(members: &[Member], path: &str, keys: &Keys, report: &m
         let hint = close.unwrap_or_else(|| format!("{} accepts {}", keys.what, list(keys.known)));
         report.error(member.key_span, &path, format!("unknown key {}", quoted(key)), Some(hint));
     }
+}
+
+/// Reports a `TODO` mark of the converter.
+pub(crate) fn unfinished(span: Span, path: &str, report: &mut Report) {
+    let hint = Some("`quorate convert` could not translate this; replace it".into());
+    report.error(span, path, "unfinished conversion", hint);
 }
 
 fn list(names: &[&str]) -> String {

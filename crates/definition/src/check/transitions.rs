@@ -7,7 +7,7 @@ use crate::chart::{Assignments, Limit, State, StateId, Transition};
 use crate::check::document::{StateReader, description, meta};
 use crate::check::draft::{DraftHandler, DraftState, DraftTransition, Handlers};
 use crate::check::events::with_type;
-use crate::check::keys::{LIMIT_KEYS, TRANSITION_KEYS, check_keys};
+use crate::check::keys::{LIMIT_KEYS, TRANSITION_KEYS, check_keys, unfinished};
 use crate::check::members::{boolean, find, object, string, type_mismatch};
 use crate::check::wording::{join, quoted};
 use crate::diagnostic::{Report, Span};
@@ -285,6 +285,10 @@ impl StateReader<'_, '_> {
         for member in object(item, path, self.report).unwrap_or_default() {
             let path = join(path, &member.key);
             let Some(index) = self.context.iter().position(|field| field.name == member.key) else {
+                if member.key == "TODO" {
+                    unfinished(member.key_span, &path, self.report);
+                    continue;
+                }
                 let fields = self.context.iter().map(|field| field.name.as_str());
                 let hint = self.report.suggestion(&member.key, fields);
                 let hint = hint.unwrap_or_else(|| "declare it under `context`".to_owned());
@@ -319,8 +323,16 @@ impl StateReader<'_, '_> {
         names: Declarations<'_>,
     ) -> Option<Arc<Expression>> {
         let text = string(item, path, self.report)?;
+        if text.starts_with("TODO:") {
+            unfinished(item.span, path, self.report);
+            return None;
+        }
         match Expression::parse(text, names) {
             Ok(found) if expected.iter().any(|kind| kind.accepts(&found.kind)) => {
+                // A migration also sees the states of an older version.
+                if !path.starts_with("migrate.") {
+                    self.check_compared_states(&found, item.span, path);
+                }
                 Some(Arc::new(found))
             }
             Ok(found) => {
@@ -339,6 +351,25 @@ impl StateReader<'_, '_> {
                 report_compile_error(self.report, item, text, path, error);
                 None
             }
+        }
+    }
+
+    /// Warns of each literal that `state` is compared with and can never be equal to.
+    fn check_compared_states(&mut self, expression: &Expression, span: Span, path: &str) {
+        for name in expression.compared_states() {
+            let (problem, hint) = match self.tree.find(name) {
+                Some(state) if self.tree.get(state).children.is_empty() => continue,
+                Some(_) => (
+                    "it is always the path of a leaf",
+                    Some(format!("for any state inside, write `state.startsWith('{name}.')`")),
+                ),
+                None => (
+                    "there is no such state",
+                    self.report.keeps_warnings().then(|| self.state_hint(name, "")).flatten(),
+                ),
+            };
+            let message = format!("`state` is never {}: {problem}", quoted(name));
+            self.report.warning(span, path, message, hint);
         }
     }
 
@@ -410,6 +441,8 @@ impl StateReader<'_, '_> {
         if target == "ignore" {
             let hint = "to ignore the event, set it to \"ignore\" instead of a transition";
             self.report.error(span, path, "`ignore` is not a state", Some(hint.to_owned()));
+        } else if target.starts_with("TODO:") {
+            unfinished(span, path, self.report);
         } else {
             self.report.error(span, path, format!("unknown target state {}", quoted(target)), hint);
         }

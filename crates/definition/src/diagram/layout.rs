@@ -21,6 +21,9 @@ const CELL: f64 = 10.0;
 /// A column and a row.
 pub(super) type Cell = (usize, usize);
 
+/// The nodes at which an arrow starts and ends.
+type Ends = (usize, usize);
+
 #[derive(Copy, Clone, PartialEq, Eq)]
 pub(super) enum Kind {
     Leaf,
@@ -55,17 +58,44 @@ pub(super) fn layout(chart: &Chart) -> Option<Layout> {
     if chart.nodes.len() > MAX_STATES || chart.arrows.len() > MAX_ARROWS {
         return None;
     }
+    // `graphlay` can route an arrow of a nested state across other states. Such an arrow becomes a
+    // note in its source, and the rest is laid out again.
+    let is_nested = chart.nodes.iter().any(|node| node.parent.is_some());
+    let mut drawn: Vec<Ends> =
+        chart.arrows.keys().copied().filter(|(from, to)| from != to).collect();
+    loop {
+        let layout = place(chart, &drawn)?;
+        let misleading = if is_nested { layout.misleading_arrows() } else { Vec::new() };
+        if misleading.is_empty() {
+            return Some(layout);
+        }
+        for index in misleading.into_iter().rev() {
+            drawn.remove(index);
+        }
+    }
+}
+
+/// Lays out the states and the `drawn` arrows. Each of these gets two routes, in this order.
+fn place(chart: &Chart, drawn: &[Ends]) -> Option<Layout> {
     let mut builder = Builder { graph: GraphBuilder::new(), contents: Vec::new() };
     let mut ids: Vec<Option<NodeId>> = vec![None; chart.nodes.len()];
     for index in chart.preorder() {
         let node = &chart.nodes[index];
-        let loops = chart.arrows.get(&(index, index)).into_iter().flatten();
-        let notes = wrap(loops.map(|label| format!("↻ {label}")).chain(node.notes.clone()));
+        let mut notes = Vec::new();
+        for (ends @ (_, to), labels) in chart.arrows.range((index, 0)..(index + 1, 0)) {
+            if *to == index {
+                notes.splice(..0, labels.iter().map(|label| format!("↻ {label}")));
+            } else if !drawn.contains(ends) {
+                let path = &chart.nodes[*to].path;
+                notes.extend(labels.iter().map(|label| format!("{label} → {path}")));
+            }
+        }
+        let notes = wrap(notes.into_iter().chain(node.notes.clone()));
         let parent = node.parent.and_then(|parent| ids[parent]);
         let mut lines = vec![node.marked_title()];
         if node.children.is_empty() {
             lines.extend(notes);
-            let ends = chart.arrows.keys().filter(|(from, to)| (*from == index) != (*to == index));
+            let ends = drawn.iter().filter(|(from, to)| *from == index || *to == index);
             let kind = if node.is_final { Kind::Final } else { Kind::Leaf };
             ids[index] = Some(builder.add(kind, lines, parent, 2 * ends.count() + 3));
         } else {
@@ -76,7 +106,7 @@ pub(super) fn layout(chart: &Chart) -> Option<Layout> {
         }
     }
     // Each label is a node in the middle of its arrow, so that nothing can overlap it.
-    for ((from, to), labels) in chart.arrows.iter().filter(|((from, to), _)| from != to) {
+    for ((from, to), labels) in chart.arrows.iter().filter(|(ends, _)| drawn.contains(ends)) {
         let (above_from, above_to) = chart.siblings(*from, *to);
         let parent = chart.nodes[above_from].parent.and_then(|parent| ids[parent]);
         let label = builder.add(Kind::Label, wrap(labels.iter().cloned()), parent, 0);
@@ -107,7 +137,38 @@ pub(super) fn layout(chart: &Chart) -> Option<Layout> {
     Some(layout)
 }
 
+impl Shape {
+    /// Whether a line touches this shape only as it must: once if it starts or ends in it.
+    fn is_respected_by(&self, line: &[Cell]) -> bool {
+        let ((left, top), (right, bottom)) = self.corners;
+        let contains = |(x, y): &Cell| (left..=right).contains(x) && (top..=bottom).contains(y);
+        let is_border = |(x, y): &Cell| [left, right].contains(x) || [top, bottom].contains(y);
+        let touches =
+            |cell: &&Cell| contains(cell) && (self.kind != Kind::Parent || is_border(cell));
+        let crosses = line.first().map(contains) != line.last().map(contains);
+        line.iter().filter(touches).count() == usize::from(crosses)
+    }
+}
+
 impl Layout {
+    /// The positions of the arrows that run across a shape, along its border, or along an earlier
+    /// arrow.
+    fn misleading_arrows(&self) -> Vec<usize> {
+        let (mut misleading, mut used) = (Vec::new(), BTreeSet::new());
+        for (index, halves) in self.routes.chunks(2).enumerate() {
+            let lines: Vec<_> = halves.iter().map(|half| cells_along(&half.points)).collect();
+            let steps = lines.iter().flat_map(|line| line.windows(2));
+            let steps: Vec<_> = steps.map(|it| (it[0].min(it[1]), it[0].max(it[1]))).collect();
+            let is_clear = |line: &Vec<Cell>| self.shapes.iter().all(|it| it.is_respected_by(line));
+            if lines.iter().all(is_clear) && !steps.iter().any(|step| used.contains(step)) {
+                used.extend(steps);
+            } else {
+                misleading.push(index);
+            }
+        }
+        misleading
+    }
+
     /// Removes the rows that have only vertical lines, and adds rows for titles and arrow tips.
     fn compact(&mut self) {
         // Row `n` has the key `3n + 1`, which leaves room for a new row on each side.
@@ -131,6 +192,18 @@ impl Layout {
         }
         self.size.1 = rows.len();
     }
+}
+
+/// All cells along a line.
+pub(super) fn cells_along(points: &[Cell]) -> Vec<Cell> {
+    let step = |from: usize, to: usize| if to < from { from - 1 } else { from + 1 };
+    let mut all: Vec<Cell> = points.first().into_iter().copied().collect();
+    for point in points {
+        while let Some(&(x, y)) = all.last().filter(|last| *last != point) {
+            all.push(if y == point.1 { (step(x, point.0), y) } else { (x, step(y, point.1)) });
+        }
+    }
+    all
 }
 
 struct Builder {

@@ -7,7 +7,7 @@ use unicode_width::{UnicodeWidthChar as _, UnicodeWidthStr as _};
 use crate::definition::Definition;
 use crate::diagram::Counts;
 use crate::diagram::chart::Chart;
-use crate::diagram::layout::{Cell, Kind, Layout, Route, Shape, layout};
+use crate::diagram::layout::{Cell, Kind, Layout, Route, Shape, cells_along, layout};
 
 /// Draws a machine for a terminal. `▶` marks initial states and `■` final ones. A machine with more
 /// than 64 states or 30 arrows is listed instead.
@@ -55,7 +55,7 @@ fn paint(layout: &Layout) -> String {
         }
     }
     for Route { points, has_tip } in &layout.routes {
-        let mut cells = cells(points);
+        let mut cells = cells_along(points);
         if let (true, [.., tip, border]) = (*has_tip, &cells[..]) {
             let arrow = match direction(*tip, *border) {
                 UP => "▲",
@@ -92,7 +92,7 @@ impl Canvas {
     }
 
     fn line(&mut self, points: &[Cell]) {
-        for pair in cells(points).windows(2) {
+        for pair in cells_along(points).windows(2) {
             for (from, to) in [(pair[0], pair[1]), (pair[1], pair[0])] {
                 if let Some((lines, _)) = self.get(from) {
                     *lines |= direction(from, to);
@@ -124,22 +124,6 @@ impl Canvas {
             (start..end.saturating_sub(width)).find(|at| (*at..=at + width).all(&mut is_free));
         self.write((column.unwrap_or(start), row), text);
     }
-}
-
-/// All cells along a line.
-fn cells(points: &[Cell]) -> Vec<Cell> {
-    let mut all: Vec<Cell> = points.first().into_iter().copied().collect();
-    for point in points {
-        while let Some(&(column, row)) = all.last().filter(|last| *last != point) {
-            all.push(match direction((column, row), *point) {
-                UP => (column, row - 1),
-                DOWN => (column, row + 1),
-                LEFT => (column - 1, row),
-                _ => (column + 1, row),
-            });
-        }
-    }
-    all
 }
 
 fn direction(from: Cell, to: Cell) -> usize {

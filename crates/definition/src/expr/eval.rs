@@ -185,6 +185,13 @@ impl Expression {
             && self.eval(&Scope::empty(&Meter::default())) != Ok(Data::Bool(true))
     }
 
+    /// The string literals that `state` is compared with by `==`, `!=` or `in`.
+    pub(crate) fn compared_states(&self) -> Vec<&str> {
+        let mut names = Vec::new();
+        self.root.compared_states(&mut names);
+        names
+    }
+
     /// Checks the string literals that an assignment to `field` would store in an enum.
     pub(crate) fn check_enums(&self, field: &Field) -> Result<(), CompileError> {
         self.root.check_enums(field)

@@ -103,6 +103,25 @@ impl Node {
         test(&self.what) || self.operands().iter().any(|operand| operand.any(test))
     }
 
+    /// Appends the string literals that `state` is compared with.
+    pub(super) fn compared_states<'a>(&'a self, names: &mut Vec<&'a str>) {
+        if let Operation::BinaryOp(operator, operands) = &self.what {
+            let [left, right] = &**operands;
+            let others = match (operator, &left.what, &right.what) {
+                (BinaryOp::Equal | BinaryOp::NotEqual, Operation::State, _) => &operands[1..],
+                (BinaryOp::Equal | BinaryOp::NotEqual, _, Operation::State) => &operands[..1],
+                (BinaryOp::In, Operation::State, Operation::List(items)) => &items[..],
+                _ => &[],
+            };
+            for other in others {
+                if let Operation::Value(Data::String(name)) = &other.what {
+                    names.push(name);
+                }
+            }
+        }
+        self.operands().iter().for_each(|operand| operand.compared_states(names));
+    }
+
     /// Returns the field that this condition fixes, and its value.
     pub(super) fn equality(&self) -> Option<(usize, Data)> {
         if let Operation::BinaryOp(BinaryOp::Equal, operands) = &self.what {

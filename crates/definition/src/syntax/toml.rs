@@ -20,7 +20,8 @@ pub(crate) fn read(source: &str, report: &mut Report) -> Option<Item> {
             .map_or(Span::default(), |range| Span { start: range.start, end: range.end });
         let key = source.get(span.start..span.end).unwrap_or("");
         if error.message() == "duplicate key" {
-            report.error(span, "", format!("duplicate key `{}`", key.escape_debug()), None);
+            let message = format!("duplicate key `{}`", quorate_api::text::escape(key));
+            report.error(span, "", message, None);
         } else {
             whole = false;
             report.error(span, "", error.message(), None);

@@ -8,7 +8,7 @@ use crate::field::{MAX_FIELDS, is_identifier};
 use crate::names::MAX_NAME_BYTES;
 use crate::syntax::canonical::canonical;
 use crate::syntax::tree::{Item, Member, Value};
-use crate::xstate::table::{Table, as_object, get, get_bool, text};
+use crate::xstate::table::{Table, as_object, get, get_bool, has_function, text};
 use crate::xstate::tree::Names;
 
 /// Objects that are nested deeper than this become `json`.
@@ -31,6 +31,11 @@ pub(super) fn import(
         let mut default = item.clone();
         if let Some(members) = unused.remove(key).and_then(|field| as_object(&field.item)) {
             field.members = members.to_vec();
+        } else if has_function(item) {
+            let hint = Some("replace its `TODO` by a type and a default".to_owned());
+            report.error(item.span, &place, "a field cannot hold a JavaScript function", hint);
+            fields.put(&name, field.with("TODO", item.clone()).item());
+            continue;
         } else {
             field = infer(item, 0);
             remove_unset(&mut default, &field.members);
@@ -61,7 +66,8 @@ pub(super) fn export(fields: &[Member], report: &mut Report) -> (Table, Table) {
         let unset = (get_bool(members, "optional") == Some(true)).then(|| Value::Null.into());
         let value = get(members, "default").cloned().or(unset);
         let is_inferred = value.as_ref().is_some_and(|value| {
-            canonical(&infer(value, 0).item().value) == canonical(&field.value)
+            !has_function(value)
+                && canonical(&infer(value, 0).item().value) == canonical(&field.value)
         });
         if !is_inferred {
             declared.put(key, field);

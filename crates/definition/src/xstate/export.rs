@@ -8,7 +8,7 @@ use crate::check::wording::{format_duration, join};
 use crate::diagnostic::{Report, Span};
 use crate::syntax::canonical::canonical;
 use crate::syntax::tree::{Item, Member, Value};
-use crate::xstate::import::is_timer_name;
+use crate::xstate::import::{fixed_ms, is_timer_name};
 use crate::xstate::table::{
     Table, as_list, as_object, as_str, get, get_bool, get_object, get_str, text,
 };
@@ -163,7 +163,7 @@ impl<'a> Exporter<'a, '_> {
             for (position, item) in as_list(item).iter().enumerate() {
                 let Some(from) = as_object(item).and_then(|members| get(members, "from")) else {
                     own.push(match as_str(item) {
-                        Some("ignore") => Table::new(item.span).item(),
+                        Some("ignore") => explicit(Table::new(item.span)),
                         _ => self.transition(index, None, item, &place, false),
                     });
                     continue;
@@ -213,8 +213,7 @@ impl<'a> Exporter<'a, '_> {
             };
             let fixed = match named {
                 Some(named) if named.key == "at" => None,
-                Some(named) => as_str(&named.item)
-                    .map_or_else(|| canonical(&named.item.value).parse().ok(), duration_ms),
+                Some(named) => fixed_ms(&named.item),
                 None => {
                     duration_ms(written).or(written.parse().ok().filter(|_| on_timeout.is_none()))
                 }
@@ -344,8 +343,16 @@ impl<'a> Exporter<'a, '_> {
         }
         out.copy(members, &["description"]);
         out.nest("meta", self.meta(members, &TRANSITION_KEYS, place, saved));
-        out.item()
+        explicit(out)
     }
+}
+
+/// Avoids `{}`, which `import` cannot tell from a transition that has lost its functions.
+fn explicit(mut transition: Table) -> Item {
+    if transition.members.is_empty() {
+        transition.set("actions", Value::Array(Vec::new()));
+    }
+    transition.item()
 }
 
 /// One action for each table of assignments under `key`.

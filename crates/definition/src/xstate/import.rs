@@ -3,7 +3,7 @@
 //! Every error here goes with a mark in the output that the checker refuses: a key `TODO`, or a
 //! string that starts with `TODO:` where an expression or a target belongs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::check::members::{find, object};
 use crate::check::transitions::duration_ms;
@@ -14,7 +14,8 @@ use crate::parse::MAX_SOURCE_BYTES;
 use crate::syntax::canonical::canonical;
 use crate::syntax::tree::{Item, Member, Value};
 use crate::xstate::table::{
-    Table, as_list, as_object, as_str, get, get_bool, get_object, get_str, is_blank, text,
+    FUNCTION_MARKER, Table, as_list, as_object, as_str, get, get_bool, get_object, get_str,
+    is_blank, text,
 };
 use crate::xstate::tree::{Names, ROOT, Tree};
 use crate::xstate::{context, too_large};
@@ -46,12 +47,14 @@ const V4_OPTIONS: [&str; 2] = ["predictableActionArguments", "preserveActionOrde
 const TYPE_KEYS: [&str; 4] = ["types", "schemas", "schema", "tsTypes"];
 
 /// Converts a config. Returns `None` if it is refused.
-pub(super) fn definition(root: &Item, name: &str, report: &mut Report) -> Option<Item> {
+pub(super) fn definition(mut root: Item, name: &str, report: &mut Report) -> Option<Item> {
+    let had_timer_lists = key_timers_by_delay(&mut root);
+    let root = &root;
     let members = object(root, "", report)?;
     if let (Some(found), Some(_)) = (find(members, "transitions"), find(members, "order")) {
         let message = "this is the output of `JSON.stringify(machine)`, which loses `always` \
                        and inline guards";
-        let hint = Some("use `JSON.stringify(machine.config)` instead".to_owned());
+        let hint = Some("export `machine.config` instead, as docs/xstate.md shows".to_owned());
         report.error(found.key_span, "transitions", message, hint);
         return None;
     } else if let (Some(found), Some(_)) = (find(members, "format"), find(members, "machine")) {
@@ -67,7 +70,7 @@ pub(super) fn definition(root: &Item, name: &str, report: &mut Report) -> Option
     let delays = get_object(saved, "delays").iter().map(|delay| (delay.key.as_str(), &delay.item));
     let mut importer = Importer {
         tree: &tree,
-        is_v4: is_v4(&tree),
+        is_v4: had_timer_lists || is_v4(&tree),
         events: Names::new(events.map(|event| event.key.as_str()), is_descriptor),
         fields: field_names,
         delays: delays.collect(),
@@ -86,6 +89,40 @@ pub(super) fn definition(root: &Item, name: &str, report: &mut Report) -> Option
     out.nest("context", fields);
     out.members.append(&mut body.members);
     Some(out.item())
+}
+
+/// Rewrites `after: [{delay: 1000, …}]` of XState 4 as `after: {1000: […]}`, in a state and its
+/// descendants. Returns whether there was such a list.
+fn key_timers_by_delay(state: &mut Item) -> bool {
+    let Value::Object(members) = &mut state.value else { return false };
+    let mut found = false;
+    for Member { key, item, .. } in members {
+        if let ("states", Value::Object(children)) = (key.as_str(), &mut item.value) {
+            children.iter_mut().for_each(|child| found |= key_timers_by_delay(&mut child.item));
+        } else if key == "after"
+            && let Some(timers) = timers_by_delay(item)
+        {
+            (*item, found) = (timers.item(), true);
+        }
+    }
+    found
+}
+
+fn timers_by_delay(list: &Item) -> Option<Table> {
+    let Value::Array(items) = &list.value else { return None };
+    let (mut timers, mut positions) = (Table::new(list.span), BTreeMap::new());
+    for item in items {
+        let mut rest = Table { members: as_object(item)?.to_vec(), span: item.span };
+        let delay = rest.members.remove(rest.members.iter().position(|it| it.key == "delay")?).item;
+        let position = *positions.entry(describe(&delay)).or_insert_with_key(|key| {
+            timers.put(key, Item { value: Value::Array(Vec::new()), span: delay.span });
+            timers.members.len() - 1
+        });
+        if let Value::Array(transitions) = &mut timers.members[position].item.value {
+            transitions.push(rest.item());
+        }
+    }
+    Some(timers).filter(|_| !items.is_empty())
 }
 
 /// What kind of key a transition is under.
@@ -275,6 +312,10 @@ impl Importer<'_, '_> {
             let event = self.events.get("event", key, span, &here, self.report);
             if key == "*" {
                 self.tree.check_wildcard(index, span, &here, self.report);
+            } else if key.contains('*') && !is_descriptor(key) {
+                let message = "this is not a wildcard, either in XState or in Quorate";
+                let hint = Some("a wildcard is `*`, or ends in `.*`".to_owned());
+                self.report.warning(span, &here, message, hint);
             } else if ["xstate.", "done.state.", "done.invoke.", "error.platform"]
                 .iter()
                 .any(|prefix| key.starts_with(prefix))
@@ -283,7 +324,7 @@ impl Importer<'_, '_> {
                 self.report.warning(span, &here, message, None);
             }
             if as_list(&member.item).is_empty() {
-                let hint = Some("to ignore the event, write `{}`".to_owned());
+                let hint = Some("to ignore the event, write `{\"actions\": []}`".to_owned());
                 self.report.warning(span, &here, "left out `[]`, which handles nothing", hint);
             }
             let mut transitions = Vec::new();
@@ -311,7 +352,8 @@ impl Importer<'_, '_> {
             }
             all.push((event, transitions));
         }
-        all.extend(self.invocations(index, todo));
+        let taken = all.iter().map(|(event, _)| event.clone()).collect();
+        all.extend(self.invocations(index, taken, todo));
         let mut lifted = self.lifted.remove(&index).unwrap_or_default();
         let mut on = Table::new(node.item.span);
         for (event, own) in all {
@@ -336,15 +378,34 @@ impl Importer<'_, '_> {
     }
 
     /// Reports each `invoke`, and converts its `onDone` and `onError` to events for a worker.
-    fn invocations(&mut self, index: usize, todo: &mut Table) -> Vec<(String, Vec<Table>)> {
+    /// `taken` has the other events of the state.
+    fn invocations(
+        &mut self,
+        index: usize,
+        mut taken: BTreeSet<String>,
+        todo: &mut Table,
+    ) -> Vec<(String, Vec<Table>)> {
         let node = &self.tree.nodes[index];
         let Some(found) = find(node.members, "invoke") else { return Vec::new() };
         let (mut handlers, mut rest) = (Vec::new(), Vec::new());
+        let mut uses = BTreeMap::new();
+        for src in as_list(&found.item).iter().filter_map(|it| get_str(as_object(it)?, "src")) {
+            *uses.entry(src).or_insert(0) += 1;
+        }
+        let mut number = 1;
         for (item, place) in alternatives(found, &node.place) {
             let members = as_object(item).unwrap_or_default();
-            let mut names = ["src", "id"].into_iter().filter_map(|key| get_str(members, key));
-            let actor = names.find(|name| check_event(&format!("{name}.error")).is_ok());
-            let actor = actor.unwrap_or("invoke");
+            let (src, id) = (get_str(members, "src"), get_str(members, "id"));
+            let names = if src.is_some_and(|src| uses[src] > 1) { [id, src] } else { [src, id] };
+            let is_valid = |name: &&str| check_event(&format!("{name}.error")).is_ok();
+            let stem = names.into_iter().flatten().find(is_valid).unwrap_or("invoke");
+            let events = |actor: &str| [format!("{actor}.done"), format!("{actor}.error")];
+            let mut actor = stem.to_owned();
+            while events(&actor).iter().any(|event| taken.contains(event)) {
+                number += 1;
+                actor = format!("{stem}_{number}");
+            }
+            taken.extend(events(&actor));
             let hint =
                 format!("let a worker do this, and propose \"{actor}.done\" or \"{actor}.error\"");
             self.report.error(item.span, &place, "`invoke` is not supported", Some(hint));
@@ -438,11 +499,22 @@ impl Importer<'_, '_> {
     /// Looks up a named delay. Returns `at` or `delay`, and its value.
     fn delay(&mut self, timer: &Member, place: &str) -> (&'static str, Item) {
         let known = self.delays.get(timer.key.as_str()).and_then(|delay| as_object(delay));
-        let known = known.filter(|known| known.len() <= 2).unwrap_or_default();
-        for key in ["at", "delay"] {
-            if let Some(schedule) = get(known, key)
-                && self.repeated_bytes <= MAX_SOURCE_BYTES
-            {
+        let known = known.unwrap_or_default();
+        let ms = get(known, "ms").and_then(|ms| Some((describe(ms).parse::<u64>().ok()?, ms.span)));
+        let schedule = ["at", "delay"].into_iter().find_map(|key| Some((key, get(known, key)?)));
+        let understood = usize::from(ms.is_some()) + usize::from(schedule.is_some());
+        if known.len() == understood && self.repeated_bytes <= MAX_SOURCE_BYTES {
+            let fixed =
+                schedule.filter(|(key, _)| *key == "delay").and_then(|(_, it)| fixed_ms(it));
+            // In XState, `ms` is what counts.
+            if let Some((ms, span)) = ms.filter(|(ms, _)| fixed != Some(*ms)) {
+                if let Some((key, _)) = schedule {
+                    let message = format!("used `ms` and left out `{key}`, because they differ");
+                    let hint = Some(format!("remove `ms` to use `{key}`"));
+                    self.report.warning(span, place, message, hint);
+                }
+                return ("delay", text(&format_duration(ms), span));
+            } else if let Some((key, schedule)) = schedule {
                 self.repeated_bytes += canonical(&schedule.value).len();
                 return (key, schedule.clone());
             }
@@ -474,6 +546,11 @@ impl Importer<'_, '_> {
     ) -> Table {
         let (mut out, mut todo) = (Table::new(item.span), Table::new(item.span));
         let members = as_object(item).unwrap_or_default();
+        if is_empty_object(item) {
+            let message = "this transition is empty; `JSON.stringify` may have lost its functions";
+            let hint = "export the config as docs/xstate.md shows, or write `{\"actions\": []}`";
+            self.report.warning(item.span, place, message, Some(hint.to_owned()));
+        }
         for member in members {
             let is_flag = ["reenter", "internal"].contains(&member.key.as_str());
             if !TRANSITION_KEYS.contains(&member.key.as_str())
@@ -594,6 +671,11 @@ impl Importer<'_, '_> {
     fn code(&mut self, what: &str, item: &Item, place: &str, hint: &str) -> String {
         let members = as_object(item).unwrap_or_default();
         let name = as_str(item).or(get_str(members, "type"));
+        if let Some(source) = as_str(item).and_then(|text| text.strip_prefix(FUNCTION_MARKER)) {
+            let message = format!("this {what} is an inline JavaScript function");
+            self.report.error(item.span, place, message, Some(hint.to_owned()));
+            return format!("{what} {source}");
+        }
         let message = match name {
             Some(name) => format!("the {what} {} is implemented in JavaScript", quoted(name)),
             None => format!("this {what} has no name; JSON cannot hold an inline function"),
@@ -603,6 +685,11 @@ impl Importer<'_, '_> {
         let rest = rest.map(|it| format!(", {} {}", it.key, canonical(&it.item.value)));
         format!("{what} {}{}", name.unwrap_or("without a name"), rest.collect::<String>())
     }
+}
+
+/// The milliseconds of a `delay` that is constant.
+pub(super) fn fixed_ms(delay: &Item) -> Option<u64> {
+    as_str(delay).map_or_else(|| canonical(&delay.value).parse().ok(), duration_ms)
 }
 
 /// The members of `meta.quorate`.

@@ -76,7 +76,7 @@ fn import_text(
         return too_large("the config", MAX_CONFIG_BYTES, report);
     }
     let root = json::read(config, report).filter(|_| !report.has_faults())?;
-    let mut definition = import::definition(&root, name, report)?;
+    let mut definition = import::definition(root, name, report)?;
     if format == Format::Toml {
         remove_nulls(&mut definition, report);
     }
@@ -87,12 +87,12 @@ fn import_text(
         return Some((text, None));
     }
     let checked = parse(&text, format);
-    if let Some(error) = checked.errors.into_iter().next() {
+    if !checked.errors.is_empty() || !checked.warnings.is_empty() {
         // The tree still has the positions of the config, which is what the user edits.
         document::draft(&definition, report);
-        if !report.has_faults() {
-            report.error(Span::default(), &error.path, error.message, error.hint);
-        }
+    }
+    if let Some(error) = checked.errors.into_iter().next().filter(|_| !report.has_faults()) {
+        report.error(Span::default(), &error.path, error.message, error.hint);
     }
     Some((text, checked.definition))
 }

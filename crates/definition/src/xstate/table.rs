@@ -4,6 +4,9 @@ use crate::check::members::find;
 use crate::diagnostic::Span;
 use crate::syntax::tree::{Item, Member, Value};
 
+/// The export code in `docs/xstate.md` replaces each function by a string with this prefix.
+pub(super) const FUNCTION_MARKER: &str = "$function ";
+
 /// An object under construction.
 #[derive(Clone)]
 pub(super) struct Table {
@@ -95,4 +98,13 @@ pub(super) fn is_blank(item: &Item) -> bool {
         Some(members) => members.iter().all(|member| is_blank(&member.item)),
         None => as_list(item).is_empty() || matches!(item.value, Value::Null | Value::Bool(false)),
     }
+}
+
+/// Whether a value is or contains a [`FUNCTION_MARKER`].
+pub(super) fn has_function(item: &Item) -> bool {
+    if let Value::Array(items) = &item.value {
+        return items.iter().any(has_function);
+    }
+    as_str(item).is_some_and(|text| text.starts_with(FUNCTION_MARKER))
+        || as_object(item).is_some_and(|members| members.iter().any(|it| has_function(&it.item)))
 }

@@ -239,6 +239,8 @@ pub(super) struct Names {
     is_valid: fn(&str) -> bool,
     taken: BTreeSet<String>,
     renamed: BTreeMap<String, String>,
+    /// The last number that was appended to each stem.
+    numbers: BTreeMap<String, usize>,
 }
 
 impl Names {
@@ -248,7 +250,7 @@ impl Names {
         is_valid: fn(&str) -> bool,
     ) -> Names {
         let taken = keys.filter(|key| is_valid(key)).map(str::to_owned).collect();
-        Names { is_valid, taken, renamed: BTreeMap::new() }
+        Names { is_valid, taken, renamed: BTreeMap::new(), numbers: BTreeMap::new() }
     }
 
     /// Returns the name for `key`, and reports a new one once.
@@ -265,16 +267,19 @@ impl Names {
         } else if let Some(name) = self.renamed.get(key) {
             return name.clone();
         }
-        let words = key.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+        // `order:*` must not pose as the event `order`.
+        let spelled = key.replace('*', " star ");
+        let words =
+            spelled.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
         let mut stem = words.collect::<Vec<_>>().join("_");
         if !(self.is_valid)(&stem[..stem.len().min(MAX_NAME_BYTES)]) {
             stem = format!("{what}_{stem}").trim_end_matches('_').to_owned();
         }
         // Leave room for a number.
         stem.truncate(MAX_NAME_BYTES - 8);
-        let (mut name, mut number) = (stem.clone(), self.renamed.len() + 1);
+        let (mut name, number) = (stem.clone(), self.numbers.entry(stem.clone()).or_insert(1));
         while !self.taken.insert(name.clone()) {
-            number += 1;
+            *number += 1;
             name = format!("{stem}_{number}");
         }
         report.warning(

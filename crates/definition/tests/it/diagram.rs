@@ -121,8 +121,53 @@ fn random_machines_are_drawn() {
         let (definition, none) = (definition(&source), Counts::new());
         let drawn = text(&definition, &none);
         assert_eq!(svg(&definition, &none).matches("<rect").count(), paths.len(), "{drawn}");
+        assert_eq!(drawn.matches('e').count() - 1, source.matches(".on.e").count(), "{drawn}");
+        if paths.iter().any(|path| path.contains('.')) {
+            assert_no_line_crosses_a_leaf(&definition);
+        }
         assert!((0..paths.len()).all(|n| drawn.contains(&format!("S{n}"))), "{drawn}");
     }
+}
+
+fn assert_no_line_crosses_a_leaf(definition: &Definition) {
+    let image = svg(definition, &Counts::new());
+    let numbers = |tag: &str| -> Vec<u32> {
+        let attributes = tag.split('>').next().unwrap();
+        attributes.split(['"', ',', ' ']).filter_map(|it| it.parse().ok()).collect()
+    };
+    for leaf in image.split("<rect").skip(1).filter(|it| !it.starts_with(" class=\"parent")) {
+        let [x, y, width, height, _] = numbers(leaf)[..] else { panic!("{leaf}") };
+        for line in image.split("<polyline").skip(1).map(numbers) {
+            for segment in line.windows(4).step_by(2) {
+                let overlap = |a: u32, b: u32, start: u32, length: u32| {
+                    a.max(b).min(start + length).checked_sub(a.min(b).max(start))
+                };
+                let across = overlap(segment[0], segment[2], x, width);
+                let down = overlap(segment[1], segment[3], y, height);
+                let length = across.zip(down).map_or(0, |(across, down)| across + down);
+                assert_eq!(length, 0, "{}", text(definition, &Counts::new()));
+            }
+        }
+    }
+}
+
+/// Regression test: the arrow to `Retry` ran along `Fresh`, and seemed to start there.
+#[test]
+fn an_arrow_that_would_cross_a_state_becomes_a_note() {
+    let definition = definition(
+        r#"
+        format = 1
+        machine = "m"
+        version = 1
+        initial = "P"
+        [states.P]
+        initial = "Q"
+        states.Q = { initial = "Fresh", on.claim = "W", states = { Fresh = {}, Retry = {} } }
+        states.W.on.fail = "Q.Retry"
+        "#,
+    );
+    assert_no_line_crosses_a_leaf(&definition);
+    assert!(text(&definition, &Counts::new()).contains("│ fail → P.Q.Retry"));
 }
 
 #[test]

@@ -237,3 +237,9 @@ type = "final"
 const JSON: &str = r#"{"format": 1, "machine": "job", "version": 1, "initial": "Init",
  "meta": {"a": [1, -2, true, null, {"b": "x\u0041\ud83e\udd80\n"}]},
  "states": {"Init": {"on": {"start": [{"target": "Done"}], "noise": "ignore"}}, "Done": {"type": "final"}}}"#;
+
+#[test]
+fn a_duplicate_key_is_shown_as_it_was_written() {
+    let errors = parse("\"a.b\" = 1\n\"a.b\" = 2", Format::Toml).errors;
+    assert!(errors.iter().any(|it| it.message == "duplicate key `\"a.b\"`"), "{errors:?}");
+}

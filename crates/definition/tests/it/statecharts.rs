@@ -278,3 +278,27 @@ fn warns_of_a_timeout_whose_chain_can_meet_a_limit() {
     let expected = "the timeout leaves instances in \"Route\" if a later state is at its `limit`";
     assert_eq!(warnings("states.Busy.limit.max = 1"), [expected]);
 }
+
+#[test]
+fn warns_of_a_comparison_of_state_with_what_is_no_leaf() {
+    let source = r#"
+        format = 1
+        machine = "m"
+        version = 2
+        initial = "Active"
+        context.old = { type = "bool", default = false }
+        migrate = { from = 1, assign = { old = "state == 'Gone'" } }
+        on.a = { guard = "state == 'Active.Trial' || state.startsWith('A')", target = "Active" }
+        on.b = { guard = "!('Active' != state)", target = "Active" }
+        on.c = { assign = { old = "state in ['Active.Trial', 'Trial']" } }
+        states.Active = { initial = "Trial", states.Trial = {} }
+    "#;
+    let checked = quorate_definition::parse(source, quorate_definition::Format::Toml);
+    assert_eq!(checked.errors, []);
+    let hints: Vec<_> = checked.warnings.iter().map(|it| (&*it.path, it.hint.as_deref())).collect();
+    let expected = [
+        ("on.b.guard", Some("for any state inside, write `state.startsWith('Active.')`")),
+        ("on.c.assign.old", Some("did you mean \"Active.Trial\"?")),
+    ];
+    assert_eq!(hints, expected);
+}

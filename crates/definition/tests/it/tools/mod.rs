@@ -1,12 +1,12 @@
-//! Mermaid, Graphviz and a JSON Schema validator read what this crate writes for them.
-//! `bash .ci/install-tools` installs them.
+//! Mermaid, Graphviz and a JSON Schema validator read what this crate writes for them, and XState
+//! writes a config for it. `bash .ci/install-tools` installs them.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use quorate_definition::diagram::{Counts, dot, mermaid};
-use quorate_definition::{Definition, Format, Handler, JSON_SCHEMA, State, StateId, parse};
+use quorate_definition::{Definition, Format, Handler, JSON_SCHEMA, State, StateId, parse, xstate};
 use serde_json::{Value, json};
 
 use crate::diagram::{HOSTILE, definition};
@@ -143,5 +143,29 @@ fn the_schema_accepts_every_example_and_refuses_mistakes() {
     assert_eq!(errors.len(), documents.len());
     for (index, (document, errors)) in documents.iter().zip(errors).enumerate() {
         assert_eq!(errors == json!([]), index < valid.len(), "{document}\n{errors}");
+    }
+}
+
+#[test]
+#[ignore = "needs node and XState"]
+fn the_documented_export_loses_no_function() {
+    let page = include_str!("../../../../../docs/xstate.md");
+    let export = page.split("```js\n").nth(1).unwrap().split("```").next().unwrap();
+    let configs = node(&format!("{export}{}", include_str!("export.js")), &Value::Null);
+    let converted = xstate::import(configs[0].as_str().unwrap(), "m", Format::Toml);
+    assert_eq!((converted.errors.len(), converted.warnings), (8, vec![]));
+    let text = converted.text.unwrap();
+    for expected in [
+        r#"on.SHIP = { target = "b", guard = "TODO: guard and(...)" }"#,
+        r#""TODO: guard not(...)""#,
+        r#""TODO: guard ({ context }) => context.n > 1""#,
+        r#""action assign(...)""#,
+        r#""action raise(...)""#,
+        r#""action () => track()""#,
+        r#"on.SKIP = "ignore""#,
+        "TODO.context",
+        "TODO.invoke",
+    ] {
+        assert!(text.contains(expected), "{expected} in {text}");
     }
 }

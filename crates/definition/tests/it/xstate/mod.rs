@@ -63,7 +63,7 @@ fn a_root_handler_is_exported_without_reenter_which_would_restart_the_machine() 
 #[test]
 fn a_wildcard_that_would_catch_timers_or_done_events_gets_a_warning() {
     let warnings = |a: Value| messages(&imported(&machine(&a)).1.warnings);
-    let child = json!({ "x": { "on": { "*": {} } } });
+    let child = json!({ "x": { "on": { "*": { "actions": [] } } } });
     assert_eq!(
         warnings(json!({ "initial": "x", "states": child, "after": { "100": "b" } })),
         [
@@ -97,9 +97,15 @@ fn an_empty_object_ignores_an_event_and_an_empty_list_is_no_handler() {
     assert_eq!(definition["states"]["a"]["on"], expected);
     assert_eq!(
         messages(&converted.warnings),
-        ["states.a.on.F: left out `[]`, which handles nothing"]
+        [
+            "states.a.on.E: this transition is empty; `JSON.stringify` may have lost its functions",
+            "states.a.on.F: left out `[]`, which handles nothing",
+            "states.a.on.H[1]: this transition is empty; `JSON.stringify` may have lost its functions",
+        ]
     );
-    assert_eq!(exported("states.A.on.E = \"ignore\"").0["states"]["A"]["on"], json!({ "E": {} }));
+    let (config, _) = exported("states.A.on.E = \"ignore\"");
+    assert_eq!(config["states"]["A"]["on"], json!({ "E": { "actions": [] } }));
+    assert_eq!(imported(&config).1.warnings, []);
 }
 
 #[test]
@@ -204,6 +210,85 @@ fn invalid_names_are_renamed_and_reported() {
 }
 
 #[test]
+fn renamed_events_are_numbered_in_turn_and_keep_their_star() {
+    let on = json!({ "a:x": "b", "order:*": "b", "p/q": "b", "p:q": "b", "p;q": "b" });
+    let (definition, converted) = imported(&machine(&json!({ "on": on })));
+    let expected = json!({ "a_x": "b", "order_star": "b", "p_q": "b", "p_q_2": "b", "p_q_3": "b" });
+    assert_eq!(definition["states"]["a"]["on"], expected);
+    assert!(converted.warnings.iter().any(|it| it.message.contains("not a wildcard")));
+}
+
+#[test]
+fn a_comparison_with_a_renamed_state_is_reported() {
+    let back = json!({ "on": { "e": { "target": "a", "guard": cel("state == 'b!'") } } });
+    let config = json!({ "initial": "a", "states": { "a": { "on": { "e": "b!" } }, "b!": back } });
+    let warnings = imported(&config).1.warnings;
+    let warning = warnings.iter().find(|it| it.message.contains("`state` is never")).unwrap();
+    assert_eq!(warning.hint.as_deref(), Some("did you mean \"b\"?"));
+}
+
+#[test]
+fn each_invocation_gets_its_own_events() {
+    let invoke = json!([
+        { "src": "f", "id": "one", "onDone": "b" },
+        { "src": "f", "id": "two", "onDone": "a" },
+        { "src": "g", "onDone": "b" },
+        { "onDone": "a" },
+        { "onDone": "b" },
+    ]);
+    let (definition, _) = imported(&machine(&json!({ "on": { "g.done": "a" }, "invoke": invoke })));
+    let expected = json!({
+        "g.done": "a", "one.done": "b", "two.done": "a", "g_2.done": "b",
+        "invoke.done": "a", "invoke_3.done": "b",
+    });
+    assert_eq!(definition["states"]["a"]["on"], expected);
+}
+
+#[test]
+fn an_edited_delay_keeps_its_change() {
+    let (mut config, _) = exported("states.A.after.n = { delay = \"5m\", target = \"A\" }");
+    assert_eq!(imported(&config).1.warnings, []);
+    config["meta"]["quorate"]["delays"]["n"]["ms"] = 7.into();
+    let (definition, converted) = imported(&config);
+    assert_eq!(definition["states"]["A"]["after"]["n"]["delay"], "7ms");
+    assert!(converted.warnings[0].message.contains("left out `delay`"));
+    config["meta"]["quorate"]["delays"]["n"]["ms"] = 0.5.into();
+    assert_eq!(imported(&config).1.errors.len(), 1);
+}
+
+#[test]
+fn a_list_of_timers_of_xstate_4_is_converted() {
+    let after = json!([
+        { "delay": 1000, "target": "b", "guard": cel("ctx.n > 0") },
+        { "delay": 2000, "target": "b" },
+        { "delay": 1000, "target": "a" },
+    ]);
+    let (definition, converted) = imported(&machine(&json!({ "after": after })));
+    let first =
+        json!([{ "target": "b", "guard": "ctx.n > 0" }, { "target": "a", "reenter": true }]);
+    assert_eq!(definition["states"]["a"]["after"], json!({ "1s": first, "2s": "b" }));
+    assert_eq!(converted.errors, []);
+    assert_eq!(imported(&machine(&json!({ "after": [{ "target": "b" }] }))).1.errors.len(), 1);
+}
+
+#[test]
+fn a_function_marker_in_the_context_is_reported_unless_it_is_declared() {
+    let mut config = machine(&json!({}));
+    config["context"]["n"] = json!({ "f": "$function () => 1" });
+    assert_eq!(
+        messages(&imported(&config).1.errors),
+        ["context.n: a field cannot hold a JavaScript function"]
+    );
+    exported("context.s = { type = \"string\", default = \"$function f\" }\nstates.A = {}");
+}
+
+#[test]
+fn the_checker_recognizes_a_config() {
+    let errors = parse(&machine(&json!({ "entry": "x" })).to_string(), Format::Json).errors;
+    assert!(errors[0].hint.as_ref().unwrap().contains("`quorate convert`"));
+}
+
+#[test]
 fn the_types_of_the_context_are_inferred() {
     let config = r#"{"initial": "a", "states": {"a": {}}, "context": {
         "count": 0, "ratio": 1.0, "name": "", "on": true, "error": null, "items": [], "ids": [1],
@@ -245,8 +330,9 @@ fn what_cannot_be_converted_is_reported_and_fails_the_check() {
     let place =
         |it: &Diagnostic| format!("{}:{} {}: {}\n", it.line, it.column, it.path, it.message);
     insta::assert_snapshot!(converted.errors.iter().map(place).collect::<String>() + "\n" + &text);
-    let mut refused: Vec<usize> =
-        parse(&text, Format::Toml).errors.iter().map(|it| it.line).collect();
+    let errors = parse(&text, Format::Toml).errors;
+    assert!(errors.iter().all(|it| it.message == "unfinished conversion"), "{errors:#?}");
+    let mut refused: Vec<usize> = errors.iter().map(|it| it.line).collect();
     refused.dedup();
     let marked = (1..).zip(text.lines()).filter(|(_, line)| line.contains("TODO"));
     assert_eq!(refused, marked.map(|(number, _)| number).collect::<Vec<usize>>());

@@ -211,7 +211,7 @@ struct Oracle(Child);
 impl Oracle {
     fn start() -> Oracle {
         let page = include_str!("../../../../../../docs/xstate.md");
-        let setup = page.split("```js\n").nth(1).unwrap().split("```").next().unwrap();
+        let setup = page.split("```js\n").nth(2).unwrap().split("```").next().unwrap();
         let mut node = Process::new("node");
         node.args([
             "--input-type=module",

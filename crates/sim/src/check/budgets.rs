@@ -15,6 +15,8 @@ pub(crate) struct Budgets {
     /// For each node that was leader in its last turn: its term, and the size of its uncommitted
     /// log entries in bytes.
     led: ByNode<Option<(Term, usize)>>,
+    /// The size of the largest command so far, in bytes.
+    max_command_bytes: usize,
 }
 
 /// The bytes that a node holds in memory after a turn.
@@ -32,6 +34,11 @@ impl Budgets {
     /// See `Checks::switch_process`.
     pub(super) fn switch_process(&mut self, node: NodeId) {
         self.led.switch_process(node);
+    }
+
+    /// Raft accepts and sends a single command even if it exceeds a limit.
+    pub(crate) fn on_proposal(&mut self, command_bytes: usize) {
+        self.max_command_bytes = self.max_command_bytes.max(command_bytes);
     }
 
     /// Checks the memory limits of a node after its turn. Returns the names of the limits that are
@@ -78,9 +85,10 @@ impl Budgets {
         let led = self.led.of(held.node);
         let before = led.filter(|(term, _)| Some(*term) == held.leads);
         *led = held.leads.map(|term| (term, held.uncommitted_bytes));
+        let own_bytes = MAX_OWN_BYTES + self.max_command_bytes;
         let max_uncommitted_bytes =
-            before.map(|(_, bytes)| bytes.max(limits.max_uncommitted_bytes) + MAX_OWN_BYTES);
-        let max_message_bytes = limits.max_append_bytes.max(MAX_OWN_BYTES);
+            before.map(|(_, bytes)| bytes.max(limits.max_uncommitted_bytes) + own_bytes);
+        let max_message_bytes = limits.max_append_bytes.max(own_bytes);
         let budgets = [
             ("uncommitted", held.uncommitted_bytes, max_uncommitted_bytes),
             (
@@ -99,8 +107,8 @@ impl Budgets {
     }
 }
 
-/// The bytes by which a leader may exceed a limit in one turn. They cover its no-op entry, a
-/// membership entry and one proposal.
+/// The bytes by which a leader may exceed a limit in one turn, besides one command. They cover its
+/// no-op entry, a membership entry and the envelope of a proposal.
 const MAX_OWN_BYTES: usize = 2 << 10;
 /// The approximate size of a client's command. The limit on uncommitted or pending bytes counts as
 /// reached when a command of this size no longer fits.

@@ -308,12 +308,15 @@ impl Process {
         self.ticket_last += 1;
         let ticket = Ticket(self.ticket_last);
         let input = match &request.kind {
-            RequestKind::Propose(command) => Input::Propose {
-                ticket,
-                command: command.clone(),
-                explain: false,
-                timeout_ticks: None,
-            },
+            RequestKind::Propose(command) => {
+                env.checks.budgets.on_proposal(command.body.len());
+                Input::Propose {
+                    ticket,
+                    command: command.clone(),
+                    explain: false,
+                    timeout_ticks: None,
+                }
+            }
             RequestKind::Read { .. } => Input::Read { ticket },
         };
         self.requests.insert(ticket, request);

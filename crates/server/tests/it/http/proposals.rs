@@ -112,7 +112,7 @@ async fn a_proposal_needs_an_event_or_a_state_and_no_unknown_fields() {
         r#"{"event":1}"#,
         r#"{"event":"go","data":[]}"#,
         r#"{"event":"","data":{}}"#,
-        r#"{"event":"no good"}"#,
+        r#"{"event":"no good!"}"#,
     ] {
         let (status, problem) = cluster.post(PROPOSALS, bad).await;
         assert_eq!(

@@ -66,12 +66,14 @@ impl Tree {
             .age_cutoff(0.25);
         // The tables of commits and of the first level are rewritten too soon to compress them.
         let compression = [CompressionType::None, CompressionType::None, CompressionType::Lz4];
+        // Partitions go through the cache, so memory does not grow with the data. The first two
+        // levels are bounded, and every lookup visits them.
+        let is_partitioned = [false, false, true];
         let lsm = Config::new(directory, seqno.clone(), SequenceNumberCounter::default())
             .use_cache(Arc::new(Cache::with_capacity_bytes(cache_bytes)))
             .use_descriptor_table(Some(Arc::clone(&descriptors)))
-            // Partitions go through the cache, so memory does not grow with the data.
-            .index_block_partitioning_policy(PartitioningPolicy::all(true))
-            .filter_block_partitioning_policy(PartitioningPolicy::all(true))
+            .index_block_partitioning_policy(PartitioningPolicy::new(is_partitioned))
+            .filter_block_partitioning_policy(PartitioningPolicy::new(is_partitioned))
             .data_block_compression_policy(CompressionPolicy::new(compression))
             .with_kv_separation(Some(blobs))
             .with_compaction_filter_factory(Some(Arc::new(hooks.clone())))

@@ -77,6 +77,7 @@ pub struct Definition {
     pub(crate) history_limit: Option<u64>,
     pub(crate) tree: Tree,
     pub(crate) has_actions: bool,
+    pub(crate) has_limits: bool,
     /// Indexed by [`TimerId`].
     pub(crate) timers: Vec<Timer>,
     /// The names of the events and the wildcards, sorted by their bytes.
@@ -149,6 +150,15 @@ impl Definition {
     /// Returns the `limit.max` of `state`, if it has one, and the index of its `limit.per` field.
     pub fn declared_limit(&self, state: StateId) -> Option<(u64, Option<usize>)> {
         self.get(state).limit.as_ref().map(|limit| (limit.max, limit.per))
+    }
+
+    /// Returns the [`ancestors`](Self::ancestors) of `state` that have a `limit`, each with its
+    /// [`declared_limit`](Self::declared_limit).
+    #[inline]
+    pub fn limits(&self, state: StateId) -> impl Iterator<Item = (StateId, u64, Option<usize>)> {
+        // Every transition asks several times, and most machines have no limit.
+        let states = self.ancestors(state).take_while(|_| self.has_limits);
+        states.filter_map(|state| self.declared_limit(state).map(|(max, per)| (state, max, per)))
     }
 
     /// Returns the indexes of the context fields in `indexes`, in ascending order.

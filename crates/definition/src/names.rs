@@ -117,9 +117,10 @@ fn check_characters(
     if text.len() > MAX_NAME_BYTES {
         return Err(NameError::NameTooLong(text.len()));
     }
-    let is_separator = |c: char| u8::try_from(c).is_ok_and(|byte| separators.contains(&byte));
-    let is_valid = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-' || is_separator(c);
-    match text.chars().find(|c| !is_valid(*c)) {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
+    let at = text.bytes().position(|byte| !is_plain(byte) && !separators.contains(&byte));
+    // All earlier bytes are ASCII, so a character starts there.
+    match at.and_then(|at| text[at..].chars().next()) {
         Some(other) => Err(invalid(other)),
         None => Ok(()),
     }

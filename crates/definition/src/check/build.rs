@@ -61,6 +61,7 @@ pub(crate) fn build(draft: &Draft) -> Definition {
         canonical_json: canonical_json.into(),
         history_limit: draft.history,
         has_actions: all().any(|state| !state.entry.is_empty() || !state.exit.is_empty()),
+        has_limits: all().any(|state| state.limit.is_some()),
         timers,
         wildcards: wildcards.into_iter().map(|key| (number(key), readable(key))).collect(),
         context: draft.context.clone(),

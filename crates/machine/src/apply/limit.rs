@@ -34,10 +34,9 @@ pub(crate) fn limits<'a>(
     definition: &'a Definition,
     (leaf, context): Position<'a>,
 ) -> impl Iterator<Item = Limit<'a>> {
-    definition.ancestors(leaf).filter_map(|state| {
-        let (max, per) = definition.declared_limit(state)?;
+    definition.limits(leaf).map(|(state, max, per)| {
         let group = per.map(|field| &context[field]);
-        Some(Limit { state: definition.state_name(state), max, group })
+        Limit { state: definition.state_name(state), max, group }
     })
 }
 

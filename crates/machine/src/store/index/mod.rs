@@ -70,10 +70,10 @@ impl IndexEntries {
 impl Loaded<'_> {
     pub(super) fn index_entries(&self) -> IndexEntries {
         let Loaded { instance, definition, .. } = self;
-        let group = |state| {
-            let per = definition.declared_limit(state)?.1?;
-            Some((state, keys::value(&instance.context[per])))
-        };
+        let mut groups = Vec::new();
+        for (state, _, per) in definition.limits(instance.state) {
+            groups.extend(per.map(|field| (state, keys::value(&instance.context[field]))));
+        }
         IndexEntries {
             definition: Arc::clone(definition),
             version: self.version,
@@ -85,7 +85,7 @@ impl Loaded<'_> {
                 .scheduled()
                 .next()
                 .map(|it| (it.at_ms.max(it.started_ms), instance.entered)),
-            groups: definition.ancestors(instance.state).filter_map(group).collect(),
+            groups,
             machine: self.machine,
             declared: self.has_indexes.then(|| Indexed::of(self)),
         }

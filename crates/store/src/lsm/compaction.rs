@@ -21,7 +21,7 @@ use super::{lock, space};
 
 const TABLE_BYTES: u64 = 16 << 20;
 /// The tables of commits are merged when there are this many.
-const MERGE_THRESHOLD: u8 = 16;
+const MERGE_THRESHOLD: u8 = 6;
 /// Commits wait at this many unmerged runs. Every lookup has to visit each of them.
 const MAX_NEW_RUNS: usize = 48;
 const MIN_GARBAGE_BYTES: u64 = 1 << 20;

@@ -112,6 +112,10 @@ fn ranges_start_and_end_anywhere_in_a_large_table() {
     let directory = tempfile::tempdir().unwrap();
     let (store, mut model) = (open(directory.path()), Model::new());
     commit(&store, &mut model, (0..8_000).map(|n| (2 * n, Some(noise(n, 200))))).unwrap();
+    // Garbage causes a major compaction, whose tables have partitions.
+    commit(&store, &mut model, (0..200).map(|n| (2 * n + 1, Some(noise(n, 20_000))))).unwrap();
+    commit(&store, &mut model, (0..200).map(|n| (2 * n + 1, None))).unwrap();
+    wait_until("the tables are merged", || files(&directory.path().join("tables")).len() == 1);
     for from in (0..16_000).step_by(3) {
         assert_eq!(store.get(&key(from)).unwrap().as_ref(), model.get(&key(from)));
         let found = store.range(&key(from), &key(from + 3)).map(|entry| entry.unwrap().0);

@@ -64,7 +64,8 @@ pub use quorate_definition::meter::Meter;
 pub use quorate_definition::{
     BUILT_IN, Checked, Definition, Diagnostic, Format, Hash, JSON_SCHEMA, MAX_ID_BYTES,
     MAX_NAME_BYTES, MAX_SOURCE_BYTES, NameError, Severity, Span, StateId, check_event, check_id,
-    check_name, check_path, diagram, did_you_mean, is_within_path, parse, parse_bytes, xstate,
+    check_name, check_path, diagram, did_you_mean, is_wildcard, is_within_path, parse, parse_bytes,
+    xstate,
 };
 pub use registry::{ApplyObserver, MAX_FEATURE_LEVEL, Registry};
 pub use store::View;

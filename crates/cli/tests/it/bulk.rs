@@ -30,6 +30,32 @@ fn run(dev: &Dev, line: &str) -> Run {
     dev.run(&line.split(' ').collect::<Vec<_>>())
 }
 
+/// Regression test: such a filter matched nothing, or with `!=` everything.
+#[test]
+fn a_filter_must_compare_state_with_a_leaf_of_a_version_in_use() {
+    let (dir, dev) = start();
+    let run = |line: &str| run(&dev, line);
+    run("create job/old").check(0, &[]);
+    let misspelled = r#"err:`state` is never "Opne": there is no such state; did you mean "Open"?"#;
+    for (command, code) in [
+        ("list job", 2),
+        ("count job", 2),
+        ("take job --state Open touch", 3),
+        ("bulk propose job touch", 3),
+    ] {
+        run(&format!("{command} --where state!='Opne'")).check(code, &[misspelled]);
+    }
+
+    let nested = r#"{"format": 1, "machine": "job", "version": 2, "initial": "Up", "states":
+        {"Up": {"initial": "Idle", "states": {"Idle": {"on": {"touch": "Idle"}}}}}}"#;
+    dev.run(&["apply", &write(dir.path(), "job.json", nested)]).check(0, &[]);
+    run("create job/new").check(0, &[]);
+    run("list job --where state=='Up'").check(2, &["err:state.startsWith('Up.')"]);
+    run("list job --where state=='Open'||state=='Up.Idle'").check(0, &["out:old", "out:new"]);
+    // Only the old version has this field.
+    run("list job --where ctx.n==0&&state=='Opne'").check(2, &["err:is never"]);
+}
+
 #[test]
 fn each_outcome_has_its_exit_code() {
     let (_dir, dev) = start();

@@ -186,7 +186,7 @@ impl Expression {
     }
 
     /// The string literals that `state` is compared with by `==`, `!=` or `in`.
-    pub(crate) fn compared_states(&self) -> Vec<&str> {
+    pub fn compared_states(&self) -> Vec<&str> {
         let mut names = Vec::new();
         self.root.compared_states(&mut names);
         names

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_definition::Definition;
 use quorate_definition::expr::{CompileError, Data, Expression, Scope};
 use quorate_definition::meter::{FIELD_COST, Meter};
+use quorate_definition::{Definition, quoted};
 
-use crate::apply::cost::LOOKUP_COST;
+use crate::apply::cost::{LOOKUP_COST, VERSION_COST};
 use crate::store::instance::Loaded;
 use crate::store::machine::Machine;
 
@@ -22,6 +22,31 @@ pub(crate) struct Condition<'a> {
     now_ms: u64,
 }
 
+/// Why a filter expression is invalid.
+pub(crate) enum ConditionError {
+    Compile(CompileError),
+    /// It compares `state` with this text, which is not the path of a leaf.
+    NotALeaf(String),
+}
+
+impl ConditionError {
+    /// Formats the error with a hint. `text` is the expression.
+    pub(crate) fn describe(&self, text: &str, machine: &Machine) -> String {
+        let name = match self {
+            ConditionError::Compile(error) => return error.describe(text),
+            ConditionError::NotALeaf(name) => name,
+        };
+        let problem = if machine.has_state(name) {
+            format!("it is always a leaf; for any state inside, write state.startsWith('{name}.')")
+        } else if let Some(similar) = machine.similar_state(name) {
+            format!("there is no such state; did you mean {similar:?}?")
+        } else {
+            "there is no such state".to_owned()
+        };
+        format!("`state` is never {}: {problem}", quoted(name))
+    }
+}
+
 impl<'a> Condition<'a> {
     /// Parses a condition. It must be valid for the newest version of the machine, or for an older
     /// version that still has instances.
@@ -30,16 +55,21 @@ impl<'a> Condition<'a> {
         machine: &Machine,
         now_ms: u64,
         meter: &Meter,
-    ) -> Result<Condition<'a>, CompileError> {
+    ) -> Result<Condition<'a>, ConditionError> {
         let mut versions = BTreeMap::new();
         if let Some(text) = text {
             let latest = machine.latest();
             let read_latest = read(text, latest, meter);
-            let fits = |old: &Arc<Definition>| read(text, old, meter).is_ok();
-            if let Err(error) = &read_latest
-                && !machine.versions_in_use().rev().take_while(|_| !meter.is_exhausted()).any(fits)
-            {
-                return Err(error.clone());
+            match &read_latest {
+                Ok(filter) => check_states(filter, machine, meter)?,
+                Err(error) => {
+                    let older = machine.versions_in_use().rev();
+                    let filter = older
+                        .take_while(|_| !meter.is_exhausted())
+                        .find_map(|old| read(text, old, meter).ok())
+                        .ok_or_else(|| ConditionError::Compile(error.clone()))?;
+                    check_states(&filter, machine, meter)?;
+                }
             }
             versions.insert(latest.version(), read_latest.ok());
         }
@@ -75,6 +105,22 @@ impl<'a> Condition<'a> {
         };
         found.as_ref().is_some_and(|condition| condition.eval(&scope) == Ok(Data::Bool(true)))
     }
+}
+
+/// Refuses a misspelled state, with which the filter would silently match nothing, or everything.
+fn check_states(
+    filter: &Expression,
+    machine: &Machine,
+    meter: &Meter,
+) -> Result<(), ConditionError> {
+    for name in filter.compared_states() {
+        let is_leaf = |it: &Arc<Definition>| it.state(name).is_some_and(|state| it.is_leaf(state));
+        let mut older = machine.versions_in_use().rev().inspect(|_| meter.charge(VERSION_COST));
+        if !is_leaf(machine.latest()) && !older.any(is_leaf) {
+            return Err(ConditionError::NotALeaf(name.to_owned()));
+        }
+    }
+    Ok(())
 }
 
 fn read(text: &str, definition: &Definition, meter: &Meter) -> Result<Expression, CompileError> {

@@ -1,9 +1,10 @@
 //! Completes a rejection with the details that `apply` leaves out.
 
 use quorate_api::outcome::Rejection;
-use quorate_definition::expr::Expression;
+use quorate_definition::meter::Meter;
 use quorate_definition::{Definition, did_you_mean, is_wildcard};
 
+use crate::apply::condition::Condition;
 use crate::command::reason::{FieldSource, Reason};
 use crate::command::reply::Rejected;
 use crate::query::QueryError;
@@ -43,8 +44,10 @@ impl View {
 
     fn detail(&self, reason: &Reason, definition: Option<&Definition>) -> Option<String> {
         if let Reason::InvalidCondition { condition } = reason {
-            let error = Expression::parse_filter(condition, definition?.context()).err()?;
-            return Some(QueryError::Condition { what: error.describe(condition) }.to_string());
+            let machine = self.head.machines.get(definition?.name())?;
+            let error = Condition::new(Some(condition), machine, 0, &Meter::default()).err()?;
+            let what = error.describe(condition, machine);
+            return Some(QueryError::Condition { what }.to_string());
         }
         let name = reason.unknown_name()?;
         let similar = did_you_mean(

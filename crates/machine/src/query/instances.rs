@@ -58,7 +58,7 @@ impl<'a> Selection<'a> {
         state.map_or(Ok(()), |state| machine.check_state(state))?;
         let condition =
             Condition::new(text, machine, filter.now_ms, &Meter::default()).map_err(|error| {
-                QueryError::Condition { what: error.describe(text.unwrap_or_default()) }
+                QueryError::Condition { what: error.describe(text.unwrap_or_default(), machine) }
             })?;
         let (latest, parsed) = (machine.latest(), condition.parsed(machine.latest().version()));
         let equalities = parsed.map(|it| it.equalities(latest.context())).unwrap_or_default();

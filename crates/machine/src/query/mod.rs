@@ -273,9 +273,13 @@ impl Machine {
         Err(QueryError::UnknownState {
             machine: self.latest().name().to_owned(),
             state: state.to_owned(),
-            suggestion: did_you_mean(state, self.state_names().take(MAX_SUGGESTION_CANDIDATES))
-                .map(str::to_owned),
+            suggestion: self.similar_state(state).map(str::to_owned),
         })
+    }
+
+    /// The state of the newest version that `state` may be a misspelling of.
+    pub(crate) fn similar_state(&self, state: &str) -> Option<&str> {
+        did_you_mean(state, self.state_names().take(MAX_SUGGESTION_CANDIDATES))
     }
 
     /// The states of the newest version.

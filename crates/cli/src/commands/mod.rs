@@ -9,7 +9,10 @@ mod debug;
 mod doctor;
 mod instance;
 pub(crate) mod machine;
+mod man;
 pub(crate) mod node;
+#[cfg(test)]
+mod reference;
 mod storage;
 mod top;
 mod watch;
@@ -66,6 +69,7 @@ pub(crate) fn command_line() -> clap::Command {
         "log",
         "recover",
         "completions",
+        "man",
     ]
     .map(|name| (name, &all_flags));
     let nodes = ["server", "config"].map(|name| (name, &client_flags));
@@ -169,6 +173,8 @@ pub(crate) enum Command {
     Debug(debug::DebugCommand),
     /// Print a shell completion script
     Completions(completions::CompletionsArgs),
+    /// Write a man page for each command
+    Man(man::ManArgs),
 }
 
 /// Runs a command. The client is created on demand, so offline commands work even if
@@ -216,5 +222,6 @@ pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, C
         Command::Config(command) => node::config::run(output, global, &command),
         Command::Debug(command) => debug::run(output, global, command).await,
         Command::Completions(args) => completions::run(&args),
+        Command::Man(args) => man::run(&args),
     }
 }

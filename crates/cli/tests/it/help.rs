@@ -34,6 +34,19 @@ fn help_of_every_command() {
 }
 
 #[test]
+fn every_command_has_a_man_page() {
+    let dir = tempfile::tempdir().unwrap();
+    let pages = dir.path().join("man/man1");
+    quorate(&["man", &pages.to_string_lossy()]).check(0, &[]);
+    let page = |name: &str| std::fs::read_to_string(pages.join(name)).unwrap();
+    assert!(page("quorate.1").contains(r"quorate\-backup(1)"));
+    let restore = page("quorate-backup-restore.1");
+    assert!(restore.contains(r"\-\-data\-dir") && restore.contains(env!("CARGO_PKG_VERSION")));
+    assert!(!pages.join("quorate-help.1").exists());
+    quorate(&["man", &pages.join("quorate.1").to_string_lossy()]).check(1, &["err:cannot write"]);
+}
+
+#[test]
 fn usage_errors() {
     let cases: &[&[&str]] = &[
         &["frobnicate"],

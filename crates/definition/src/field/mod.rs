@@ -146,10 +146,20 @@ impl Field {
         self.parts.first().filter(|_| !matches!(self.kind, Type::Object(_)))
     }
 
+    /// Returns the declarations of the members of an object, sorted by name. Other types have none.
+    pub fn members(&self) -> &[Field] {
+        if let Type::Object(_) = self.kind { &self.parts } else { &[] }
+    }
+
     /// Returns the declaration of a member of an object.
     pub fn member(&self, name: &str) -> Option<&Field> {
-        let members = if let Type::Object(_) = self.kind { &self.parts[..] } else { &[] };
+        let members = self.members();
         Some(&members[position(members, name)?])
+    }
+
+    /// Returns the values of an enum, sorted. Other types have none.
+    pub fn values(&self) -> &[String] {
+        &self.values
     }
 
     /// Whether the field is not an enum, or has this value.

@@ -6,7 +6,8 @@
 //!
 //! Requests reject unknown fields, because a typo in `expect` would otherwise silently drop a
 //! precondition. Responses ignore unknown fields, so that an older client can talk to a newer
-//! server.
+//! server. Later releases add fields to both: responses are `#[non_exhaustive]`, and requests must
+//! be built with `..Default::default()`.
 //!
 //! ```
 //! use quorate_api::problem::{Problem, ProblemCode, WasApplied};

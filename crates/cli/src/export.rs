@@ -248,6 +248,7 @@ impl Exporter<'_> {
             HistoryKind::Rejected { event, to, state, code } if self.args.rejections => {
                 ("rejected", event, Some(state), to, Some(code.as_str()))
             }
+            HistoryKind::Other => ("other", label("(other)"), None, None, None),
             HistoryKind::Rejected { .. } | HistoryKind::Deleted { .. } | HistoryKind::Defined => {
                 return Ok(());
             }

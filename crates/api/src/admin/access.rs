@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// The built-in roles, lowest first. Each includes the permissions of those before it.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub enum Role {
     /// May read machines, instances and the state of the cluster.
     Reader,
@@ -155,6 +156,7 @@ const MAX_NAME_BYTES: usize = 64;
 /// The response to `GET /v1/access`: what the caller may do.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct Access {
     /// The name of the caller. Absent if the server runs without TLS, and so does not authenticate
     /// callers.
@@ -165,7 +167,7 @@ pub struct Access {
 }
 
 /// The body of `PUT /v1/principals/{name}`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AddPrincipal {
@@ -180,6 +182,7 @@ pub struct AddPrincipal {
 /// The response to a change of a principal. It is sent once the change is in effect on every node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct PrincipalChanged {
     /// The principal name.
     pub name: String,
@@ -191,6 +194,7 @@ pub struct PrincipalChanged {
 /// The response to `GET /v1/principals`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct PrincipalList {
     /// All principals, sorted by name.
     pub principals: Vec<PrincipalRow>,
@@ -199,6 +203,7 @@ pub struct PrincipalList {
 /// One principal in a list. The token is not included, because the cluster stores only its hash.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct PrincipalRow {
     /// The principal name.
     pub name: String,

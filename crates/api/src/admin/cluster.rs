@@ -47,6 +47,7 @@ impl FromStr for NodeId {
 /// respond.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct ClusterStatus {
     /// The id of the cluster to which the reporting node belongs: 32 hex digits. Absent until the
     /// cluster is bootstrapped.
@@ -79,6 +80,7 @@ pub struct ClusterStatus {
 /// `GET /v1/webhooks`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct FailingWebhook {
     /// The webhook name.
     pub name: String,
@@ -107,6 +109,7 @@ impl ClusterStatus {
 /// The state of one member.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct Member {
     /// The node id.
     pub id: NodeId,
@@ -219,6 +222,7 @@ pub struct StateChecksum {
 /// One member that did not respond.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct MemberFailure {
     /// The node id.
     pub id: NodeId,
@@ -249,6 +253,7 @@ pub struct Transfer {
 /// The response to `POST /v1/cluster/transfer`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct LeadershipTransferred {
     /// The current leader.
     pub leader: NodeId,
@@ -282,6 +287,19 @@ pub struct AddMember {
     pub max_engine_level: Option<u64>,
 }
 
+impl Default for AddMember {
+    fn default() -> AddMember {
+        AddMember {
+            id: None,
+            peer: String::new(),
+            voter: yes(),
+            replaces: None,
+            max_feature_level: None,
+            max_engine_level: None,
+        }
+    }
+}
+
 fn yes() -> bool {
     true
 }
@@ -289,6 +307,7 @@ fn yes() -> bool {
 /// The response to `POST /v1/cluster/members`: the identity of the new node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct MemberAdded {
     /// The node id.
     pub id: NodeId,
@@ -299,13 +318,14 @@ pub struct MemberAdded {
 /// The response to a promotion or a removal.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct MemberChanged {
     /// The node id.
     pub id: NodeId,
 }
 
 /// The body of `POST /v1/sessions`. If the session is already open, nothing changes.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct OpenSession {
@@ -317,6 +337,7 @@ pub struct OpenSession {
 /// The response to `POST /v1/sessions`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct SessionOpened {
     /// The session id.
     pub id: String,
@@ -325,6 +346,7 @@ pub struct SessionOpened {
 /// The response to `GET /v1/config`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct NodeConfig {
     /// The node id.
     pub node: NodeId,
@@ -335,6 +357,7 @@ pub struct NodeConfig {
 /// A setting of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct SettingValue {
     /// The name of the setting: `section.key`.
     pub key: String,
@@ -349,6 +372,7 @@ pub struct SettingValue {
 /// The response to `/livez` and `/readyz`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct Health {
     /// Whether all checks passed, apart from the checks in `?exclude=`.
     pub ok: bool,
@@ -361,6 +385,7 @@ pub struct Health {
 /// The result of one check of `/livez` or `/readyz`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct HealthCheck {
     /// The name of the health check. Pass it in `?exclude=` to ignore the check.
     pub name: String,

@@ -13,6 +13,7 @@ use crate::webhooks::WebhookState;
 /// The kinds of problems, most severe first.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub enum FindingCode {
     /// No node responds.
     NoResponse,
@@ -65,6 +66,7 @@ impl FindingCode {
 
 /// A problem of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct Finding {
     /// The kind of the problem.
     pub code: FindingCode,
@@ -278,6 +280,7 @@ fn failing_webhook(webhook: &FailingWebhook) -> Finding {
             "its receiver responded 410 Gone",
             "delete it, or fix the receiver and run `quorate webhook resume`",
         ),
+        WebhookState::Other => ("it is stopped", "a newer `quorate` can tell why"),
         WebhookState::Compacted => (
             "its next event has been compacted",
             "resynchronize the receiver, then give it a new position with `quorate webhook set --from`",

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// The body of `PUT /v1/log-level`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct LogLevel {
@@ -14,6 +14,7 @@ pub struct LogLevel {
 /// The response to `PUT /v1/log-level`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct LogLevelChanged {
     /// The new log level.
     pub level: String,

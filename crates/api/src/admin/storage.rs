@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The storage quota and the retention of the feed.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct StorageSettings {
     /// The size of all definitions, instances and histories at which the cluster stops accepting new
     /// instances and definitions, in bytes.
@@ -49,6 +50,7 @@ pub struct StorageChange {
 /// The response to `GET /v1/storage` and `PUT /v1/storage`.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct StorageUsage {
     /// The current settings.
     pub settings: StorageSettings,

@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::feed::{Event, EventFilter, Position, Start};
 use crate::history::HistoryKind;
@@ -64,6 +64,7 @@ pub struct RotateSecret {
 /// The response to `GET /v1/webhooks`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct WebhookList {
     /// All webhooks, sorted by name.
     pub webhooks: Vec<WebhookStatus>,
@@ -72,6 +73,7 @@ pub struct WebhookList {
 /// The settings and the delivery progress of one webhook.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct WebhookStatus {
     /// The webhook name.
     pub name: String,
@@ -79,6 +81,7 @@ pub struct WebhookStatus {
     pub url: String,
     /// Selects the events that the webhook receives.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(deserialize_with = "filter_with_unknown_fields")]
     pub filter: EventFilter,
     /// Whether the webhook receives events, or why not.
     pub state: WebhookState,
@@ -100,10 +103,25 @@ pub struct WebhookStatus {
     pub error: Option<String>,
 }
 
+/// A filter refuses unknown fields in requests, but a newer server may send some.
+fn filter_with_unknown_fields<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<EventFilter, D::Error> {
+    #[derive(Deserialize)]
+    struct Known {
+        machine: Option<String>,
+        id: Option<String>,
+        state: Option<String>,
+    }
+    let Known { machine, id, state } = Known::deserialize(deserializer)?;
+    Ok(EventFilter { machine, id, state })
+}
+
 /// Whether the cluster delivers events to a webhook.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub enum WebhookState {
     /// Events are delivered to the webhook.
     Active,
@@ -117,11 +135,15 @@ pub enum WebhookState {
     Compacted,
     /// Delivery stopped because the receiver responded `410 Gone`. `PUT` resumes it.
     Disabled,
+    /// A state that this client does not know.
+    #[serde(other)]
+    Other,
 }
 
 /// The response to a request that changes a webhook.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct WebhookChanged {
     /// The webhook name.
     pub name: String,
@@ -136,6 +158,7 @@ pub struct WebhookChanged {
 /// The response to `GET /v1/webhooks/{name}/parked`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct ParkedPage {
     /// The parked events, oldest first.
     pub parked: Vec<ParkedEvent>,
@@ -147,6 +170,7 @@ pub struct ParkedPage {
 /// An event that a webhook has given up on. It is kept until it is redelivered or discarded.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct ParkedEvent {
     /// The `webhook-id` of its message.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
@@ -181,6 +205,7 @@ pub struct SelectParked {
 /// The response to a request that redelivers or discards parked events.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct ParkedChanged {
     /// The webhook name.
     pub name: String,
@@ -192,6 +217,7 @@ pub struct ParkedChanged {
 
 /// The body of a request to a webhook's receiver.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct Message {
     /// `instance.` or `machine.`, followed by the event's `outcome`, as in `instance.committed`.
     #[serde(rename = "type")]
@@ -214,6 +240,7 @@ impl From<Event> for Message {
             HistoryKind::Deleted { .. } => "deleted",
             HistoryKind::Defined => "defined",
             HistoryKind::Rejected { .. } => "rejected",
+            HistoryKind::Other => "other",
         };
         let timestamp = Start::TimeMs(event.record.time_ms).to_string();
         Message { kind: format!("{subject}.{outcome}"), timestamp, data: event }

@@ -7,6 +7,7 @@ use serde_json::Value;
 /// same definition before.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct DefinitionApplied {
     /// The machine name.
     pub machine: String,
@@ -28,6 +29,7 @@ pub struct DefinitionApplied {
 /// An error or a warning about the source of a definition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct DefinitionError {
     /// The line in the source, from 1.
     pub line: u64,
@@ -47,6 +49,7 @@ pub struct DefinitionError {
 /// The response to `GET /v1/machines`: one page.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct MachineList {
     /// The machines of this page, sorted by name.
     pub machines: Vec<MachineSummary>,
@@ -58,6 +61,7 @@ pub struct MachineList {
 /// One machine in a list.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct MachineSummary {
     /// The machine name.
     pub machine: String,
@@ -80,6 +84,7 @@ pub struct MachineSummary {
 /// The response to `GET /v1/machines/{machine}`: one definition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct MachineDefinition {
     /// The machine name.
     pub machine: String,

@@ -16,6 +16,7 @@ use crate::history::HistoryRecord;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "openapi", schema(bound = ""))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct Event<D = Map<String, Value>> {
     /// The position of the event. A reader that sends it as `from` gets the events after it.
     pub position: Position,

@@ -13,6 +13,7 @@ pub const MAX_ORIGINAL_TIME_MS: u64 = 253_402_300_799_999;
 /// The response to `GET /v1/machines/{machine}/histories`: the histories of some instances.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct HistoryList {
     /// The first page of each history, sorted by id. If one has `next`, read its rest from the
     /// instance's own history. The list may be short or empty even though more pages follow.
@@ -31,6 +32,7 @@ pub struct HistoryList {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "openapi", schema(bound = ""))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct HistoryPage<D = Map<String, Value>> {
     /// The machine name.
     pub machine: String,
@@ -56,6 +58,7 @@ pub struct HistoryPage<D = Map<String, Value>> {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "openapi", schema(bound = ""))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct HistoryRecord<D = Map<String, Value>> {
     /// What happened.
     #[serde(flatten)]
@@ -97,6 +100,7 @@ pub struct HistoryRecord<D = Map<String, Value>> {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(tag = "outcome", rename_all = "snake_case")]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub enum HistoryKind {
     /// The instance was created.
     Created {
@@ -156,6 +160,9 @@ pub enum HistoryKind {
         /// The reason for the rejection.
         code: RejectionCode,
     },
+    /// A kind of change that this client does not know.
+    #[serde(other)]
+    Other,
 }
 
 impl<D> HistoryPage<D> {

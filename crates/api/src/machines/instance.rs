@@ -31,6 +31,7 @@ pub struct CreateInstance {
 /// An instance of a machine, with its current state and context.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct Instance {
     /// The machine name.
     pub machine: String,
@@ -74,6 +75,7 @@ pub struct Instance {
 /// A running timer of an instance.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct Timer {
     /// Its key under `after`, or else `timeout` or `retain`.
     pub name: String,
@@ -87,6 +89,7 @@ pub struct Timer {
 /// One instance in a list.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct InstanceSummary {
     /// The instance id.
     pub id: String,
@@ -115,6 +118,7 @@ pub struct InstanceSummary {
 /// by id.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct ListPage {
     /// The machine name.
     pub machine: String,
@@ -135,6 +139,7 @@ pub struct ListPage {
 /// The response to `GET /v1/machines/{machine}/count`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct Count {
     /// The machine name.
     pub machine: String,

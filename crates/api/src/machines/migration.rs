@@ -9,6 +9,7 @@ use crate::outcome::Rejection;
 /// instances would have after a migration to the machine's newest version.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct MigrationPlan {
     /// The machine name.
     pub machine: String,
@@ -25,6 +26,7 @@ pub struct MigrationPlan {
 /// state.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct MigrationRow {
     /// The definition version before the migration.
     pub version: u64,
@@ -46,6 +48,7 @@ pub struct MigrationRow {
 /// instances to the machine's newest version.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct MigrationBatch {
     /// The newest version of the machine.
     pub version: u64,
@@ -69,6 +72,7 @@ pub struct MigrationBatch {
 /// An instance that could not be migrated.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct MigrationFailure {
     /// The instance id.
     pub id: String,

@@ -31,6 +31,7 @@ pub enum WaitOutcome {
 /// An instance as it was in the state that ended a wait.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct Arrival {
     /// The name of the state.
     pub state: String,

@@ -13,6 +13,7 @@ pub const MEDIA_TYPE: &str = "application/problem+json";
 /// An error response. It never holds a path of the server, a secret or a panic message.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct Problem {
     /// The machine-readable error code.
     pub code: ProblemCode,
@@ -66,6 +67,7 @@ pub struct Location {
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub enum ProblemCode {
     /// The request is not valid: its syntax, a field, a header or a parameter.
     InvalidArgument,
@@ -137,6 +139,7 @@ pub enum ProblemCode {
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub enum HintCode {
     /// Check the status of the cluster.
     ClusterStatus,
@@ -213,6 +216,12 @@ impl Problem {
             errors: Vec::new(),
             checks: Vec::new(),
         }
+    }
+
+    /// Sets whether the request may have been applied.
+    #[must_use]
+    pub fn with_applied(self, applied: WasApplied) -> Problem {
+        Problem { applied, ..self }
     }
 
     /// Returns the HTTP status and the exit code of this problem. If the request was applied or may

@@ -14,6 +14,7 @@ pub struct StatusCodes {
 
 /// The CLI exit codes. Scripts depend on the numbers.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub enum Exit {
     /// The command succeeded.
     Ok = 0,

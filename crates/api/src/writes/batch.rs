@@ -56,6 +56,7 @@ pub struct Mutation {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(try_from = "ResponseFields")]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct LineResponse {
     /// The number of the request line, from 1. Blank lines are counted, but get no response.
     pub line: u64,
@@ -68,6 +69,7 @@ pub struct LineResponse {
 /// response may have been applied.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct BatchEnd {
     /// Whether the server read the whole request and responded to every line.
     pub complete: bool,

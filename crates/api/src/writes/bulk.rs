@@ -72,6 +72,7 @@ pub enum BulkOutcome {
 /// The result of one step.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct BulkStep {
     /// What happened to the instances in this step.
     #[serde(flatten)]
@@ -93,6 +94,7 @@ pub struct BulkStep {
 /// Numbers of instances. In a dry run, they say what would have happened.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct BulkCounts {
     /// The instances that were examined.
     pub scanned: u64,
@@ -109,6 +111,7 @@ pub struct BulkCounts {
 /// An instance that a bulk operation could not change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct BulkRejection {
     /// The instance id.
     pub id: String,

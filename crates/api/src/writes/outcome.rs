@@ -15,6 +15,7 @@ use crate::token::Etag;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(try_from = "ResponseFields")]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct ProposalResponse {
     /// Whether the proposal was committed, ignored or rejected.
     #[serde(flatten)]
@@ -150,6 +151,7 @@ pub enum Outcome {
 /// A committed transition. It may lead back to the same state.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct Committed {
     /// The event. If the proposal named a target state, the event that was chosen for it.
     pub event: String,
@@ -175,6 +177,7 @@ pub struct Committed {
 /// An event that the current state ignores.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct Ignored {
     /// The name of the ignored event.
     pub event: String,
@@ -199,6 +202,7 @@ pub struct Ignored {
 /// the command before it reached the log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct Rejection {
     /// The machine-readable reason for the rejection.
     pub code: RejectionCode,
@@ -240,6 +244,7 @@ impl Rejection {
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub enum RejectionCode {
     /// No machine has this name.
     MachineNotFound,
@@ -362,6 +367,7 @@ impl Outcome {
 /// A new instance.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct Created {
     /// The machine name.
     pub machine: String,
@@ -384,6 +390,7 @@ pub struct Created {
 /// One step of a proposal, for `explain`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct ExplainStep {
     /// The node that performed this step in the handling of the proposal.
     pub node: u64,
@@ -399,6 +406,7 @@ pub struct ExplainStep {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(tag = "step", rename_all = "snake_case")]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub enum StepKind {
     /// A node received the proposal from a client.
     Accepted,
@@ -423,4 +431,7 @@ pub enum StepKind {
     Committed,
     /// The state machine has applied the entry.
     Applied,
+    /// A step that this client does not know.
+    #[serde(other)]
+    Other,
 }

@@ -40,6 +40,7 @@ pub struct SignedText {
 /// the key was revoked.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct Proof {
     /// The signed text; see [`SignedText`].
     pub text: String,
@@ -50,7 +51,7 @@ pub struct Proof {
 }
 
 /// The body of `PUT /v1/principals/{name}/key`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AddKey {

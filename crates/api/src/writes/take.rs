@@ -53,6 +53,7 @@ pub enum TakeOutcome {
 /// An instance that a `Take` request has selected, and its transition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct Taken {
     /// The instance id.
     pub id: String,
@@ -91,6 +92,7 @@ pub enum Deletion<T = Deleted> {
 /// A deleted instance.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct Deleted {
     /// The machine name.
     pub machine: String,
@@ -109,6 +111,7 @@ pub struct Deleted {
 /// A deleted machine.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct DeletedMachine {
     /// The machine name.
     pub machine: String,

@@ -4,5 +4,6 @@
 
 mod diagnosis;
 mod json;
+mod newer_servers;
 mod requests;
 mod table;

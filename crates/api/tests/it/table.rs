@@ -76,7 +76,7 @@ fn the_commit_status_takes_precedence_in_the_exit_code() {
             (WasApplied::Unknown, Exit::Unknown),
             (WasApplied::Yes, Exit::Applied),
         ] {
-            let problem = Problem { applied, ..Problem::new(code, "d", "h") };
+            let problem = Problem::new(code, "d", "h").with_applied(applied);
             assert_eq!(
                 (problem.status_codes().status, problem.status_codes().exit),
                 (code.status_codes().status, exit)

@@ -225,6 +225,7 @@ fn row(webhook: &WebhookStatus) -> Vec<String> {
         WebhookState::Restored => "paused by a restore",
         WebhookState::Compacted => "stopped: needs --from",
         WebhookState::Disabled => "disabled by 410 Gone",
+        WebhookState::Other => "other",
     };
     let error = webhook.error.clone().unwrap_or_default();
     vec![

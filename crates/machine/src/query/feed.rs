@@ -60,7 +60,10 @@ impl FeedEvent {
             | HistoryKind::TimedOut { to, .. }
             | HistoryKind::Forced { to, .. }
             | HistoryKind::Migrated { to } => to,
-            HistoryKind::Deleted { .. } | HistoryKind::Defined | HistoryKind::Rejected { .. } => "",
+            HistoryKind::Deleted { .. }
+            | HistoryKind::Defined
+            | HistoryKind::Rejected { .. }
+            | HistoryKind::Other => "",
         };
         event::matches(filter, &self.machine, &self.id, to)
     }

@@ -88,7 +88,10 @@ fn is_failing(webhook: &WebhookStatus) -> bool {
     match webhook.state {
         WebhookState::Active => webhook.error.is_some(),
         WebhookState::Paused => false,
-        WebhookState::Restored | WebhookState::Compacted | WebhookState::Disabled => true,
+        WebhookState::Restored
+        | WebhookState::Compacted
+        | WebhookState::Disabled
+        | WebhookState::Other => true,
     }
 }
 

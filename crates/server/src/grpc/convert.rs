@@ -221,6 +221,7 @@ impl From<ExplainStep> for pb::Step {
             StepKind::Acknowledged { by } => pb::Step { by: Some(by), ..named("acknowledged") },
             StepKind::Committed => named("committed"),
             StepKind::Applied => named("applied"),
+            StepKind::Other => named("other"),
         }
     }
 }
@@ -538,6 +539,7 @@ impl From<HistoryRecord> for pb::Record {
                 record("deleted", Some(from).filter(|from| !from.is_empty()), None)
             }
             HistoryKind::Defined => record("defined", None, None),
+            HistoryKind::Other => record("other", None, None),
             HistoryKind::Rejected { event, to, state, code } => pb::Record {
                 event,
                 state: Some(state),

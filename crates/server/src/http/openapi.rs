@@ -38,6 +38,7 @@ static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
     let mut document = json!(&*ANNOTATED);
     document["components"]["securitySchemes"] =
         json!({ "token": { "type": "http", "scheme": "bearer" } });
+    remove_fallbacks(&mut document["components"]["schemas"]);
     flatten_schemas(&mut document["components"]["schemas"]);
     for (method, path, operation) in operations() {
         add_common_responses(
@@ -227,6 +228,19 @@ fn add_common_responses(method: &Method, operation: &Operation, target: &mut Val
         "headers": { "Retry-After": header("integer", "With 429 and 503: the seconds to wait before a retry.") },
         "content": { problem::MEDIA_TYPE: { "schema": Ref::from_schema_name("Problem") } },
     });
+}
+
+/// Removes variants that the server never sends: Rust clients read unknown values as `other`.
+fn remove_fallbacks(schemas: &mut Value) {
+    for (name, list, tag) in [
+        ("HistoryKind", "oneOf", "/properties/outcome/enum/0"),
+        ("StepKind", "oneOf", "/properties/step/enum/0"),
+        ("WebhookState", "enum", ""),
+    ] {
+        if let Some(variants) = schemas[name][list].as_array_mut() {
+            variants.retain(|variant| variant.pointer(tag).is_none_or(|tag| tag != "other"));
+        }
+    }
 }
 
 /// Rewrites each `allOf` as one plain object, or as a `oneOf` of plain objects.

@@ -161,7 +161,9 @@ impl Goal {
             | HistoryKind::Forced { to, .. }
             | HistoryKind::Migrated { to } => to,
             HistoryKind::Deleted { from } => return Some(WaitOutcome::Deleted { state: from }),
-            HistoryKind::Defined | HistoryKind::Rejected { .. } => return None,
+            HistoryKind::Defined | HistoryKind::Rejected { .. } | HistoryKind::Other => {
+                return None;
+            }
         };
         // If the whole machine is gone, the deletion of the instance follows.
         let is_final = view.definition(&self.machine, Some(version)).is_ok_and(|definition| {

@@ -553,6 +553,7 @@ fn event_text(event: &FeedEvent) -> FeedLine {
         | HistoryKind::Migrated { to } => to,
         HistoryKind::Deleted { .. } => "deleted".to_owned(),
         HistoryKind::Defined => "defined".to_owned(),
+        HistoryKind::Other => unreachable!("only clients see unknown kinds"),
         HistoryKind::Rejected { .. } => unreachable!("the feed has no rejections"),
     };
     (event.position.log, format!("{} {state} r{}", event.id, record.revision))

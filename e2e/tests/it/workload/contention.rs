@@ -227,7 +227,8 @@ impl Worker {
                 | HistoryKind::Migrated { to } => Some(instance_state(to, record.revision)),
                 HistoryKind::Rejected { .. }
                 | HistoryKind::Deleted { .. }
-                | HistoryKind::Defined => None,
+                | HistoryKind::Defined
+                | HistoryKind::Other => None,
             })
         });
         self.process

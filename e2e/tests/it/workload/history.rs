@@ -289,7 +289,7 @@ pub(crate) async fn changes_so_far(client: &Client, id: &str) -> Option<(Vec<Cha
                     key: record.request_id,
                 }),
                 HistoryKind::Rejected { .. } => rejected += 1,
-                HistoryKind::Deleted { .. } | HistoryKind::Defined => {
+                HistoryKind::Deleted { .. } | HistoryKind::Defined | HistoryKind::Other => {
                     unreachable!("only the feed has these")
                 }
             }

@@ -156,7 +156,8 @@ fn signer(
         | HistoryKind::Forced { .. }
         | HistoryKind::Migrated { .. }
         | HistoryKind::Deleted { .. }
-        | HistoryKind::Defined => false,
+        | HistoryKind::Defined
+        | HistoryKind::Other => false,
         HistoryKind::Committed { event, to, .. } => match &proposal.event {
             Some(signed) => signed == event,
             None => proposal.to.as_ref() == Some(to),

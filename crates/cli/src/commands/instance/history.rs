@@ -109,6 +109,7 @@ pub(crate) fn change(what: &HistoryKind) -> [String; 4] {
         HistoryKind::Deleted { from } => {
             ["deleted".to_owned(), String::new(), from.clone(), String::new()]
         }
+        HistoryKind::Other => ["other".to_owned(), String::new(), String::new(), String::new()],
         HistoryKind::Defined => ["defined".to_owned(), String::new(), String::new(), String::new()],
         HistoryKind::Rejected { event, to, state, code } => [
             format!("rejected: {}", code.as_str()),

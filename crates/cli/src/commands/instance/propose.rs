@@ -211,6 +211,7 @@ fn step_row(step: &ExplainStep) -> Vec<String> {
         StepKind::Acknowledged { by } => format!("persisted on n{by}"),
         StepKind::Committed => "committed by a quorum".to_owned(),
         StepKind::Applied => "applied to the state machine".to_owned(),
+        StepKind::Other => "a step that this version does not know".to_owned(),
     };
     vec![format!("n{}", step.node), milliseconds(step.at_us), what]
 }

@@ -223,7 +223,8 @@ fn history(registry: &Registry, from: Option<u64>, limit: usize) -> String {
         | HistoryKind::Forced { .. }
         | HistoryKind::Migrated { .. }
         | HistoryKind::Deleted { .. }
-        | HistoryKind::Defined => {
+        | HistoryKind::Defined
+        | HistoryKind::Other => {
             panic!("only events move this instance")
         }
         HistoryKind::Rejected { code, .. } => format!("({} {revision})", code.as_str()),

@@ -81,7 +81,8 @@ fn check(registry: &Registry) {
                     | HistoryKind::Forced { .. }
                     | HistoryKind::Migrated { .. }
                     | HistoryKind::Deleted { .. }
-                    | HistoryKind::Defined => {
+                    | HistoryKind::Defined
+                    | HistoryKind::Other => {
                         panic!("only events move these instances")
                     }
                     HistoryKind::Rejected { state, .. } => {

@@ -25,6 +25,11 @@ jobs:
       options: --privileged
     steps:
       - uses: actions/checkout@v4
+        with:
+          # The compatibility checks read the last release from the history.
+          fetch-depth: 0
+      # In a container, the clone belongs to another user.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
       - uses: actions/setup-node@v4
         with:
@@ -44,6 +49,13 @@ jobs:
           rustup override set "$version"
       - uses: Swatinem/rust-cache@v2
       - run: cargo check --workspace --all-targets --locked
+
+  crates:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - uses: Swatinem/rust-cache@v2
+      - run: cargo xtask package
 
   advisories:
     runs-on: ubuntu-24.04

@@ -1,10 +1,12 @@
 //! `cargo xtask`: the repository checks that no standard tool provides, and developer commands.
 
 mod crate_graph;
+mod dist;
 mod links;
+mod package;
 
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
@@ -23,6 +25,14 @@ enum Task {
         #[arg(long)]
         update: bool,
     },
+    /// Build the archive, the Debian package, the wheels and the npm packages of a release
+    Dist(dist::DistArgs),
+    /// Package the published crates, and compile each from its package
+    Package {
+        /// Check the manifests and the embedded files, but compile nothing
+        #[arg(long)]
+        quick: bool,
+    },
 }
 
 fn main() -> Result<()> {
@@ -30,6 +40,8 @@ fn main() -> Result<()> {
         Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask has no parent directory")?;
     match Task::parse() {
         Task::Tidy => tidy(root),
+        Task::Dist(args) => dist::build(root, args),
+        Task::Package { quick } => package::check(root, quick),
         Task::Golden { filter, update } => {
             let mut test = Command::new(env!("CARGO"));
             test.args([
@@ -69,4 +81,15 @@ fn run(command: &mut Command) -> Result<()> {
     let status = command.status().with_context(|| format!("cannot run {command:?}"))?;
     ensure!(status.success(), "{command:?} failed: {status}");
     Ok(())
+}
+
+/// Runs a command and returns its standard output.
+fn output(command: &mut Command) -> Result<String> {
+    let output = command
+        .stderr(Stdio::inherit())
+        .output()
+        .with_context(|| format!("cannot run {command:?}"))?;
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    ensure!(output.status.success(), "{command:?} failed: {}\n{text}", output.status);
+    Ok(text)
 }

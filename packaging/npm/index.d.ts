@@ -1,0 +1,2 @@
+/** The absolute path of the `quorate` binary. */
+export declare const binaryPath: string;

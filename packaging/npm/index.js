@@ -1,0 +1,3 @@
+"use strict";
+
+exports.binaryPath = require("node:path").join(__dirname, "bin", "quorate");

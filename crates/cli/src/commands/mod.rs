@@ -25,7 +25,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::options::GlobalArgs;
 use crate::output::Output;
-use crate::{dev, export, import, scenario};
+use crate::{codegen, dev, export, import, scenario};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -113,6 +113,8 @@ pub(crate) enum Command {
     Machine(machine::MachineCommand),
     /// Draw a machine
     Diagram(machine::diagram::DiagramArgs),
+    /// Generate types for a machine, for the Python, TypeScript or Rust client
+    Codegen(codegen::CodegenArgs),
     /// Migrate instances to the latest version of their machine
     Migrate(machine::migrate::MigrateArgs),
     /// Create an instance
@@ -196,6 +198,7 @@ pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, C
         Command::Apply(args) => machine::apply::run(&mut context()?, args).await,
         Command::Machine(command) => machine::run(&mut context()?, command).await,
         Command::Diagram(args) => machine::diagram::run(output, global, args).await,
+        Command::Codegen(args) => codegen::run(output, global, args).await,
         Command::Migrate(args) => machine::migrate::run(&mut context()?, args).await,
         Command::Create(args) => instance::create::run(&mut context()?, args).await,
         Command::Propose(args) => instance::propose::run(&mut context()?, args).await,

@@ -209,6 +209,14 @@ fn the_xstate_guide_works() {
 }
 
 #[test]
+fn the_codegen_guide_works() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let examples = examples("codegen.md", dir.path());
+    assert!(examples.len() > 4, "the page lost its examples");
+    run(examples, dir.path(), "");
+}
+
+#[test]
 fn recipes_match_the_output() {
     let dir = tempfile::tempdir().expect("a directory");
     let examples = examples("recipes.md", dir.path());

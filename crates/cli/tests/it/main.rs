@@ -4,6 +4,7 @@
 mod access;
 mod backup;
 mod bulk;
+mod codegen;
 mod deploy;
 mod dev;
 mod documentation;

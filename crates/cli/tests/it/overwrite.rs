@@ -41,6 +41,15 @@ fn import_keeps_a_file_that_holds_no_rejected_rows() {
 }
 
 #[test]
+fn codegen_keeps_a_file_that_it_has_not_written() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let definition = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/machines/approval.toml");
+    let file = dir.path().join("main.py");
+    let arguments = ["codegen", definition, "--file", &file.to_string_lossy()];
+    check(dir.path(), "main.py", &arguments, 1, "err:was not written by `quorate codegen`");
+}
+
+#[test]
 fn dev_keeps_settings_that_it_has_not_written() {
     let dir = tempfile::tempdir().expect("a directory");
     let arguments =

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use quorate_api::status_codes::Exit;
 use quorate_machine::diagram::Counts;
-use quorate_machine::{Definition, Format, diagram};
+use quorate_machine::{Definition, diagram};
 
-use crate::commands::machine::file::DefinitionFile;
+use crate::commands::machine::file::{DefinitionFile, is_file};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::options::GlobalArgs;
@@ -46,20 +46,11 @@ pub(crate) async fn run(
         DiagramFormat::Mermaid => (quorate_client::DiagramFormat::Mermaid, diagram::mermaid),
         DiagramFormat::Dot => (quorate_client::DiagramFormat::Dot, diagram::dot),
     };
-    if Format::of_file_name(source).is_none() {
-        quorate_machine::check_name(source).map_err(|reason| {
-            CliError::usage(format!(
-                "`{source}` is neither a .toml or .json file nor a machine: {reason}"
-            ))
-        })?;
+    if !is_file(source)? {
         return print_diagram(&mut Context::new(global)?, source, None, name).await;
     }
-    let file = DefinitionFile::read(Path::new(source))?;
-    file.print_diagnostics();
-    let Some(definition) = &file.checked.definition else {
-        return Err(CliError::new(Exit::Error, "the definition is invalid"));
-    };
-    output.line(draw(definition, &Counts::new()).trim_end())?;
+    let definition = DefinitionFile::read_valid(Path::new(source))?;
+    output.line(draw(&definition, &Counts::new()).trim_end())?;
     Ok(Exit::Ok)
 }
 

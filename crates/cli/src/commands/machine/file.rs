@@ -2,11 +2,23 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use quorate_machine::{Format, MAX_SOURCE_BYTES};
+use quorate_api::status_codes::Exit;
+use quorate_machine::{Definition, Format, MAX_SOURCE_BYTES};
 
 use crate::error::CliError;
 use crate::output::stderr::note;
+
+/// Whether a `FILE|MACHINE` argument names a file. Fails if it can name neither.
+pub(crate) fn is_file(source: &str) -> Result<bool, CliError> {
+    match (Format::of_file_name(source), quorate_machine::check_name(source)) {
+        (None, Err(reason)) => Err(CliError::usage(format!(
+            "`{source}` is neither a .toml or .json file nor a machine: {reason}"
+        ))),
+        (format, _) => Ok(format.is_some()),
+    }
+}
 
 /// A definition file with its diagnostics.
 pub(crate) struct DefinitionFile {
@@ -36,6 +48,15 @@ impl DefinitionFile {
         // only used to display that error.
         let text = String::from_utf8_lossy(&bytes).into_owned();
         Ok(DefinitionFile { path: path.to_owned(), text, format, checked })
+    }
+
+    /// Reads a definition that must be valid, and writes its errors and warnings to stderr.
+    pub(crate) fn read_valid(path: &Path) -> Result<Arc<Definition>, CliError> {
+        let file = DefinitionFile::read(path)?;
+        file.print_diagnostics();
+        file.checked
+            .definition
+            .ok_or_else(|| CliError::new(Exit::Error, "the definition is invalid"))
     }
 
     /// Writes errors and warnings to stderr.

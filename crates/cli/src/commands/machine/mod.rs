@@ -1,5 +1,5 @@
 //! Commands for machine definitions. `quorate machine list` and `show` are in this file; `file`
-//! reads the definition files for `apply`, `check` and `diagram`; `simulate` is `check --run`.
+//! reads the definition files for the other commands; `simulate` is `check --run`.
 
 pub(crate) mod apply;
 pub(crate) mod check;

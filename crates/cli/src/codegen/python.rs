@@ -1,0 +1,194 @@
+//! Prints the model as `Literal`s and `TypedDict`s for Python 3.10.
+
+use heck::ToShoutySnakeCase;
+use quorate_api::text::is_hidden;
+
+use crate::codegen::model::{Body, CONTEXT, INPUT, Member, Model, Type};
+use crate::codegen::source::{WIDTH, emit, wrap};
+
+/// The keywords, and the built-in types that annotations use.
+const RESERVED: &str = "and as assert async await break class continue def del elif else except \
+    finally for from global if import in is lambda nonlocal not or pass raise return try while \
+    with yield bool dict float int list str";
+
+pub(super) fn print(model: &Model) -> String {
+    let (prefix, mut out) = (&model.identifier, String::new());
+    let (wildcards, events): (Vec<_>, Vec<_>) =
+        model.events.iter().partition(|it| it.is_wildcard());
+    let payloads = model.events.iter().filter_map(|event| event.payload.as_ref());
+    let payloads: Vec<String> = payloads.map(|name| format!("{prefix}{name}")).collect();
+
+    let has_any =
+        payloads.is_empty() || model.members().any(|it| *it.kind.innermost() == Type::Json);
+    emit!(out, "# {}\n# fmt: off\n", model.header);
+    import(&mut out, "collections.abc", &[("Mapping", payloads.is_empty())]);
+    import(
+        &mut out,
+        "typing",
+        &[
+            ("Any", has_any),
+            ("Final", true),
+            ("Literal", true),
+            ("NewType", !wildcards.is_empty()),
+            ("TypeAlias", true),
+        ],
+    );
+    emit!(out, "\nfrom quorate import Machine");
+    import(
+        &mut out,
+        "typing_extensions",
+        &[
+            ("Never", model.events.is_empty()),
+            ("NotRequired", model.members().any(|it| it.may_be_absent)),
+            ("TypedDict", true),
+        ],
+    );
+
+    let states = literal(model.states.iter().map(|state| state.path.as_str()));
+    alias(&mut out, &format!("{prefix}State"), &states, "The paths of all states.");
+    let mut event_types = Vec::new();
+    if !events.is_empty() {
+        event_types.push(literal(events.iter().map(|event| event.name.as_str())));
+    }
+    if !wildcards.is_empty() {
+        // `Literal` has no patterns, and `str` would let every misspelling pass.
+        let name = format!("{prefix}WildcardEvent");
+        emit!(out, "\n{name} = NewType(\"{name}\", str)");
+        let keys: Vec<String> = wildcards.iter().map(|it| format!("`{}`", it.name)).collect();
+        docstring(
+            &mut out,
+            "",
+            &format!("The name of an event that matches {}.", keys.join(" or ")),
+        );
+        event_types.push(name);
+    }
+    let events = if event_types.is_empty() { "Never".to_owned() } else { event_types.join(" | ") };
+    alias(&mut out, &format!("{prefix}Event"), &events, "The names of the events.");
+
+    for declaration in &model.declarations {
+        let name = format!("{prefix}{}", declaration.name);
+        match &declaration.body {
+            Body::Enum(values) => {
+                alias(
+                    &mut out,
+                    &name,
+                    &literal(values.iter().map(String::as_str)),
+                    &declaration.doc,
+                );
+            }
+            Body::Object(members) => typed_dict(&mut out, prefix, &name, &declaration.doc, members),
+        }
+    }
+    let payload = match &payloads[..] {
+        [] => "Mapping[str, Any]".to_owned(),
+        [one] => one.clone(),
+        all => format!("(\n    {}\n)", all.join("\n    | ")),
+    };
+    alias(&mut out, &format!("{prefix}Data"), &payload, "The data of any of the events.");
+
+    emit!(out, "\n{}: Final[\n    Machine[", prefix.to_shouty_snake_case());
+    for name in ["State", "Event", "Data", INPUT, CONTEXT] {
+        emit!(out, "        {prefix}{name},");
+    }
+    emit!(out, "    ]\n] = Machine({})", quote(&model.name));
+    docstring(&mut out, "", &model.usage);
+    out
+}
+
+fn import(out: &mut String, module: &str, names: &[(&str, bool)]) {
+    let used: Vec<&str> = names.iter().filter(|(_, is_used)| *is_used).map(|it| it.0).collect();
+    if !used.is_empty() {
+        emit!(out, "from {module} import {}", used.join(", "));
+    }
+}
+
+fn alias(out: &mut String, name: &str, value: &str, doc: &str) {
+    end_class(out);
+    emit!(out, "\n{name}: TypeAlias = {value}");
+    docstring(out, "", doc);
+}
+
+/// PEP 8 puts a second blank line after a class.
+fn end_class(out: &mut String) {
+    if out.lines().next_back().is_some_and(|line| line.starts_with(' ')) {
+        emit!(out);
+    }
+}
+
+fn literal<'a>(values: impl Iterator<Item = &'a str>) -> String {
+    let lines = values.map(|value| format!("    {},\n", quote(value)));
+    format!("Literal[\n{}]", lines.collect::<String>())
+}
+
+fn typed_dict(out: &mut String, prefix: &str, name: &str, doc: &str, members: &[Member]) {
+    // In a class, a capital could hide a type, and `__` at the start changes the name.
+    let suits_a_class = |member: &Member| {
+        member.name.starts_with(char::is_lowercase)
+            && !RESERVED.split(' ').any(|it| it == member.name)
+    };
+    if members.iter().all(suits_a_class) {
+        emit!(out, "\n\nclass {name}(TypedDict):");
+        docstring(out, "    ", doc);
+        if !members.is_empty() {
+            emit!(out);
+        }
+        for member in members {
+            emit!(out, "    {}: {}", member.name, annotation(prefix, member));
+            docstring(out, "    ", &member.doc);
+        }
+    } else {
+        end_class(out);
+        emit!(out, "\n{name} = TypedDict(\n    \"{name}\",\n    {{");
+        for member in members {
+            // After a plain `#`, the text could be a directive such as `type: ignore`.
+            wrap(&member.doc, 11).iter().for_each(|line| emit!(out, "        #: {line}"));
+            emit!(out, "        \"{}\": {},", member.name, annotation(prefix, member));
+        }
+        emit!(out, "    }},\n)");
+        docstring(out, "", doc);
+    }
+}
+
+fn annotation(prefix: &str, member: &Member) -> String {
+    let mut text = kind(prefix, &member.kind);
+    if member.may_be_null && member.kind != Type::Json {
+        text.push_str(" | None");
+    }
+    if member.may_be_absent { format!("NotRequired[{text}]") } else { text }
+}
+
+fn kind(prefix: &str, of: &Type) -> String {
+    match of {
+        Type::String => "str".to_owned(),
+        Type::Int => "int".to_owned(),
+        Type::Double => "float".to_owned(),
+        Type::Bool => "bool".to_owned(),
+        Type::Json => "Any".to_owned(),
+        Type::List(item) => format!("list[{}]", kind(prefix, item)),
+        Type::Map(item) => format!("dict[str, {}]", kind(prefix, item)),
+        Type::Declared(name) => format!("{prefix}{name}"),
+    }
+}
+
+fn docstring(out: &mut String, indent: &str, text: &str) {
+    const QUOTES: &str = r#"""""#;
+    let lines = wrap(text, indent.len() + QUOTES.len());
+    let mut text = lines.join(&format!("\n{indent}")).replace('\\', r"\\");
+    if text.contains(QUOTES) || text.ends_with('"') {
+        text = text.replace('"', r#"\""#);
+    }
+    if indent.len() + text.len() + 2 * QUOTES.len() > WIDTH {
+        emit!(out, "{indent}{QUOTES}{text}\n{indent}{QUOTES}");
+    } else if !text.is_empty() {
+        emit!(out, "{indent}{QUOTES}{text}{QUOTES}");
+    }
+}
+
+fn quote(text: &str) -> String {
+    let escaped = text.chars().map(|c| match c {
+        '"' | '\\' => format!("\\{c}"),
+        _ if is_hidden(c) => format!("\\U{:08x}", u32::from(c)),
+        _ => c.to_string(),
+    });
+    format!("\"{}\"", escaped.collect::<String>())
+}

@@ -1,0 +1,137 @@
+//! Prints the model as type aliases for TypeScript. Only the machine's constant exists at run time.
+
+use heck::ToLowerCamelCase;
+
+use crate::codegen::model::{Body, CONTEXT, Event, INPUT, Member, Model, Type};
+use crate::codegen::source::{WIDTH, emit, quote, wrap};
+
+/// What a constant of a module cannot be called.
+const RESERVED: &str = "arguments await break case catch class const continue debugger default \
+    delete do else enum eval export exports extends false finally for function globalThis if \
+    implements import in instanceof interface let module new null package private protected \
+    public require return static super switch this throw true try typeof undefined var void \
+    while with yield";
+
+pub(super) fn print(model: &Model) -> String {
+    let (prefix, mut out) = (&model.identifier, String::new());
+    emit!(out, "// {}\n\nimport type {{ Machine }} from \"quorate\";", model.header);
+    for (name, is_leaf, doc) in [
+        ("State", true, "The states that an instance can be in."),
+        ("Parent", false, "The parents. In a filter, each stands for its descendants."),
+    ] {
+        let states = model.states.iter().filter(|state| state.is_leaf == is_leaf);
+        union(&mut out, &format!("{prefix}{name}"), doc, states.map(|it| it.path.as_str()));
+    }
+    for declaration in &model.declarations {
+        let name = format!("{prefix}{}", declaration.name);
+        match &declaration.body {
+            Body::Enum(values) => {
+                union(&mut out, &name, &declaration.doc, values.iter().map(String::as_str));
+            }
+            Body::Object(members) => object(&mut out, prefix, &name, &declaration.doc, members),
+        }
+    }
+    events(&mut out, prefix, &model.events);
+
+    let mut constant = prefix.to_lower_camel_case();
+    if RESERVED.split(' ').any(|word| word == constant) {
+        constant.push_str("Machine");
+    }
+    emit!(out);
+    comment(&mut out, "", &model.usage);
+    emit!(out, "export const {constant}: Machine<{{");
+    for name in ["State", "Parent", "Events", CONTEXT, INPUT] {
+        emit!(out, "  {}: {prefix}{name};", name.to_lowercase());
+    }
+    emit!(out, "}}> = {{ name: {} }};", quote(&model.name));
+    out
+}
+
+fn union<'a>(out: &mut String, name: &str, doc: &str, values: impl Iterator<Item = &'a str>) {
+    let values: Vec<String> = values.map(quote).collect();
+    let short = if values.is_empty() { "never".to_owned() } else { values.join(" | ") };
+    let line = format!("export type {name} = {short};");
+    emit!(out);
+    comment(out, "", doc);
+    if values.is_empty() || line.len() <= WIDTH {
+        emit!(out, "{line}");
+    } else {
+        emit!(out, "export type {name} =\n  | {};", values.join("\n  | "));
+    }
+}
+
+fn object(out: &mut String, prefix: &str, name: &str, doc: &str, members: &[Member]) {
+    emit!(out);
+    comment(out, "", doc);
+    if members.is_empty() {
+        return emit!(out, "export type {name} = Record<string, never>;");
+    }
+    emit!(out, "export type {name} = {{");
+    for member in members {
+        let mark = if member.may_be_absent { "?" } else { "" };
+        let null = if member.may_be_null && member.kind != Type::Json { " | null" } else { "" };
+        comment(out, "  ", &member.doc);
+        emit!(out, "  {}{mark}: {}{null};", member.name, kind(prefix, &member.kind));
+    }
+    emit!(out, "}};");
+}
+
+/// Wildcards are index signatures. Each has an object type of its own, because within one type the
+/// data of an event would have to fit that of the wildcards that match it.
+fn events(out: &mut String, prefix: &str, all: &[Event]) {
+    let data = |event: &Event| match &event.payload {
+        Some(name) => format!("{prefix}{name}"),
+        None => "Record<string, unknown>".to_owned(),
+    };
+    let (mut named, mut patterns) = (String::new(), String::new());
+    for event in all {
+        let (name, data) = (&event.name, data(event));
+        match name.strip_suffix(".*") {
+            Some(start) => {
+                // `invoice.*` also matches `invoice`.
+                if !all.iter().any(|other| other.name == start) {
+                    emit!(named, "  {}: {data};", key(start));
+                }
+                patterns += &format!(" & {{\n  [event: `{start}.${{string}}`]: {data};\n}}");
+            }
+            None if event.is_wildcard() => {
+                patterns += &format!(" & {{\n  [event: string]: {data};\n}}")
+            }
+            None => emit!(named, "  {}: {data};", key(name)),
+        }
+    }
+    emit!(out, "\n/** The events, each with the data that it takes. */");
+    emit!(out, "export type {prefix}Events = {{\n{named}}}{patterns};");
+}
+
+fn key(name: &str) -> String {
+    let is_plain = name.starts_with(char::is_alphabetic) && !name.contains(['.', ' ', '-']);
+    if is_plain { name.to_owned() } else { quote(name) }
+}
+
+fn kind(prefix: &str, of: &Type) -> String {
+    match of {
+        Type::String => "string".to_owned(),
+        Type::Int | Type::Double => "number".to_owned(),
+        Type::Bool => "boolean".to_owned(),
+        Type::Json => "unknown".to_owned(),
+        Type::List(item) => format!("{}[]", kind(prefix, item)),
+        Type::Map(item) => format!("Record<string, {}>", kind(prefix, item)),
+        Type::Declared(name) => format!("{prefix}{name}"),
+    }
+}
+
+fn comment(out: &mut String, indent: &str, text: &str) {
+    // An `@` at the start of a word could be a directive such as `@ts-expect-error`.
+    let words = text.split_whitespace().map(|word| format!(" {word}"));
+    let text = words.collect::<String>().replace("*/", r"*\/").replace(" @", r" \@");
+    match &wrap(&text, indent.len() + "/**  */".len())[..] {
+        [] => {}
+        [line] => emit!(out, "{indent}/** {line} */"),
+        lines => {
+            emit!(out, "{indent}/**");
+            lines.iter().for_each(|line| emit!(out, "{indent} * {line}"));
+            emit!(out, "{indent} */");
+        }
+    }
+}

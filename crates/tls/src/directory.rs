@@ -1,7 +1,7 @@
 //! Loads a TLS directory and builds the rustls configurations from it.
 
 use std::io::Read as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -108,8 +108,19 @@ fn own_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
 }
 
 /// The certificates of a client.
-#[derive(Clone, Debug)]
-pub struct ClientTls(Arc<ClientConfig>);
+#[derive(Clone)]
+pub struct ClientTls {
+    config: Arc<ClientConfig>,
+    /// The directory that `config` was built from, and its contents at the time.
+    source: Option<Arc<(PathBuf, Files)>>,
+}
+
+impl std::fmt::Debug for ClientTls {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let directory = self.source.as_ref().map(|source| &source.0);
+        f.debug_struct("ClientTls").field("directory", &directory).finish_non_exhaustive()
+    }
+}
 
 impl ClientTls {
     /// Reads a directory. It needs only `ca.crt`; with `tls.crt` and `tls.key` the client presents
@@ -120,7 +131,27 @@ impl ClientTls {
     /// `quorate://` name, is not valid for client authentication, or uses an unsupported algorithm.
     pub fn open(directory: &Path) -> Result<ClientTls, TlsError> {
         let in_directory = |error: TlsError| TlsError(format!("{}: {error}", directory.display()));
-        client_config(directory).map(|config| ClientTls(Arc::new(config))).map_err(in_directory)
+        let files = Files::read(directory).map_err(in_directory)?;
+        let config = Arc::new(client_config(&files).map_err(in_directory)?);
+        Ok(ClientTls { config, source: Some(Arc::new((directory.to_owned(), files))) })
+    }
+
+    /// Reads the directory again. Returns `None` if its files have not changed, or if these
+    /// certificates did not come from [`ClientTls::open`].
+    ///
+    /// # Errors
+    /// As [`ClientTls::open`].
+    pub fn reloaded(&self) -> Result<Option<ClientTls>, TlsError> {
+        match self.source.as_deref() {
+            Some((directory, files)) if Files::read(directory)? != *files => {
+                ClientTls::open(directory).map(Some)
+            }
+            Some(_) | None => Ok(None),
+        }
+    }
+
+    fn fixed(config: ClientConfig) -> ClientTls {
+        ClientTls { config: Arc::new(config), source: None }
     }
 
     /// TLS settings for servers outside of the cluster: trusts the certificate authorities in the
@@ -136,12 +167,12 @@ impl ClientTls {
         let builder = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(rustls::ALL_VERSIONS);
         let builder = builder.expect("the provider has the suites of these versions");
-        Ok(ClientTls(Arc::new(builder.with_root_certificates(trusted).with_no_client_auth())))
+        Ok(ClientTls::fixed(builder.with_root_certificates(trusted).with_no_client_auth()))
     }
 
     /// Returns the rustls configuration.
     pub fn config(&self) -> ClientConfig {
-        (*self.0).clone()
+        (*self.config).clone()
     }
 }
 
@@ -151,9 +182,9 @@ impl Default for ClientTls {
         let builder = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(rustls::ALL_VERSIONS);
         let builder = builder.expect("the provider has the suites of these versions");
-        ClientTls(Arc::new(
+        ClientTls::fixed(
             builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth(),
-        ))
+        )
     }
 }
 
@@ -168,17 +199,16 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
-fn client_config(directory: &Path) -> Result<ClientConfig, TlsError> {
-    let files = Files::read(directory)?;
+fn client_config(files: &Files) -> Result<ClientConfig, TlsError> {
     let trust = TrustStore::new(&files.ca)?;
     let builder = ClientConfig::builder_with_provider(Arc::clone(&trust.provider))
         .with_safe_default_protocol_versions()
         .map_err(config_error)?
         .with_root_certificates(Arc::clone(&trust.roots));
-    match files.own {
+    match &files.own {
         None => Ok(builder.with_no_client_auth()),
         Some((chain, key)) => {
-            let chain = certificates(&chain, CERTIFICATE_FILE)?;
+            let chain = certificates(chain, CERTIFICATE_FILE)?;
             name_in(&chain).map_err(|why| certificate_error(&why))?;
             // The node decides about issuer and validity: its CAs and its clock may differ from
             // ours.
@@ -191,7 +221,7 @@ fn client_config(directory: &Path) -> Result<ClientConfig, TlsError> {
             {
                 return Err(certificate_error(&describe(&error)));
             }
-            builder.with_client_auth_cert(chain, own_key(&key)?).map_err(config_error)
+            builder.with_client_auth_cert(chain, own_key(key)?).map_err(config_error)
         }
     }
 }
@@ -257,7 +287,7 @@ impl NodeConfigs {
             expiry: trust.expiry(&own_chain, &certificates(&files.ca, CA_FILE)?, now),
             from_nodes: Arc::new(server(TLS13_ONLY, Arc::clone(&trust.clients))?),
             to_nodes: Arc::new(to_nodes),
-            to_node_apis: ClientTls(Arc::new(client(api)?)),
+            to_node_apis: ClientTls::fixed(client(api)?),
             from_clients: Arc::new(from_clients),
             files,
             own,

@@ -59,6 +59,10 @@ pub struct Taken {
     pub id: String,
     /// The worker's claim on the instance. Send it as `expect.lease` with every later proposal.
     pub lease: Lease,
+    /// The milliseconds from the take until the earliest `timeout` of the instance ends the lease.
+    /// Absent if no `timeout` is running. A retry of the take gets the same number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_ms: Option<u64>,
     /// The transition that the `Take` request caused.
     #[serde(flatten)]
     pub committed: Committed,

@@ -7,7 +7,7 @@ use quorate_api::proposal::Expect;
 use quorate_api::token::Lease;
 use quorate_definition::expr::{Data, Expression};
 use quorate_definition::meter::Meter;
-use quorate_definition::{field, is_within_path};
+use quorate_definition::{TimerKind, field, is_within_path};
 use quorate_replica::state_machine::Context;
 
 use crate::apply::condition::Condition;
@@ -237,6 +237,9 @@ impl Registry {
         loaded.instance.lease = Some(Claim::new(position, &loaded.definition, &take.state, leaves));
         let committed =
             self.transition(context, &mut loaded, (Cause::Take(event), change), details, meter)?;
+        let lease_ms = (loaded.instance.timers.scheduled())
+            .find(|timer| loaded.definition.timer(timer.id).kind == TimerKind::Timeout)
+            .map(|timer| timer.at_ms.saturating_sub(context.timestamp_ms));
         let mut json = Vec::new();
         field::write_json(loaded.definition.context(), &loaded.instance.context, &mut json);
         batch.bytes += json.len();
@@ -244,7 +247,7 @@ impl Registry {
         let context = String::from_utf8(json).ok().filter(|json| json.len() <= room);
         batch.reply_context_bytes += context.as_ref().map_or(0, String::len);
         let (id, lease) = (loaded.id.to_owned(), Lease(committed.etag.0));
-        batch.instances.push(TakenInstance { id, lease, committed, context });
+        batch.instances.push(TakenInstance { id, lease, lease_ms, committed, context });
         Ok(())
     }
 }

@@ -116,6 +116,9 @@ pub struct TakenInstance {
     pub id: String,
     /// The lease, which stands for the same change as the transition's etag.
     pub lease: Lease,
+    /// The milliseconds from the command until the earliest `timeout` of the instance ends the
+    /// lease. `None`: no `timeout` is running.
+    pub lease_ms: Option<u64>,
     /// The transition that the instance has made.
     pub committed: Committed,
     /// The context after the transition, as a JSON object. `None`: the context is too large for a

@@ -220,6 +220,8 @@ struct TakenInstanceProto {
     committed: Option<CommittedProto>,
     #[prost(string, optional, tag = "3")]
     context: Option<String>,
+    #[prost(uint64, optional, tag = "4")]
+    lease_ms: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -330,8 +332,8 @@ impl From<Reply> for ReplyProto {
                 (index, term, ReplyKind::Table(TableProto { outcome: Some(outcome.into()) }))
             }
             Reply::Taken(TakenReply { instances, index, term }) => {
-                let convert = |TakenInstance { id, committed, context, lease: _ }| {
-                    TakenInstanceProto { id, committed: Some(committed.into()), context }
+                let convert = |TakenInstance { id, committed, context, lease_ms, lease: _ }| {
+                    TakenInstanceProto { id, committed: Some(committed.into()), context, lease_ms }
                 };
                 let instances = instances.into_iter().map(convert).collect();
                 (index, term, ReplyKind::Taken(TakenProto { instances }))
@@ -411,9 +413,10 @@ impl TryFrom<ReplyProto> for Reply {
                 term,
             }),
             ReplyKind::Taken(TakenProto { instances }) => {
-                let convert = |TakenInstanceProto { id, committed, context }| {
+                let convert = |TakenInstanceProto { id, committed, context, lease_ms }| {
                     let committed = required(committed, "transition")?.at(index, term)?;
-                    Ok(TakenInstance { id, lease: Lease(committed.etag.0), committed, context })
+                    let lease = Lease(committed.etag.0);
+                    Ok(TakenInstance { id, lease, lease_ms, committed, context })
                 };
                 let instances =
                     instances.into_iter().map(convert).collect::<Result<_, DecodeError>>()?;

@@ -344,6 +344,7 @@ fn replies() -> Vec<Reply> {
             instances: vec![TakenInstance {
                 id: text("7"),
                 lease: Lease(position(index)),
+                lease_ms: Some(30_000),
                 committed,
                 context: Some(text("{}")),
             }],

@@ -258,10 +258,11 @@ impl From<TransactionOutcome> for pb::Outcome {
 }
 
 impl From<Taken> for pb::Outcome {
-    fn from(Taken { id, lease, committed, context }: Taken) -> Self {
+    fn from(Taken { id, lease, lease_ms, committed, context }: Taken) -> Self {
         pb::Outcome {
             id: Some(id),
             lease: Some(lease.to_string()),
+            lease_ms,
             context: Some(json_text(context)),
             ..Outcome::Committed(committed).into()
         }

@@ -301,11 +301,11 @@ impl Call<'_> {
         }
         let complete = async {
             let (mut instances, mut missing) = (Vec::with_capacity(taken.len()), Vec::new());
-            for TakenInstance { id, lease, committed, context } in taken {
+            for TakenInstance { id, lease, lease_ms, committed, context } in taken {
                 missing.extend(context.is_none().then_some(instances.len()));
                 let context = context.map(|text| serde_json::from_str(&text)).transpose();
                 let context = context.map_err(ApiError::internal)?.unwrap_or_default();
-                instances.push(Taken { id, lease, committed, context });
+                instances.push(Taken { id, lease, lease_ms, committed, context });
             }
             if missing.is_empty() {
                 return Ok(instances);

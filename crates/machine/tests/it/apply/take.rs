@@ -112,6 +112,35 @@ fn a_batch_has_the_first_instances_and_a_lease_for_each() {
 }
 
 #[test]
+fn a_lease_lasts_until_the_earliest_timeout() {
+    let source = r#"
+        format = 1
+        machine = "job"
+        version = 1
+        initial = "Queued"
+        context.ms = { type = "int" }
+        states.Queued.on = { start = "Running", hold = "Held" }
+        states.Held.on.retry = "Queued"
+        [states.Running]
+        initial = "Fetch"
+        timeout = "1m"
+        onTimeout = "Queued"
+        [states.Running.states.Fetch]
+        timeout = "ctx.ms"
+        onTimeout = "Queued"
+        after."5s" = { assign.ms = "1" }
+    "#;
+    let mut driver = Driver::new(Limits::default());
+    assert_eq!(driver.define(source), "job 1: new");
+    for (id, ms) in [20_000, 90_000, 1].into_iter().enumerate() {
+        create(&mut driver, id, &json!({ "ms": ms }));
+    }
+    let batch = taken(&mut driver, &queued("start", 2));
+    assert!(batch.iter().map(|it| it.lease_ms).eq([Some(20_000), Some(MINUTE_MS)]));
+    assert_eq!(taken(&mut driver, &queued("hold", 1))[0].lease_ms, None);
+}
+
+#[test]
 fn a_batch_respects_limits_and_takes_no_instance_twice() {
     let mut driver = with_kinds("aaaabbbc");
     assert_eq!(ids(&mut driver, &queued("limited", 10)), "0 1 4 5 7");

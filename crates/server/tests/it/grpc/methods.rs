@@ -259,6 +259,19 @@ async fn instance_lifecycle() {
 }
 
 #[tokio::test]
+async fn a_take_says_how_long_the_lease_lasts() {
+    let (_cluster, mut stub) = start().await;
+    let job = r#"{"format":1,"machine":"job","version":1,"initial":"Queued","states":{
+        "Queued":{"on":{"start":"Running"}},"Running":{"timeout":"1m","onTimeout":"Queued"}}}"#;
+    stub.define(define("job", job)).await.unwrap();
+    let steps = vec![line("job", "a", None)];
+    stub.transact(pb::Transaction { steps, timeout: None }).await.unwrap();
+    let (machine, state, event) = ("job".into(), "Queued".into(), "start".into());
+    let take = pb::TakeRequest { machine, state, event, ..Default::default() };
+    assert_eq!(stub.take(take).await.unwrap().into_inner().instances[0].lease_ms, Some(60_000));
+}
+
+#[tokio::test]
 async fn transactions_takes_and_migrations() {
     let (_cluster, mut stub) = start().await;
     stub.define(define("bill", BILL)).await.unwrap();

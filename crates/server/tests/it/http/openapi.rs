@@ -323,7 +323,14 @@ async fn the_document_suits_code_generators() {
 
 #[tokio::test]
 async fn the_document_changes_only_on_purpose() {
-    let mut document = Document::of(&Cluster::one().await).await.0;
-    document["info"]["version"] = "[version]".into();
-    insta::assert_snapshot!("openapi", serde_json::to_string_pretty(&document).unwrap());
+    let document = Document::of(&Cluster::one().await).await.0;
+    let text = serde_json::to_string_pretty(&document).unwrap() + "\n";
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/openapi.json");
+    if std::env::var_os("QUORATE_PAGE_UPDATE").is_some() {
+        std::fs::write(path, &text).unwrap();
+    }
+    assert!(
+        std::fs::read_to_string(path).unwrap() == text,
+        "crates/server/openapi.json is out of date: run this test with QUORATE_PAGE_UPDATE=1"
+    );
 }

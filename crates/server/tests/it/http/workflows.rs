@@ -117,6 +117,7 @@ async fn a_take_that_has_scanned_is_not_repeated_after_a_leader_change() {
     let first = cluster.check(take.clone()).await.1;
     let jobs = first["instances"].as_array().unwrap();
     assert!(jobs.iter().map(|job| job["id"].as_str().unwrap()).eq(["190", "191", "192"]));
+    assert!(jobs.iter().all(|job| job["lease_ms"] == 3_600_000), "{first}");
     for node in 1..=3 {
         cluster.hand_over(node).await;
         assert_eq!(

@@ -2,8 +2,9 @@
 
 mod crate_graph;
 mod dist;
-mod links;
 mod package;
+mod references;
+mod site;
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -15,8 +16,16 @@ use clap::Parser;
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
 enum Task {
-    /// Check the dependencies between crates and the links in the documentation
+    /// Check the dependencies between crates and the code that the documentation refers to
     Tidy,
+    /// Build the documentation site in target/site and check all links; needs mdbook and lychee
+    Docs,
+    /// The preprocessor of book.toml
+    #[command(hide = true)]
+    PreprocessDocs {
+        /// `supports RENDERER`, when mdBook only asks
+        question: Vec<String>,
+    },
     /// Run the golden scripts of the Raft protocol
     Golden {
         /// Run only the scripts whose path contains this text
@@ -42,6 +51,9 @@ fn main() -> Result<()> {
         Task::Tidy => tidy(root),
         Task::Dist(args) => dist::build(root, args),
         Task::Package { quick } => package::check(root, quick),
+        Task::Docs => site::build(root),
+        Task::PreprocessDocs { question } if question.is_empty() => site::preprocess(root),
+        Task::PreprocessDocs { .. } => Ok(()),
         Task::Golden { filter, update } => {
             let mut test = Command::new(env!("CARGO"));
             test.args([
@@ -69,7 +81,7 @@ fn main() -> Result<()> {
 
 fn tidy(root: &Path) -> Result<()> {
     let mut problems = crate_graph::check(root)?;
-    problems.extend(links::check(root)?);
+    problems.extend(references::check(root)?);
     for problem in &problems {
         eprintln!("{problem}");
     }

@@ -1,11 +1,12 @@
-//! Checks that the Markdown files refer only to things that exist: link targets, headings, and the
-//! source files, functions and tests that they name in code spans.
+//! Checks that the Markdown files refer only to code that exists: the source files, functions and
+//! tests that they name in code spans, and the excerpts that they quote. Links are checked by
+//! `cargo xtask docs`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
+use pulldown_cmark::{Event, Options, Parser};
 
 /// Returns one `file:line: message` for each broken reference below `root`.
 pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
@@ -17,20 +18,21 @@ pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
 
     let mut problems = Vec::new();
     for file in files.iter().filter(|file| has_extension(file, "md")) {
+        // A decision record describes the code as it was.
+        if file.starts_with("docs/adr") {
+            continue;
+        }
         let text = read(&root.join(file))?;
-        // A decision record describes the code as it was, so only its links must stay valid.
-        let describes_current_code = !file.starts_with("docs/adr");
         for (event, span) in Parser::new_ext(&text, Options::ENABLE_TABLES).into_offset_iter() {
-            let problem =
-                if let Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) =
-                    event
-                {
-                    check_link(&root.join(file), &dest_url)?
-                } else if let (Event::Code(code), true) = (event, describes_current_code) {
-                    check_code_span(root, &files, &code)?
-                } else {
-                    None
-                };
+            let problem = if let Event::Code(code) = event {
+                check_code_span(root, &files, &code)?
+            } else if let Event::Html(html) = event
+                && let Some(path) = html.trim().strip_prefix("<!-- excerpt: ")
+            {
+                check_excerpt(root, path.trim_end_matches(" -->"), &text[span.end..])?
+            } else {
+                None
+            };
             if let Some(problem) = problem {
                 let line = text[..span.start].matches('\n').count() + 1;
                 problems.push(format!("{}:{line}: {problem}", file.display()));
@@ -40,20 +42,28 @@ pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
     Ok(problems)
 }
 
-/// Checks a relative link. External links are skipped, so that the check needs no network.
-fn check_link(document: &Path, link: &str) -> Result<Option<String>> {
-    if link.contains(':') {
-        return Ok(None);
+/// Checks that the first code block in `text` is part of the file `path`, so that it is compiled
+/// and tested with that file. The block may be indented differently, be from a doc comment, and
+/// leave out lines where it has `// …`.
+fn check_excerpt(root: &Path, path: &str, text: &str) -> Result<Option<String>> {
+    let normalize = |code: &str| -> String {
+        let lines = code.lines().map(|line| {
+            line.trim().trim_start_matches("///").trim_start_matches("//!").trim_start()
+        });
+        lines.filter(|line| !line.is_empty()).flat_map(|line| ["\n", line, "\n"]).collect()
+    };
+    let Some((_, block)) = text.split("```").nth(1).and_then(|block| block.split_once('\n')) else {
+        return Ok(Some("no code block follows".to_owned()));
+    };
+    let source = normalize(&read(&root.join(path))?);
+    let mut rest = source.as_str();
+    for part in block.split("// …").map(normalize) {
+        let Some((_, after)) = rest.split_once(&part) else {
+            return Ok(Some(format!("the block differs from {path}")));
+        };
+        rest = after;
     }
-    let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
-    let target = if path.is_empty() { document.to_owned() } else { document.with_file_name(path) };
-    if !target.exists() {
-        return Ok(Some(format!("{path} does not exist")));
-    }
-    let missing = !anchor.is_empty()
-        && has_extension(&target, "md")
-        && !anchors(&read(&target)?).iter().any(|heading| heading == anchor);
-    Ok(missing.then(|| format!("no heading matches {link}")))
+    Ok(None)
 }
 
 /// Checks a code span such as `crates/raft/golden/`, `raft/log/mod.rs` or `node.rs::propose`.
@@ -108,29 +118,11 @@ fn defines<'a>(
     Ok(false)
 }
 
-/// Returns the anchors that GitHub generates for the headings of a document.
-fn anchors(markdown: &str) -> Vec<String> {
-    let mut anchors = Vec::new();
-    let mut heading: Option<String> = None;
-    for event in Parser::new(markdown) {
-        if let Event::Start(Tag::Heading { .. }) = event {
-            heading = Some(String::new());
-        } else if let Event::End(TagEnd::Heading(_)) = event {
-            anchors.extend(heading.take());
-        } else if let (Event::Text(text) | Event::Code(text), Some(heading)) = (event, &mut heading)
-        {
-            let text = text.to_lowercase().replace(' ', "-");
-            heading.extend(text.chars().filter(|c| c.is_alphanumeric() || matches!(c, '-' | '_')));
-        }
-    }
-    anchors
-}
-
-fn has_extension(path: &Path, extension: &str) -> bool {
+pub(crate) fn has_extension(path: &Path, extension: &str) -> bool {
     path.extension().is_some_and(|found| found == extension)
 }
 
-fn read(path: &Path) -> Result<String> {
+pub(crate) fn read(path: &Path) -> Result<String> {
     fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
 }
 
@@ -143,7 +135,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         for (path, text) in [
             ("README.md", readme),
-            ("docs/guide.md", "# The `apply` step: rules\n\n[back](../README.md)"),
+            ("main.rs", "/// let a = 1;\nfn main() {\n    one();\n\n    two();\n}\n"),
             ("docs/adr/0001-old.md", "`crates/removed/src/lib.rs`"),
             ("crates/raft/src/log.rs", "fn append_all() {} fn an_empty_log_has_no_entries() {}"),
         ] {
@@ -156,23 +148,30 @@ mod tests {
 
     #[test]
     fn valid_references_pass() {
-        let readme = "# Title\n[a](#title) [b](docs/guide.md#the-apply-step-rules) [c](https://example.org/x)\n\
-                      `crates/raft/` `raft/log.rs` `log.rs::append_all` `crates/*/src` `an_empty_log_has_no_entries`";
+        let readme = "`crates/raft/` `raft/log.rs` `log.rs::append_all` `crates/*/src` `an_empty_log_has_no_entries`";
         assert_eq!(check(readme), [""; 0]);
     }
 
     #[test]
+    fn an_excerpt_must_match_its_file() {
+        let quote = |code| check(&format!("<!-- excerpt: main.rs -->\n```rust\n{code}\n```\n"));
+        for code in ["let a = 1;", "one();\ntwo();", "fn main() {\n    // …\n}"] {
+            assert_eq!(quote(code), [""; 0], "{code}");
+        }
+        for code in ["a = 1;", "fn main() {\n}", "two();\n// …\none();"] {
+            assert_eq!(quote(code), ["README.md:1: the block differs from main.rs"], "{code}");
+        }
+    }
+
+    #[test]
     fn broken_references_are_reported_with_their_line() {
-        let readme = "[a](docs/gone.md)\n[b](docs/guide.md#gone)\n`wal/log.rs`\n`log.rs::append`\n![c](gone.png)\n`a_full_log_has_no_space`";
+        let readme = "`wal/log.rs`\n`log.rs::append`\n`a_full_log_has_no_space`";
         assert_eq!(
             check(readme),
             [
-                "README.md:1: docs/gone.md does not exist",
-                "README.md:2: no heading matches docs/guide.md#gone",
-                "README.md:3: wal/log.rs does not exist",
-                "README.md:4: log.rs has no function append",
-                "README.md:5: gone.png does not exist",
-                "README.md:6: there is no test named a_full_log_has_no_space",
+                "README.md:1: wal/log.rs does not exist",
+                "README.md:2: log.rs has no function append",
+                "README.md:3: there is no test named a_full_log_has_no_space",
             ]
         );
     }

@@ -5,5 +5,6 @@
 mod diagnosis;
 mod json;
 mod newer_servers;
+mod reference;
 mod requests;
 mod table;

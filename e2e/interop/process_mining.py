@@ -7,6 +7,7 @@ LOG-expected.json next to it, the counts of the import must match it.
 """
 
 import collections
+import contextlib
 import csv
 import datetime
 import json
@@ -17,7 +18,6 @@ import sys
 import tempfile
 import tomllib
 
-import pandas
 import pm4py
 
 quorate, log = sys.argv[1], pathlib.Path(sys.argv[2])
@@ -55,7 +55,10 @@ with tempfile.TemporaryDirectory() as directory:
     finally:
         dev.terminate()
         dev.wait()
-    frame = pandas.read_csv(history, dtype={"id": str}, keep_default_na=False)
+    page = (pathlib.Path(__file__).parent / "../../docs/import-export.md").read_text()
+    example = {}
+    with contextlib.chdir(directory):
+        exec(page.split("```python\n")[1].split("```")[0], example)
 
 counts = {"events": report["rows"], "instances": report["created"], "committed": report["committed"],
           "rejected": report["rejected"], "final_states": {state: n for state, n in states.items() if n}}
@@ -64,8 +67,8 @@ expected = log.with_name(log.stem + "-expected.json")
 if expected.exists():
     assert counts.items() <= json.loads(expected.read_text()).items(), f"the counts differ from {expected}"
 
-frame["time"] = pandas.to_datetime(frame["time"])
-seconds = replay()
+frame, seconds = example["log"], replay()
+assert example["waiting_times"].keys() == seconds.keys()
 # As in docs/import-export.md, and then as in pm4py's tutorials.
 named = {"case_id_key": "id", "activity_key": "to", "timestamp_key": "time"}
 formatted = pm4py.format_dataframe(frame.copy(), case_id="id", activity_key="to", timestamp_key="time")

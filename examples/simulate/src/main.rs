@@ -137,6 +137,17 @@ fn main() {
 
 #[cfg(test)]
 mod tests {
+    use super::{Command, Json, Rng, Simulation, lowest, queue};
+
+    #[test]
+    fn the_queue_is_deterministic() {
+        let command = |rng: &mut Rng| match rng.below(2) {
+            0 => Json(Command::Add { job: rng.between(1, 100) }),
+            _ => Json(Command::Take { worker: rng.between(1, 5) }),
+        };
+        Simulation::new(|| queue(lowest), command).seeds(1..=2).check();
+    }
+
     #[test]
     #[should_panic(expected = "every node gives the same reply")]
     fn hash_set_order_makes_nodes_diverge() {

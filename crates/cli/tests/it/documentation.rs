@@ -10,12 +10,12 @@ use crate::support::run::{Run, quorate, write};
 use crate::support::server::Server;
 
 /// A command in the documentation, and the output that the documentation shows for it.
-struct Example {
-    command: String,
+pub(crate) struct Example {
+    pub(crate) command: String,
     expected: String,
 }
 
-fn page(name: &str) -> String {
+pub(crate) fn page(name: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name);
     std::fs::read_to_string(path).expect("the page is part of the project")
 }
@@ -24,7 +24,7 @@ fn page(name: &str) -> String {
 ///
 /// Also creates the document's example files in `dir`. An example file appears in the document as a
 /// line with the file name, followed by a code block with the content.
-fn examples(name: &str, dir: &Path) -> Vec<Example> {
+pub(crate) fn examples(name: &str, dir: &Path) -> Vec<Example> {
     let mut found: Vec<Example> = Vec::new();
     let mut block: Option<(String, String)> = None;
     let mut named = None;
@@ -124,7 +124,7 @@ fn without_numbers_of_json(word: &str) -> String {
 }
 
 /// Runs a shell script in `dir`, with the binary under test in its `PATH`.
-fn shell(script: &str, dir: &Path, endpoints: &str) -> Run {
+pub(crate) fn shell(script: &str, dir: &Path, endpoints: &str) -> Run {
     let binary = Path::new(env!("CARGO_BIN_EXE_quorate"));
     let directory = binary.parent().expect("the binary lies in a directory").to_string_lossy();
     let output = Command::new("sh")
@@ -143,7 +143,7 @@ fn shell(script: &str, dir: &Path, endpoints: &str) -> Run {
 /// their output with the output shown on the page. A command must fail if and only if the page
 /// shows an error for it. If a command ends with `; echo $?`, its exit code must match the code on
 /// the page instead.
-fn run(examples: Vec<Example>, dir: &Path, endpoints: &str) {
+pub(crate) fn run(examples: Vec<Example>, dir: &Path, endpoints: &str) {
     // The leases on the page, and the real ones that they stand for.
     let mut leases: Vec<(String, String)> = Vec::new();
     for Example { command, expected } in examples {

@@ -1,18 +1,18 @@
 //! Batches, the feed and health checks behind reverse proxies.
 //!
-//! Each proxy gets the smallest configuration that forwards requests, so its defaults apply.
+//! The configurations are those of `docs/proxies.md`, which leave buffering at its defaults.
 
 use std::process::Command;
 
 use quorate_e2e::fault::proxy::{Mesh, Rule};
 use quorate_e2e::process::Daemon;
-use quorate_e2e::{Cluster, cli, data, free_address, http};
+use quorate_e2e::{Cluster, cli, data, free_address, http, wait_until};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::tools::{grpc_project, installed, python, run, script, single_node};
+use super::tools::{documented, grpc_project, installed, python, run, script, single_node};
 
-/// A reverse proxy in front of a single node.
+/// A reverse proxy in front of a cluster.
 struct Proxy {
     address: String,
     _process: Daemon,
@@ -21,68 +21,77 @@ struct Proxy {
 }
 
 impl Proxy {
-    /// Writes `config` to `file` in a new directory, and runs `command` there. Placeholders such as
-    /// `$listen` are replaced in `config` and `args`.
-    fn start(mut command: Command, args: &[&str], file: &str, config: &str) -> Proxy {
-        let (cluster, dir, address) =
-            (single_node(), tempfile::tempdir().unwrap(), free_address().unwrap());
+    /// Writes `config` to `file` in a new directory, and runs `command` there. The addresses of the
+    /// documentation, and `$dir`, are replaced in `config` and `args`.
+    fn start(
+        cluster: Cluster,
+        mut command: Command,
+        args: &[&str],
+        file: &str,
+        config: &str,
+    ) -> Proxy {
+        let (dir, address) = (tempfile::tempdir().unwrap(), free_address().unwrap());
         let expand = |text: &str| {
-            let text = text.replace("$listen", &address).replace("$node", cluster.api(0));
             let (host, port) = address.split_once(':').unwrap();
-            text.replace("$host", host)
-                .replace("$port", port)
-                .replace("$dir", dir.path().to_str().unwrap())
+            let text = text.replace("127.0.0.1", host).replace(":8080", &format!(":{port}"));
+            let text = (0..3).fold(text, |text, node| {
+                text.replace(
+                    &format!("10.0.0.{}:7480", node + 1),
+                    cluster.api(node % cluster.size()),
+                )
+            });
+            text.replace("$dir", dir.path().to_str().unwrap())
         };
-        std::fs::write(dir.path().join(file), expand(config)).unwrap();
+        // On a busy host, a health check could take the only node out of service.
+        let is_kept = |line: &&str| {
+            cluster.size() > 1 || !(line.contains("health") || line.contains("check"))
+        };
+        let config: String = config.split_inclusive('\n').filter(is_kept).collect();
+        std::fs::write(dir.path().join(file), expand(&config)).unwrap();
         command.args(args.iter().map(|arg| expand(arg))).current_dir(&dir).env("HOME", dir.path());
         let mut process = Daemon::spawn(&mut command).unwrap();
         process.wait_until(|| http::is_ok(&address, "/readyz")).unwrap();
         Proxy { address, _process: process, _dir: dir, cluster }
     }
 
-    fn nginx() -> Proxy {
-        let config = "daemon off; master_process off; pid nginx.pid; events {}
-            http {
+    fn nginx(cluster: Cluster) -> Proxy {
+        let config = format!(
+            "daemon off; master_process off; pid nginx.pid; events {{}}
+            http {{
                 access_log off;
                 client_body_temp_path temp; proxy_temp_path temp;
                 fastcgi_temp_path temp; scgi_temp_path temp; uwsgi_temp_path temp;
-                server { listen $listen; location / { proxy_pass http://$node; } }
-            }";
-        Proxy::start(
-            Command::new("nginx"),
-            &["-e", "stderr", "-p", "$dir", "-c", "nginx.conf"],
-            "nginx.conf",
-            config,
-        )
+                {}
+            }}",
+            documented("proxies.md", "nginx")
+        );
+        let args = ["-e", "stderr", "-p", "$dir", "-c", "nginx.conf"];
+        Proxy::start(cluster, Command::new("nginx"), &args, "nginx.conf", &config)
     }
 
-    /// The timeouts are those of Debian's `haproxy.cfg`. HAProxy itself has no defaults for them.
-    fn haproxy() -> Proxy {
-        Proxy::haproxy_with(
-            "timeout client 50s\ntimeout server 50s\nbind $listen\nserver node $node",
-        )
+    fn haproxy(cluster: Cluster) -> Proxy {
+        Proxy::haproxy_with(cluster, &documented("proxies.md", "haproxy"))
     }
 
-    fn haproxy_with(settings: &str) -> Proxy {
-        let config = format!("listen quorate\nmode http\ntimeout connect 5s\n{settings}\n");
-        Proxy::start(Command::new("haproxy"), &["-db", "-f", "haproxy.cfg"], "haproxy.cfg", &config)
+    fn haproxy_with(cluster: Cluster, config: &str) -> Proxy {
+        let args = ["-db", "-f", "haproxy.cfg"];
+        Proxy::start(cluster, Command::new("haproxy"), &args, "haproxy.cfg", config)
     }
 
-    fn caddy() -> Proxy {
-        let config = "{\nadmin off\n}\n:$port {\nbind $host\nreverse_proxy $node\n}\n";
-        Proxy::start(Command::new(installed("conda/bin/caddy")), &["run"], "Caddyfile", config)
+    fn caddy(cluster: Cluster) -> Proxy {
+        let config = format!("{{\nadmin off\n}}\n{}", documented("proxies.md", "caddyfile"));
+        let command = Command::new(installed("conda/bin/caddy"));
+        Proxy::start(cluster, command, &["run"], "Caddyfile", &config)
     }
 
-    fn traefik() -> Proxy {
-        let config = "http:
-          routers: { quorate: { rule: 'PathPrefix(`/`)', service: quorate } }
-          services: { quorate: { loadBalancer: { servers: [{ url: 'http://$node' }] } } }";
+    fn traefik(cluster: Cluster) -> Proxy {
         let args = [
-            "--entrypoints.web.address=$listen",
+            "--entrypoints.web.address=127.0.0.1:8080",
             "--providers.file.filename=routes.yml",
             "--global.checknewversion=false",
         ];
-        Proxy::start(Command::new(installed("conda/bin/traefik")), &args, "routes.yml", config)
+        let command = Command::new(installed("conda/bin/traefik"));
+        Proxy::start(cluster, command, &args, "routes.yml", &documented("proxies.md", "yaml"))
     }
 
     fn check_batches(&self, options: &[&str]) {
@@ -123,13 +132,13 @@ impl Proxy {
 #[test]
 #[ignore = "needs nginx and python3"]
 fn batches_through_nginx() {
-    Proxy::nginx().check_batches(&["--body-limit"]);
+    Proxy::nginx(single_node()).check_batches(&["--body-limit"]);
 }
 
 #[test]
 #[ignore = "needs HAProxy and python3"]
 fn batches_through_haproxy() {
-    Proxy::haproxy().check_batches(&[]);
+    Proxy::haproxy(single_node()).check_batches(&[]);
 }
 
 /// Caddy 2.11 discards part of the request body once the response has begun
@@ -137,54 +146,71 @@ fn batches_through_haproxy() {
 #[test]
 #[ignore = "needs Caddy and python3"]
 fn batches_through_caddy() {
-    Proxy::caddy().check_batches(&[]);
+    Proxy::caddy(single_node()).check_batches(&[]);
 }
 
 /// Traefik 3.7 does the same as Caddy.
 #[test]
 #[ignore = "needs Traefik and python3"]
 fn batches_through_traefik() {
-    Proxy::traefik().check_batches(&[]);
+    Proxy::traefik(single_node()).check_batches(&[]);
 }
 
 #[test]
 #[ignore = "needs Caddy"]
 fn import_through_caddy_on_a_slow_link() {
-    Proxy::caddy().check_import_on_a_slow_link();
+    Proxy::caddy(single_node()).check_import_on_a_slow_link();
 }
 
 /// nginx 1.22 buffers a response unless it has `X-Accel-Buffering: no`.
 #[test]
 #[ignore = "needs nginx and httpx-sse"]
 fn feed_through_nginx() {
-    Proxy::nginx().check_feed();
+    Proxy::nginx(single_node()).check_feed();
 }
 
 #[test]
 #[ignore = "needs HAProxy and httpx-sse"]
 fn feed_through_haproxy() {
-    Proxy::haproxy().check_feed();
+    Proxy::haproxy(single_node()).check_feed();
 }
 
 #[test]
 #[ignore = "needs Caddy and httpx-sse"]
 fn feed_through_caddy() {
-    Proxy::caddy().check_feed();
+    Proxy::caddy(single_node()).check_feed();
 }
 
 #[test]
 #[ignore = "needs Traefik and httpx-sse"]
 fn feed_through_traefik() {
-    Proxy::traefik().check_feed();
+    Proxy::traefik(single_node()).check_feed();
+}
+
+#[test]
+#[ignore = "needs nginx, HAProxy, Caddy and Traefik"]
+fn every_proxy_stops_using_a_dead_node() {
+    let mut cluster = Cluster::start(3).unwrap();
+    for start in [Proxy::nginx, Proxy::haproxy, Proxy::caddy, Proxy::traefik] {
+        cluster.wait_ready(0).unwrap();
+        let mut proxy = start(cluster);
+        proxy.cluster.kill(0).unwrap();
+        // So many that a proxy which picks nodes at random cannot pass by luck.
+        let all_succeed = || (0..50).all(|_| http::is_ok(&proxy.address, "/v1/machines"));
+        wait_until("the proxy avoids the node", all_succeed).unwrap();
+        cluster = proxy.cluster;
+        cluster.start_node(0).unwrap();
+    }
 }
 
 /// HAProxy 2.6 closes a stream that carries no data. Its timeouts are shortened to save time.
 #[test]
 #[ignore = "needs HAProxy and grpcio-tools"]
 fn an_idle_grpc_watch_survives_haproxy_and_resumes() {
-    let proxy = Proxy::haproxy_with(
-        "timeout client 15s\ntimeout server 15s\nbind $listen\nserver node $node proto h2",
-    );
+    let config = documented("proxies.md", "haproxy")
+        .replace("50s", "15s")
+        .replace("default-server", "default-server proto h2\n    default-server");
+    let proxy = Proxy::haproxy_with(single_node(), &config);
     let dir = grpc_project();
     run(python()
         .arg(script("grpc_python.py"))

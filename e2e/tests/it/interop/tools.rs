@@ -22,6 +22,13 @@ pub(super) fn script(name: &str) -> PathBuf {
     repository().join("e2e/interop").join(name)
 }
 
+/// The first code block in `language` on a page of the documentation.
+pub(super) fn documented(page: &str, language: &str) -> String {
+    let text = std::fs::read_to_string(repository().join("docs").join(page)).unwrap();
+    let (_, rest) = text.split_once(&format!("```{language}\n")).expect("the page has the block");
+    rest.split_once("```").unwrap().0.to_owned()
+}
+
 pub(super) fn python() -> Command {
     let mut command = Command::new(installed("venv/bin/python"));
     command.arg("-B");

@@ -3,6 +3,7 @@
 
 use std::io::{BufRead, BufReader};
 use std::net::{Ipv4Addr, TcpListener};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 /// Kills its process when dropped.
@@ -18,16 +19,16 @@ impl Drop for Process {
 const SOURCE: &str = include_str!("../../src/main.rs");
 
 #[test]
-fn readme_shows_the_example() {
-    let readme = include_str!("../../../../README.md");
+fn the_tutorial_shows_the_example() {
+    let page = include_str!("../../../../docs/embedding.md");
     assert!(
-        readme.contains(SOURCE),
-        "README.md is out of date: copy examples/counter/src/main.rs into it"
+        page.contains(SOURCE),
+        "docs/embedding.md is out of date: copy examples/counter/src/main.rs into it"
     );
 }
 
 #[test]
-fn three_counters_agree() {
+fn three_counters_agree_and_survive_a_kill() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     // No outgoing connection uses 127.77.0.1 as its source address, so the ports chosen here stay
     // free until the nodes start. On systems without that address, use localhost.
@@ -38,17 +39,20 @@ fn three_counters_agree() {
     let address = |listener: &TcpListener| listener.local_addr().expect("bound").to_string();
     let peers = listeners.iter().map(address).collect::<Vec<_>>().join(",");
     drop(listeners);
+    assert_eq!(add_five_on_each(dir.path(), &peers), [5, 10, 15], "applied once, in one order");
+    assert_eq!(add_five_on_each(dir.path(), &peers), [20, 25, 30], "nothing was lost");
+}
+
+/// Runs three nodes until each has printed its total, kills them, and returns the sorted totals.
+fn add_five_on_each(dir: &Path, peers: &str) -> Vec<u64> {
     let mut nodes: Vec<Process> = (1..=3)
         .map(|id| {
             let mut command = Command::new(env!("CARGO_BIN_EXE_counter"));
-            command
-                .args([&id.to_string(), "5", &peers])
-                .current_dir(dir.path())
-                .stdout(Stdio::piped());
+            command.args([&id.to_string(), "5", peers]).current_dir(dir).stdout(Stdio::piped());
             Process(command.spawn().expect("the example starts"))
         })
         .collect();
-    let totals: Vec<u64> = nodes
+    let mut totals: Vec<u64> = nodes
         .iter_mut()
         .map(|node| {
             let mut lines = BufReader::new(node.0.stdout.take().expect("piped")).lines();
@@ -67,7 +71,6 @@ fn three_counters_agree() {
             added
         })
         .collect();
-    let mut sorted = totals.clone();
-    sorted.sort_unstable();
-    assert_eq!(sorted, [5, 10, 15], "each addition was applied once, in one order: {totals:?}");
+    totals.sort_unstable();
+    totals
 }

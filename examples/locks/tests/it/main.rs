@@ -6,10 +6,5 @@ use std::process::Command;
 fn lease_expires_across_a_failover_and_the_next_owner_gets_the_lock() {
     let output = Command::new(env!("CARGO_BIN_EXE_locks")).output().expect("the example starts");
     assert!(output.status.success(), "{output:?}");
-    let expected = "alice asks for 600000 ms: Done\n\
-                    bob asks for 1000 ms: HeldBy(\"alice\")\n\
-                    alice asks for 1000 ms: Done\n\
-                    alice stops renewing, and the leader fails\n\
-                    bob has the lock\n";
-    assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
+    assert_eq!(String::from_utf8_lossy(&output.stdout), include_str!("expected.txt"));
 }

@@ -1,0 +1,122 @@
+//! Follows the README and the tutorials, and checks the scripts and settings in the other guides.
+
+use std::path::{Path, PathBuf};
+
+use crate::documentation::{examples, page, run, shell};
+use crate::support::dev::Dev;
+use crate::support::run::{quorate, write};
+
+fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+}
+
+/// The language and the content of each code block.
+fn blocks(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    text.split("\n```").skip(1).step_by(2).filter_map(|block| block.split_once('\n'))
+}
+
+#[test]
+fn the_readme_and_the_order_tutorial_work() {
+    for (name, count) in [("../README.md", 4), ("payment-deadline.md", 13)] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let dev = Dev::start(1, &dir.path().join("data"));
+        let examples = examples(name, dir.path());
+        assert_eq!(examples.len(), count, "{name} lost its examples");
+        run(examples, dir.path(), &dev.endpoints);
+    }
+}
+
+#[test]
+#[ignore = "needs curl"]
+fn the_first_tutorial_works() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start(3, &dir.path().join("data"));
+    let addresses = dev.endpoints.split(',').chain([dev.console.trim_end_matches('/')]);
+    let mut examples = examples("first-cluster.md", dir.path());
+    assert_eq!(examples.len(), 8, "the page lost its examples");
+    for example in &mut examples {
+        // A read can fail during an election.
+        example.command = example.command.replace("curl -s ", "curl -fs --retry 9 ");
+    }
+    for (port, address) in [7480, 7490, 7500, 7482].into_iter().zip(addresses) {
+        for example in &mut examples {
+            example.command = example.command.replace(&format!("localhost:{port}"), address);
+        }
+    }
+    run(examples, dir.path(), &dev.endpoints);
+}
+
+#[test]
+fn scripts_that_need_only_the_cli_work() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start(1, &dir.path().join("data"));
+    let sh = |script: &str| shell(&format!("set -e\n{script}"), dir.path(), &dev.endpoints);
+    for name in ["machines.md", "backups.md", "tracing.md", "operations.md"] {
+        let mut scripts = 0;
+        for (kind, text) in blocks(&page(name)) {
+            if kind == "toml" && text.contains("machine = \"order\"") {
+                write(dir.path(), "order.toml", text);
+                sh("quorate apply order.toml").check(0, &[]);
+            } else if kind == "sh" && text.lines().all(|line| line.starts_with("quorate ")) {
+                sh(text).check(0, &[]);
+                scripts += 1;
+            }
+        }
+        assert!(scripts > 0, "{name} lost its scripts");
+    }
+}
+
+#[test]
+fn documented_settings_are_valid() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let pages = page("operations.md") + &page("settings.md");
+    let files: Vec<_> = blocks(&pages).filter(|(kind, _)| *kind == "toml").collect();
+    assert!(files.len() >= 4, "the pages lost their examples");
+    let sh = |script: &str| shell(script, dir.path(), "");
+    sh("quorate cert init && quorate cert node 1=10.0.0.1").check(0, &[]);
+    for (_, text) in files {
+        write(dir.path(), "quorate.toml", text);
+        sh("quorate config dump --certs certs/node-1").check(0, &["out:/var/lib/quorate"]);
+    }
+}
+
+/// The words of the first command in a line of a shell script.
+fn words(line: &str) -> Vec<String> {
+    let (mut words, mut quote) = (vec![String::new()], None);
+    for character in line.chars() {
+        match (quote, character) {
+            (None, '#' | ';' | '|' | '&' | '<' | '>' | '\\') => break,
+            (None, ' ') => words.push(String::new()),
+            (None, '\'' | '"') => quote = Some(character),
+            _ if quote == Some(character) => quote = None,
+            _ => words.last_mut().expect("there is a word").push(character),
+        }
+    }
+    words.retain(|word| !word.is_empty());
+    words
+}
+
+/// Many commands in the guides need other hosts, or show output that varies. With `--help` at the
+/// end they do nothing, but their arguments are still parsed.
+#[test]
+fn documented_commands_have_valid_arguments() {
+    let parse = |arguments: &str| quorate(&[words(arguments), vec!["--help".to_owned()]].concat());
+    parse("cluster status --misspelled").check(2, &["err:--misspelled"]);
+
+    let mut commands = 0;
+    for entry in std::fs::read_dir(repository().join("docs")).expect("the directory exists") {
+        let name = entry.expect("an entry").file_name().to_string_lossy().into_owned();
+        if !name.ends_with(".md") || name == "cli-reference.md" {
+            continue;
+        }
+        for (_, text) in blocks(&page(&name)).filter(|(kind, _)| matches!(*kind, "sh" | "text")) {
+            let prefix = if text.starts_with("$ ") { "$ quorate " } else { "quorate " };
+            for arguments in text.lines().filter_map(|line| line.strip_prefix(prefix)) {
+                let run = parse(arguments);
+                assert_eq!(run.code, 0, "{name}: quorate {arguments}\n{}", run.stderr);
+                commands += 1;
+            }
+        }
+    }
+    assert!(commands > 30, "only {commands} commands were found");
+}

@@ -26,7 +26,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("verify", &["machine", "raft", "replica", "sim", "store", "wal"]),
     ("bench", &["api", "client", "quorate", "tls"]),
     ("e2e", &["api", "client"]),
-    ("examples", &["quorate", "sim", "store"]),
+    ("examples", &["client", "quorate", "sim", "store"]),
     ("xtask", &[]),
 ];
 

@@ -62,7 +62,7 @@ pub(crate) async fn all_definitions(
 ) -> Result<BTreeMap<u64, Arc<Definition>>, CliError> {
     let mut query = PageQuery::default().with_limit(PAGE_LEN);
     let versions = loop {
-        let page = client.machines(&query).await?;
+        let page = client.raw().machines(&query).await?;
         let found = page.machines.into_iter().find(|it| it.machine == machine);
         if found.is_some() || page.cursor.is_none() {
             break found.map(|it| it.versions).unwrap_or_default();

@@ -89,6 +89,8 @@ impl From<ClientError> for CliError {
                 WasApplied::Unknown => Exit::Unknown,
                 WasApplied::Yes => Exit::Applied,
             },
+            ClientError::Rejected { rejection, .. } => rejection.code.status_codes().exit,
+            ClientError::Batch { .. } | ClientError::TypeMismatch { .. } => Exit::Error,
             _ if error.applied() == WasApplied::No => Exit::Error,
             _ => Exit::Unknown,
         };

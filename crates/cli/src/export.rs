@@ -156,7 +156,7 @@ impl Exporter<'_> {
 
     async fn instances(&mut self, mut query: ListQuery) -> Result<(), CliError> {
         loop {
-            let page = self.client.list(&self.args.machine, &query).await;
+            let page = self.client.raw().list(&self.args.machine, &query).await;
             let page = page.map_err(|error| self.failure(error))?;
             for row in page.instances {
                 let InstanceSummary {
@@ -182,7 +182,7 @@ impl Exporter<'_> {
     async fn histories(&mut self, mut query: ListQuery) -> Result<(), CliError> {
         let (client, machine, mut incomplete) = (self.client, &self.args.machine, 0);
         loop {
-            let list = client.histories(machine, &query).await;
+            let list = client.raw().histories(machine, &query).await;
             let list = list.map_err(|error| self.failure(error))?;
             for mut page in list.histories {
                 let (mut latest_ms, mut is_complete) = (0, page.oldest_revision == 1);
@@ -195,7 +195,7 @@ impl Exporter<'_> {
                         return Ok(());
                     }
                     let rest = HistoryQuery::default().with_from(next).with_limit(PAGE_LEN);
-                    page = match client.history(machine, &page.id, &rest).await {
+                    page = match client.raw().history(machine, &page.id, &rest).await {
                         Ok(page) => page,
                         // The instance was deleted or its history cut since the last page.
                         Err(ClientError::Refused { status: 404 | 410, .. }) => {

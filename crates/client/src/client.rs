@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::config::ClientConfig;
 use crate::endpoint::Endpoint;
 use crate::error::{AttemptError, AttemptErrorKind, ClientError, ConfigError};
-use crate::http::{CallTime, LastReceived, Operation, RawResponse, Transport};
+use crate::http::{CallTime, Operation, RawResponse, Signals, Transport};
 use crate::retry::balancer::Balancer;
 use crate::retry::in_flight::InFlight;
 use crate::retry::policy::{Jitter, RetryPolicy, may_retry};
@@ -23,8 +23,12 @@ use crate::retry::policy::{Jitter, RetryPolicy, may_retry};
 ///
 /// # Errors
 ///
-/// Every operation can fail with a [`ClientError`]. A write that the state machine rejects is not
-/// an error: the rejection is its outcome.
+/// Every operation can fail with a [`ClientError`]. So does a write that the machine rejects, unless
+/// it is made through [`Client::raw`].
+///
+/// # Cancellation
+///
+/// Dropping the future of a call closes its connections. A write may be applied nevertheless.
 #[derive(Clone, Debug)]
 pub struct Client {
     shared: Arc<Shared>,
@@ -124,6 +128,15 @@ impl Client {
         Ok(Client { shared: Arc::new(shared), call_timeout: config.call_timeout })
     }
 
+    /// Creates a client with [the settings in the environment](ClientConfig::from_env).
+    ///
+    /// # Errors
+    ///
+    /// See [`ClientConfig::from_env`] and [`Client::new`].
+    pub fn from_env() -> Result<Client, ConfigError> {
+        Client::new(ClientConfig::from_env()?)
+    }
+
     /// Returns a clone with a different [call timeout](ClientConfig::call_timeout).
     #[must_use]
     pub fn with_timeout(&self, call_timeout: Duration) -> Client {
@@ -218,8 +231,7 @@ impl Client {
             let others = self.state().balancer.others(&responses[0].0);
             for (position, endpoint) in others {
                 in_flight.push(position, async move {
-                    let result =
-                        transport.send(&endpoint, call, time, &LastReceived::default()).await;
+                    let result = transport.send(&endpoint, call, time, &Signals::default()).await;
                     (position, endpoint, result)
                 });
             }
@@ -267,20 +279,20 @@ impl Client {
             // A call is not stalled while the server waits as it was asked to.
             self.state().waiting_since = Instant::now() + call.wait;
         }
-        let last_received = LastReceived::default();
+        let signals = Signals::default();
         let mut in_flight = InFlight::default();
         // When the next attempt starts. `None`: not before an open attempt ends.
         let mut due = Some(Instant::now());
         loop {
             if !in_flight.is_empty()
-                && let Some(received) = last_received.get()
+                && let Some(received) = signals.last_received()
             {
                 due = due
                     .zip(received.checked_add(self.shared.hedge_after))
                     .map(|(due, idle)| due.max(idle));
             }
             if due.is_some_and(|due| due <= Instant::now()) {
-                let delay = self.next_attempt(call, attempts, &mut in_flight, &last_received);
+                let delay = self.next_attempt(call, attempts, &mut in_flight, &signals);
                 due = delay.and_then(|delay| Instant::now().checked_add(delay));
             }
             let (position, endpoint, result) = match due {
@@ -321,7 +333,7 @@ impl Client {
         call: &'a Operation,
         attempts: &mut Attempts,
         in_flight: &mut InFlight<'a>,
-        last_received: &'a LastReceived,
+        signals: &'a Signals,
     ) -> Option<Duration> {
         let time_left = attempts.time_left();
         // Do not start a retry just before the deadline: it would time out and make the outcome
@@ -329,6 +341,10 @@ impl Client {
         let needed = if attempts.count == 0 { Duration::from_nanos(1) } else { MIN_ATTEMPT_TIME };
         if time_left.is_some_and(|left| left < needed) {
             return None;
+        }
+        if let Some(pause) = signals.pause().filter(|_| attempts.tried.contains(&false)) {
+            let limit = time_left.map_or(MAX_PAUSE, |left| left.saturating_sub(MIN_ATTEMPT_TIME));
+            return (pause <= limit).then_some(pause);
         }
         let Some((position, endpoint)) = self.choose(&mut attempts.tried) else {
             return self.end_round(attempts, in_flight);
@@ -339,7 +355,7 @@ impl Client {
             CallTime { elapsed: attempts.started.elapsed(), left: time_left },
         );
         in_flight.push(position, async move {
-            let result = transport.send(&endpoint, call, time, last_received).await;
+            let result = transport.send(&endpoint, call, time, signals).await;
             (position, endpoint, result)
         });
         call.idempotent.then(|| self.shared.hedge_after.saturating_add(call.expected_delay()))
@@ -544,5 +560,7 @@ impl Attempts {
 
 /// The minimum time before the deadline for starting a retry.
 const MIN_ATTEMPT_TIME: Duration = Duration::from_millis(200);
+/// The longest `Retry-After` that a call without a timeout waits for.
+const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// The timeout of parallel status requests. A node itself waits up to one second for its peers.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);

@@ -1,13 +1,18 @@
 //! Client configuration.
 
+use std::ffi::OsString;
 use std::time::Duration;
 
 use quorate_tls::ClientTls;
 
 use crate::auth::token::Token;
 use crate::endpoint::Endpoint;
+use crate::error::ConfigError;
 use crate::retry::breaker::BreakerPolicy;
 use crate::retry::policy::RetryPolicy;
+
+const DEFAULT_ENDPOINT: &str = "127.0.0.1:7480";
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Configuration for a [`Client`](crate::Client).
 ///
@@ -29,7 +34,8 @@ use crate::retry::policy::RetryPolicy;
 pub struct ClientConfig {
     /// Nodes of one cluster. Any node can serve any call; list several to survive a node failure.
     pub endpoints: Vec<Endpoint>,
-    /// The CA and optional client certificate. If set, endpoints without `http://` use TLS.
+    /// The CA and optional client certificate. If set, endpoints without `http://` use TLS. When
+    /// their files change, the client uses the new ones within a second.
     pub tls: Option<ClientTls>,
     /// A bearer token; see [`Token::from_env`]. Every endpoint must then use TLS or be a loopback
     /// address.
@@ -93,6 +99,45 @@ impl ClientConfig {
         }
     }
 
+    /// Reads the variables that the CLI reads. One that is empty counts as unset.
+    ///
+    /// | Variable | Meaning | Default |
+    /// |---|---|---|
+    /// | `QUORATE_ENDPOINTS` | Nodes, separated by commas | `127.0.0.1:7480` |
+    /// | `QUORATE_TOKEN` | A bearer token | none |
+    /// | `QUORATE_CERTS` | A directory with `ca.crt`, and optionally `tls.crt` and `tls.key` | no TLS |
+    /// | `QUORATE_TIMEOUT` | How long a call [keeps trying](Self::with_persistence), e.g. `500ms` | `30s` |
+    ///
+    /// # Errors
+    ///
+    /// Fails if a value is invalid, or the certificates cannot be read.
+    pub fn from_env() -> Result<ClientConfig, ConfigError> {
+        ClientConfig::from_variables(|name| std::env::var_os(name))
+    }
+
+    fn from_variables(
+        variable: impl Fn(&str) -> Option<OsString>,
+    ) -> Result<ClientConfig, ConfigError> {
+        let value = |name| variable(name).filter(|value| !value.is_empty());
+        let text = |name| value(name).map(|value| value.to_string_lossy().into_owned());
+        let endpoints = text("QUORATE_ENDPOINTS").unwrap_or_else(|| DEFAULT_ENDPOINT.to_owned());
+        let timeout = text("QUORATE_TIMEOUT").map(parse_timeout).transpose()?;
+        let config = ClientConfig::new(Endpoint::parse_list(&endpoints)?);
+        Ok(ClientConfig {
+            token: text("QUORATE_TOKEN").map(|token| Token::parse(&token)).transpose()?,
+            tls: value("QUORATE_CERTS").map(|path| ClientTls::open(path.as_ref())).transpose()?,
+            ..config.with_persistence(timeout.unwrap_or(DEFAULT_TIMEOUT))
+        })
+    }
+
+    /// Makes calls retry until `timeout` has passed, however many attempts that takes. Sets
+    /// [`call_timeout`](Self::call_timeout), and lifts the limit in [`retry`](Self::retry).
+    #[must_use]
+    pub fn with_persistence(mut self, timeout: Duration) -> ClientConfig {
+        self.retry.max_attempts = u32::MAX;
+        self.with_call_timeout(timeout)
+    }
+
     /// Sets [`tls`](Self::tls).
     #[must_use]
     pub fn with_tls(mut self, tls: ClientTls) -> ClientConfig {
@@ -119,5 +164,38 @@ impl ClientConfig {
     pub fn with_retry(mut self, retry: RetryPolicy) -> ClientConfig {
         self.retry = retry;
         self
+    }
+}
+
+/// A bare number means seconds.
+fn parse_timeout(text: String) -> Result<Duration, ConfigError> {
+    let seconds = text.parse().ok().map(Duration::from_secs);
+    let timeout = seconds.or_else(|| humantime::parse_duration(&text).ok());
+    timeout.filter(|timeout| !timeout.is_zero()).ok_or(ConfigError::InvalidTimeout(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with(name: &str, value: &str) -> Result<ClientConfig, ConfigError> {
+        ClientConfig::from_variables(|asked| (asked == name).then(|| value.into()))
+    }
+
+    #[test]
+    fn variables_are_read_as_in_the_cli() {
+        let default = with("QUORATE_ENDPOINTS", "").unwrap();
+        assert_eq!(default.endpoints[0].authority(), DEFAULT_ENDPOINT);
+        assert_eq!(default.call_timeout, Some(DEFAULT_TIMEOUT));
+        assert_eq!(with("QUORATE_ENDPOINTS", "a, b:1").unwrap().endpoints.len(), 2);
+        assert!(default.token.is_none() && with("QUORATE_TOKEN", "t").unwrap().token.is_some());
+        for (text, ms) in [("2", 2_000), ("1m 500ms", 60_500)] {
+            let timeout = with("QUORATE_TIMEOUT", text).unwrap().call_timeout;
+            assert_eq!(timeout, Some(Duration::from_millis(ms)));
+        }
+        for text in ["0", "soon"] {
+            assert!(matches!(with("QUORATE_TIMEOUT", text), Err(ConfigError::InvalidTimeout(_))));
+        }
+        assert!(matches!(with("QUORATE_CERTS", "missing"), Err(ConfigError::Tls(_))));
     }
 }

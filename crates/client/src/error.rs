@@ -2,9 +2,13 @@
 
 use std::time::Duration;
 
-use quorate_api::problem::{Problem, WasApplied};
+use quorate_api::outcome::{Rejection, RejectionCode};
+use quorate_api::problem::{Problem, ProblemCode, WasApplied};
+use quorate_api::status_codes::Exit;
+use quorate_tls::TlsError;
 
 use crate::http::is_transient;
+use crate::request::write::Accepted;
 
 /// An invalid [`ClientConfig`](crate::ClientConfig), endpoint or token.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -30,10 +34,30 @@ pub enum ConfigError {
     /// The token is empty or malformed. The message never includes it.
     #[error("invalid token: must be printable ASCII without spaces")]
     InvalidToken,
+    /// `QUORATE_TIMEOUT` has this value, which is not a positive duration.
+    #[error("invalid QUORATE_TIMEOUT `{0}`: expected a duration such as 500ms, 30s or 1m")]
+    InvalidTimeout(String),
+    /// The certificates cannot be used.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
 }
 
-/// A failed call. The variants are grouped by how the caller should react; see also
-/// [`applied`](Self::applied).
+/// A failed call. [`kind`](Self::kind) says what has happened, and [`applied`](Self::applied)
+/// whether a write may have taken effect.
+///
+/// # Examples
+///
+/// ```no_run
+/// # use quorate_client::{Client, ClientError, ErrorKind};
+/// # async fn example(client: Client) -> Result<(), ClientError> {
+/// match client.propose("order", "7", "ship").revision(2).await {
+///     Ok(order) => println!("now {}", order.state),
+///     Err(error) if error.kind() == ErrorKind::Conflict => println!("somebody else was faster"),
+///     Err(error) => return Err(error),
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
@@ -79,15 +103,123 @@ pub enum ClientError {
         /// Whether the call may have been applied.
         applied: WasApplied,
     },
+    /// The machine has rejected the write, which has changed nothing. A retry with the same request
+    /// id gets the same rejection.
+    #[error("{}: {}", rejection.code.as_str(), rejection.detail)]
+    #[non_exhaustive]
+    Rejected {
+        /// The reason, with the instance's state and the events that it allows.
+        rejection: Box<Rejection>,
+        /// In a transaction, the position of the rejected step, from 0.
+        step: Option<u64>,
+    },
+    /// Some lines of a batch have failed, or were rejected. The others were applied.
+    #[error("{}", summarize(results))]
+    #[non_exhaustive]
+    Batch {
+        /// The result of each line, in order.
+        results: Vec<Result<Accepted, ClientError>>,
+    },
+    /// A state or a context does not fit the types of the [`Machine`](crate::Machine).
+    #[error("the instance does not fit the machine's types: {detail}")]
+    #[non_exhaustive]
+    TypeMismatch {
+        /// What does not fit.
+        detail: String,
+        /// Whether the call was a write, which was applied.
+        applied: WasApplied,
+    },
+}
+
+/// The category of a [`ClientError`], whether it is a rejection or a node's error response.
+#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// The machine or the instance does not exist.
+    NotFound,
+    /// The instance exists already, a precondition does not hold, or a key or a version was used
+    /// for something else.
+    Conflict,
+    /// The lease has ended; stop working on the job.
+    LeaseLost,
+    /// The write is not possible now: for example, it has no transition, a guard is false, or a
+    /// limit is reached.
+    Rejected,
+    /// The request is malformed or too large, or has an invalid definition.
+    InvalidArgument,
+    /// The client has neither a valid token nor a certificate.
+    Unauthenticated,
+    /// The caller lacks a role.
+    Forbidden,
+    /// The cluster is unreachable or overloaded. A write [may have been applied](ClientError::applied).
+    Unavailable,
+    /// The changes that a watch or a history needs are no longer kept.
+    Compacted,
+    /// Any other error. A later release may give some of these a kind of their own.
+    Other,
 }
 
 impl ClientError {
-    /// Whether the call may have been applied.
+    /// The category of the error; for a batch, that of its first failed line.
+    #[allow(clippy::wildcard_enum_match_arm, reason = "most codes have no kind of their own")]
+    pub fn kind(&self) -> ErrorKind {
+        let of_exit = |exit| match exit {
+            Exit::NotFound => ErrorKind::NotFound,
+            Exit::Conflict => ErrorKind::Conflict,
+            Exit::Rejected => ErrorKind::Rejected,
+            Exit::Usage => ErrorKind::InvalidArgument,
+            Exit::Unavailable | Exit::Unknown => ErrorKind::Unavailable,
+            _ => ErrorKind::Other,
+        };
+        match self {
+            ClientError::InvalidArgument(_) => ErrorKind::InvalidArgument,
+            ClientError::NotAccepted { .. } | ClientError::Unknown { .. } => ErrorKind::Unavailable,
+            ClientError::Refused { problem, .. } => match problem.code {
+                ProblemCode::Unauthenticated => ErrorKind::Unauthenticated,
+                ProblemCode::Forbidden => ErrorKind::Forbidden,
+                ProblemCode::Compacted => ErrorKind::Compacted,
+                ProblemCode::InvalidDefinition => ErrorKind::InvalidArgument,
+                code => of_exit(code.status_codes().exit),
+            },
+            ClientError::Rejected { rejection, .. } => match rejection.code {
+                RejectionCode::LeaseLost => ErrorKind::LeaseLost,
+                RejectionCode::Forbidden => ErrorKind::Forbidden,
+                code => of_exit(code.status_codes().exit),
+            },
+            ClientError::Batch { results } => {
+                errors(results).next().map_or(ErrorKind::Other, |(_, error)| error.kind())
+            }
+            ClientError::InvalidResponse { .. } | ClientError::TypeMismatch { .. } => {
+                ErrorKind::Other
+            }
+        }
+    }
+
+    /// The machine's rejection, if this error is one.
+    pub fn rejection(&self) -> Option<&Rejection> {
+        if let ClientError::Rejected { rejection, .. } = self { Some(rejection) } else { None }
+    }
+
+    /// Whether the call may have been applied. For a batch, `No` and `Unknown` mean that no line
+    /// was applied, and that some line may have been.
     pub fn applied(&self) -> WasApplied {
         match self {
-            ClientError::InvalidArgument(_) | ClientError::NotAccepted { .. } => WasApplied::No,
+            ClientError::InvalidArgument(_)
+            | ClientError::NotAccepted { .. }
+            | ClientError::Rejected { .. } => WasApplied::No,
+            ClientError::Batch { results } => {
+                let lines = results.iter();
+                let lines =
+                    lines.map(|it| it.as_ref().map_or_else(Self::applied, |_| WasApplied::Yes));
+                let found = |status: &WasApplied| lines.clone().any(|line| line == *status);
+                [WasApplied::Unknown, WasApplied::Yes]
+                    .into_iter()
+                    .find(found)
+                    .unwrap_or(WasApplied::No)
+            }
             ClientError::Unknown { .. } => WasApplied::Unknown,
-            ClientError::InvalidResponse { applied, .. } => *applied,
+            ClientError::InvalidResponse { applied, .. }
+            | ClientError::TypeMismatch { applied, .. } => *applied,
             ClientError::Refused { problem, .. } => problem.applied,
         }
     }
@@ -111,7 +243,10 @@ impl ClientError {
             ClientError::InvalidArgument(_)
             | ClientError::Unknown { .. }
             | ClientError::Refused { .. }
-            | ClientError::InvalidResponse { .. } => self,
+            | ClientError::InvalidResponse { .. }
+            | ClientError::Rejected { .. }
+            | ClientError::Batch { .. }
+            | ClientError::TypeMismatch { .. } => self,
         }
     }
 
@@ -130,7 +265,10 @@ impl ClientError {
             }
             ClientError::InvalidArgument(_)
             | ClientError::Unknown { .. }
-            | ClientError::InvalidResponse { .. } => None,
+            | ClientError::InvalidResponse { .. }
+            | ClientError::Rejected { .. }
+            | ClientError::Batch { .. }
+            | ClientError::TypeMismatch { .. } => None,
         }
     }
 
@@ -141,7 +279,12 @@ impl ClientError {
             ClientError::InvalidResponse { .. } => {
                 Some("check that the endpoint is a Quorate client port (7480 by default)")
             }
+            ClientError::Batch { .. } => Some("send only the failed lines again"),
+            ClientError::TypeMismatch { .. } => {
+                Some("run `quorate codegen` again, or migrate the instance")
+            }
             ClientError::InvalidArgument(_)
+            | ClientError::Rejected { .. }
             | ClientError::NotAccepted { .. }
             | ClientError::Refused { .. } => self.problem().map(|problem| problem.hint.as_str()),
         }
@@ -248,6 +391,25 @@ fn join_errors(failures: &[AttemptError]) -> String {
         return "the timeout expired before the request was sent".to_owned();
     }
     failures.iter().map(AttemptError::to_string).collect::<Vec<_>>().join("; ")
+}
+
+/// The failed lines of a batch, with their positions.
+fn errors(
+    results: &[Result<Accepted, ClientError>],
+) -> impl Iterator<Item = (usize, &ClientError)> {
+    results.iter().enumerate().filter_map(|(line, result)| Some((line, result.as_ref().err()?)))
+}
+
+fn summarize(results: &[Result<Accepted, ClientError>]) -> String {
+    let first = errors(results).next().map(|(line, error)| format!("; line {}: {error}", line + 1));
+    let (failed, all) = (errors(results).count(), results.len());
+    format!("{failed} of {all} lines failed{}", first.unwrap_or_default())
+}
+
+impl From<Rejection> for ClientError {
+    fn from(rejection: Rejection) -> ClientError {
+        ClientError::Rejected { rejection: Box::new(rejection), step: None }
+    }
 }
 
 /// Converts the error of one batch line.

@@ -135,7 +135,7 @@ impl Writer {
             let outcome = match &mut self {
                 Writer::Rust(client) => {
                     let create = CreateInstance { id: Some(id), ..CreateInstance::default() };
-                    json!({ "result": runtime.block_on(client.create("lifecycle", &create, &WriteOptions::default()))? })
+                    json!({ "result": runtime.block_on(client.raw().create("lifecycle", &create, &WriteOptions::default()))? })
                 }
                 Writer::Driver(driver) => {
                     let call = json!({ "call": "create", "machine": "lifecycle", "id": id });

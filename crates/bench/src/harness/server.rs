@@ -328,7 +328,7 @@ async fn create(client: &Client, window: usize) -> Result<Vec<String>> {
     let ids: Vec<String> = (0..window).map(|n| format!("bench-{n}")).collect();
     for id in &ids {
         let create = CreateInstance { id: Some(id.clone()), ..CreateInstance::default() };
-        client.create("lifecycle", &create, &WriteOptions::default()).await?;
+        client.raw().create("lifecycle", &create, &WriteOptions::default()).await?;
     }
     Ok(ids)
 }
@@ -352,6 +352,7 @@ async fn closed_loop(client: &Client, ids: &[String], load: &Load) -> Result<Vec
                         ..Propose::default()
                     };
                     let response = client
+                        .raw()
                         .propose("lifecycle", &id, &propose, &WriteOptions::default())
                         .await?;
                     ensure!(
@@ -426,7 +427,7 @@ async fn batch_loop(
                     ..Mutation::default()
                 };
                 let responses =
-                    client.propose_all(&ids.iter().map(line).collect::<Vec<_>>()).await?;
+                    client.raw().propose_all(&ids.iter().map(line).collect::<Vec<_>>()).await?;
                 for response in &responses {
                     ensure!(
                         matches!(response, LineResult::Outcome(Outcome::Committed(_))),

@@ -63,7 +63,7 @@ pub(crate) async fn run(
                 let mut lines = vec![summary(status, rate), String::new()];
                 lines.extend(output.table_lines(&HEAD, rows(status)));
                 if let Ok(page) =
-                    client.machines(&PageQuery::default().with_limit(MAX_MACHINES)).await
+                    client.raw().machines(&PageQuery::default().with_limit(MAX_MACHINES)).await
                 {
                     let rows = page
                         .machines

@@ -31,8 +31,8 @@ pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, 
     let filter = filter(target.as_deref(), state)?;
     let machine = filter.machine.clone();
     let mut watch = match from {
-        Some(from) => context.client.watch_from(filter, from),
-        None => context.client.watch(filter),
+        Some(from) => context.client.raw().watch_from(filter, from),
+        None => context.client.raw().watch(filter),
     };
     let mut is_first = true;
     let mut signals = Signals::new()?;

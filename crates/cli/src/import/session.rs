@@ -67,7 +67,7 @@ impl Session {
         loop {
             let sent = &lines;
             let propose = |client: Client| async move {
-                let result = client.propose_all(sent).await;
+                let result = client.raw().propose_all(sent).await;
                 let is_refused = |response: &LineResult| matches!(response, LineResult::Problem(problem) if problem.applied == WasApplied::No);
                 let refused = result.as_ref().map_or_else(
                     |error| error.applied() == WasApplied::No,

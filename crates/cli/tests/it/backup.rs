@@ -31,6 +31,7 @@ async fn load(
         let id = format!("{writer}-{number}");
         let create = CreateInstance { id: Some(id.clone()), ..CreateInstance::default() };
         client
+            .raw()
             .create("lifecycle", &create, &WriteOptions::default())
             .await
             .expect("the cluster serves");

@@ -3,14 +3,16 @@
 
 mod operation;
 mod pool;
+#[cfg(feature = "opentelemetry")]
+mod trace;
 
 use std::fmt::Write as _;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use hyper::{Request, Response};
 use quorate_api::header::{QUORATE_AGE_MS, QUORATE_IS_LEADER};
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
@@ -45,18 +47,38 @@ pub(crate) struct RawResponse {
     pub(crate) truncated: Option<AttemptErrorKind>,
 }
 
-/// When any attempt of a call last received part of a successful response.
+/// What the attempts of a call tell its retry loop, apart from their results.
 #[derive(Debug, Default)]
-pub(crate) struct LastReceived(Mutex<Option<Instant>>);
+pub(crate) struct Signals {
+    last_received: Mutex<Option<Instant>>,
+    not_before: Mutex<Option<Instant>>,
+}
 
-impl LastReceived {
-    pub(crate) fn get(&self) -> Option<Instant> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+impl Signals {
+    /// When any attempt last received part of a successful response.
+    pub(crate) fn last_received(&self) -> Option<Instant> {
+        *lock(&self.last_received)
     }
 
-    fn touch(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    /// What is left of the `Retry-After` of a response with status 429.
+    pub(crate) fn pause(&self) -> Option<Duration> {
+        let left = lock(&self.not_before).map(|at| at.saturating_duration_since(Instant::now()));
+        left.filter(|left| !left.is_zero())
     }
+
+    fn on_head(&self, response: &Response<Incoming>) {
+        let header = response.headers().get(RETRY_AFTER).filter(|_| response.status() == 429);
+        if let Some(seconds) = header.and_then(|value| value.to_str().ok()?.parse::<u32>().ok()) {
+            let mut not_before = lock(&self.not_before);
+            *not_before =
+                (*not_before).max(Some(Instant::now() + Duration::from_secs(seconds.into())));
+        }
+    }
+}
+
+/// No panic can leave these values invalid.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Sends single attempts.
@@ -72,7 +94,7 @@ pub(crate) struct Transport {
 impl Transport {
     pub(crate) fn new(config: &ClientConfig) -> Transport {
         Transport {
-            pool: pool::build(config),
+            pool: pool::Pool::new(config),
             has_tls: config.tls.is_some(),
             token: config.token.clone(),
             request_timeout: config.request_timeout,
@@ -86,7 +108,7 @@ impl Transport {
         endpoint: &Endpoint,
         call: &Operation,
         time: CallTime,
-        last_received: &LastReceived,
+        signals: &Signals,
     ) -> Result<RawResponse, AttemptErrorKind> {
         let longest = self.request_timeout.saturating_add(call.wait);
         let timeout = time.left.map_or(longest, |left| left.min(longest));
@@ -94,8 +116,9 @@ impl Transport {
         let timed_out = |_| AttemptErrorKind::TimedOut(timeout);
         let head =
             timeout_at(deadline, self.request(endpoint, call, time)).await.map_err(timed_out)??;
+        signals.on_head(&head);
         let mut response = RawResponse::new(endpoint, &head);
-        let read = self.read_body(head, &mut response.body, last_received);
+        let read = self.read_body(head, &mut response.body, signals);
         match timeout_at(deadline, read).await.map_err(timed_out).flatten() {
             Ok(()) => {}
             Err(kind) if call.is_batch && response.status == 200 => response.truncated = Some(kind),
@@ -118,7 +141,7 @@ impl Transport {
                 return Ok(response.into_body());
             }
             let (status, mut body) = (response.status().as_u16(), Vec::new());
-            self.read_body(response, &mut body, &LastReceived::default()).await?;
+            self.read_body(response, &mut body, &Signals::default()).await?;
             let problem = serde_json::from_slice::<Problem>(&body);
             Err(problem.map_or(AttemptErrorKind::Status(status), |problem| {
                 AttemptErrorKind::Problem(status, Box::new(problem))
@@ -156,10 +179,12 @@ impl Transport {
         if let Some(token) = &self.token {
             request = request.header(AUTHORIZATION, token.header());
         }
+        #[cfg(feature = "opentelemetry")]
+        let request = trace::inject(request);
         let request = request
             .body(Full::new(call.body.clone()))
             .map_err(|error| AttemptErrorKind::Unreachable(format!("invalid request: {error}")))?;
-        self.pool.request(request).await.map_err(|error| pool::classify(&error))
+        self.pool.request(request).await
     }
 
     /// Appends the body of `response` to `body`. After an error or a cancellation, `body` holds
@@ -168,7 +193,7 @@ impl Transport {
         &self,
         mut response: Response<Incoming>,
         body: &mut Vec<u8>,
-        last_received: &LastReceived,
+        signals: &Signals,
     ) -> Result<(), AttemptErrorKind> {
         while let Some(frame) = response.frame().await {
             let frame =
@@ -179,7 +204,7 @@ impl Transport {
             }
             body.extend_from_slice(&data);
             if response.status().is_success() {
-                last_received.touch();
+                *lock(&signals.last_received) = Some(Instant::now());
             }
         }
         Ok(())

@@ -2,23 +2,91 @@
 
 use std::error::Error;
 use std::io;
-use std::time::Duration;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::{Request, Response};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::{self, connect::HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
-use quorate_tls::{TlsFailure, tls_failure};
+use quorate_tls::{ClientTls, TlsError, TlsFailure, tls_failure};
 
+use super::lock;
 use crate::config::ClientConfig;
 use crate::error::AttemptErrorKind;
 
 /// The pool resends a request only if an idle connection closed before any of it was written, so
 /// a node receives each attempt at most once.
-pub(super) type Pool = legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
+type Connections = legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
 
-pub(super) fn build(config: &ClientConfig) -> Pool {
+/// The least time between two checks of the certificate files, unless a connection fails.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The connections of a client. They are replaced when its certificates change.
+#[derive(Debug)]
+pub(super) struct Pool(Mutex<Current>);
+
+#[derive(Debug)]
+struct Current {
+    config: ClientConfig,
+    connections: Connections,
+    /// When the certificate files were last read. `None`: read them before the next request.
+    checked: Option<Instant>,
+    last_error: Option<TlsError>,
+}
+
+impl Pool {
+    pub(super) fn new(config: &ClientConfig) -> Pool {
+        let (config, connections) = (config.clone(), build(config));
+        Pool(Mutex::new(Current { config, connections, checked: None, last_error: None }))
+    }
+
+    pub(super) async fn request(
+        &self,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Response<Incoming>, AttemptErrorKind> {
+        let response = {
+            let mut current = lock(&self.0);
+            current.reload();
+            current.connections.request(request)
+        };
+        response.await.map_err(|error| {
+            if tls_failure(&error).is_some() {
+                lock(&self.0).checked = None;
+            }
+            classify(&error)
+        })
+    }
+}
+
+impl Current {
+    fn reload(&mut self) {
+        if self.config.tls.is_none()
+            || self.checked.is_some_and(|at| at.elapsed() < RELOAD_INTERVAL)
+        {
+            return;
+        }
+        self.checked = Some(Instant::now());
+        let reloaded = self.config.tls.as_ref().map_or(Ok(None), ClientTls::reloaded);
+        match &reloaded {
+            Ok(Some(tls)) => {
+                self.config.tls = Some(tls.clone());
+                self.connections = build(&self.config);
+            }
+            // The files may be in the middle of an update.
+            Err(error) if self.last_error.as_ref() != Some(error) => {
+                tracing::warn!(%error, "failed to reload TLS certificates; keeping the old ones");
+            }
+            Ok(None) | Err(_) => {}
+        }
+        self.last_error = reloaded.err();
+    }
+}
+
+fn build(config: &ClientConfig) -> Connections {
     let mut tcp = HttpConnector::new();
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(config.connect_timeout));
@@ -39,7 +107,7 @@ pub(super) fn build(config: &ClientConfig) -> Pool {
 }
 
 /// Distinguishes a request that was never sent from one that may have reached the node.
-pub(super) fn classify(error: &legacy::Error) -> AttemptErrorKind {
+fn classify(error: &legacy::Error) -> AttemptErrorKind {
     // An error carries connection info once the request has been handed to a connection.
     let never_sent = error.is_connect() || error.connect_info().is_none();
     // With TLS 1.3 a client only learns that its certificate was refused after it has started to

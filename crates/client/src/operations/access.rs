@@ -1,6 +1,6 @@
 //! Principals, their roles and their signing keys.
 
-use quorate_api::access::{AddPrincipal, PrincipalChanged, PrincipalList};
+use quorate_api::access::{Access, AddPrincipal, PrincipalChanged, PrincipalList};
 use quorate_api::signed::AddKey;
 
 use crate::auth::signing::SigningKey;
@@ -11,6 +11,11 @@ use crate::operations::options::{RequestId, WriteOptions};
 
 /// Access control.
 impl Client {
+    /// Returns the caller's name and roles.
+    pub async fn access(&self) -> Result<Access, ClientError> {
+        self.call(&Operation::get(&["v1", "access"]).without_timeout()).await
+    }
+
     /// Lists all principals with their roles.
     pub async fn principals(&self) -> Result<PrincipalList, ClientError> {
         self.call(&Operation::get(&["v1", "principals"])).await

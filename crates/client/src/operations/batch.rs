@@ -6,15 +6,17 @@ use std::time::Duration;
 use quorate_api::batch::{BatchEnd, LineResponse, LineResult, Mutation};
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
+use tokio::time::Instant;
 
 use crate::client::{Attempts, Client, unlogged_rejection};
 use crate::error::{AttemptError, AttemptErrorKind, ClientError};
 use crate::http::{Operation, RawResponse, is_transient};
+use crate::operations::Raw;
 use crate::operations::options::random_key;
 
-/// The maximum number of lines that [`Client::propose_all`] sends in one request.
+/// The maximum number of lines that [`Raw::propose_all`] sends in one request.
 pub const MAX_BATCH_LEN: usize = 1_000;
-/// The maximum body size of a request from [`Client::propose_all`], in bytes. A longer line is sent
+/// The maximum body size of a request from [`Raw::propose_all`], in bytes. A longer line is sent
 /// by itself.
 ///
 /// A node reads a batch in full before it responds, because some proxies drop request bytes once
@@ -23,7 +25,7 @@ pub const MAX_BATCH_LEN: usize = 1_000;
 pub const MAX_BATCH_BYTES: usize = 256 << 10;
 
 /// Batches.
-impl Client {
+impl Raw<'_> {
     /// Sends many creations and proposals, and returns one result per line, in the same order.
     ///
     /// The lines are split into consecutive requests of at most [`MAX_BATCH_LEN`] lines and
@@ -35,29 +37,25 @@ impl Client {
     /// # Errors
     ///
     /// The call as a whole fails only if no line received a response.
-    ///
-    /// # Examples
-    ///
-    /// ```no_run
-    /// # async fn example(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
-    /// use quorate_client::api::batch::{LineResult, Mutation};
-    ///
-    /// let create = |id: u32| Mutation { machine: "order".into(), id: id.to_string(), ..Mutation::default() };
-    /// for result in client.propose_all(&[create(1), create(2)]).await? {
-    ///     if let LineResult::Problem(problem) = result {
-    ///         eprintln!("{} (applied: {:?})", problem.detail, problem.applied);
-    ///     }
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn propose_all(&self, lines: &[Mutation]) -> Result<Vec<LineResult>, ClientError> {
+    pub async fn propose_all(self, lines: &[Mutation]) -> Result<Vec<LineResult>, ClientError> {
+        self.0.send_lines(lines, None).await
+    }
+}
+
+impl Client {
+    /// `first_sent`: the time of the first attempt, if an earlier call has sent any of the lines.
+    pub(super) async fn send_lines(
+        &self,
+        lines: &[Mutation],
+        first_sent: Option<Instant>,
+    ) -> Result<Vec<LineResult>, ClientError> {
         let lines = lines.iter().map(|line| Line::new(line, self.generates_keys()));
         let mut lines = lines.collect::<Result<Vec<_>, _>>()?;
         let (mut rest, mut has_response) = (&mut lines[..], false);
         while !rest.is_empty() {
             let (part, later) = rest.split_at_mut(part_len(rest));
-            let mut batch = Batch { lines: part, has_response };
+            let age = first_sent.map_or(Duration::ZERO, |sent| sent.elapsed());
+            let mut batch = Batch { lines: part, has_response, age };
             let mut attempts = self.begin_call();
             if let Err(error) = self.send_part(&mut batch, &mut attempts).await {
                 if !batch.has_response {
@@ -144,6 +142,8 @@ struct Batch<'p, 'a> {
     lines: &'p mut [Line<'a>],
     /// Whether any line of the call has received a response.
     has_response: bool,
+    /// The age of the oldest key when the first request starts.
+    age: Duration,
 }
 
 struct Line<'a> {
@@ -168,9 +168,10 @@ impl<'a> Batch<'_, 'a> {
     fn call(&mut self) -> Operation {
         let mut body = Vec::new();
         self.pending().for_each(|line| body.extend_from_slice(&line.json));
+        let idempotent = self.pending().all(|line| line.has_id);
         Operation {
-            idempotent: self.pending().all(|line| line.has_id),
-            age: Some(Duration::ZERO),
+            idempotent,
+            age: Some(self.age),
             is_batch: true,
             ..Operation::post(&["v1", "proposals"]).body("application/x-ndjson", body)
         }
@@ -228,7 +229,11 @@ impl<'a> Batch<'_, 'a> {
             ClientError::NotAccepted { failures, .. } | ClientError::Unknown { failures, .. } => {
                 failures.iter().map(problem_of).collect()
             }
-            ClientError::InvalidArgument(_) | ClientError::InvalidResponse { .. } => {
+            ClientError::InvalidArgument(_)
+            | ClientError::InvalidResponse { .. }
+            | ClientError::Rejected { .. }
+            | ClientError::Batch { .. }
+            | ClientError::TypeMismatch { .. } => {
                 vec![Problem::new(
                     ProblemCode::Other,
                     error.to_string(),
@@ -289,18 +294,16 @@ impl<'a> Line<'a> {
             ))
         };
         match self.response.unwrap_or_else(not_sent) {
-            LineResult::Problem(problem) if self.unknown && problem.applied == WasApplied::No => {
+            LineResult::Problem(mut problem)
+                if self.unknown && problem.applied == WasApplied::No =>
+            {
                 let detail = format!(
                     "an earlier attempt may have been applied (last error: {})",
                     problem.detail
                 );
                 let hint = "read the instance, or retry with the same request id".to_owned();
-                LineResult::Problem(Problem {
-                    applied: WasApplied::Unknown,
-                    detail,
-                    hint,
-                    ..problem
-                })
+                (problem.detail, problem.hint) = (detail, hint);
+                LineResult::Problem(problem.with_applied(WasApplied::Unknown))
             }
             response @ (LineResult::Problem(_) | LineResult::Outcome(_)) => response,
         }
@@ -363,8 +366,5 @@ fn problem_of(failure: &AttemptError) -> Problem {
         return (**problem).clone();
     }
     let hint = "read the instance, or retry with the same request id";
-    Problem {
-        applied: failure.applied(),
-        ..Problem::new(ProblemCode::TimedOut, failure.to_string(), hint)
-    }
+    Problem::new(ProblemCode::TimedOut, failure.to_string(), hint).with_applied(failure.applied())
 }

@@ -4,6 +4,8 @@ use quorate_api::cluster::{
     AddMember, ClusterStatus, Health, LeadershipTransferred, MemberAdded, MemberChanged,
     NodeConfig, NodeId, Transfer,
 };
+use quorate_api::log::{LogLevel, LogLevelChanged};
+use serde_json::Value;
 
 use crate::client::Client;
 use crate::error::ClientError;
@@ -55,6 +57,22 @@ impl Client {
     /// Returns the settings of the responding node, with secrets masked.
     pub async fn config(&self) -> Result<NodeConfig, ClientError> {
         self.call(&Operation::get(&["v1", "config"]).without_timeout()).await
+    }
+
+    /// Sets the log level or filter of the responding node until it restarts, e.g. `debug`.
+    pub async fn set_log_level(&self, level: &str) -> Result<LogLevelChanged, ClientError> {
+        let operation = Operation::put(&["v1", "log-level"]).without_timeout();
+        self.call(&operation.json(&LogLevel { level: level.to_owned() })?).await
+    }
+
+    /// Returns the `version`, the `node` id and the `routes` of the responding node.
+    pub async fn routes(&self) -> Result<Value, ClientError> {
+        self.call(&Operation::get(&[""]).without_timeout()).await
+    }
+
+    /// Returns the OpenAPI document of the responding node.
+    pub async fn openapi(&self) -> Result<Value, ClientError> {
+        self.call(&Operation::get(&["openapi.json"]).without_timeout()).await
     }
 
     /// Returns the metrics of the responding node in the Prometheus text format.

@@ -1,199 +1,40 @@
 //! Reads and writes of single instances, transactions and sessions.
 
-use std::time::{Duration, Instant};
-
 use quorate_api::cluster::{OpenSession, SessionOpened};
 use quorate_api::header::{QUORATE_SIGNATURE, format_session};
 use quorate_api::history::{HistoryList, HistoryPage};
 use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
 use quorate_api::outcome::{Outcome, ProposalResponse};
 use quorate_api::proposal::Propose;
-use quorate_api::take::{Deletion, Take, TakeOutcome};
+use quorate_api::take::Deletion;
 use quorate_api::transaction::{Transaction, TransactionOutcome};
 
 use crate::auth::signing::SignedProposal;
-use crate::client::{Client, decode};
+use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::Operation;
+use crate::machine::Machine;
+use crate::operations::Raw;
 use crate::operations::options::{HistoryQuery, ListQuery, WriteOptions};
 
-/// The first and the longest poll of `take`. Each poll is twice as long as the one before: a busy
-/// worker notices a paused node quickly, and an idle one costs the cluster next to nothing.
-const FIRST_POLL: Duration = Duration::from_millis(800);
-const MAX_POLL: Duration = Duration::from_secs(20);
-
-/// Instances.
+/// Counts and sessions.
 impl Client {
-    /// Creates an instance. The outcome is `Created` or `Rejected`.
-    pub async fn create(
-        &self,
-        machine: &str,
-        create: &CreateInstance,
-        options: &WriteOptions,
-    ) -> Result<Outcome, ClientError> {
-        let operation = Operation::post(&["v1", "machines", machine, "instances"]).json(create)?;
-        self.call(&operation.options(&self.with_key(options))?).await
-    }
-
-    /// Proposes an event or a target state. The outcome is `Committed`, `Ignored` or `Rejected`.
-    ///
-    /// See the [crate documentation](crate) for an example.
-    pub async fn propose(
-        &self,
-        machine: &str,
-        id: &str,
-        propose: &Propose,
-        options: &WriteOptions,
-    ) -> Result<ProposalResponse, ClientError> {
-        self.call(&proposal(machine, id, &self.with_key(options))?.json(propose)?).await
-    }
-
-    /// Sends a signed proposal. Ignores `options.request_id` and `options.actor`, because the
-    /// signed text already has an idempotency key and the signer's name.
-    pub async fn propose_signed(
-        &self,
-        signed: &SignedProposal,
-        options: &WriteOptions,
-    ) -> Result<ProposalResponse, ClientError> {
-        let options = WriteOptions { request_id: None, actor: None, ..options.clone() };
-        let operation = proposal(&signed.machine, &signed.id, &options)?
-            .header(QUORATE_SIGNATURE, Some(&signed.signature))?
-            .body("application/json", signed.text.clone())
-            .idempotent();
-        self.call(&Operation { age: Some(options.age), ..operation }).await
-    }
-
-    /// Proposes an event to the first `take.max` instances in a state that can take it, waiting up
-    /// to `wait` for one. A retry with the same request id gets the same instances.
-    ///
-    /// A worker must pass an instance's `lease` as `expect.lease` in every later proposal,
-    /// including heartbeats. Otherwise it may change a job that has been handed to another worker.
-    pub async fn take(
-        &self,
-        machine: &str,
-        take: &Take,
-        wait: Duration,
-        options: &WriteOptions,
-    ) -> Result<TakeOutcome, ClientError> {
-        let (deadline, mut after) = (Instant::now() + wait, None);
-        // All polls share one request id, and therefore one commit status.
-        let base = Operation::post(&["v1", "machines", machine, "take"])
-            .json(take)?
-            .options(&self.with_key(options))?;
-        let (mut unknown, mut longest) = (false, FIRST_POLL);
-        loop {
-            let left = deadline.saturating_duration_since(Instant::now()).min(longest);
-            longest = MAX_POLL.min(longest * 2);
-            let wait = (!left.is_zero()).then(|| format!("{}ms", left.as_millis().max(1)));
-            let poll =
-                Operation { wait: left, ..base.clone().query("wait", wait).query("after", after) };
-            let mut attempts = self.begin_call();
-            attempts.unknown = unknown;
-            attempts.extend_deadline(left);
-            let outcome = decode(&poll, &self.send_with_retry(&poll, &mut attempts).await?)?;
-            unknown = attempts.unknown;
-            let TakeOutcome::None { after: next } = outcome else { return Ok(outcome) };
-            if left.is_zero() {
-                return Ok(outcome);
-            }
-            after = Some(next);
-        }
-    }
-
-    /// Applies several creations and proposals atomically.
-    pub async fn transact(
-        &self,
-        transaction: &Transaction,
-        options: &WriteOptions,
-    ) -> Result<TransactionOutcome, ClientError> {
-        let operation = Operation::post(&["v1", "transactions"]).json(transaction)?;
-        self.call(&operation.options(&self.with_key(options))?).await
-    }
-
-    /// Deletes an instance and its history. The deletion is rejected unless the instance is in a
-    /// final state.
-    pub async fn delete(
-        &self,
-        machine: &str,
-        id: &str,
-        options: &WriteOptions,
-    ) -> Result<Deletion, ClientError> {
-        self.call(&deletion(machine, id, &self.with_key(options))?).await
-    }
-
-    /// Deletes an instance in any state. Requires the operator role; the node logs `reason`.
-    pub async fn force_delete(
-        &self,
-        machine: &str,
-        id: &str,
-        reason: &str,
-        options: &WriteOptions,
-    ) -> Result<Deletion, ClientError> {
-        let operation = deletion(machine, id, &self.with_key(options))?;
-        self.call(&operation.query("force", Some(true)).query("reason", Some(reason))).await
-    }
-
-    /// Reads an instance.
-    pub async fn instance(&self, machine: &str, id: &str) -> Result<Instance, ClientError> {
-        self.call(&Operation::get(&["v1", "machines", machine, "instances", id])).await
-    }
-
-    /// Lists one page of the instances that match `query`.
-    pub async fn list(&self, machine: &str, query: &ListQuery) -> Result<ListPage, ClientError> {
-        let operation = Operation::get(&["v1", "machines", machine, "instances"])
-            .query("state", query.state.as_ref())
-            .query("older_than", query.older_than.map(|age| format!("{}ms", age.as_millis())))
-            .query("where", query.condition.as_ref())
-            .query("context", query.context.then_some(true))
-            .query("limit", query.limit)
-            .query("cursor", query.cursor.as_ref());
-        self.call(&operation).await
-    }
-
     /// Counts the instances of a machine by state.
-    pub async fn count(&self, machine: &str) -> Result<Count, ClientError> {
-        self.call(&Operation::get(&["v1", "machines", machine, "count"])).await
+    pub async fn count(&self, machine: impl Machine) -> Result<Count, ClientError> {
+        self.call(&Operation::get(&["v1", "machines", machine.name(), "count"])).await
     }
 
     /// Counts the instances that match an expression, e.g. `ctx.customer == "c7"`, by state.
     ///
     /// The count is exact at its `position`. Unless the expression has an equality on an indexed
     /// field, the server reads every instance, and the call may fail with `timed_out`.
-    pub async fn count_where(&self, machine: &str, condition: &str) -> Result<Count, ClientError> {
-        let operation = Operation::get(&["v1", "machines", machine, "count"]);
+    pub async fn count_where(
+        &self,
+        machine: impl Machine,
+        condition: &str,
+    ) -> Result<Count, ClientError> {
+        let operation = Operation::get(&["v1", "machines", machine.name(), "count"]);
         self.call(&operation.query("where", Some(condition))).await
-    }
-
-    /// Returns one page of an instance's history, oldest first.
-    pub async fn history(
-        &self,
-        machine: &str,
-        id: &str,
-        query: &HistoryQuery,
-    ) -> Result<HistoryPage, ClientError> {
-        let operation = Operation::get(&["v1", "machines", machine, "instances", id, "history"]);
-        self.call(&operation.query("from", query.from).query("limit", query.limit)).await
-    }
-
-    /// Returns the histories of some of the instances that match `query`, sorted by id. Its `limit`
-    /// counts records. If a history has `next`, read its rest with [`Client::history`].
-    ///
-    /// # Errors
-    /// Besides the usual errors, if `query` has `older_than`.
-    pub async fn histories(
-        &self,
-        machine: &str,
-        query: &ListQuery,
-    ) -> Result<HistoryList, ClientError> {
-        if query.older_than.is_some() {
-            return Err(ClientError::InvalidArgument("histories cannot be selected by age".into()));
-        }
-        let operation = Operation::get(&["v1", "machines", machine, "histories"])
-            .query("state", query.state.as_ref())
-            .query("where", query.condition.as_ref())
-            .query("limit", query.limit)
-            .query("cursor", query.cursor.as_ref());
-        self.call(&operation).await
     }
 
     /// Opens a session for [`RequestId::Session`](crate::RequestId::Session). Opening it again has
@@ -202,6 +43,134 @@ impl Client {
         let body = OpenSession { id: format_session(session) };
         self.call(&Operation::post(&["v1", "sessions"]).json(&body)?.idempotent()).await
     }
+}
+
+/// Instances.
+impl Raw<'_> {
+    /// Creates an instance. The outcome is `Created` or `Rejected`.
+    pub async fn create(
+        self,
+        machine: &str,
+        create: &CreateInstance,
+        options: &WriteOptions,
+    ) -> Result<Outcome, ClientError> {
+        let operation = Operation::post(&["v1", "machines", machine, "instances"]).json(create)?;
+        self.0.call(&operation.options(&self.0.with_key(options))?).await
+    }
+
+    /// Proposes an event or a target state. The outcome is `Committed`, `Ignored` or `Rejected`.
+    pub async fn propose(
+        self,
+        machine: &str,
+        id: &str,
+        propose: &Propose,
+        options: &WriteOptions,
+    ) -> Result<ProposalResponse, ClientError> {
+        self.0.call(&proposal(machine, id, &self.0.with_key(options))?.json(propose)?).await
+    }
+
+    /// Sends a signed proposal. Ignores `options.request_id` and `options.actor`, because the
+    /// signed text already has an idempotency key and the signer's name.
+    pub async fn propose_signed(
+        self,
+        signed: &SignedProposal,
+        options: &WriteOptions,
+    ) -> Result<ProposalResponse, ClientError> {
+        let options = WriteOptions { request_id: None, actor: None, ..options.clone() };
+        let operation = proposal(&signed.machine, &signed.id, &options)?
+            .header(QUORATE_SIGNATURE, Some(&signed.signature))?
+            .body("application/json", signed.text.clone())
+            .idempotent();
+        self.0.call(&Operation { age: Some(options.age), ..operation }).await
+    }
+
+    /// Applies several creations and proposals atomically.
+    pub async fn transact(
+        self,
+        transaction: &Transaction,
+        options: &WriteOptions,
+    ) -> Result<TransactionOutcome, ClientError> {
+        let operation = Operation::post(&["v1", "transactions"]).json(transaction)?;
+        self.0.call(&operation.options(&self.0.with_key(options))?).await
+    }
+
+    /// Deletes an instance and its history. The deletion is rejected unless the instance is in a
+    /// final state.
+    pub async fn delete(
+        self,
+        machine: &str,
+        id: &str,
+        options: &WriteOptions,
+    ) -> Result<Deletion, ClientError> {
+        self.0.call(&deletion(machine, id, &self.0.with_key(options))?).await
+    }
+
+    /// Deletes an instance in any state. Requires the operator role; the node logs `reason`.
+    pub async fn force_delete(
+        self,
+        machine: &str,
+        id: &str,
+        reason: &str,
+        options: &WriteOptions,
+    ) -> Result<Deletion, ClientError> {
+        let operation = deletion(machine, id, &self.0.with_key(options))?;
+        self.0.call(&operation.query("force", Some(true)).query("reason", Some(reason))).await
+    }
+
+    /// Reads an instance.
+    pub async fn instance(self, machine: &str, id: &str) -> Result<Instance, ClientError> {
+        self.0.call(&Operation::get(&["v1", "machines", machine, "instances", id])).await
+    }
+
+    /// Lists one page of the instances that match `query`.
+    pub async fn list(self, machine: &str, query: &ListQuery) -> Result<ListPage, ClientError> {
+        self.0.call(&list(machine, query)).await
+    }
+
+    /// Returns one page of an instance's history, oldest first.
+    pub async fn history(
+        self,
+        machine: &str,
+        id: &str,
+        query: &HistoryQuery,
+    ) -> Result<HistoryPage, ClientError> {
+        let operation = Operation::get(&["v1", "machines", machine, "instances", id, "history"]);
+        self.0.call(&operation.query("from", query.from).query("limit", query.limit)).await
+    }
+
+    /// Returns the histories of some of the instances that match `query`, sorted by id. Its `limit`
+    /// counts records. If a history has `next`, read its rest with [`Raw::history`].
+    ///
+    /// # Errors
+    /// Besides the usual errors, if `query` has `older_than`.
+    pub async fn histories(
+        self,
+        machine: &str,
+        query: &ListQuery,
+    ) -> Result<HistoryList, ClientError> {
+        self.0.call(&histories(machine, query)?).await
+    }
+}
+
+pub(crate) fn list(machine: &str, query: &ListQuery) -> Operation {
+    Operation::get(&["v1", "machines", machine, "instances"])
+        .query("state", query.state.as_ref())
+        .query("older_than", query.older_than.map(|age| format!("{}ms", age.as_millis())))
+        .query("where", query.condition.as_ref())
+        .query("context", query.context.then_some(true))
+        .query("limit", query.limit)
+        .query("cursor", query.cursor.as_ref())
+}
+
+pub(crate) fn histories(machine: &str, query: &ListQuery) -> Result<Operation, ClientError> {
+    if query.older_than.is_some() {
+        return Err(ClientError::InvalidArgument("histories cannot be selected by age".into()));
+    }
+    Ok(Operation::get(&["v1", "machines", machine, "histories"])
+        .query("state", query.state.as_ref())
+        .query("where", query.condition.as_ref())
+        .query("limit", query.limit)
+        .query("cursor", query.cursor.as_ref()))
 }
 
 fn proposal(machine: &str, id: &str, options: &WriteOptions) -> Result<Operation, ClientError> {

@@ -7,88 +7,52 @@ use quorate_api::take::{DeletedMachine, Deletion};
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::Operation;
+use crate::machine::Machine;
+use crate::operations::Raw;
 use crate::operations::options::{DefinitionFormat, DiagramFormat, PageQuery, WriteOptions};
 
 /// Machines.
 impl Client {
-    /// Uploads a machine definition. Uploading the same definition again has no effect.
-    ///
-    /// # Errors
-    ///
-    /// An invalid definition is [`ClientError::Refused`], with the details in `problem.errors`.
-    pub async fn apply(
-        &self,
-        machine: &str,
-        format: DefinitionFormat,
-        text: String,
-    ) -> Result<DefinitionApplied, ClientError> {
-        let content_type = match format {
-            DefinitionFormat::Toml => "application/toml",
-            DefinitionFormat::Json => "application/json",
-        };
-        self.call(&Operation::put(&["v1", "machines", machine]).body(content_type, text)).await
-    }
-
-    /// Lists one page of machines.
-    pub async fn machines(&self, page: &PageQuery) -> Result<MachineList, ClientError> {
-        self.call(
-            &Operation::get(&["v1", "machines"])
-                .query("limit", page.limit)
-                .query("cursor", page.cursor.as_ref()),
-        )
-        .await
-    }
-
     /// Returns the latest definition of a machine.
-    pub async fn machine(&self, machine: &str) -> Result<MachineDefinition, ClientError> {
-        self.call(&Operation::get(&["v1", "machines", machine])).await
+    pub async fn machine(&self, machine: impl Machine) -> Result<MachineDefinition, ClientError> {
+        self.call(&Operation::get(&["v1", "machines", machine.name()])).await
     }
 
     /// Returns a specific version of a machine's definition.
     pub async fn machine_version(
         &self,
-        machine: &str,
+        machine: impl Machine,
         version: u64,
     ) -> Result<MachineDefinition, ClientError> {
-        self.call(&Operation::get(&["v1", "machines", machine]).query("version", Some(version)))
-            .await
+        self.call(
+            &Operation::get(&["v1", "machines", machine.name()]).query("version", Some(version)),
+        )
+        .await
     }
 
     /// Draws the latest version of a machine, with the number of instances in each state.
     pub async fn diagram(
         &self,
-        machine: &str,
+        machine: impl Machine,
         format: DiagramFormat,
     ) -> Result<String, ClientError> {
-        self.call_text(&diagram(machine, format)).await
+        self.call_text(&diagram(machine.name(), format)).await
     }
 
     /// Like [`diagram`](Self::diagram), for a specific version.
     pub async fn diagram_of_version(
         &self,
-        machine: &str,
+        machine: impl Machine,
         version: u64,
         format: DiagramFormat,
     ) -> Result<String, ClientError> {
-        self.call_text(&diagram(machine, format).query("version", Some(version))).await
-    }
-
-    /// Deletes a machine. The deletion is rejected if the machine has instances.
-    pub async fn delete_machine(
-        &self,
-        machine: &str,
-        options: &WriteOptions,
-    ) -> Result<Deletion<DeletedMachine>, ClientError> {
-        self.call(
-            &Operation::delete(&["v1", "machines", machine]).options(&self.with_key(options))?,
-        )
-        .await
+        self.call_text(&diagram(machine.name(), format).query("version", Some(version))).await
     }
 
     /// Shows where [`migrate`](Self::migrate) would move the instances of older versions.
     /// Fetches all pages of the plan.
-    pub async fn migration(&self, machine: &str) -> Result<MigrationPlan, ClientError> {
-        let page = || Operation::get(&["v1", "machines", machine, "migration"]);
+    pub async fn migration(&self, machine: impl Machine) -> Result<MigrationPlan, ClientError> {
+        let page = || Operation::get(&["v1", "machines", machine.name(), "migration"]);
         let mut plan: MigrationPlan = self.call(&page()).await?;
         while let Some(cursor) = plan.cursor.take() {
             let next: MigrationPlan = self.call(&page().query("cursor", Some(cursor))).await?;
@@ -100,17 +64,63 @@ impl Client {
 
     /// Migrates a first batch of instances to the latest version. While the response has a
     /// `cursor`, pass it to [`continue_migration`](Self::continue_migration).
-    pub async fn migrate(&self, machine: &str) -> Result<MigrationBatch, ClientError> {
-        self.call(&migrate(machine)).await
+    pub async fn migrate(&self, machine: impl Machine) -> Result<MigrationBatch, ClientError> {
+        self.call(&migrate(machine.name())).await
     }
 
     /// Migrates the batch of instances after `cursor`.
     pub async fn continue_migration(
         &self,
-        machine: &str,
+        machine: impl Machine,
         cursor: &str,
     ) -> Result<MigrationBatch, ClientError> {
-        self.call(&migrate(machine).query("cursor", Some(cursor))).await
+        self.call(&migrate(machine.name()).query("cursor", Some(cursor))).await
+    }
+}
+
+/// Machines.
+impl Raw<'_> {
+    /// Uploads a machine definition. Uploading the same definition again has no effect.
+    ///
+    /// # Errors
+    ///
+    /// An invalid definition is [`ClientError::Refused`], with the details in `problem.errors`.
+    pub async fn apply(
+        self,
+        machine: &str,
+        format: DefinitionFormat,
+        text: String,
+    ) -> Result<DefinitionApplied, ClientError> {
+        let content_type = match format {
+            DefinitionFormat::Toml => "application/toml",
+            DefinitionFormat::Json => "application/json",
+        };
+        self.0.call(&Operation::put(&["v1", "machines", machine]).body(content_type, text)).await
+    }
+
+    /// Lists one page of machines.
+    pub async fn machines(self, page: &PageQuery) -> Result<MachineList, ClientError> {
+        self.0
+            .call(
+                &Operation::get(&["v1", "machines"])
+                    .query("limit", page.limit)
+                    .query("cursor", page.cursor.as_ref()),
+            )
+            .await
+    }
+
+    /// Deletes a machine. The deletion is rejected if the machine has instances.
+    pub async fn delete_machine(
+        self,
+        machine: &str,
+        options: &WriteOptions,
+    ) -> Result<Deletion<DeletedMachine>, ClientError> {
+        self.0
+            .call(
+                &Operation::delete(&["v1", "machines", machine])
+                    .options(&self.0.with_key(options))?,
+            )
+            .await
     }
 }
 

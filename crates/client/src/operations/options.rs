@@ -15,6 +15,7 @@ use crate::http::Operation;
 /// Identifies a write, so that the cluster applies it once and replays the first response to
 /// retries.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub enum RequestId {
     /// An idempotency key of 1 to 64 printable ASCII characters (`Idempotency-Key`). The cluster
     /// keeps the response until newer ones evict it.
@@ -131,7 +132,7 @@ impl Client {
     }
 }
 
-/// Selects a page of [`Client::machines`].
+/// Selects a page of [`Raw::machines`](crate::Raw::machines).
 #[derive(Clone, Default, Debug)]
 #[non_exhaustive]
 pub struct PageQuery {
@@ -150,7 +151,7 @@ impl PageQuery {
     }
 }
 
-/// Filters and selects a page of [`Client::list`].
+/// Filters and selects a page of [`Raw::list`](crate::Raw::list).
 #[derive(Clone, Default, Debug)]
 #[non_exhaustive]
 pub struct ListQuery {
@@ -198,7 +199,7 @@ impl ListQuery {
     }
 }
 
-/// Selects a page of [`Client::history`].
+/// Selects a page of [`Raw::history`](crate::Raw::history).
 #[derive(Clone, Default, Debug)]
 #[non_exhaustive]
 pub struct HistoryQuery {

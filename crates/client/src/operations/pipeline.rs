@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use quorate_api::batch::{LineResult, Mutation};
-use quorate_api::outcome::Outcome;
+use quorate_api::batch::Mutation;
 use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::operations::batch::MAX_BATCH_LEN;
+use crate::request::batch::{Write, accepted};
+use crate::request::write::Accepted;
 
 /// The maximum number of batches that one pipeline has in flight.
 const MAX_BATCHES_IN_FLIGHT: usize = 16;
@@ -22,7 +24,12 @@ pub struct Pipeline {
     submissions: mpsc::Sender<Submission>,
 }
 
-type Submission = (Mutation, oneshot::Sender<Result<Outcome, ClientError>>);
+#[derive(Debug)]
+struct Submission {
+    line: Mutation,
+    first_sent: Option<Instant>,
+    result: oneshot::Sender<Result<Accepted, ClientError>>,
+}
 
 impl Client {
     /// Starts a [`Pipeline`].
@@ -40,9 +47,18 @@ impl Client {
 impl Pipeline {
     /// Submits a creation or a proposal and waits for its outcome. To keep writes to one instance
     /// in order, await each before submitting the next.
-    pub async fn submit(&self, mutation: Mutation) -> Result<Outcome, ClientError> {
-        let (sender, outcome) = oneshot::channel();
-        let sent = self.submissions.send((mutation, sender)).await;
+    pub async fn submit(&self, write: impl Into<Write>) -> Result<Accepted, ClientError> {
+        self.resubmit(write.into().0?, None).await
+    }
+
+    /// `first_sent`: when the line was first submitted, if this is a retry.
+    pub(crate) async fn resubmit(
+        &self,
+        line: Mutation,
+        first_sent: Option<Instant>,
+    ) -> Result<Accepted, ClientError> {
+        let (result, outcome) = oneshot::channel();
+        let sent = self.submissions.send(Submission { line, first_sent, result }).await;
         sent.map_err(|_| ClientError::NotAccepted { attempts: 0, failures: Vec::new() })?;
         outcome.await.map_err(|_| ClientError::Unknown { attempts: 1, failures: Vec::new() })?
     }
@@ -58,16 +74,24 @@ async fn run(client: Client, mut submissions: mpsc::Receiver<Submission>) {
         }
         let client = client.clone();
         tokio::spawn(async move {
-            let (lines, senders): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
-            let results = client.propose_all(&lines).await;
+            batch.retain(|submission| !submission.result.is_closed());
+            let first_sent = batch.iter().filter_map(|submission| submission.first_sent).min();
+            let (lines, mut senders): (Vec<_>, Vec<_>) =
+                batch.into_iter().map(|it| (it.line, it.result)).unzip();
+            let all_cancelled = async {
+                for sender in &mut senders {
+                    sender.closed().await;
+                }
+            };
+            let results = tokio::select! {
+                results = client.send_lines(&lines, first_sent) => results,
+                () = all_cancelled => return,
+            };
             drop(permit);
             match results {
                 Ok(results) => {
                     for (result, sender) in results.into_iter().zip(senders) {
-                        let _ = sender.send(match result {
-                            LineResult::Outcome(outcome) => Ok(outcome),
-                            LineResult::Problem(problem) => Err(problem.into()),
-                        });
+                        let _ = sender.send(accepted(result));
                     }
                 }
                 Err(error) => {

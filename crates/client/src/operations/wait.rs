@@ -5,16 +5,16 @@ use std::time::{Duration, Instant};
 use quorate_api::feed::Start;
 use quorate_api::wait::WaitOutcome;
 
-use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::Operation;
+use crate::operations::Raw;
 
 /// The longest request. Short ones stay within the request timeout and notice a dead node quickly.
 const MAX_REQUEST_WAIT: Duration = Duration::from_millis(800);
 /// The shortest wait that a node accepts.
 const MIN_REQUEST_WAIT: Duration = Duration::from_millis(1);
 
-/// What [`Client::wait`] waits for. By default it waits for any final state, without a time limit.
+/// What [`Raw::wait`] waits for. By default it waits for any final state, without a time limit.
 #[derive(Clone, Default, Debug)]
 #[non_exhaustive]
 pub struct WaitQuery {
@@ -43,28 +43,11 @@ impl WaitQuery {
 }
 
 /// Waiting.
-impl Client {
+impl Raw<'_> {
     /// Waits until an instance reaches a state, and returns its context at that time. A state that
     /// it only passes through counts too, even during a failover.
-    ///
-    /// # Examples
-    ///
-    /// ```no_run
-    /// use std::time::Duration;
-    ///
-    /// use quorate_client::api::wait::WaitOutcome;
-    /// use quorate_client::{Client, ClientError, WaitQuery};
-    ///
-    /// # async fn example(client: Client) -> Result<(), ClientError> {
-    /// let query = WaitQuery::default().with_state("Done").with_max_wait(Duration::from_secs(60));
-    /// if let WaitOutcome::Reached(job) = client.wait("jobs", "7", &query).await? {
-    ///     println!("{}", job.context["result"]);
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
     pub async fn wait(
-        &self,
+        self,
         machine: &str,
         id: &str,
         query: &WaitQuery,
@@ -77,7 +60,7 @@ impl Client {
         loop {
             let text = format!("{}ms", wait.as_millis());
             let request = base.clone().query("wait", Some(text)).query("from", from);
-            let outcome = self.call(&Operation { wait, ..request }).await?;
+            let outcome = self.0.call(&Operation { wait, ..request }).await?;
             let WaitOutcome::TimedOut { position } = outcome else { return Ok(outcome) };
             let left = query.max_wait.unwrap_or(Duration::MAX).saturating_sub(started.elapsed());
             if left.is_zero() {

@@ -11,6 +11,7 @@ use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use crate::client::Client;
 use crate::error::{AttemptError, AttemptErrorKind, ClientError};
 use crate::http::Operation;
+use crate::operations::Raw;
 use crate::retry::policy::Jitter;
 
 /// A healthy node sends its position every few seconds, so a stream that is silent this long is
@@ -23,9 +24,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
 ///
 /// ```no_run
 /// # async fn example(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
-/// use quorate_client::api::feed::EventFilter;
-///
-/// let mut watch = client.watch(EventFilter { machine: Some("order".into()), ..EventFilter::default() });
+/// let mut watch = client.watch("order").state("Paid").await?;
 /// loop {
 ///     let event = watch.next().await?;
 ///     println!("{} {:?}", event.position, event.id);
@@ -45,52 +44,66 @@ pub struct Watch {
     buffer: BytesMut,
     failed_rounds: u32,
     connecting_since: Option<Instant>,
+    /// Whether the caller relies on getting every change from now on.
+    has_begun: bool,
+    /// A change that has arrived while connecting.
+    first: Option<Event>,
 }
 
 /// The change feed.
-impl Client {
+impl Raw<'_> {
     /// Watches changes from the moment of the first [`Watch::next`].
-    pub fn watch(&self, filter: EventFilter) -> Watch {
+    pub fn watch(self, filter: EventFilter) -> Watch {
+        Watch::new(self.0, filter, None)
+    }
+
+    /// Watches the changes after a [`Position`], or from another [`Start`]. The first
+    /// [`Watch::next`] connects.
+    pub fn watch_from(self, filter: EventFilter, from: impl Into<Start>) -> Watch {
+        Watch::new(self.0, filter, Some(from.into()))
+    }
+}
+
+impl Watch {
+    pub(crate) fn new(client: &Client, filter: EventFilter, from: Option<Start>) -> Watch {
         Watch {
-            client: self.clone(),
+            client: client.clone(),
             filter,
-            from: None,
+            from,
             stream: None,
             endpoint: None,
             buffer: BytesMut::new(),
             failed_rounds: 0,
             connecting_since: None,
+            has_begun: true,
+            first: None,
         }
     }
 
-    /// Watches the changes after a [`Position`], or from another [`Start`].
-    ///
-    /// # Examples
-    ///
-    /// Reads the instances, and then every change since:
-    ///
-    /// ```no_run
-    /// # async fn example(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
-    /// use quorate_client::ListQuery;
-    /// use quorate_client::api::feed::{EventFilter, Start};
-    ///
-    /// let first_page = client.list("order", &ListQuery::default()).await?;
-    /// let filter = EventFilter { machine: Some("order".into()), ..EventFilter::default() };
-    /// let mut watch = client.watch_from(filter, first_page.position.map_or(Start::Oldest, Start::After));
-    /// let event = watch.next().await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn watch_from(&self, filter: EventFilter, from: impl Into<Start>) -> Watch {
-        Watch { from: Some(from.into()), ..self.watch(filter) }
+    /// Connects, and waits until the watch knows where it would resume.
+    pub(crate) async fn connected(mut self) -> Result<Watch, ClientError> {
+        self.has_begun = false;
+        let started = Instant::now();
+        while self.stream.is_none() || self.from.is_none() {
+            // An endpoint may keep accepting the request without ever sending a position.
+            if let (None, Some(endpoint)) = (&self.stream, &self.endpoint)
+                && started.elapsed() >= self.client.reconnect_timeout()
+            {
+                let kind = AttemptErrorKind::ConnectionLost("the feed has no position".to_owned());
+                let failures = vec![AttemptError { endpoint: endpoint.clone(), kind }];
+                return Err(ClientError::NotAccepted { attempts: 1, failures });
+            }
+            self.first = self.step().await?;
+        }
+        self.has_begun = true;
+        Ok(self)
     }
-}
 
-impl Watch {
-    /// How far the feed has been read. [`Client::watch_from`] resumes here without missing a
-    /// change.
+    /// How far the feed has been read. A watch that starts [`from`](crate::request::Subscribe::from)
+    /// here misses no change.
     pub fn position(&self) -> Option<Position> {
-        if let Some(Start::After(position)) = self.from { Some(position) } else { None }
+        let Some(Start::After(position)) = self.from else { return None };
+        self.first.is_none().then_some(position)
     }
 
     /// Waits for the next change, reconnecting to another node if necessary. Cancel safe.
@@ -105,26 +118,31 @@ impl Watch {
     ///   if there is none). Call `next` again to keep trying; no change is lost.
     /// - [`ClientError::InvalidResponse`]: the next change cannot be parsed. It is not skipped.
     pub async fn next(&mut self) -> Result<Event, ClientError> {
+        if let Some(event) = self.first.take() {
+            return Ok(event);
+        }
         loop {
-            let Some(stream) = &mut self.stream else {
-                self.connect().await?;
-                continue;
-            };
-            if let Some(end) = self.buffer.windows(2).position(|pair| pair == b"\n\n") {
-                let message = self.buffer.split_to(end + 2);
-                let result = self.handle(&String::from_utf8_lossy(&message));
-                if let Some(event) = result.inspect_err(|_| self.stream = None)? {
-                    return Ok(event);
-                }
-                continue;
-            }
-            match tokio::time::timeout(IDLE_TIMEOUT, stream.frame()).await {
-                Ok(Some(Ok(frame))) => {
-                    self.buffer.extend_from_slice(&frame.into_data().unwrap_or_default())
-                }
-                Ok(_) | Err(_) => self.stream = None,
+            if let Some(event) = self.step().await? {
+                return Ok(event);
             }
         }
+    }
+
+    /// Connects, handles a message, or reads from the connection.
+    async fn step(&mut self) -> Result<Option<Event>, ClientError> {
+        let Some(stream) = &mut self.stream else { return self.connect().await.map(|()| None) };
+        if let Some(end) = self.buffer.windows(2).position(|pair| pair == b"\n\n") {
+            let message = self.buffer.split_to(end + 2);
+            let result = self.handle(&String::from_utf8_lossy(&message));
+            return result.inspect_err(|_| self.stream = None);
+        }
+        match tokio::time::timeout(IDLE_TIMEOUT, stream.frame()).await {
+            Ok(Some(Ok(frame))) => {
+                self.buffer.extend_from_slice(&frame.into_data().unwrap_or_default())
+            }
+            Ok(_) | Err(_) => self.stream = None,
+        }
+        Ok(None)
     }
 
     /// Handles one server-sent event. Returns the change if it is one.
@@ -199,7 +217,9 @@ impl Watch {
         }
         self.failed_rounds += 1;
         // Without a position, a later connection would silently miss the changes in between.
-        if self.from.is_none() || since.elapsed() >= self.client.reconnect_timeout() {
+        if (self.has_begun && self.from.is_none())
+            || since.elapsed() >= self.client.reconnect_timeout()
+        {
             let per_round = u32::try_from(endpoints.len()).unwrap_or(u32::MAX);
             let attempts = per_round.saturating_mul(std::mem::take(&mut self.failed_rounds));
             self.connecting_since = None;

@@ -8,6 +8,7 @@ use quorate_api::webhooks::{
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::Operation;
+use crate::operations::Raw;
 use crate::operations::options::{RequestId, WriteOptions};
 
 /// Webhooks.
@@ -48,18 +49,6 @@ impl Client {
         self.call(&once(operation.json(rotation)?)?).await
     }
 
-    /// Returns up to `limit` parked events of a webhook, oldest first. `cursor` comes from the
-    /// previous page.
-    pub async fn parked_events(
-        &self,
-        name: &str,
-        limit: Option<u32>,
-        cursor: Option<&str>,
-    ) -> Result<ParkedPage, ClientError> {
-        let operation = Operation::get(&["v1", "webhooks", name, "parked"]);
-        self.call(&operation.query("limit", limit).query("cursor", cursor)).await
-    }
-
     /// Schedules one more attempt for a parked event, or for all of them if `id` is `None`. An
     /// event that fails again stays parked.
     pub async fn redeliver_parked(
@@ -82,6 +71,21 @@ impl Client {
     /// Deletes a webhook. Not retried after an unknown outcome.
     pub async fn delete_webhook(&self, name: &str) -> Result<WebhookChanged, ClientError> {
         self.call(&Operation::delete(&["v1", "webhooks", name])).await
+    }
+}
+
+/// Webhooks.
+impl Raw<'_> {
+    /// Returns up to `limit` parked events of a webhook, oldest first. `cursor` comes from the
+    /// previous page.
+    pub async fn parked_events(
+        self,
+        name: &str,
+        limit: Option<u32>,
+        cursor: Option<&str>,
+    ) -> Result<ParkedPage, ClientError> {
+        let operation = Operation::get(&["v1", "webhooks", name, "parked"]);
+        self.0.call(&operation.query("limit", limit).query("cursor", cursor)).await
     }
 }
 

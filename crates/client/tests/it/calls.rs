@@ -31,7 +31,7 @@ async fn check(script: Vec<Step>, with_key: bool, expected: &str, requests: usiz
     let mut options = WriteOptions::default();
     options.request_id = request_id;
     let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
-    let result = client.propose("m", "a/ü", &start, &options).await;
+    let result = client.raw().propose("m", "a/ü", &start, &options).await;
     let word = match &result {
         Ok(response) => match response.outcome {
             Outcome::Created(_) => "created",
@@ -114,6 +114,7 @@ async fn applied_errors_are_reported_and_not_retried() {
     let options = WriteOptions::default().with_request_id(RequestId::Key("k1".to_owned()));
     let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
     let error = client(&[&fake])
+        .raw()
         .propose("m", "a", &start, &options)
         .await
         .expect_err("no response arrives");
@@ -170,11 +171,16 @@ async fn an_invalid_response_makes_only_writes_unknown() {
     let html_page = || vec![reply(200, "<html>hello</html>")];
     let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
     let fake = FakeServer::start(html_page()).await;
-    let written = client(&[&fake]).propose("m", "a", &start, &WriteOptions::default()).await;
+    let written = client(&[&fake]).raw().propose("m", "a", &start, &WriteOptions::default()).await;
     assert_eq!(written.expect_err("it is none").applied(), WasApplied::Unknown);
     let fake = FakeServer::start(html_page()).await;
     assert_eq!(
-        client(&[&fake]).machines(&PageQuery::default()).await.expect_err("it is none").applied(),
+        client(&[&fake])
+            .raw()
+            .machines(&PageQuery::default())
+            .await
+            .expect_err("it is none")
+            .applied(),
         WasApplied::No
     );
 }
@@ -209,7 +215,7 @@ async fn the_call_timeout_covers_all_attempts() {
         let options = WriteOptions::default().with_request_id(RequestId::random());
         let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
         let actual =
-            tokio::time::timeout(DEADLINE, client.propose("m", "a", &start, &options)).await;
+            tokio::time::timeout(DEADLINE, client.raw().propose("m", "a", &start, &options)).await;
         let error = actual.expect("the call has an end").expect_err("nobody serves it");
         assert_eq!(error.applied(), applied, "{error:?}");
         assert!(client.waiting_time().is_none(), "no call is under way");
@@ -230,6 +236,7 @@ async fn timeout_messages_never_say_zero() {
     {
         let error = client
             .with_timeout(call_timeout)
+            .raw()
             .machines(&PageQuery::default())
             .await
             .expect_err("it is silent")
@@ -249,7 +256,8 @@ async fn timeout_messages_never_say_zero() {
 async fn a_late_timeout_does_not_hide_the_error_response() {
     let fake =
         FakeServer::start(vec![reply(503, &problem("timed_out", "no")), Step::Silence]).await;
-    let error = client(&[&fake]).with_timeout(SHORT_TIMEOUT).machines(&PageQuery::default()).await;
+    let error =
+        client(&[&fake]).with_timeout(SHORT_TIMEOUT).raw().machines(&PageQuery::default()).await;
     let error = error.expect_err("it has no quorum").to_string();
     assert!(!error.contains("did not respond"), "{error}");
 }
@@ -263,7 +271,8 @@ async fn connection_errors_name_every_endpoint() {
     let [a, b, c] = addresses;
     // After the first call the circuit breakers are open, and the second call sends nothing.
     for _ in 0..2 {
-        let error = client.machines(&PageQuery::default()).await.expect_err("there is no listener");
+        let error =
+            client.raw().machines(&PageQuery::default()).await.expect_err("there is no listener");
         assert_eq!(error.applied(), WasApplied::No);
         assert_eq!(
             error.to_string(),
@@ -277,6 +286,7 @@ async fn a_dead_endpoint_is_skipped() {
     let (_socket, dead) = closed_port();
     let alive = FakeServer::start(vec![reply(200, r#"{"machines":[]}"#)]).await;
     let list = client_of(&[dead, alive.address])
+        .raw()
         .machines(&PageQuery::default())
         .await
         .expect("the other one responds");
@@ -299,7 +309,7 @@ async fn a_silent_endpoint_is_hedged() {
         let request_id = Some(RequestId::Key(format!("k{n}")));
         let mut options = WriteOptions::default();
         options.request_id = request_id;
-        client.propose("m", "a", &start, &options).await.expect("one of two responds");
+        client.raw().propose("m", "a", &start, &options).await.expect("one of two responds");
     }
     assert_eq!(lives.seen().len(), 6);
     let (asked, served) = (hung.seen(), lives.seen());
@@ -317,8 +327,11 @@ async fn a_refusal_is_unknown_while_another_attempt_is_in_flight() {
     config.hedge_after = Duration::from_millis(20);
     let client = Client::new(config).expect("endpoints are given");
     let options = WriteOptions::default().with_request_id(RequestId::Key("k1".to_owned()));
-    let error =
-        client.propose("m", "a", &Propose::default(), &options).await.expect_err("it is refused");
+    let error = client
+        .raw()
+        .propose("m", "a", &Propose::default(), &options)
+        .await
+        .expect_err("it is refused");
     assert!(matches!(error, ClientError::Unknown { .. }), "{error:?}");
     assert_eq!(error.applied(), WasApplied::Unknown);
     // The age counts from the first attempt.
@@ -340,8 +353,11 @@ async fn non_idempotent_writes_are_not_hedged() {
     config.request_timeout = SHORT_TIMEOUT;
     let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
     let client = Client::new(config).expect("endpoints are given");
-    let error =
-        client.propose("m", "a", &start, &WriteOptions::default()).await.expect_err("it is silent");
+    let error = client
+        .raw()
+        .propose("m", "a", &start, &WriteOptions::default())
+        .await
+        .expect_err("it is silent");
     assert!(matches!(error, ClientError::Unknown { attempts: 1, .. }), "{error:?}");
     assert!(lives.seen().is_empty());
 }
@@ -383,10 +399,17 @@ async fn admin_calls_go_to_a_node_that_reaches_the_leader() {
 #[tokio::test]
 async fn reads_are_retried_and_never_unknown() {
     let fake = FakeServer::start(vec![Step::HangUp, reply(200, r#"{"machines":[]}"#)]).await;
-    client(&[&fake]).machines(&PageQuery::default()).await.expect("the second attempt succeeds");
+    client(&[&fake])
+        .raw()
+        .machines(&PageQuery::default())
+        .await
+        .expect("the second attempt succeeds");
     let fake = FakeServer::start(vec![Step::HangUp; 3]).await;
-    let error =
-        client(&[&fake]).machines(&PageQuery::default()).await.expect_err("every attempt fails");
+    let error = client(&[&fake])
+        .raw()
+        .machines(&PageQuery::default())
+        .await
+        .expect_err("every attempt fails");
     assert!(matches!(error, ClientError::NotAccepted { .. }), "{error:?}");
 }
 
@@ -398,8 +421,12 @@ async fn a_removed_node_is_skipped() {
         FakeServer::start(vec![reply(200, COMMITTED), reply(200, r#"{"machines":[]}"#)]).await;
     let client = client(&[&removed, &member]);
     let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
-    client.propose("m", "a", &start, &WriteOptions::default()).await.expect("the member responds");
-    client.machines(&PageQuery::default()).await.expect("the member responds");
+    client
+        .raw()
+        .propose("m", "a", &start, &WriteOptions::default())
+        .await
+        .expect("the member responds");
+    client.raw().machines(&PageQuery::default()).await.expect("the member responds");
     assert_eq!(member.seen().len(), 2);
 }
 
@@ -424,7 +451,7 @@ async fn an_invalid_key_is_refused_before_sending() {
     ] {
         let fake = FakeServer::start(vec![reply(200, COMMITTED)]).await;
         let options = WriteOptions::default().with_request_id(RequestId::Key(key));
-        let result = client(&[&fake]).propose("m", "a", &Propose::default(), &options).await;
+        let result = client(&[&fake]).raw().propose("m", "a", &Propose::default(), &options).await;
         let Err(ClientError::InvalidArgument(message)) = result else { panic!("{result:?}") };
         assert!(message.starts_with("invalid key"), "{message}");
         assert!(fake.seen().is_empty());
@@ -439,6 +466,7 @@ async fn writes_get_a_key_by_default() {
     let client = Client::new(ClientConfig::new(endpoints)).expect("endpoints are given");
     for _ in 0..2 {
         client
+            .raw()
             .propose("m", "a", &Propose::default(), &WriteOptions::default())
             .await
             .expect("a response");
@@ -461,10 +489,10 @@ async fn two_calls(
     change(&mut config);
     let client = Client::new(config).expect("endpoints are given");
     let (propose, options) = (Propose::default(), WriteOptions::default());
-    client.propose("m", "a", &propose, &options).await.expect("the first response");
+    client.raw().propose("m", "a", &propose, &options).await.expect("the first response");
     // The pool takes the connection back in a background task.
     tokio::time::sleep(Duration::from_millis(50)).await;
-    let second = client.propose("m", "b", &propose, &options).await;
+    let second = client.raw().propose("m", "b", &propose, &options).await;
     (second.err().map(|error| error.applied()), fake.seen())
 }
 

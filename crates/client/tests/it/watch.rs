@@ -25,7 +25,7 @@ async fn a_truncated_event_is_delivered_once() {
     let broken = broken.strip_suffix('\n').expect("it ends with an empty line");
     let whole = format!("{begin}{}{}", event(5, "a"), event(6, "b"));
     let fake = FakeServer::start(vec![reply(200, broken), reply(200, &whole)]).await;
-    let mut watch = client(&[&fake]).watch(EventFilter::default());
+    let mut watch = client(&[&fake]).raw().watch(EventFilter::default());
     for index in [5, 6] {
         assert_eq!(watch.next().await.expect("an event").position.log.index, index);
     }
@@ -41,7 +41,7 @@ async fn a_watch_fails_over_and_eventually_gives_up() {
     ])
     .await;
     let second = FakeServer::start(vec![reply(200, &event(6, "second"))]).await;
-    let mut watch = client(&[&first, &second]).watch(EventFilter::default());
+    let mut watch = client(&[&first, &second]).raw().watch(EventFilter::default());
     for id in ["a", "second"] {
         assert_eq!(watch.next().await.expect("an event").id.as_deref(), Some(id));
     }
@@ -50,6 +50,7 @@ async fn a_watch_fails_over_and_eventually_gives_up() {
     let (_socket, deaf) = closed_port();
     let mut watch = client_of(&[deaf])
         .with_timeout(Duration::from_millis(100))
+        .raw()
         .watch_from(EventFilter::default(), watch.position().expect("a position"));
     let error = tokio::time::timeout(DEADLINE, watch.next())
         .await
@@ -73,7 +74,7 @@ async fn a_character_split_across_chunks_stays_whole() {
         stream.write_all(other).await.expect("the client reads");
         tokio::time::sleep(DEADLINE).await;
     });
-    let mut watch = client_of(&[address]).watch(EventFilter::default());
+    let mut watch = client_of(&[address]).raw().watch(EventFilter::default());
     assert_eq!(watch.next().await.expect("an event").id.as_deref(), Some("é"));
 }
 
@@ -84,7 +85,7 @@ async fn a_watch_does_not_skip_an_invalid_event() {
     let feed = format!("{}data: {{\"newer\":1}}\n\n{}", tick(12), tick(14));
     let end = Step::Reply(410, problem("compacted", "no"));
     let fake = FakeServer::start(vec![Step::Reply(200, feed), end]).await;
-    let mut watch = client(&[&fake]).watch(EventFilter::default());
+    let mut watch = client(&[&fake]).raw().watch(EventFilter::default());
     let error = watch.next().await.expect_err("there is no valid event");
     assert!(matches!(error, ClientError::InvalidResponse { .. }), "{error}");
     assert_eq!(watch.position(), "0000000000000007-12.0".parse().ok());
@@ -102,7 +103,7 @@ fn tick(index: u64) -> String {
 async fn changes_are_delivered_before_the_error_that_ends_the_stream() {
     let feed = format!("{}event: end\ndata: {}\n\n", event(5, "a"), problem("compacted", "no"));
     let fake = FakeServer::start(vec![reply(200, &feed)]).await;
-    let mut watch = client(&[&fake]).watch(EventFilter::default());
+    let mut watch = client(&[&fake]).raw().watch(EventFilter::default());
     assert_eq!(watch.next().await.expect("an event").id.as_deref(), Some("a"));
     assert!(matches!(watch.next().await, Err(ClientError::Refused { status: 410, .. })));
 }

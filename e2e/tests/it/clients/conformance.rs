@@ -120,12 +120,12 @@ async fn call_rust(
             Value::Null
         }
         "apply" => {
-            to_json(client.apply(&machine, DefinitionFormat::Toml, text("definition")).await)
+            to_json(client.raw().apply(&machine, DefinitionFormat::Toml, text("definition")).await)
         }
         "create" => {
             let create =
                 serde_json::from_value(json!({ "id": id, "context": args["context"] })).unwrap();
-            to_json(client.create(&machine, &create, &options).await)
+            to_json(client.raw().create(&machine, &create, &options).await)
         }
         "propose" => {
             let lease = args["lease"].as_str().map(|lease| lease.parse().unwrap());
@@ -137,19 +137,19 @@ async fn call_rust(
                 data: args["data"].as_object().cloned(),
                 ..Propose::default()
             };
-            to_json(client.propose(&machine, &id, &propose, &options).await)
+            to_json(client.raw().propose(&machine, &id, &propose, &options).await)
         }
         "propose_all" => {
             let mut lines: Vec<Mutation> = serde_json::from_value(args["lines"].clone()).unwrap();
             for (number, line) in lines.iter_mut().enumerate() {
                 line.key = Some(format!("{machine}-{number}"));
             }
-            to_json(client.propose_all(&lines).await)
+            to_json(client.raw().propose_all(&lines).await)
         }
-        "get" => to_json(client.instance(&machine, &id).await),
+        "get" => to_json(client.raw().instance(&machine, &id).await),
         "list" => {
             let query = ListQuery::default().with_state(text("state")).with_limit(1_000);
-            to_json(client.list(&machine, &query).await.map(|page| page.instances))
+            to_json(client.raw().list(&machine, &query).await.map(|page| page.instances))
         }
         "count" => to_json(client.count(&machine).await.map(|count| count.states)),
         "position" => to_json(client.count(&machine).await.map(|count| count.position)),
@@ -161,7 +161,7 @@ async fn call_rust(
                 ..Take::default()
             };
             let wait = std::time::Duration::from_millis(args["wait_ms"].as_u64().unwrap());
-            let taken = to_json(client.take(&machine, &take, wait, &options).await);
+            let taken = to_json(client.raw().take(&machine, &take, wait, &options).await);
             match taken["outcome"].as_str() {
                 Some("none") => json!([]),
                 Some("taken") => taken["instances"].clone(),
@@ -171,7 +171,7 @@ async fn call_rust(
         "watch" => {
             let filter = EventFilter { machine: Some(machine), ..EventFilter::default() };
             let position: Start = text("position").parse().unwrap();
-            let watch = watch.get_or_insert_with(|| client.watch_from(filter, position));
+            let watch = watch.get_or_insert_with(|| client.raw().watch_from(filter, position));
             let mut events = Vec::new();
             for _ in 0..args["count"].as_u64().unwrap() {
                 events.push(to_json(watch.next().await));

@@ -80,7 +80,7 @@ async fn a_position_that_cold_copies_of_all_nodes_have_undone_is_refused() {
         (0..3).for_each(|node| cluster.wait_ready(node).unwrap());
     };
     let first_event = async |from: Position| {
-        let event = client.watch_from(EventFilter::default(), from).next().await;
+        let event = client.raw().watch_from(EventFilter::default(), from).next().await;
         event.map(|event| event.id.unwrap()).map_err(|error| error.problem().unwrap().code)
     };
 
@@ -117,8 +117,9 @@ async fn a_node_that_is_behind_accepts_a_position_that_it_has_not_reached() {
     // Alone, the node serves requests but cannot catch up.
     (1..3).for_each(|node| cluster.kill(node).unwrap());
     cluster.start_node(0).unwrap();
-    let mut watch =
-        connect_with_retries(&cluster.endpoint(0)).watch_from(EventFilter::default(), position);
+    let mut watch = connect_with_retries(&cluster.endpoint(0))
+        .raw()
+        .watch_from(EventFilter::default(), position);
     quorate_e2e::wait_until("the node listens", || http::is_ok(cluster.api(0), "/livez")).unwrap();
     let response = http::get(cluster.api(0), &format!("/v1/watch?from={position}")).unwrap();
     assert_eq!(http::status(&response), Some(503), "{response}");
@@ -130,6 +131,6 @@ async fn a_node_that_is_behind_accepts_a_position_that_it_has_not_reached() {
 /// Creates an instance, and returns the position of that event.
 async fn create(client: &Client, id: &str) -> Position {
     let create = CreateInstance { id: Some(id.to_owned()), ..CreateInstance::default() };
-    client.create("lifecycle", &create, &WriteOptions::default()).await.unwrap();
+    client.raw().create("lifecycle", &create, &WriteOptions::default()).await.unwrap();
     client.count("lifecycle").await.unwrap().position.unwrap()
 }

@@ -156,10 +156,13 @@ async fn make_state(cluster: &Cluster, count: usize) {
                 }
                 let id = format!("large-{number}");
                 let create = CreateInstance { id: Some(id.clone()), ..CreateInstance::default() };
-                let created =
-                    client.create("lifecycle", &create, &with_key(format!("create-{id}"))).await;
+                let created = client
+                    .raw()
+                    .create("lifecycle", &create, &with_key(format!("create-{id}")))
+                    .await;
                 created.unwrap();
                 let moved = client
+                    .raw()
                     .propose("lifecycle", &id, &large(number), &with_key(format!("move-{id}")))
                     .await;
                 moved.unwrap();
@@ -185,7 +188,8 @@ async fn force_snapshot(cluster: &Cluster, node: usize) {
             let (client, propose) = (connect_with_retries(&cluster.endpoints()), large(0));
             tokio::spawn(async move {
                 let options = with_key(format!("fill-{:x}", random_id()));
-                let response = client.propose("lifecycle", "missing", &propose, &options).await;
+                let response =
+                    client.raw().propose("lifecycle", "missing", &propose, &options).await;
                 let value = response.unwrap();
                 assert!(
                     matches!(value.outcome, Outcome::Rejected(_)),
@@ -235,7 +239,7 @@ impl LatencyProbe {
                 };
                 // The request has a key, so that the client can retry it if its node is killed.
                 let (start, options) = (Instant::now(), with_key(format!("{name}-{number}")));
-                let response = client.create("lifecycle", &create, &options).await;
+                let response = client.raw().create("lifecycle", &create, &options).await;
                 latencies.took.push(start.elapsed());
                 latencies.failed += usize::from(response.is_err());
                 tokio::time::sleep(Duration::from_millis(10)).await;

@@ -193,7 +193,7 @@ fn remove_files(directory: &Path) {
 /// Reads the history of an instance from `node`, which reaches the oldest blocks of events.
 async fn read_history(cluster: &Cluster, node: usize) -> Result<Vec<HistoryRecord>, ClientError> {
     let client = connect_with(&cluster.endpoint(node), RetryPolicy::never());
-    Ok(client.history("lifecycle", "job-0-0", &HistoryQuery::default()).await?.records)
+    Ok(client.raw().history("lifecycle", "job-0-0", &HistoryQuery::default()).await?.records)
 }
 
 /// Writes until the event log has full blocks, and no node can rebuild its state from its own log.
@@ -206,7 +206,8 @@ async fn fill(cluster: &Cluster) -> (LoadResult, Vec<HistoryRecord>) {
     let result = load.stop().await;
     result.verify(cluster).await;
     let client = connect_with_retries(&cluster.endpoints());
-    let history = client.history("lifecycle", "job-0-0", &HistoryQuery::default()).await.unwrap();
+    let history =
+        client.raw().history("lifecycle", "job-0-0", &HistoryQuery::default()).await.unwrap();
     (result, history.records)
 }
 

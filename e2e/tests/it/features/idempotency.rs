@@ -21,14 +21,14 @@ fn keyed(key: String, age: Duration) -> WriteOptions {
 async fn create(client: &Client, machine: &str, id: &str) {
     let create = CreateInstance { id: Some(id.to_owned()), ..CreateInstance::default() };
     let options = keyed(format!("create-{id}"), Duration::ZERO);
-    let created = client.create(machine, &create, &options).await.unwrap();
+    let created = client.raw().create(machine, &create, &options).await.unwrap();
     assert!(matches!(created, Outcome::Created(_)), "{created:?}");
 }
 
 /// Proposes `event`, which must be committed, and returns the index of its log entry.
 async fn propose(client: &Client, id: &str, event: &str, options: &WriteOptions) -> u64 {
     let propose = Propose { event: Some(event.to_owned()), ..Propose::default() };
-    match client.propose("lifecycle", id, &propose, options).await.unwrap().outcome {
+    match client.raw().propose("lifecycle", id, &propose, options).await.unwrap().outcome {
         Outcome::Committed(committed) => committed.index,
         other @ (Outcome::Created(_) | Outcome::Ignored(_) | Outcome::Rejected(_)) => {
             panic!("{event}: {other:?}")
@@ -54,7 +54,7 @@ async fn a_retry_is_deduplicated_after_all_clocks_jump() {
     // The clocks of all nodes are now 30 hours ahead. Write to a new instance, `witness`, until the
     // log timestamps have advanced by at least a day.
     create(&client, "lifecycle", "witness").await;
-    let time_ms = async |id| client.instance("lifecycle", id).await.unwrap().changed_ms;
+    let time_ms = async |id| client.raw().instance("lifecycle", id).await.unwrap().changed_ms;
     let before_ms = time_ms("job").await;
     let mut events = ["start", "stop", "reset"].into_iter().cycle().enumerate();
     while time_ms("witness").await < before_ms + 24 * 60 * 60 * 1_000 {
@@ -83,7 +83,7 @@ async fn rejections_of_one_client_do_not_block_the_keys_of_others() {
     let definition = format!(
         "format = 1\nmachine = \"wide\"\nversion = 1\ninitial = \"A\"\n[states.A]\n{events}[states.B]\non.back = \"A\"\n"
     );
-    client.apply("wide", DefinitionFormat::Toml, definition).await.unwrap();
+    client.raw().apply("wide", DefinitionFormat::Toml, definition).await.unwrap();
     create(&client, "wide", "one").await;
     let senders = (0..32).map(|sender| {
         let client = connect_with_retries(&cluster.endpoints());
@@ -91,7 +91,7 @@ async fn rejections_of_one_client_do_not_block_the_keys_of_others() {
             let back = Propose { event: Some("back".to_owned()), ..Propose::default() };
             for number in 0..75 {
                 let options = keyed(format!("flood-{sender}-{number}"), Duration::ZERO);
-                let response = client.propose("wide", "one", &back, &options).await;
+                let response = client.raw().propose("wide", "one", &back, &options).await;
                 let outcome = response.unwrap().outcome;
                 let Outcome::Rejected(rejection) = outcome else { panic!("{outcome:?}") };
                 assert_eq!(rejection.allowed.map(|allowed| allowed.len()), Some(1_000));
@@ -128,7 +128,7 @@ async fn a_request_whose_key_was_evicted_is_not_applied_again() {
             ..Mutation::default()
         };
         let lines: Vec<_> = (0..BATCH_LEN).map(line).collect();
-        for response in client.propose_all(&lines).await.unwrap() {
+        for response in client.raw().propose_all(&lines).await.unwrap() {
             let applied = matches!(
                 response,
                 LineResult::Outcome(Outcome::Created(_) | Outcome::Committed(_))
@@ -138,7 +138,7 @@ async fn a_request_whose_key_was_evicted_is_not_applied_again() {
     }
     let propose = Propose { event: Some("start".to_owned()), ..Propose::default() };
     let again =
-        client.propose("lifecycle", "job", &propose, &keyed(start, started.elapsed())).await;
+        client.raw().propose("lifecycle", "job", &propose, &keyed(start, started.elapsed())).await;
     let ClientError::Refused { problem, .. } = again.unwrap_err() else {
         panic!("expected request_id_expired")
     };
@@ -146,7 +146,11 @@ async fn a_request_whose_key_was_evicted_is_not_applied_again() {
         (problem.code, problem.applied),
         (ProblemCode::RequestIdExpired, WasApplied::Unknown)
     );
-    assert_eq!(client.instance("lifecycle", "job").await.unwrap().revision, 2, "it started once");
+    assert_eq!(
+        client.raw().instance("lifecycle", "job").await.unwrap().revision,
+        2,
+        "it started once"
+    );
 }
 
 /// The number of keys that the cluster keeps (docs/limits.md).

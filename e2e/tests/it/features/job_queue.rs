@@ -63,7 +63,7 @@ impl Progress {
 async fn send(client: &Client, lines: &[Mutation]) -> Vec<Outcome> {
     let start = Instant::now();
     loop {
-        let results = client.propose_all(lines).await;
+        let results = client.raw().propose_all(lines).await;
         let outcome = |result: &LineResult| match result {
             LineResult::Outcome(outcome) => Some(outcome.clone()),
             LineResult::Problem(_) => None,
@@ -110,7 +110,7 @@ async fn work(client: Client, progress: Arc<Progress>, number: u64, jobs: usize)
     while progress.finished() < jobs {
         let options = WriteOptions::default().with_request_id(RequestId::random());
         // After an error, any jobs that the call has taken return with their timeout.
-        let taken = match client.take("job", &take, Duration::from_secs(1), &options).await {
+        let taken = match client.raw().take("job", &take, Duration::from_secs(1), &options).await {
             Ok(TakeOutcome::Taken { instances }) => instances,
             Ok(TakeOutcome::None { .. }) | Err(_) => continue,
             Ok(TakeOutcome::Rejected(rejection)) => panic!("{rejection:?}"),
@@ -163,7 +163,7 @@ async fn every_job_finishes_once_despite_stalled_workers_and_killed_leaders() {
     let jobs = usize::try_from(env_number("E2E_JOBS").unwrap_or(1_000)).unwrap();
     let mut cluster = Cluster::start(3).unwrap();
     let client = connect_with_retries(&cluster.endpoints());
-    client.apply("job", DefinitionFormat::Toml, DEFINITION.to_owned()).await.unwrap();
+    client.raw().apply("job", DefinitionFormat::Toml, DEFINITION.to_owned()).await.unwrap();
     let (progress, mut tasks) = (Arc::new(Progress::default()), JoinSet::new());
     tasks.spawn(produce(client.clone(), jobs));
     for number in 1..=WORKERS {
@@ -189,7 +189,7 @@ async fn every_job_finishes_once_despite_stalled_workers_and_killed_leaders() {
 
     // The feed must tell the same story as the workers.
     let filter = EventFilter { machine: Some("job".to_owned()), ..EventFilter::default() };
-    let mut watch = client.watch_from(filter, Start::Oldest);
+    let mut watch = client.raw().watch_from(filter, Start::Oldest);
     let (mut unseen, mut timeouts) = (progress.finished.lock().unwrap().clone(), 0);
     while !unseen.is_empty() {
         let event = tokio::time::timeout(TIMEOUT, watch.next()).await.unwrap().unwrap();

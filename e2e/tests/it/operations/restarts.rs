@@ -38,8 +38,10 @@ impl Writers {
             tokio::spawn(async move {
                 let id = format!("writer-{number}");
                 let create = CreateInstance { id: Some(id.clone()), ..CreateInstance::default() };
-                let created =
-                    client.create("lifecycle", &create, &with_key(format!("create-{id}"))).await;
+                let created = client
+                    .raw()
+                    .create("lifecycle", &create, &with_key(format!("create-{id}")))
+                    .await;
                 created.unwrap();
                 for (position, (event, _)) in EVENTS.iter().cycle().enumerate() {
                     if stop.load(Ordering::Relaxed) {
@@ -49,7 +51,7 @@ impl Writers {
                         Propose { event: Some((*event).to_owned()), ..Propose::default() };
                     let start = Instant::now();
                     let key = with_key(format!("{id}-{position}"));
-                    client.propose("lifecycle", &id, &propose, &key).await.unwrap();
+                    client.raw().propose("lifecycle", &id, &propose, &key).await.unwrap();
                     writes.lock().unwrap().push((Instant::now(), start.elapsed()));
                 }
             })

@@ -63,10 +63,10 @@ impl Write {
     async fn send(&self, client: &Client, id: &str, options: &WriteOptions) -> Option<Output> {
         match self {
             Write::Create(create) => {
-                creation_output(&client.create("lifecycle", create, options).await)
+                creation_output(&client.raw().create("lifecycle", create, options).await)
             }
             Write::Propose(propose) => {
-                proposal_output(&client.propose("lifecycle", id, propose, options).await)
+                proposal_output(&client.raw().propose("lifecycle", id, propose, options).await)
             }
         }
     }
@@ -216,6 +216,7 @@ impl Worker {
     async fn read_history(&mut self, client: &Client, id: &str) {
         self.process.call(id, Call::Read);
         let page = client
+            .raw()
             .history("lifecycle", id, &quorate_client::HistoryQuery::default().with_limit(1_000))
             .await;
         let last = page.ok().filter(|page| page.next.is_none()).and_then(|page| {
@@ -242,7 +243,7 @@ impl Worker {
         for (process, id) in self.listed.iter().zip(&ids) {
             process.call(id, Call::Read);
         }
-        let page = client.list("lifecycle", &ListQuery::default().with_limit(1_000)).await;
+        let page = client.raw().list("lifecycle", &ListQuery::default().with_limit(1_000)).await;
         for (process, id) in self.listed.iter().zip(&ids) {
             let output = page.as_ref().ok().and_then(|page| {
                 let found = page.instances.iter().find(|instance| instance.id == *id);

@@ -124,7 +124,7 @@ impl Process {
     /// Reads an instance through this client, and records the read.
     pub(crate) async fn read(&self, client: &Client, id: &str) -> Option<Output> {
         self.call(id, Call::Read);
-        let output = match client.instance("lifecycle", id).await {
+        let output = match client.raw().instance("lifecycle", id).await {
             Ok(instance) => {
                 Output::InstanceState(Some(instance_state(&instance.state, instance.revision)))
             }
@@ -268,7 +268,7 @@ pub(crate) async fn changes_so_far(client: &Client, id: &str) -> Option<(Vec<Cha
     while from.is_some() {
         let mut query = quorate_client::HistoryQuery::default().with_limit(500);
         query.from = from;
-        let page = match client.history("lifecycle", id, &query).await {
+        let page = match client.raw().history("lifecycle", id, &query).await {
             Err(ClientError::Refused { problem, .. })
                 if problem.code == ProblemCode::InstanceNotFound =>
             {

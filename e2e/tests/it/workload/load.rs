@@ -201,7 +201,7 @@ impl Writer {
         let options = with_key(format!("create-{id}"));
         let start = Instant::now();
         loop {
-            let response = self.client.create("lifecycle", &create, &options).await;
+            let response = self.client.raw().create("lifecycle", &create, &options).await;
             if response.is_ok() {
                 self.process.complete(creation_output(&response));
                 return self.record_latency(start);
@@ -218,7 +218,7 @@ impl Writer {
         let options = with_key(key.to_owned());
         let start = Instant::now();
         loop {
-            let response = self.client.propose("lifecycle", id, &propose, &options).await;
+            let response = self.client.raw().propose("lifecycle", id, &propose, &options).await;
             match &response {
                 Ok(reply) => {
                     let legal = matches!(reply.outcome, Outcome::Committed(_));

@@ -153,7 +153,7 @@ async fn run_steps(
         // The first step only fetches a cursor, so that there is one before anything changes.
         bulk.limit = if summary.cursor.is_some() { step_size } else { Some(0) };
         bulk.cursor.clone_from(&summary.cursor);
-        let step = match context.client.bulk(machine, &bulk, options).await? {
+        let step = match context.client.raw().bulk(machine, &bulk, options).await? {
             BulkOutcome::Processed(step) => step,
             BulkOutcome::Rejected(rejection) => {
                 let message = format!("{}: {}", rejection.code.as_str(), rejection.detail);

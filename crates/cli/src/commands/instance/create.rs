@@ -32,7 +32,7 @@ pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit,
     let (key, options) = write.options();
     let initial = initial.map(|text| json_object("--context", &text)).transpose()?;
     let body = CreateInstance { id, context: initial, ..CreateInstance::default() };
-    let creation = match context.client.create(&machine, &body, &options).await {
+    let creation = match context.client.raw().create(&machine, &body, &options).await {
         Ok(creation) => creation,
         Err(error) => {
             let failure = CliError::from_write(error);

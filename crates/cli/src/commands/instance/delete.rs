@@ -44,8 +44,8 @@ pub(crate) async fn run(context: &mut Context, args: DeleteArgs) -> Result<Exit,
             .map_err(|failure| with_key(failure, &key));
     };
     let result = match &reason {
-        Some(reason) => context.client.force_delete(&machine, &id, reason, &options).await,
-        None => context.client.delete(&machine, &id, &options).await,
+        Some(reason) => context.client.raw().force_delete(&machine, &id, reason, &options).await,
+        None => context.client.raw().delete(&machine, &id, &options).await,
     };
     let deletion = result.map_err(|error| with_key(CliError::from_write(error), &key))?;
     if !context.output.is_table() {
@@ -76,8 +76,12 @@ async fn delete_machine(
     machine: &str,
     options: &WriteOptions,
 ) -> Result<Exit, CliError> {
-    let deletion =
-        context.client.delete_machine(machine, options).await.map_err(CliError::from_write)?;
+    let deletion = context
+        .client
+        .raw()
+        .delete_machine(machine, options)
+        .await
+        .map_err(CliError::from_write)?;
     if !context.output.is_table() {
         context.output.value(&deletion).map_err(CliError::after_applied)?;
     }

@@ -40,6 +40,7 @@ pub(crate) async fn run(context: &mut Context, args: HistoryArgs) -> Result<Exit
         query.from = from;
         let page = context
             .client
+            .raw()
             .history(&machine, &id, &query)
             .await
             .map_err(|error| CliError::from_read(error, &machine))?;

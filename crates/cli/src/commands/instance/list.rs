@@ -45,6 +45,7 @@ pub(crate) async fn run(context: &mut Context, args: ListArgs) -> Result<Exit, C
         page.cursor = cursor;
         context
             .client
+            .raw()
             .list(machine, &page)
             .await
             .map_err(|error| CliError::from_read(error, machine))

@@ -92,11 +92,11 @@ pub(crate) async fn run(context: &mut Context, args: ProposeArgs) -> Result<Exit
     let Target { machine, id } = &target;
     // A retry must sign the same expiry, so the hint includes `--until`.
     let (sent, key) = match &args.sign {
-        None => (context.client.propose(machine, id, &propose, &options).await, key),
+        None => (context.client.raw().propose(machine, id, &propose, &options).await, key),
         Some(file) => {
             let until_ms = args.until.unwrap_or_else(key::default_until_ms);
             let signed = key::read(file)?.sign(machine, id, &propose, &key, until_ms);
-            let sent = context.client.propose_signed(&signed, &options).await;
+            let sent = context.client.raw().propose_signed(&signed, &options).await;
             (sent, format!("{key} --until {until_ms}"))
         }
     };

@@ -44,6 +44,7 @@ pub(crate) async fn run(context: &mut Context, args: TakeArgs) -> Result<Exit, C
     let take = Take { state, event, condition, data, max };
     let outcome = context
         .client
+        .raw()
         .take(&machine, &take, wait.unwrap_or_default(), &options)
         .await
         .map_err(|error| with_key(CliError::from_write(error), &key))?;

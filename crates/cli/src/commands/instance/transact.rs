@@ -35,6 +35,7 @@ pub(crate) async fn run(context: &mut Context, args: TransactArgs) -> Result<Exi
     let (key, options) = write.options();
     let outcome = context
         .client
+        .raw()
         .transact(&transaction, &options)
         .await
         .map_err(|error| with_key(CliError::from_write(error), &key))?;

@@ -33,7 +33,7 @@ pub(crate) async fn run(context: &mut Context, args: WaitArgs) -> Result<Exit, C
     let Target { machine, id } = Target::parse(&target)?;
     let mut query = WaitQuery::default();
     (query.states, query.max_wait, query.from) = (states, max_wait, from);
-    let outcome = context.client.wait(&machine, &id, &query).await;
+    let outcome = context.client.raw().wait(&machine, &id, &query).await;
     let outcome = outcome.map_err(|error| CliError::from_read(error, &machine))?;
     if !context.output.is_table() {
         context.output.value(&outcome)?;

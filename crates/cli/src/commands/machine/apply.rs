@@ -39,6 +39,7 @@ pub(crate) async fn run(context: &mut Context, args: ApplyArgs) -> Result<Exit, 
         };
         let applied = context
             .client
+            .raw()
             .apply(definition.name(), format, source.text)
             .await
             .map_err(|error| CliError::from_write(error).context(source.path.display()))?;

@@ -51,7 +51,7 @@ async fn list(context: &mut Context, limit: Option<u64>) -> Result<Exit, CliErro
     let request = async |context: &Context, page_len, cursor| {
         let mut page = PageQuery::default().with_limit(page_len);
         page.cursor = cursor;
-        Ok(context.client.machines(&page).await?)
+        Ok(context.client.raw().machines(&page).await?)
     };
     if pages::show(context, limit, None, &head, machine_row, request).await?.is_some() {
         note("more machines are available; raise --limit to see them");

@@ -1,0 +1,196 @@
+//! Many writes at once: batches, transactions and bulk operations.
+
+use futures_util::stream;
+use quorate_api::batch::{LineResult, Mutation};
+use quorate_api::bulk::{Bulk, BulkOutcome, BulkStep};
+use quorate_api::proposal;
+use quorate_api::transaction::{Transaction, TransactionOutcome};
+use ring::digest::{SHA256, digest};
+
+use super::{Create, Draft, Propose, ResponseFuture};
+use crate::operations::options::random_key;
+use crate::{Accepted, Client, ClientError, Items, Machine, RequestId, WriteOptions};
+
+/// A line of a batch, or a step of a transaction.
+///
+/// Convert it from the request that [`Client::create`] or [`Client::propose`] returns, instead of
+/// awaiting that. Such a request cannot have an actor or be forced.
+#[derive(Debug)]
+#[must_use = "a write does nothing until it is sent"]
+pub struct Write(pub(crate) Result<Mutation, ClientError>);
+
+impl Write {
+    fn new(mut draft: Draft, line: Mutation) -> Write {
+        if draft.options.actor.is_some() {
+            draft.fail("a line of a batch or a transaction cannot have an actor".to_owned());
+        }
+        let checked = draft.check();
+        let line = Mutation { machine: draft.machine, ..line };
+        Write(checked.map(|()| match draft.options.request_id {
+            Some(RequestId::Key(key)) => Mutation { key: Some(key), ..line },
+            Some(RequestId::Session(id)) => Mutation { request: Some(id.to_string()), ..line },
+            None => line,
+        }))
+    }
+}
+
+impl From<Mutation> for Write {
+    fn from(line: Mutation) -> Write {
+        Write(Ok(line))
+    }
+}
+
+impl From<Create> for Write {
+    fn from(Create { draft, body }: Create) -> Write {
+        // A write that is repeated with its request id must name the same instance.
+        let derive = |text: &str| hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..16]);
+        let id = body.id.unwrap_or_else(|| match &draft.options.request_id {
+            Some(RequestId::Key(key)) => derive(key),
+            Some(RequestId::Session(id)) => derive(&format!("{}/{}", id.session, id.sequence)),
+            None => random_key(),
+        });
+        Write::new(draft, Mutation { id, context: body.context, ..Mutation::default() })
+    }
+}
+
+impl<M> From<Propose<M>> for Write {
+    fn from(Propose { mut draft, id, body, .. }: Propose<M>) -> Write {
+        let proposal::Propose { event, to, data, expect, create, context, force, .. } = body;
+        if force.is_some() {
+            draft.fail("a line of a batch or a transaction cannot be forced".to_owned());
+        }
+        let line = Mutation { id, event, to, data, expect, create, context, ..Mutation::default() };
+        Write::new(draft, line)
+    }
+}
+
+/// Many writes at once.
+impl Client {
+    /// Sends many creations and proposals, and returns their outcomes in the same order. Each line
+    /// succeeds or fails by itself; [`Raw::propose_all`](crate::Raw::propose_all) describes how
+    /// they are split and retried.
+    ///
+    /// # Errors
+    ///
+    /// If any line fails or is rejected, [`ClientError::Batch`] has the result of each. The other
+    /// errors mean that no line has received a response.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+    /// use serde_json::json;
+    ///
+    /// let mails = ["ann", "bob"].map(|to| client.create("mail", json!({ "to": to })));
+    /// client.propose_all(mails).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn propose_all(
+        &self,
+        lines: impl IntoIterator<Item = impl Into<Write>>,
+    ) -> impl Future<Output = Result<Vec<Accepted>, ClientError>> + Send {
+        let lines = mutations(lines);
+        async move {
+            let results = self.raw().propose_all(&lines?).await?;
+            let results: Vec<_> = results.into_iter().map(accepted).collect();
+            if results.iter().any(Result::is_err) {
+                return Err(ClientError::Batch { results });
+            }
+            results.into_iter().collect()
+        }
+    }
+
+    /// Applies several creations and proposals atomically, and returns the outcome of each.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use quorate_client::{Client, ClientError, Job, Write};
+    /// # async fn example(client: Client, job: Job) -> Result<(), ClientError> {
+    /// let finish = client.propose("encode", &job.id, "finish").lease(job.lease);
+    /// let next = client.create("upload", ()).id(&job.id);
+    /// client.transact([Write::from(finish), Write::from(next)]).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn transact(&self, steps: impl IntoIterator<Item = impl Into<Write>>) -> Transact {
+        Transact { draft: Draft::new(self, ""), steps: mutations(steps) }
+    }
+
+    /// Proposes an event to, or deletes, all instances that match a filter. Each item that you read
+    /// carries out one step. To resume after an error, pass the `cursor` of the last step.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+    /// use quorate_client::api::bulk::Bulk;
+    ///
+    /// let (state, event) = (Some("Dead".into()), Some("redrive".into()));
+    /// let mut steps = client.bulk("jobs", Bulk { state, event, ..Bulk::default() });
+    /// while let Some(step) = steps.try_next().await? {
+    ///     println!("redrove {}; {} were rejected", step.counts.committed, step.counts.rejected);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn bulk(&self, machine: impl Machine, bulk: Bulk) -> Items<BulkStep> {
+        let draft = Draft::new(self, machine.name());
+        Items::new(stream::try_unfold((draft, Some(bulk)), |(draft, bulk)| async move {
+            let Some(bulk) = bulk else { return Ok(None) };
+            match draft.client.raw().bulk(&draft.machine, &bulk, &WriteOptions::default()).await? {
+                BulkOutcome::Processed(step) => {
+                    let next = step.cursor.clone().map(|it| Bulk { cursor: Some(it), ..bulk });
+                    Ok(Some((step, (draft, next))))
+                }
+                BulkOutcome::Rejected(rejection) => Err(rejection.into()),
+            }
+        }))
+    }
+}
+
+fn mutations(
+    lines: impl IntoIterator<Item = impl Into<Write>>,
+) -> Result<Vec<Mutation>, ClientError> {
+    lines.into_iter().map(|line| line.into().0).collect()
+}
+
+pub(crate) fn accepted(result: LineResult) -> Result<Accepted, ClientError> {
+    match result {
+        LineResult::Outcome(outcome) => outcome.try_into(),
+        LineResult::Problem(problem) => Err(problem.into()),
+    }
+}
+
+/// A transaction; see [`Client::transact`].
+#[derive(Debug)]
+#[must_use = "a request does nothing until it is awaited"]
+pub struct Transact {
+    draft: Draft,
+    steps: Result<Vec<Mutation>, ClientError>,
+}
+
+impl Transact {
+    write_options!();
+}
+
+impl IntoFuture for Transact {
+    type Output = Result<Vec<Accepted>, ClientError>;
+    type IntoFuture = ResponseFuture<Vec<Accepted>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let Transact { draft, steps } = self;
+        Box::pin(async move {
+            let transaction = Transaction { steps: steps? };
+            match draft.client.raw().transact(&transaction, &draft.options).await? {
+                TransactionOutcome::Committed { steps } => {
+                    steps.into_iter().map(Accepted::try_from).collect()
+                }
+                TransactionOutcome::Rejected { step, rejection } => {
+                    Err(ClientError::Rejected { rejection: Box::new(rejection), step })
+                }
+            }
+        })
+    }
+}

@@ -1,0 +1,112 @@
+//! The client has a method for every operation of the API.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_api::cluster::NodeId;
+use quorate_client::{Client, DiagramFormat, SigningKey, Write};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::fake::FakeServer;
+use crate::support::{client, problem, reply};
+
+const DOCUMENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../server/openapi.json");
+
+fn body<T: DeserializeOwned>(json: Value) -> T {
+    serde_json::from_value(json).expect("a valid request")
+}
+
+async fn call_everything(client: &Client) {
+    macro_rules! call {
+        ($($call:expr),* $(,)?) => { $(assert!($call.await.is_err(), "{}", stringify!($call));)* };
+    }
+    let node: NodeId = body(json!(1));
+    let mut key = SigningKey::generate("ann").expect("a key");
+    call!(
+        client.routes(),
+        client.live(),
+        client.ready(),
+        client.metrics(),
+        client.openapi(),
+        client.access(),
+        client.config(),
+        client.set_log_level("info"),
+        client.cluster(),
+        client.add_member(&body(json!({ "peer": "a:1" }))),
+        client.remove_member(node),
+        client.promote_member(node),
+        client.transfer_leadership(),
+        client.storage(),
+        client.set_storage(&body(json!({}))),
+        client.machines().all(),
+        client.apply("m", ""),
+        client.machine("m"),
+        client.diagram("m", DiagramFormat::Text),
+        client.delete_machine("m"),
+        client.migration("m"),
+        client.migrate("m"),
+        client.create("m", ()),
+        client.propose("m", "1", "e"),
+        client.propose_all([client.create("m", ())]),
+        client.transact([] as [Write; 0]),
+        client.take("m", "S", "e"),
+        client.bulk("m", body(json!({}))).all(),
+        client.delete("m", "1"),
+        client.open_session(1),
+        client.get("m", "1"),
+        client.count("m"),
+        client.list("m").stream().all(),
+        client.list("m").histories().all(),
+        client.history("m", "1").all(),
+        client.wait("m", "1"),
+        client.watch_all(),
+        client.principals(),
+        client.add_principal("ann", &body(json!({ "roles": [] }))),
+        client.revoke_principal("ann"),
+        client.add_key(&mut key),
+        client.revoke_key("ann"),
+        client.webhooks(),
+        client.set_webhook("h", &body(json!({ "url": "http://a/" }))),
+        client.rotate_webhook_secret("h", &body(json!({}))),
+        client.parked_events("h").all(),
+        client.redeliver_parked("h", None),
+        client.discard_parked("h", None),
+        client.delete_webhook("h"),
+    );
+}
+
+#[tokio::test]
+async fn every_operation_has_a_method() {
+    let document: Value = serde_json::from_slice(&std::fs::read(DOCUMENT).unwrap()).unwrap();
+    // A backup first asks for the status of the cluster.
+    let status = json!({ "members": [], "failed": [] }).to_string();
+    let mut script = vec![reply(200, &status)];
+    script.resize(100, reply(403, &problem("forbidden", "no")));
+    let fake = FakeServer::start(script).await;
+    let client = client(&[&fake]);
+    let refused = client.backup(Duration::MAX).await.expect_err("it is forbidden");
+    assert!(refused.problem().is_some(), "{refused}");
+    call_everything(&client).await;
+
+    let seen = fake.seen();
+    let mut missing = BTreeSet::new();
+    let paths = document["paths"].as_object().unwrap();
+    // The console is for browsers.
+    for (path, item) in paths.iter().filter(|(path, _)| !path.starts_with("/ui")) {
+        for (method, operation) in item.as_object().unwrap() {
+            let matches = |request: &String| {
+                let mut words = request.split([' ', '?']);
+                let (verb, target) = (words.next().unwrap(), words.next().unwrap());
+                let (expected, actual) = (path.split('/'), target.split('/'));
+                verb.eq_ignore_ascii_case(method)
+                    && expected.clone().count() == actual.clone().count()
+                    && expected.zip(actual).all(|(a, b)| a == b || a.starts_with('{'))
+            };
+            if !seen.iter().any(matches) {
+                missing.insert(operation["operationId"].as_str().unwrap());
+            }
+        }
+    }
+    assert!(missing.is_empty(), "no method was called for {missing:?}");
+}

@@ -1,0 +1,159 @@
+//! The typed requests, against a real server.
+
+use std::time::Duration;
+
+use quorate_api::bulk::Bulk;
+use quorate_api::outcome::RejectionCode;
+use quorate_api::problem::WasApplied;
+use quorate_client::{Accepted, ClientError, ErrorKind, Machine, TestCluster, Waited, Write};
+use serde_json::json;
+
+use crate::support::cluster;
+
+const ORDER: &str = r#"
+format = 1
+machine = "order"
+version = 1
+initial = "New"
+context.amount = { type = "int", default = 0 }
+events.add.payload.amount = { type = "int" }
+states.New.on.add = { assign.amount = "ctx.amount + event.amount" }
+states.New.on.noise = "ignore"
+states.New.on.pay = "Paid"
+states.Paid.on.ship = "Done"
+states.Done.type = "final"
+"#;
+
+async fn start() -> TestCluster {
+    let cluster = cluster().start().await.expect("the server starts");
+    cluster.client().apply("order", ORDER).await.expect("the definition is valid");
+    cluster
+}
+
+#[track_caller]
+fn kind<T: std::fmt::Debug>(result: Result<T, ClientError>) -> ErrorKind {
+    let error = result.expect_err("it fails");
+    assert_eq!(error.applied(), WasApplied::No, "{error}");
+    error.kind()
+}
+
+#[tokio::test]
+async fn rejections_are_errors_with_a_kind() {
+    let cluster = start().await;
+    let client = cluster.client();
+    assert_eq!(kind(client.create("typo", ()).await), ErrorKind::NotFound);
+    assert_eq!(kind(client.create("order", json!([1])).await), ErrorKind::InvalidArgument);
+    assert_eq!(kind(client.get("order", "1").await), ErrorKind::NotFound);
+    assert_eq!(kind(client.apply("order", "{}").await), ErrorKind::InvalidArgument);
+    assert_eq!(kind(client.take("order", "New", "typo").await), ErrorKind::Rejected);
+    assert_eq!(kind(client.watch("typo").await), ErrorKind::NotFound);
+
+    let created = client.create("order", json!({ "amount": 1 })).id("1").await.unwrap();
+    assert_eq!(kind(client.create("order", ()).id("1").await), ErrorKind::Conflict);
+    let add = || client.propose("order", "1", ("add", json!({ "amount": 2 })));
+    let added = add().key("k").etag(created.etag).await.unwrap();
+    assert_eq!(add().key("k").etag(created.etag).await.unwrap(), added);
+    assert_eq!(client.get("order", "1").await.unwrap().context["amount"], 3);
+    for stale in [add().etag(created.etag), add().revision(1), add().state("Paid")] {
+        assert_eq!(kind(stale.await), ErrorKind::Conflict);
+    }
+    let ignored = client.propose("order", "1", "noise").await.unwrap();
+    assert!(matches!(ignored.outcome, Accepted::Ignored(_)) && ignored.revision == 2);
+    let error = client.propose("order", "1", "ship").await.unwrap_err();
+    assert_eq!(error.rejection().unwrap().code, RejectionCode::NoTransition);
+
+    let jobs = client.take("order", "New", "pay").max(5).await.unwrap();
+    assert!(client.take("order", "New", "pay").await.unwrap().is_empty());
+    assert_eq!(kind(client.delete("order", "1").await), ErrorKind::Conflict);
+    let ship = || client.propose_to("order", "1", "Done").lease(jobs[0].lease);
+    assert_eq!(ship().await.unwrap().state, "Done");
+    assert_eq!(kind(ship().await), ErrorKind::LeaseLost);
+    assert_eq!(kind(client.delete_machine("order").await), ErrorKind::Conflict);
+    assert_eq!(client.delete("order", "1").await.unwrap().state, "Done");
+}
+
+#[tokio::test]
+async fn a_batch_fails_if_any_line_does() {
+    let cluster = start().await;
+    let client = cluster.client();
+    let lines = || ["order", "typo"].map(|machine| client.create(machine, ()).key(machine));
+    for _ in 0..2 {
+        let error = client.propose_all(lines()).await.unwrap_err();
+        assert_eq!((error.kind(), error.applied()), (ErrorKind::NotFound, WasApplied::Yes));
+        assert!(error.to_string().starts_with("1 of 2 lines failed; line 2: machine_not_found"));
+        let ClientError::Batch { results, .. } = error else { panic!("{error}") };
+        assert!(matches!(results[..], [Ok(Accepted::Created(_)), Err(_)]), "{results:?}");
+    }
+    let acting = client.propose_all([client.create("order", ()).actor("ann")]).await;
+    assert_eq!(kind(acting), ErrorKind::InvalidArgument);
+
+    let steps = |event| {
+        let create = client.create("order", ()).id("2");
+        [Write::from(create), Write::from(client.propose("order", "2", event))]
+    };
+    let error = client.transact(steps("ship")).await.unwrap_err();
+    assert!(matches!(error, ClientError::Rejected { step: Some(1), .. }), "{error}");
+    assert_eq!(client.transact(steps("pay")).await.unwrap()[1].state(), "Paid");
+    assert_eq!(client.count("order").await.unwrap().total, 2);
+}
+
+#[tokio::test]
+async fn lists_have_all_pages_and_watches_all_later_changes() {
+    let cluster = start().await;
+    let client = cluster.client();
+    let add = |id: usize| {
+        client.propose("order", &id.to_string(), ("add", json!({ "amount": 1 }))).or_create(())
+    };
+    // More than the default size of a page.
+    client.propose_all((0..120).map(add).chain([0; 120].map(add))).await.unwrap();
+    let small = || client.list("order").filter("ctx.amount == 1").page_size(50);
+    assert_eq!(small().stream().all().await.unwrap().len(), 119);
+    assert_eq!(small().histories().all().await.unwrap().len(), 119);
+    assert_eq!(client.history("order", "0").all().await.unwrap().len(), 122);
+    assert_eq!(client.machines().all().await.unwrap().len(), 2);
+
+    let (listed, mut watch) = client.list_and_watch("order").await.unwrap();
+    assert_eq!((listed.len(), &listed[0].context["amount"]), (120, &json!(121)));
+    let mut paid = client.watch("order").state("Paid").await.unwrap();
+    let before = paid.position().expect("a connected watch has a position");
+    let bulk = Bulk { all: true, event: Some("pay".into()), limit: Some(50), ..Bulk::default() };
+    let steps = client.bulk("order", bulk).all().await.unwrap();
+    assert_eq!(steps.iter().map(|step| step.counts.committed).sum::<u64>(), 120);
+    assert_eq!(watch.next().await.unwrap(), paid.next().await.unwrap());
+
+    let wait = || client.wait("order", "1").max_wait(Duration::ZERO);
+    assert!(matches!(wait().await.unwrap(), Waited::TimedOut { .. }));
+    let waited = wait().state("Paid").from(before).max_wait(Duration::MAX).await.unwrap();
+    assert!(matches!(waited, Waited::Reached { revision: 3, .. }), "{waited:?}");
+
+    assert!(matches!(client.get(Outdated, "1").await, Err(ClientError::TypeMismatch { .. })));
+}
+
+struct Outdated;
+
+impl Machine for Outdated {
+    type State = String;
+    type Event = ();
+    type EventName = ();
+    type Input = ();
+    type Context = std::collections::BTreeMap<String, bool>;
+
+    fn name(&self) -> &str {
+        "order"
+    }
+}
+
+/// Never runs: it checks that requests with borrowed names can be made in a spawned task.
+fn _requests_are_send(client: quorate_client::Client, name: String) {
+    tokio::spawn(async move {
+        let name = name.as_str();
+        client.apply(name, "").await?;
+        client.propose_all((0..2).map(|_| client.create(name, ()))).await?;
+        client.pipeline().submit(client.propose(name, "1", "pay")).await?;
+        client.get(name, "1").await?;
+        client.list_and_watch(name).await?;
+        client.take(name, "New", "pay").await?;
+        let worker = client.worker(name, "New", "pay", "ship");
+        worker.handler(async |_| std::io::Result::Ok(())).run().await
+    });
+}

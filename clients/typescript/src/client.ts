@@ -1,0 +1,496 @@
+import { BatchError, isFailure } from "./errors.js";
+import { type AnyStep, proposeAll, toMutation } from "./operations/batch.js";
+import { Cluster } from "./operations/cluster.js";
+import { Machines } from "./operations/machines.js";
+import { Node } from "./operations/node.js";
+import { Principals } from "./operations/principals.js";
+import { Take } from "./operations/take.js";
+import { type Watch, watch } from "./operations/watch.js";
+import { Webhooks } from "./operations/webhooks.js";
+import { Api, keyed, path, query, split } from "./transport/api.js";
+import type { Fetch } from "./transport/attempt.js";
+import { Endpoints } from "./transport/endpoints.js";
+import { Transport } from "./transport/transport.js";
+import {
+  type Accepted,
+  type CallOptions,
+  type Count,
+  type Created,
+  type CreationFields,
+  type EventName,
+  type EventWithData,
+  type Field,
+  type HistoryRecord,
+  type Instance,
+  type InstanceSummary,
+  type JsonObject,
+  type Line,
+  type LineResult,
+  type MachineRef,
+  type MachineTypes,
+  nameOf,
+  type OptionsParameter,
+  type ProposalFields,
+  type Proposed,
+  type ReadOptions,
+  type Schemas,
+  type StateName,
+  type Step,
+  type Taken,
+  type WaitOutcome,
+  type WriteOptions,
+} from "./types.js";
+import { checkDuration, randomId, refuseUnknown } from "./util.js";
+import type { WorkerOptions } from "./worker/options.js";
+import { Worker } from "./worker/worker.js";
+
+/** The longest request of `wait`. Short ones notice a dead node quickly. */
+const WAIT_POLL_MS = 800;
+
+/** The settings of a client. In Node, they default to the environment variables of the CLI. */
+export interface ClientOptions {
+  /**
+   * The nodes, each as `HOST[:PORT]` or a URL, in a list or separated by commas. Defaults to
+   * `QUORATE_ENDPOINTS`, and then to `127.0.0.1:7480`; in a browser, to the origin of the page.
+   */
+  endpoints?: string | readonly string[] | undefined;
+  /** A bearer token. Defaults to `QUORATE_TOKEN`. It is never sent to another host without TLS. */
+  token?: string | undefined;
+  /**
+   * Node only: enables TLS with the files in this directory: `ca.crt` and, for a client certificate,
+   * `tls.crt` and `tls.key`. They are reloaded when they change. Defaults to `QUORATE_CERTS`.
+   */
+  certs?: string | undefined;
+  /** How long a call keeps trying, in milliseconds. Defaults to `QUORATE_TIMEOUT`, or 30 s. */
+  timeoutMs?: number | undefined;
+  /** The user or service behind this client's writes, for histories. */
+  actor?: string | undefined;
+  /** Replaces the global `fetch`, for example to use a proxy. */
+  fetch?: Fetch | undefined;
+}
+
+/** The options of `propose` and `proposeTo`. */
+export interface ProposeOptions<T extends MachineTypes = MachineTypes>
+  extends WriteOptions,
+    ProposalFields<T> {
+  /** Adds the proposal's steps through the cluster to the result, with timings. */
+  explain?: boolean | undefined;
+}
+
+/** Selects instances of a machine. */
+export interface Filter<T extends MachineTypes = MachineTypes> {
+  state?: StateName<T> | undefined;
+  /** An expression, such as `ctx.amount > 100`. */
+  where?: string | undefined;
+  /** The least time in the current state, such as `90s` or `1h`. */
+  older_than?: string | undefined;
+}
+
+/** The options of `list`. */
+export interface ListOptions<T extends MachineTypes = MachineTypes> extends ReadOptions, Filter<T> {
+  /** Includes the context of each instance. */
+  context?: boolean | undefined;
+  /** The number of instances to fetch at a time, at most 1,000 (the default). */
+  pageSize?: number | undefined;
+}
+
+/** The options of `take`. */
+export type TakeOptions<T extends MachineTypes = MachineTypes> = WriteOptions &
+  EventWithData<T> & {
+    state: StateName<T>;
+    /** Only instances that match this expression. */
+    where?: string | undefined;
+    /** The most instances to take: 1 (the default) to 100. */
+    max?: number | undefined;
+    /** How long to wait for an instance, in milliseconds. Defaults to 0, and may be `Infinity`. */
+    waitMs?: number | undefined;
+  };
+
+/** The options of `wait`. */
+export interface WaitOptions<T extends MachineTypes = MachineTypes> extends CallOptions {
+  /** Defaults to all final states. */
+  states?: readonly StateName<T>[] | undefined;
+  /** How long to wait, in milliseconds. There is no limit by default. */
+  waitMs?: number | undefined;
+  /** A position or a UTC time from which earlier changes count too. */
+  from?: string | undefined;
+}
+
+/** The options of `watch`. `signal` also ends the watch. */
+export interface WatchOptions<T extends MachineTypes = MachineTypes> extends CallOptions {
+  machine?: MachineRef<T> | undefined;
+  id?: string | undefined;
+  /** The state after the change. */
+  state?: NoInfer<StateName<T>> | undefined;
+  /** A position, `oldest`, or a UTC time such as `2026-01-31T08:00:00Z`. Defaults to now. */
+  from?: string | undefined;
+}
+
+/** The options of `proposeAll`. The timeout applies to each request of up to 1,000 lines. */
+export interface BatchOptions extends Omit<WriteOptions, "key" | "request"> {
+  /** With `false`, failed lines do not throw `BatchError`, and you must check each result. */
+  throwOnFailure?: boolean | undefined;
+}
+
+/** The options of `bulk`: a filter or `all`, and one of `event`, `to` and `delete`. */
+export type BulkOptions<T extends MachineTypes = MachineTypes> = CallOptions &
+  Filter<T> &
+  Pick<Schemas["Bulk"], "all" | "cursor" | "dry_run" | "force"> &
+  (EventWithData<T> | { to: StateName<T>; data?: JsonObject } | { delete: true }) & {
+    actor?: string | undefined;
+    /** Is called after each step of up to 1,000 instances. Its `cursor` resumes the operation. */
+    onStep?: ((step: Schemas["BulkStep"]) => void) | undefined;
+  };
+
+/** The totals of a bulk operation, and up to three of its rejections. */
+export type BulkResult = Schemas["BulkCounts"] & { rejections: Schemas["BulkRejection"][] };
+
+/**
+ * A client for a Quorate cluster. It needs no closing, and one is enough for a program.
+ *
+ * Calls fail over between nodes until they succeed or time out. Writes have an idempotency key, so
+ * they are applied at most once. Errors and rejections throw a `QuorateError`.
+ *
+ * @example
+ * const client = new Client({ endpoints: "127.0.0.1:7480" });
+ * const { id } = await client.create("lifecycle");
+ * await client.propose("lifecycle", id, "start");
+ */
+export class Client {
+  readonly machines: Machines;
+  readonly cluster: Cluster;
+  readonly node: Node;
+  readonly principals: Principals;
+  readonly webhooks: Webhooks;
+  readonly #api: Api;
+
+  /** Throws `TypeError` if a setting is invalid. It does not connect yet. */
+  constructor(options: ClientOptions = {}) {
+    if (typeof options !== "object") throw new TypeError("expected options, such as { endpoints }");
+    const { endpoints, token, certs, timeoutMs = 30_000, actor, fetch, ...rest } = options;
+    refuseUnknown(rest);
+    if (certs !== undefined) throw new TypeError("the option `certs` needs Node");
+    if (token !== undefined && !/^[!-~]+$/.test(token)) {
+      throw new TypeError("invalid token: must be printable ASCII without spaces");
+    }
+    const addresses = endpoints ?? globalThis.location?.origin ?? "127.0.0.1:7480";
+    const transport = new Transport({
+      endpoints: new Endpoints(addresses, token !== undefined),
+      fetch: fetch ?? ((url, init) => globalThis.fetch(url, init)),
+      timeoutMs: checkDuration("timeoutMs", timeoutMs),
+      token,
+      actor,
+    });
+    this.#api = new Api(transport);
+    this.machines = new Machines(this.#api);
+    this.cluster = new Cluster(this.#api);
+    this.node = new Node(this.#api);
+    this.principals = new Principals(this.#api);
+    this.webhooks = new Webhooks(this.#api);
+  }
+
+  /**
+   * Uploads a definition: TOML text, or an object. Uploading the same one again has no effect.
+   * Throws `InvalidDefinitionError` if it has errors.
+   */
+  async apply(machine: MachineRef, definition: string | JsonObject, options: WriteOptions = {}) {
+    const content =
+      typeof definition === "string"
+        ? { body: definition, contentType: "application/toml" }
+        : { body: JSON.stringify(definition) };
+    return this.#api.send<Schemas["DefinitionApplied"]>(
+      { method: "PUT", path: path`/v1/machines/${machine}`, ...content },
+      keyed(options),
+    );
+  }
+
+  /** Creates an instance, or enqueues a job. Throws `ConflictError` if the id exists. */
+  create<T extends MachineTypes = MachineTypes>(
+    machine: MachineRef<T>,
+    ...options: OptionsParameter<WriteOptions & CreationFields<NoInfer<T>>>
+  ): Promise<Created<T>>;
+  async create(machine: MachineRef, options: WriteOptions & { id?: string | undefined } = {}) {
+    const url = path`/v1/machines/${machine}/instances`;
+    return this.#api.write<Created>("POST", url, options, { id: options.id ?? randomId() });
+  }
+
+  /**
+   * Proposes an event. Throws `RejectedError` if the instance cannot take it.
+   *
+   * @example
+   * await client.propose("order", "42", "pay", { data: { amount: 30 }, expect: { revision: 1 } });
+   */
+  propose<T extends MachineTypes = MachineTypes, E extends EventName<T> = EventName<T>>(
+    machine: MachineRef<T>,
+    id: string,
+    event: E,
+    ...options: OptionsParameter<NoInfer<ProposeOptions<T> & Field<"data", T["events"][E]>>>
+  ): Promise<Proposed<T>>;
+  async propose(machine: MachineRef, id: string, event: string, options: ProposeOptions = {}) {
+    return this.#propose(machine, id, { event }, options);
+  }
+
+  /**
+   * Proposes the event that leads to the state `to`. With `force`, which is a reason, an operator
+   * can set a state that no transition leads to.
+   */
+  async proposeTo<T extends MachineTypes = MachineTypes>(
+    machine: MachineRef<T>,
+    id: string,
+    to: NoInfer<StateName<T>>,
+    options: NoInfer<ProposeOptions<T>> & { data?: JsonObject; force?: string } = {},
+  ): Promise<Proposed<T>> {
+    return this.#propose(machine, id, { to }, options as ProposeOptions) as Promise<Proposed<T>>;
+  }
+
+  /**
+   * Sends a signed proposal: the JSON `text` that "Signed proposals" in the HTTP guide describes,
+   * and the Ed25519 `signature` of its bytes in hex.
+   */
+  async proposeSigned(
+    { text, signature }: { text: string; signature: string },
+    options: CallOptions = {},
+  ): Promise<Proposed> {
+    if (!/^[0-9a-f]{128}$/i.test(signature)) throw new TypeError("expected 128 hex digits");
+    const { machine, id } = JSON.parse(text);
+    const { transport } = this.#api;
+    const { call: common, fields } = split(options);
+    refuseUnknown(fields);
+    const call = transport.begin(common);
+    // The text names the signer, and has the idempotency key.
+    delete call.headers["quorate-actor"];
+    call.headers["quorate-signature"] = signature;
+    const url = path`/v1/machines/${machine}/instances/${id}/proposals`;
+    return transport.json<Proposed>(call, { method: "POST", path: url, body: text });
+  }
+
+  /**
+   * Sends any number of creations and proposals, which is much faster than one call for each.
+   * Lines for the same instance are applied in order. Returns one result per line.
+   *
+   * Throws `BatchError`, which has all results, if a line is rejected or fails. Throws another error
+   * only if no line has received a response.
+   */
+  async proposeAll<const M extends readonly MachineRef[]>(
+    lines: { readonly [K in keyof M]: Line<M[K]> },
+    options: BatchOptions = {},
+  ): Promise<LineResult[]> {
+    const { throwOnFailure = true, ...rest } = options;
+    const { call, fields } = split(rest);
+    refuseUnknown(fields);
+    const results = await proposeAll(this.#api.transport, Array.from(lines) as AnyStep[], call);
+    const failure = throwOnFailure && results.find(isFailure);
+    if (failure) throw new BatchError(results, failure);
+    return results;
+  }
+
+  /**
+   * Applies all steps or none, and returns their outcomes. If one is rejected, `rejection.step` of
+   * the error is its index.
+   */
+  async transact<const M extends readonly MachineRef[]>(
+    steps: { readonly [K in keyof M]: Step<M[K]> },
+    options: WriteOptions = {},
+  ): Promise<Accepted<Schemas["Outcome"]>[]> {
+    const body = { steps: (Array.from(steps) as AnyStep[]).map(toMutation) };
+    type Response = { steps: Accepted<Schemas["Outcome"]>[] };
+    return (await this.#api.write<Response>("POST", "/v1/transactions", options, body)).steps;
+  }
+
+  /**
+   * Proposes an event to, or deletes, all instances that match a filter and have not changed since
+   * the call began. It is not atomic, and rejections do not stop it: check `rejected`. The timeout
+   * applies to each step.
+   */
+  async bulk<T extends MachineTypes = MachineTypes>(
+    machine: MachineRef<T>,
+    options: NoInfer<BulkOptions<T>>,
+  ): Promise<BulkResult> {
+    const { onStep, ...rest } = options;
+    const url = path`/v1/machines/${machine}/bulk`;
+    const counts = { scanned: 0, matched: 0, committed: 0, ignored: 0, rejected: 0 };
+    let rejections: Schemas["BulkRejection"][] = [];
+    for (let next = {}; ; ) {
+      const step = await this.#api.write<Schemas["BulkOutcome"]>("POST", url, rest, next);
+      for (const name of Object.keys(counts) as (keyof typeof counts)[]) counts[name] += step[name];
+      rejections = [...rejections, ...step.rejections].slice(0, 3);
+      onStep?.(step);
+      if (!step.cursor) return { ...counts, rejections };
+      next = { cursor: step.cursor };
+    }
+  }
+
+  /**
+   * Deletes an instance in a final state, with its history. With `force`, which is a reason, an
+   * operator can delete one in any state.
+   */
+  async delete(machine: MachineRef, id: string, options: WriteOptions & { force?: string } = {}) {
+    const { force, ...rest } = options;
+    const forced = force === undefined ? {} : { force: true, reason: force };
+    const url = path`/v1/machines/${machine}/instances/${id}`;
+    return this.#api.delete<Schemas["Deletion_Deleted"]>(url, { ...rest, ...forced });
+  }
+
+  /** Reads an instance. Throws `NotFoundError` if there is none. */
+  async get<T extends MachineTypes = MachineTypes>(
+    machine: MachineRef<T>,
+    id: string,
+    options: ReadOptions = {},
+  ): Promise<Instance<T>> {
+    return this.#api.get<Instance<T>>(path`/v1/machines/${machine}/instances/${id}`, options);
+  }
+
+  /** Yields the matching instances, and fetches pages as needed. The list is not a snapshot. */
+  async *list<T extends MachineTypes = MachineTypes>(
+    machine: MachineRef<T>,
+    options: NoInfer<ListOptions<T>> = {},
+  ): AsyncGenerator<InstanceSummary<T>, void> {
+    for await (const page of this.#listPages(machine, options)) {
+      yield* page.instances as InstanceSummary<T>[];
+    }
+  }
+
+  /** Counts the instances of a machine, or those that match `where`, by state. */
+  async count<T extends MachineTypes = MachineTypes>(
+    machine: MachineRef<T>,
+    options: ReadOptions & Pick<Filter, "where"> = {},
+  ): Promise<Count<T>> {
+    return this.#api.get<Count<T>>(path`/v1/machines/${machine}/count`, options);
+  }
+
+  /** Yields the history of an instance, oldest first. `from` is the first revision. */
+  async *history<T extends MachineTypes = MachineTypes>(
+    machine: MachineRef<T>,
+    id: string,
+    options: ReadOptions & { from?: number } = {},
+  ): AsyncGenerator<HistoryRecord<T>, void> {
+    const url = path`/v1/machines/${machine}/instances/${id}/history`;
+    for (let next = {}; ; ) {
+      const page = await this.#api.get<Schemas["HistoryPage"]>(url, options, next);
+      yield* page.records as HistoryRecord<T>[];
+      if (page.next == null) return;
+      next = { from: page.next };
+    }
+  }
+
+  /** Yields the whole history of each matching instance, in order of their ids. */
+  async *histories<T extends MachineTypes = MachineTypes>(
+    machine: MachineRef<T>,
+    options: ReadOptions & NoInfer<Omit<Filter<T>, "older_than">> = {},
+  ): AsyncGenerator<{ id: string; records: HistoryRecord<T>[] }, void> {
+    const url = path`/v1/machines/${machine}/histories`;
+    const read = { ...split(options).call, consistency: options.consistency };
+    for await (const page of this.#api.pages<Schemas["HistoryList"]>(url, options)) {
+      for (const { id, records: first, next } of page.histories) {
+        const records = first as HistoryRecord<T>[];
+        const rest = next == null ? [] : this.history(machine, id, { ...read, from: next });
+        for await (const record of rest) records.push(record);
+        yield { id, records };
+      }
+    }
+  }
+
+  /** Waits until an instance is in one of some states, and returns its context at that moment. */
+  async wait<T extends MachineTypes = MachineTypes>(
+    machine: MachineRef<T>,
+    id: string,
+    options: NoInfer<WaitOptions<T>> = {},
+  ): Promise<WaitOutcome<T>> {
+    const { states, waitMs = Number.POSITIVE_INFINITY, ...rest } = options;
+    const until = performance.now() + checkDuration("waitMs", waitMs);
+    const url = path`/v1/machines/${machine}/instances/${id}/wait`;
+    const { transport } = this.#api;
+    const { call, fields } = split(rest);
+    // The first request only fetches a position: until then, a retry could miss a change.
+    for (let [ms, from] = [1, options.from]; ; ) {
+      const state = states?.join(",") || undefined;
+      const outcome = await transport.json<Schemas["WaitOutcome"]>(transport.begin(call, ms), {
+        method: "GET",
+        path: url + query({ ...fields, state, from, wait: `${ms}ms` }),
+        waitMs: ms,
+      });
+      const left = Math.ceil(until - performance.now());
+      if (outcome.outcome !== "timed_out" || left <= 0) return outcome as WaitOutcome<T>;
+      [ms, from] = [Math.min(left, WAIT_POLL_MS), outcome.position];
+    }
+  }
+
+  /**
+   * Proposes `event` to the first instances in `state` that can take it, and returns them with their
+   * leases; none if `waitMs` passes first. Most programs use a `worker` instead.
+   */
+  async take<T extends MachineTypes = MachineTypes>(
+    machine: MachineRef<T>,
+    options: NoInfer<TakeOptions<T>>,
+  ): Promise<Taken<T>[]> {
+    const { waitMs = 0, ...rest } = options;
+    const { call, fields } = split(rest);
+    const take = new Take(this.#api.transport, machine, fields, keyed(call));
+    return (await take.run(checkDuration("waitMs", waitMs))) as Taken<T>[];
+  }
+
+  /**
+   * Returns a worker, which takes jobs and runs a handler for each. Start it with `run`.
+   *
+   * @example
+   * const events = { state: "Queued", start: "start", done: "finish", error: "fail" };
+   * await client.worker("mail", { ...events, handler: (job) => send(job.context) }).run();
+   */
+  worker<T extends MachineTypes = MachineTypes, Done extends EventName<T> = EventName<T>>(
+    machine: MachineRef<T>,
+    options: WorkerOptions<NoInfer<T>, Done>,
+  ): Worker {
+    return new Worker(this.#api, nameOf(machine), options as unknown as WorkerOptions);
+  }
+
+  /**
+   * Watches the changes of all machines, or of those that match the options. The watch is connected
+   * when the promise resolves, so it has every change that is made afterwards.
+   *
+   * @example
+   * for await (const change of await client.watch({ machine: "order" })) console.log(change);
+   */
+  async watch<T extends MachineTypes = MachineTypes>(
+    options: WatchOptions<T> = {},
+  ): Promise<Watch<T>> {
+    const { call, fields } = split(options);
+    const filter = { ...fields, machine: options.machine && nameOf(options.machine) };
+    return watch<T>(this.#api.transport, filter, call);
+  }
+
+  /**
+   * Lists all instances of a machine with their contexts, and watches it from where the list began.
+   * Apply every change in order to keep an exact copy; the first ones may repeat what the list shows.
+   */
+  async listAndWatch<T extends MachineTypes = MachineTypes>(
+    machine: MachineRef<T>,
+    options: CallOptions & Pick<ListOptions, "pageSize"> = {},
+  ): Promise<{ instances: (InstanceSummary<T> & { context: T["context"] })[]; changes: Watch<T> }> {
+    const instances: (InstanceSummary<T> & { context: T["context"] })[] = [];
+    let from: string | undefined;
+    for await (const page of this.#listPages(machine, { ...options, context: true })) {
+      from ??= page.position ?? "oldest";
+      instances.push(...(page.instances as typeof instances));
+    }
+    return { instances, changes: await this.watch({ ...split(options).call, machine, from }) };
+  }
+
+  /** Opens a session for the option `request`, and returns its id: 32 hex digits. */
+  async openSession(options: CallOptions & { id?: string } = {}): Promise<string> {
+    const { id = randomId(), ...rest } = options;
+    const request = { method: "POST", path: "/v1/sessions", body: JSON.stringify({ id }) } as const;
+    return (await this.#api.send<Schemas["SessionOpened"]>(request, rest)).id;
+  }
+
+  #propose(machine: MachineRef, id: string, action: object, options: ProposeOptions) {
+    if (typeof options !== "object") throw new TypeError("the options must be an object");
+    const { explain, ...rest } = options;
+    const url = path`/v1/machines/${machine}/instances/${id}/proposals` + query({ explain });
+    return this.#api.write<Proposed>("POST", url, rest, action);
+  }
+
+  #listPages(machine: MachineRef, { pageSize = 1000, ...rest }: ListOptions) {
+    const options = { ...rest, limit: pageSize };
+    return this.#api.pages<Schemas["ListPage"]>(path`/v1/machines/${machine}/instances`, options);
+  }
+}

@@ -1,0 +1,199 @@
+import type { ErrorCode, LineError, LineResult, Schemas } from "./types.js";
+
+/** The fields of an error. */
+export interface ErrorFields {
+  code: ErrorCode;
+  detail: string;
+  hint?: string | undefined;
+  applied: Schemas["WasApplied"];
+  errors?: Schemas["DefinitionError"][] | undefined;
+  rejection?: Schemas["Rejected"] | undefined;
+}
+
+/** A failed call. All errors from the cluster or the network are instances of this class. */
+export class QuorateError extends Error {
+  override name = "QuorateError";
+  /** What went wrong, such as `no_transition`. */
+  readonly code: ErrorCode;
+  readonly detail: string;
+  /** What to do about it; may be empty. */
+  readonly hint: string;
+  /** Whether any attempt took effect. After `unknown`, read, or repeat with the same `key`. */
+  readonly applied: Schemas["WasApplied"];
+  /** The server's response, if the state machine has rejected a write. */
+  readonly rejection: Schemas["Rejected"] | undefined;
+
+  constructor({ code, detail, hint = "", applied, rejection }: ErrorFields) {
+    super(`${code}: ${detail}${hint && ` (${hint})`}`);
+    this.code = code;
+    this.detail = detail;
+    this.hint = hint;
+    this.applied = applied;
+    this.rejection = rejection;
+  }
+}
+
+/** The state machine has rejected a write, and nothing has changed. */
+export class RejectedError extends QuorateError {
+  override name = "RejectedError";
+  /** The instance's `state` and `allowed` events, and the `step` of a transaction. */
+  declare readonly rejection: Schemas["Rejected"];
+}
+
+/** The instance already exists or differs from `expect`, or the key belongs to another write. */
+export class ConflictError extends RejectedError {
+  override name = "ConflictError";
+}
+
+/** The lease has ended, so the job may belong to another worker. */
+export class LeaseLostError extends RejectedError {
+  override name = "LeaseLostError";
+}
+
+/** There is no such machine or instance. Reads and writes both throw this. */
+export class NotFoundError extends QuorateError {
+  override name = "NotFoundError";
+}
+
+/** The credentials are invalid, or lack a role. */
+export class AccessDeniedError extends QuorateError {
+  override name = "AccessDeniedError";
+}
+
+/** No node could serve the call before its timeout. A later call may succeed; see `applied`. */
+export class UnavailableError extends QuorateError {
+  override name = "UnavailableError";
+}
+
+/** That part of the feed or the history is no longer retained. List, and then watch again. */
+export class CompactedError extends QuorateError {
+  override name = "CompactedError";
+}
+
+/** A definition is invalid. The message shows each error in its place. */
+export class InvalidDefinitionError extends QuorateError {
+  override name = "InvalidDefinitionError";
+  readonly errors: Schemas["DefinitionError"][];
+
+  constructor(fields: ErrorFields) {
+    super(fields);
+    this.errors = fields.errors ?? [];
+    this.message += this.errors.map((error) => `\n${error.rendered}`).join("");
+  }
+}
+
+/**
+ * Some lines of a batch were rejected or have failed. `code` is that of the first such line.
+ * `applied` is `unknown` if it is so for any line, and otherwise `yes` if any line was applied.
+ */
+export class BatchError extends QuorateError {
+  override name = "BatchError";
+  /** The result of every line, in order. */
+  readonly results: LineResult[];
+
+  constructor(results: LineResult[], first: Failure) {
+    const failed = results.filter(isFailure);
+    const some = (applied: string) => failed.some((one) => !one.outcome && one.applied === applied);
+    const count = `${failed.length} of ${results.length} lines failed`;
+    const anyApplied = some("yes") || failed.length < results.length;
+    super({
+      code: first.code,
+      detail: `${count}, first at index ${results.indexOf(first)}: ${first.detail}`,
+      hint: "`results` has the result of each line",
+      applied: some("unknown") ? "unknown" : anyApplied ? "yes" : "no",
+    });
+    this.results = results;
+  }
+}
+
+/** A rejection or an error, as the server sends it. */
+export type Failure = Schemas["Outcome_rejected"] | LineError;
+
+export function isFailure(result: LineResult): result is Failure {
+  return !result.outcome || result.outcome === "rejected";
+}
+
+const TRANSIENT: ReadonlySet<string> = new Set([
+  "disk_full",
+  "internal",
+  "no_leader",
+  "no_response",
+  "not_ready",
+  "overloaded",
+  "removed",
+  "stopping",
+  "timed_out",
+]);
+
+/** Whether another node, or a later attempt, may succeed. */
+export function isTransient(error: { code: string; applied: string }): boolean {
+  return error.applied !== "yes" && TRANSIENT.has(error.code);
+}
+
+/** Whether a line of a batch has an error that another attempt may not have. */
+export function isTransientResult(result: LineResult | undefined): result is LineError {
+  return result !== undefined && !result.outcome && isTransient(result);
+}
+
+const CLASSES: ReadonlyMap<string, typeof QuorateError> = new Map([
+  ["machine_not_found", NotFoundError],
+  ["instance_not_found", NotFoundError],
+  ["unauthenticated", AccessDeniedError],
+  ["forbidden", AccessDeniedError],
+  ["compacted", CompactedError],
+  ["invalid_definition", InvalidDefinitionError],
+]);
+
+const REJECTIONS: ReadonlyMap<string, typeof QuorateError> = new Map([
+  ["machine_not_found", NotFoundError],
+  ["instance_not_found", NotFoundError],
+  ["already_exists", ConflictError],
+  ["conflict", ConflictError],
+  ["idempotency_conflict", ConflictError],
+  ["lease_lost", LeaseLostError],
+]);
+
+/** Returns an instance of the class for this error or rejection. */
+export function toError(from: Schemas["Rejected"] | (ErrorFields & { outcome?: never })) {
+  if (from.outcome) {
+    const { code, detail } = from;
+    return new (REJECTIONS.get(code) ?? RejectedError)({
+      code,
+      detail,
+      applied: "no",
+      rejection: from,
+    });
+  }
+  return new (CLASSES.get(from.code) ?? (isTransient(from) ? UnavailableError : QuorateError))(
+    from,
+  );
+}
+
+/** The error to report if an earlier attempt may have been applied. */
+export function afterUnknown(error: QuorateError): QuorateError {
+  if (error.applied !== "no") return error;
+  return toError({
+    code: error.code,
+    detail: `an earlier attempt may have been applied (last error: ${error.detail})`,
+    hint: "read the state, or retry with the same key",
+    applied: "unknown",
+    errors: error instanceof InvalidDefinitionError ? error.errors : undefined,
+  });
+}
+
+export function noResponse(detail: string, applied: "no" | "unknown"): QuorateError {
+  return toError({ code: "no_response", detail, applied });
+}
+
+export function invalidResponse(detail: string): QuorateError {
+  return toError({ code: "invalid_response", detail, applied: "unknown" });
+}
+
+/** The message of anything that can be thrown. */
+export function messageOf(error: unknown): string {
+  try {
+    return error instanceof Error ? String(error.message || error.name) : String(error);
+  } catch {
+    return "unknown error";
+  }
+}

@@ -1,0 +1,62 @@
+// The entry point for browsers, and for any runtime with `fetch`. Node's is node/index.ts.
+
+export {
+  type BatchOptions,
+  type BulkOptions,
+  type BulkResult,
+  Client,
+  type ClientOptions,
+  type Filter,
+  type ListOptions,
+  type ProposeOptions,
+  type TakeOptions,
+  type WaitOptions,
+  type WatchOptions,
+} from "./client.js";
+export {
+  AccessDeniedError,
+  BatchError,
+  CompactedError,
+  ConflictError,
+  InvalidDefinitionError,
+  LeaseLostError,
+  NotFoundError,
+  QuorateError,
+  RejectedError,
+  UnavailableError,
+} from "./errors.js";
+export type { Cluster } from "./operations/cluster.js";
+export type { Machines, Migrated } from "./operations/machines.js";
+export type { Node, ProbeOptions } from "./operations/node.js";
+export type { Principals } from "./operations/principals.js";
+export type { Watch } from "./operations/watch.js";
+export type { ParkedSelection, Webhooks } from "./operations/webhooks.js";
+export type {
+  CallOptions,
+  Change,
+  Count,
+  Created,
+  ErrorCode,
+  EventName,
+  Expect,
+  HistoryRecord,
+  Instance,
+  InstanceSummary,
+  JsonObject,
+  Line,
+  LineError,
+  LineResult,
+  Machine,
+  MachineRef,
+  MachineTypes,
+  Proposed,
+  ReadOptions,
+  Schemas,
+  StateName,
+  Step,
+  Taken,
+  WaitOutcome,
+  WriteOptions,
+} from "./types.js";
+export type { Job, WorkerOptions } from "./worker/options.js";
+export type { Worker } from "./worker/worker.js";

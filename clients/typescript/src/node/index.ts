@@ -1,0 +1,43 @@
+// The entry point for Node. It adds the environment and certificates to the client.
+
+import { type ClientOptions, Client as PortableClient } from "../client.js";
+import { withScheme } from "../transport/endpoints.js";
+import { fetchWithCertificates } from "./tls.js";
+
+export * from "../index.js";
+
+export class Client extends PortableClient {
+  constructor(options: ClientOptions = {}) {
+    super(typeof options === "object" ? withEnvironment(options) : options);
+  }
+}
+
+function withEnvironment(options: ClientOptions): ClientOptions {
+  const variable = (name: string) => process.env[`QUORATE_${name}`] || undefined;
+  const {
+    endpoints = variable("ENDPOINTS") ?? "127.0.0.1:7480",
+    token = variable("TOKEN"),
+    certs = variable("CERTS"),
+    timeoutMs = parseTimeout(variable("TIMEOUT")),
+    ...rest
+  } = options;
+  const settings = { ...rest, endpoints, token: token || undefined, timeoutMs };
+  if (!certs) return settings;
+  if (rest.fetch) throw new TypeError("the options `certs` and `fetch` exclude each other");
+  const fetch = fetchWithCertificates(certs);
+  return { ...settings, endpoints: withScheme(endpoints, "https"), fetch };
+}
+
+const UNITS: Record<string, number> = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };
+
+/** Parses a duration such as `500ms` or `1m30s`. */
+function parseTimeout(text: string | undefined): number | undefined {
+  if (text === undefined) return undefined;
+  let total = 0;
+  const rest = text.replace(/(\d+(?:\.\d+)?)(ms|s|m|h|d)\s*/g, (_, count, unit) => {
+    total += Number(count) * (UNITS[unit] ?? 0);
+    return "";
+  });
+  if (!rest && total > 0) return total;
+  throw new TypeError(`invalid QUORATE_TIMEOUT "${text}": expected a duration such as 500ms or 1m`);
+}

@@ -1,0 +1,66 @@
+import { X509Certificate } from "node:crypto";
+import { existsSync, readFileSync } from "node:fs";
+import { join, resolve } from "node:path";
+import { createSecureContext } from "node:tls";
+import type { Agent } from "undici";
+import { messageOf } from "../errors.js";
+import type { Fetch } from "../transport/attempt.js";
+
+/** The files are polled, because Kubernetes replaces them by swapping a link above them. */
+const RELOAD_INTERVAL_MS = 1000;
+
+/**
+ * Returns a `fetch` that trusts `ca.crt` in `directory`, and presents `tls.crt` and `tls.key` if
+ * they exist. Throws `TypeError` if the files are invalid now; later, it keeps the last valid ones.
+ */
+export function fetchWithCertificates(directory: string): Fetch {
+  const absolute = resolve(directory);
+  let current = load(absolute);
+  let checked = performance.now();
+  let agent: Agent | undefined;
+  // Only programs with certificates pay for loading undici.
+  const loading = import("undici");
+
+  function reload() {
+    checked = performance.now();
+    try {
+      const next = load(absolute);
+      if (next.text === current.text) return;
+      // Requests in progress keep their connections.
+      agent?.close().catch(() => {});
+      [current, agent] = [next, undefined];
+    } catch {
+      // The files are being replaced, one at a time.
+    }
+  }
+
+  return async (url, init) => {
+    const undici = await loading;
+    if (performance.now() - checked >= RELOAD_INTERVAL_MS) reload();
+    agent ??= new undici.Agent({ connect: current.files });
+    try {
+      const options = { ...init, dispatcher: agent } as Parameters<typeof undici.fetch>[1];
+      return (await undici.fetch(url, options)) as unknown as Response;
+    } catch (error) {
+      // The retry should have the new files, if the old ones were the reason.
+      if (!init.signal?.aborted) checked = Number.NEGATIVE_INFINITY;
+      throw error;
+    }
+  };
+}
+
+function load(directory: string) {
+  const read = (name: string) => readFileSync(join(directory, name), "utf8");
+  try {
+    const hasIdentity = ["tls.crt", "tls.key"].some((name) => existsSync(join(directory, name)));
+    const identity = hasIdentity ? { cert: read("tls.crt"), key: read("tls.key") } : {};
+    const files = { ca: read("ca.crt"), ...identity };
+    // Node takes an empty file for none at all, and ignores a CA that it cannot parse.
+    if (Object.values(files).includes("")) throw new Error("a file is empty");
+    new X509Certificate(files.ca);
+    createSecureContext(files);
+    return { files, text: JSON.stringify(files) };
+  } catch (cause) {
+    throw new TypeError(`invalid certificates in ${directory}: ${messageOf(cause)}`, { cause });
+  }
+}

@@ -1,0 +1,193 @@
+// Batches: `POST /v1/proposals`.
+
+import {
+  afterUnknown,
+  invalidResponse,
+  isTransient,
+  isTransientResult,
+  messageOf,
+  noResponse,
+  QuorateError,
+  toError,
+} from "../errors.js";
+import type { Attempt } from "../transport/attempt.js";
+import type { Call, Transport } from "../transport/transport.js";
+import type { LineError, LineResult, MachineRef, Schemas, WriteOptions } from "../types.js";
+import { nameOf } from "../types.js";
+import { byteLength, parseObject, randomId } from "../util.js";
+
+const MAX_BATCH_LEN = 1000;
+/**
+ * A node reads a batch in full before it responds. This size passes nginx's default limit, and
+ * uploads in time on a slow link.
+ */
+const MAX_BATCH_BYTES = 256 << 10;
+
+/** A line or a step as the caller has given it. */
+export type AnyStep = { machine: MachineRef; id?: string; [field: string]: unknown };
+
+/** Names the machine, and gives a creation a random id if it has none. */
+export function toMutation(step: AnyStep): Schemas["Mutation"] {
+  const isCreation = step.event == null && step.to == null;
+  const id = step.id ?? (isCreation ? randomId() : undefined);
+  return { ...step, machine: nameOf(step.machine), id } as Schemas["Mutation"];
+}
+
+/** The state of one line. */
+export class BatchLine {
+  readonly mutation: Schemas["Mutation"];
+  readonly json: string;
+  readonly bytes: number;
+  /** Whether the line is part of the next request. */
+  pending = true;
+  /** Whether an attempt may have been applied. */
+  unknown = false;
+  hasResponse = false;
+  /** The latest outcome or error. */
+  result: LineResult | undefined;
+
+  constructor(mutation: Schemas["Mutation"]) {
+    this.mutation = mutation;
+    this.json = `${JSON.stringify(mutation)}\n`;
+    this.bytes = byteLength(this.json);
+  }
+
+  get instance(): string {
+    return `${this.mutation.machine}/${this.mutation.id}`;
+  }
+
+  record(result: LineResult): void {
+    // A rejection that is not in the log says nothing about earlier attempts.
+    const isInconclusive = this.unknown && result.outcome === "rejected" && result.index == null;
+    this.result = isInconclusive ? fieldsOf(toError(result)) : result;
+    this.unknown ||= !result.outcome && result.applied === "unknown";
+    this.pending = isTransientResult(this.result);
+  }
+
+  giveUp(error: QuorateError): void {
+    this.unknown ||= error.applied !== "no";
+    if (!this.result || !isTransient(error)) this.result = fieldsOf(error);
+  }
+
+  finalResult(): LineResult {
+    const { result } = this;
+    if (!result) {
+      const detail = "this line was not sent, because earlier lines have no outcome";
+      return { code: "not_ready", detail, hint: "send it again after them", applied: "no" };
+    }
+    return this.unknown && !result.outcome ? fieldsOf(afterUnknown(toError(result))) : result;
+  }
+}
+
+/** Returns one result per line. Throws only if no line has received a response. */
+export async function proposeAll(transport: Transport, steps: AnyStep[], options: WriteOptions) {
+  const prefix = randomId();
+  const lines = steps.map((step, index) => {
+    const mutation = toMutation(step);
+    if (mutation.request == null) mutation.key ??= `${prefix}-${index}`;
+    return new BatchLine(mutation);
+  });
+  for (let start = 0; start < lines.length; ) {
+    const part = lines.slice(start, start + MAX_BATCH_LEN);
+    part.length = fitting(part);
+    start += part.length;
+    const call = transport.begin(options);
+    let error: QuorateError | undefined;
+    for (let pending = part; !error && pending.length > 0; ) {
+      error = await exchange(transport, call, pending);
+      if (!error && pending.some((line) => line.pending)) keepOrder(part);
+      pending = part.filter((line) => line.pending);
+    }
+    if (error && !lines.some((line) => line.hasResponse)) {
+      throw part.some((line) => line.unknown) ? afterUnknown(error) : error;
+    }
+    // Later lines must not overtake a line that the caller may send again.
+    if (error || part.some((line) => isTransientResult(line.result))) break;
+  }
+  return lines.map((line) => line.finalResult());
+}
+
+/** How many of the first lines fit into one request. A line that is too long is sent by itself. */
+export function fitting(lines: readonly BatchLine[]): number {
+  let [count, bytes] = [0, 0];
+  for (const line of lines) {
+    bytes += line.bytes;
+    if (count === MAX_BATCH_LEN || (count > 0 && bytes > MAX_BATCH_BYTES)) break;
+    count++;
+  }
+  return count;
+}
+
+/** Gets one response to `lines`, and records their results. Returns the error that ends the call. */
+export async function exchange(transport: Transport, call: Call, lines: readonly BatchLine[]) {
+  // Each line keeps track of its own commit status.
+  call.unknown = false;
+  try {
+    const attempt = await transport.send(call, {
+      method: "POST",
+      path: "/v1/proposals",
+      body: lines.map((line) => line.json).join(""),
+      contentType: "application/x-ndjson",
+      response: "batch",
+    });
+    const { results, end } = parse(attempt, lines.length);
+    lines.forEach((line, index) => {
+      line.unknown ||= call.unknown;
+      line.hasResponse ||= index < results.length;
+      line.record(results[index] ?? { ...end });
+    });
+    const isCut = results.length < lines.length;
+    if (isCut && !isTransient(end)) return toError(end);
+    if (results.some((result) => result.outcome)) call.rounds = 0;
+    const failure = isCut ? end : results.find(isTransientResult);
+    if (failure) transport.onFailure(call, attempt.endpoint, toError(failure));
+    return undefined;
+  } catch (error) {
+    if (!(error instanceof QuorateError)) throw error;
+    for (const line of lines) line.giveUp(error);
+    return error;
+  }
+}
+
+/** Cancels the retries that could reorder the lines of an instance. */
+function keepOrder(lines: readonly BatchLine[]): void {
+  const [decidedLater, givenUp] = [new Set<string>(), new Set<string>()];
+  for (const line of lines.toReversed()) {
+    line.pending &&= !decidedLater.has(line.instance);
+    if (line.result?.outcome) decidedLater.add(line.instance);
+  }
+  for (const line of lines) {
+    line.pending &&= !givenUp.has(line.instance);
+    if (!line.pending && isTransientResult(line.result)) givenUp.add(line.instance);
+  }
+}
+
+/**
+ * Returns the results of the first lines, and the error `end` of any others. Throws if a line number
+ * or the end line is wrong, because then no result can be trusted to belong to its line.
+ *
+ * Only the end line shows that a response is whole. `fetch` of Node 20.20.2 (undici 6.24.1) reports
+ * no error if a chunked response with `Connection: close` is cut before its last chunk, although
+ * RFC 9112, section 8, calls it incomplete.
+ */
+function parse({ text, error }: Attempt, sent: number): { results: LineResult[]; end: LineError } {
+  const results: LineResult[] = [];
+  // The text after the last line break is truncated.
+  for (const json of text.split("\n").slice(0, -1)) {
+    const { line, ...value } = parseObject(json) ?? {};
+    if (line === results.length + 1 && line <= sent) {
+      results.push(value as LineResult);
+    } else if (value.responses === results.length && (results.length === sent || value.error)) {
+      return { results, end: value.error as LineError };
+    } else {
+      const where = `after ${results.length} of ${sent} results`;
+      throw invalidResponse(`unexpected line ${where}: ${json.slice(0, 200)}`);
+    }
+  }
+  const reason = error ? messageOf(error) : "no end line";
+  return { results, end: fieldsOf(noResponse(`truncated response: ${reason}`, "unknown")) };
+}
+
+function fieldsOf({ code, detail, hint, applied }: QuorateError): LineError {
+  return { code, detail, hint, applied };
+}

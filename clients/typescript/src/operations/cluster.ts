@@ -1,0 +1,114 @@
+import { messageOf, noResponse } from "../errors.js";
+import { type Api, path, split } from "../transport/api.js";
+import { IDLE_TIMEOUT_MS } from "../transport/attempt.js";
+import type { CallOptions, ReadOptions, Schemas, WriteOptions } from "../types.js";
+import { refuseUnknown } from "../util.js";
+
+/** A node may have to write a snapshot before it sends the first byte of a backup. */
+const BACKUP_TIMEOUT_MS = 600_000;
+
+/** Membership, storage and backups: `client.cluster`. All changes need the role `operator`. */
+export class Cluster {
+  readonly #api: Api;
+
+  constructor(api: Api) {
+    this.#api = api;
+  }
+
+  /** Returns the status of every member, as one node sees it. */
+  async status(options: CallOptions = {}): Promise<Schemas["ClusterStatus"]> {
+    // The node waits a second for members that do not respond.
+    const request = { method: "GET", path: "/v1/cluster", waitMs: 1000 } as const;
+    return this.#api.send<Schemas["ClusterStatus"]>(request, options);
+  }
+
+  /**
+   * Transfers leadership to the node `to`, or else to the voter that can take over soonest. Without
+   * `to`, the call is not retried after an unknown outcome.
+   */
+  async transferLeadership(options: CallOptions & Schemas["Transfer"] = {}) {
+    type Response = Schemas["LeadershipTransferred"];
+    return this.#change<Response>("/v1/cluster/transfer", options, options.to == null);
+  }
+
+  /** Adds a node. Without an `id`, the call is not retried after an unknown outcome. */
+  async addMember(options: CallOptions & Schemas["AddMember"]) {
+    return this.#change<Schemas["MemberAdded"]>("/v1/cluster/members", options, options.id == null);
+  }
+
+  /** Makes a learner a voter as soon as it has caught up. */
+  async promoteMember(node: number, options: CallOptions = {}) {
+    const url = path`/v1/cluster/members/${node}/promote`;
+    const request = { method: "POST", path: url, waitMs: this.#timeoutMs(options) } as const;
+    return this.#api.send<Schemas["MemberChanged"]>(request, options);
+  }
+
+  /** Removes a node permanently. The call is not retried after an unknown outcome. */
+  async removeMember(node: number, options: CallOptions = {}) {
+    const [url, waitMs] = [path`/v1/cluster/members/${node}`, this.#timeoutMs(options)];
+    const request = { method: "DELETE", path: url, waitMs, once: true } as const;
+    return this.#api.send<Schemas["MemberChanged"]>(request, options);
+  }
+
+  /** Returns the storage quota, the retention of the feed, and how much of each is used. */
+  async storage(options: ReadOptions = {}) {
+    return this.#api.get<Schemas["StorageUsage"]>("/v1/storage", options);
+  }
+
+  /** Changes the given storage settings, and returns all of them. */
+  async setStorage(options: WriteOptions & Schemas["StorageChange"]) {
+    return this.#api.write<Schemas["StorageUsage"]>("PUT", "/v1/storage", options);
+  }
+
+  /**
+   * Starts downloading a backup that has every write acknowledged before this call. `timeoutMs`
+   * bounds the wait for the first byte, and is ten minutes by default. Iteration throws
+   * `UnavailableError` if the download is incomplete.
+   *
+   * @example
+   * await writeFile("quorate.backup", await client.cluster.backup());
+   */
+  async backup(options: CallOptions = {}): Promise<AsyncIterable<Uint8Array>> {
+    const { call, fields } = split(options);
+    refuseUnknown(fields);
+    const { transport } = this.#api;
+    const { signal, timeoutMs = BACKUP_TIMEOUT_MS } = call;
+    const attempt = await transport.send(transport.begin({ ...call, timeoutMs }), {
+      method: "GET",
+      path: "/v1/backup",
+      response: "stream",
+      waitMs: timeoutMs,
+    });
+    const cancel = () => attempt.cancel();
+    signal?.addEventListener("abort", cancel, { once: true });
+    const reader = attempt.response?.body?.getReader();
+    return (async function* () {
+      try {
+        // `fetch` fails if the body is shorter than its `Content-Length`.
+        while (reader) {
+          const timer = attempt.expectDataWithin(IDLE_TIMEOUT_MS);
+          const part = await reader.read().finally(() => clearTimeout(timer));
+          if (part.done) return;
+          yield part.value;
+        }
+      } catch (error) {
+        signal?.throwIfAborted();
+        throw noResponse(`the backup is incomplete: ${messageOf(error)}`, "no");
+      } finally {
+        signal?.removeEventListener("abort", cancel);
+        cancel();
+      }
+    })();
+  }
+
+  /** A change may take as long as the call does, so it is not hedged. */
+  #change<R>(url: string, options: CallOptions, once: boolean) {
+    const { call, fields } = split(options);
+    const [body, waitMs] = [JSON.stringify(fields), this.#timeoutMs(options)];
+    return this.#api.send<R>({ method: "POST", path: url, body, waitMs, once }, call);
+  }
+
+  #timeoutMs(options: CallOptions): number {
+    return options.timeoutMs ?? this.#api.transport.timeoutMs;
+  }
+}

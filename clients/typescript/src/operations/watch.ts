@@ -1,0 +1,130 @@
+import { type ErrorFields, messageOf, noResponse, toError } from "../errors.js";
+import { query } from "../transport/api.js";
+import type { Attempt } from "../transport/attempt.js";
+import type { Call, Transport } from "../transport/transport.js";
+import type { CallOptions, Change, MachineTypes } from "../types.js";
+import { sleep } from "../util.js";
+
+/** A node sends a heartbeat every 5 seconds. */
+const SILENCE_MS = 15_000;
+
+/**
+ * The changes of a cluster, each once and in order. If a node fails, the watch resumes on another.
+ *
+ * Iteration throws `UnavailableError` if no node has served the feed for the client's timeout, and
+ * `CompactedError` if the feed no longer has the next change. Leaving a `for await` loop closes the
+ * watch.
+ */
+export interface Watch<T extends MachineTypes = MachineTypes>
+  extends AsyncIterableIterator<Change<T>> {
+  /** Pass this as `from` to resume after the last change that was yielded. */
+  readonly position: string;
+  /** Closes the connection, and ends the iteration. */
+  close(): void;
+}
+
+/** Returns a watch that is connected. */
+export async function watch<T extends MachineTypes>(
+  transport: Transport,
+  filter: { from?: string | undefined },
+  options: CallOptions,
+): Promise<Watch<T>> {
+  const closed = new AbortController();
+  const signal = options.signal ? AbortSignal.any([options.signal, closed.signal]) : closed.signal;
+  let position = filter.from;
+
+  /** Yields nothing as soon as the watch can resume without a gap, and then the changes. */
+  async function* run() {
+    let call: Call = transport.begin({ ...options, signal });
+    for (let isOpen = false; ; ) {
+      const path = `/v1/watch${query({ ...filter, from: position })}`;
+      const attempt = await transport.send(call, { method: "GET", path, response: "stream" });
+      const cancel = () => attempt.cancel();
+      signal.addEventListener("abort", cancel);
+      let [wasServed, end]: [boolean, ErrorFields | undefined] = [false, undefined];
+      let reason = "the stream has ended";
+      try {
+        signal.throwIfAborted();
+        if (!isOpen && position !== undefined) {
+          isOpen = true;
+          yield undefined;
+        }
+        for await (const { name, data } of events(attempt)) {
+          signal.throwIfAborted();
+          // Other events come from a newer server.
+          if (name !== "message" && name !== "position" && name !== "end") continue;
+          const value = JSON.parse(data);
+          if (name === "end") {
+            end = value;
+            break;
+          }
+          wasServed = true;
+          if (name === "position") position = value.position;
+          if (!isOpen) {
+            isOpen = true;
+            yield undefined;
+          }
+          position = value.position;
+          if (name === "message") yield value as Change<T>;
+        }
+      } catch (error) {
+        reason = messageOf(error);
+      } finally {
+        signal.removeEventListener("abort", cancel);
+        attempt.cancel();
+      }
+      signal.throwIfAborted();
+      if (end?.code === "compacted") throw toError(end);
+      if (wasServed) call = transport.begin({ ...options, signal });
+      const detail = `the feed from ${attempt.endpoint.origin} broke off: ${reason}`;
+      transport.onFailure(call, attempt.endpoint, end ? toError(end) : noResponse(detail, "no"));
+      // The watchers of a node that stops should not all arrive at the next one together.
+      await sleep(Math.random() * 200, signal);
+    }
+  }
+
+  const changes = run();
+  await changes.next();
+  const done = { done: true, value: undefined } as const;
+  return {
+    get position() {
+      return position as string;
+    },
+    close: () => closed.abort(),
+    async next() {
+      try {
+        return (await changes.next()) as IteratorResult<Change<T>>;
+      } catch (error) {
+        if (closed.signal.aborted) return done;
+        throw error;
+      }
+    },
+    async return() {
+      closed.abort();
+      return done;
+    },
+    [Symbol.asyncIterator]() {
+      return this;
+    },
+  };
+}
+
+/** Parses the server-sent events that a node writes: each has one line of data. */
+async function* events(attempt: Attempt) {
+  const reader = attempt.response?.body?.getReader();
+  const decoder = new TextDecoder();
+  for (let rest = ""; reader; ) {
+    // The timer runs only while the consumer waits, so a slow one keeps its connection.
+    const timer = attempt.expectDataWithin(SILENCE_MS);
+    const part = await reader.read().finally(() => clearTimeout(timer));
+    if (part.done) return;
+    const blocks = (rest + decoder.decode(part.value, { stream: true })).split("\n\n");
+    rest = blocks.pop() ?? "";
+    for (const block of blocks) {
+      const lines = block.split("\n");
+      const field = (name: string) => lines.find((l) => l.startsWith(name))?.slice(name.length);
+      const data = field("data:");
+      if (data) yield { name: field("event:")?.trim() ?? "message", data };
+    }
+  }
+}

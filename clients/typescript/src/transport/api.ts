@@ -1,0 +1,89 @@
+// Turns the options of a method into a request. Options that the client does not use itself become
+// parameters or fields, so the server refuses one that is misspelt.
+
+import type { Accepted, CallOptions, MachineRef, WriteOptions } from "../types.js";
+import { nameOf } from "../types.js";
+import { randomId } from "../util.js";
+import type { Request } from "./attempt.js";
+import type { Transport } from "./transport.js";
+
+/** A template for paths, which encodes each value as one segment. */
+export function path(parts: TemplateStringsArray, ...values: (MachineRef | number)[]): string {
+  const segments = values.map((value) => {
+    const text = typeof value === "number" ? String(value) : value && nameOf(value);
+    // A URL with such a segment would name another resource.
+    if (!text || text === "." || text === "..") {
+      throw new TypeError(`invalid name or id: ${JSON.stringify(value)}`);
+    }
+    return encodeURIComponent(text);
+  });
+  return String.raw(parts, ...segments);
+}
+
+/** Returns the query string for the parameters that have a value. */
+export function query(parameters: object): string {
+  const given = Object.entries(parameters).filter(([, value]) => value != null);
+  const text = new URLSearchParams(given.map(([name, value]) => [name, String(value)])).toString();
+  return text && `?${text}`;
+}
+
+/** Separates the options of the call from the fields of its request. */
+export function split<O extends CallOptions>(options: O) {
+  if (typeof options !== "object") throw new TypeError("the options must be an object");
+  const { signal, timeoutMs, traceparent, baggage, key, request, ageMs, actor, ...fields } =
+    options as O & WriteOptions;
+  const call = { signal, timeoutMs, traceparent, baggage, key, request, ageMs, actor };
+  return { call, fields };
+}
+
+/** Adds a random idempotency key, unless the caller has identified the write. */
+export function keyed<O extends WriteOptions>(options: O): O {
+  return options.request === undefined ? { ...options, key: options.key ?? randomId() } : options;
+}
+
+/** Requests that have one response. */
+export class Api {
+  readonly transport: Transport;
+
+  constructor(transport: Transport) {
+    this.transport = transport;
+  }
+
+  /** Sends a request. Without a `body`, the fields of `options` go into the query. */
+  send<R>(request: Request, options: CallOptions): Promise<Accepted<R>> {
+    const { call, fields } = split(options);
+    const full = { ...request, path: request.path + query(fields) };
+    return this.transport.json<R>(this.transport.begin(call), full);
+  }
+
+  get<R>(path: string, options: CallOptions & object, parameters: object = {}) {
+    return this.send<R>({ method: "GET", path }, { ...options, ...parameters });
+  }
+
+  async text(path: string, options: CallOptions): Promise<string> {
+    const { call, fields } = split(options);
+    const request: Request = { method: "GET", path: path + query(fields) };
+    return (await this.transport.send(this.transport.begin(call), request)).text;
+  }
+
+  /** Sends a write with an idempotency key. Its body has `extra` and the fields of `options`. */
+  write<R>(method: "POST" | "PUT", path: string, options: WriteOptions, extra: object = {}) {
+    const { call, fields } = split(options);
+    const body = JSON.stringify({ ...fields, ...extra });
+    return this.send<R>({ method, path, body }, keyed(call));
+  }
+
+  delete<R>(path: string, options: WriteOptions) {
+    return this.send<R>({ method: "DELETE", path }, keyed(options));
+  }
+
+  /** Yields the pages of a list. */
+  async *pages<P extends { cursor?: string | null }>(path: string, options: CallOptions) {
+    for (let next: object = {}; ; ) {
+      const page = (await this.get<P>(path, options, next)) as P;
+      yield page;
+      if (!page.cursor) return;
+      next = { cursor: page.cursor };
+    }
+  }
+}

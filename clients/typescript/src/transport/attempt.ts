@@ -1,0 +1,127 @@
+import {
+  type ErrorFields,
+  isTransient,
+  messageOf,
+  noResponse,
+  type QuorateError,
+  toError,
+} from "../errors.js";
+import { after, parseObject } from "../util.js";
+import type { Endpoint } from "./endpoints.js";
+
+/** The silence after which an attempt fails. A node reports its own timeout after 10 s. */
+export const IDLE_TIMEOUT_MS = 12_000;
+
+/** Node's codes for a failure to connect, and for a TLS handshake that either side has refused. */
+const NOT_SENT =
+  /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT|UNABLE_TO_VERIFY_LEAF_SIGNATURE)$|CERT|ALERT_(UNKNOWN_CA|HANDSHAKE_FAILURE|DECRYPT_ERROR|PROTOCOL_VERSION)/;
+
+export type Fetch = (url: string, init: RequestInit) => Promise<Response>;
+
+export interface Request {
+  method: "GET" | "POST" | "PUT" | "DELETE";
+  /** With the query. */
+  path: string;
+  body?: string | undefined;
+  contentType?: string | undefined;
+  /** The start of a `batch` counts even if the rest is lost. The caller reads a `stream`. */
+  response?: "batch" | "stream" | undefined;
+  /** How long the node may hold the request, in milliseconds. */
+  waitMs?: number | undefined;
+  /** Whether the request must not be repeated once it may have been applied. */
+  once?: boolean | undefined;
+}
+
+/** One request to one endpoint. */
+export class Attempt {
+  readonly endpoint: Endpoint;
+  /** Resolves to this attempt when it has a response or has failed. */
+  readonly ended: Promise<Attempt>;
+  response: Response | undefined;
+  text = "";
+  /** Why the response is missing or cut short. */
+  error: unknown;
+  /** When a part of a successful response last arrived. */
+  lastProgress = Number.NEGATIVE_INFINITY;
+  readonly #request: Request;
+  readonly #abort = new AbortController();
+
+  constructor(
+    fetch: Fetch,
+    endpoint: Endpoint,
+    request: Request,
+    headers: Record<string, string>,
+    expectedSilenceMs: number,
+  ) {
+    this.endpoint = endpoint;
+    this.#request = request;
+    this.ended = this.#run(fetch, headers, expectedSilenceMs);
+  }
+
+  /** Returns the error of this attempt, if any, and whether another attempt may do better. */
+  classify(): { failure: QuorateError; retry: boolean } | undefined {
+    const { error, response, text } = this;
+    if (this.#request.response === "batch" && response?.status === 200) return undefined;
+    if (error || !response) {
+      const cause = (error as { cause?: { code?: string; syscall?: string } } | undefined)?.cause;
+      const message = messageOf(cause ?? error);
+      const notSent =
+        !response &&
+        (NOT_SENT.test(cause?.code ?? "") ||
+          cause?.syscall === "connect" ||
+          /^bad port|before secure TLS connection/.test(message));
+      const detail = `no response from ${this.endpoint.origin}: ${message}`;
+      return { failure: noResponse(detail, notSent ? "no" : "unknown"), retry: true };
+    }
+    if (response.ok) return undefined;
+    const value = parseObject(text);
+    if (value?.outcome) return undefined;
+    const failure =
+      typeof value?.code === "string" && typeof value.applied === "string"
+        ? toError(value as unknown as ErrorFields)
+        : noResponse(`status ${response.status} is not from a Quorate node`, "unknown");
+    const { status } = response;
+    return { failure, retry: (status === 429 || status >= 500) && isTransient(failure) };
+  }
+
+  /** The pause that an overloaded node has asked for, in milliseconds. */
+  get retryAfterMs(): number {
+    if (this.response?.status !== 429) return 0;
+    return Number(this.response.headers.get("retry-after")) * 1000 || 0;
+  }
+
+  /** Closes the connection, unless the response is complete. */
+  cancel(reason?: unknown): void {
+    this.#abort.abort(reason);
+  }
+
+  /** Cancels the attempt after `ms`, unless the timer is cleared. */
+  expectDataWithin(ms: number) {
+    return after(ms, () => this.cancel(new Error(`no data for ${Math.round(ms)} ms`)));
+  }
+
+  async #run(fetch: Fetch, headers: Record<string, string>, expectedSilenceMs: number) {
+    const { method, path, body = null } = this.#request;
+    let timer = this.expectDataWithin(IDLE_TIMEOUT_MS + expectedSilenceMs);
+    try {
+      const { signal } = this.#abort;
+      // Without `redirect` and `window`, `fetch` copies the request in case it must repeat it.
+      const init: RequestInit = { method, body, headers, signal, redirect: "error", window: null };
+      const response = await fetch(this.endpoint.origin + path, init);
+      this.response = response;
+      if (!response.body || (response.ok && this.#request.response === "stream")) return this;
+      const [reader, decoder] = [response.body.getReader(), new TextDecoder()];
+      for (let part = await reader.read(); !part.done; part = await reader.read()) {
+        this.text += decoder.decode(part.value, { stream: true });
+        if (response.ok) this.lastProgress = performance.now();
+        clearTimeout(timer);
+        timer = this.expectDataWithin(IDLE_TIMEOUT_MS);
+      }
+    } catch (error) {
+      this.error = error;
+    } finally {
+      clearTimeout(timer);
+    }
+    return this;
+  }
+}

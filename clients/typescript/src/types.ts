@@ -1,0 +1,197 @@
+// The types of the HTTP API, narrowed to what a machine declares.
+
+import type { components } from "./openapi.js";
+
+/** The schemas of the OpenAPI document, by name. Fields have the names of the HTTP API. */
+export type Schemas = components["schemas"];
+
+/** A JSON object. */
+export type JsonObject = Record<string, unknown>;
+
+/** What `quorate codegen` says about a machine. As it stands, it describes any machine. */
+export type MachineTypes = {
+  /** The states that an instance can be in. */
+  state: string;
+  /** The states that contain other states. */
+  parent: string;
+  /** The data of each event. */
+  events: Record<string, JsonObject>;
+  /** The context of an instance. */
+  context: JsonObject;
+  /** The context of a new instance, in which fields with a default are optional. */
+  input: JsonObject;
+};
+
+/** The name of a machine, with its types. `quorate codegen --lang typescript` generates one. */
+export interface Machine<T extends MachineTypes = MachineTypes> {
+  readonly name: string;
+  /** Only for the type checker; always undefined. */
+  readonly types?: T;
+}
+
+/** A generated machine, or the name of a machine if it needs no types. */
+export type MachineRef<T extends MachineTypes = MachineTypes> = Machine<T> | string;
+
+/** The name of one of a machine's events. */
+export type EventName<T extends MachineTypes> = keyof T["events"] & string;
+
+/** A state in a filter, where a parent stands for its descendants. */
+export type StateName<T extends MachineTypes> = T["state"] | T["parent"];
+
+/** Replaces the states and the context in each member of the union `W` with those of a machine. */
+type Typed<W, T extends MachineTypes> = {
+  [K in keyof W]: K extends "state" | "from" | "to"
+    ? T["state"] | Extract<W[K], null | undefined>
+    : K extends "context"
+      ? T["context"] | Extract<W[K], null | undefined>
+      : W[K];
+};
+
+/** The members of a union of outcomes that do not throw. */
+export type Accepted<W> = Exclude<W, { outcome: "rejected" }>;
+
+/** The result of a creation. */
+export type Created<T extends MachineTypes = MachineTypes> = Typed<Schemas["Outcome_created"], T>;
+
+/** The result of a proposal: its `outcome` is `committed` or `ignored`. */
+export type Proposed<T extends MachineTypes = MachineTypes> = Typed<
+  Schemas["ProposalResponse_committed" | "ProposalResponse_ignored"],
+  T
+>;
+
+/** An instance of a machine. */
+export type Instance<T extends MachineTypes = MachineTypes> = Typed<Schemas["Instance"], T>;
+
+/** An instance in a list. */
+export type InstanceSummary<T extends MachineTypes = MachineTypes> = Typed<
+  Schemas["InstanceSummary"],
+  T
+>;
+
+/** The number of instances in each state. */
+export type Count<T extends MachineTypes = MachineTypes> = Omit<Schemas["Count"], "states"> & {
+  states: Record<T["state"], number>;
+};
+
+/** A record in the history of an instance. Its `outcome` says which kind it is. */
+export type HistoryRecord<T extends MachineTypes = MachineTypes> = Typed<
+  Schemas["HistoryRecord"],
+  T
+>;
+
+/** An event of the feed. Its `outcome` says which kind it is. */
+export type Change<T extends MachineTypes = MachineTypes> = Typed<Schemas["Event"], T>;
+
+/** An instance that `take` has leased to the caller. */
+export type Taken<T extends MachineTypes = MachineTypes> = Typed<Schemas["Taken"], T>;
+
+/** The result of `wait`: its `outcome` is `reached`, `ended`, `deleted` or `timed_out`. */
+export type WaitOutcome<T extends MachineTypes = MachineTypes> = Typed<Schemas["WaitOutcome"], T>;
+
+/** Conditions of a proposal. It is rejected unless the instance meets all of them. */
+export type Expect<T extends MachineTypes = MachineTypes> = Typed<Schemas["Expect"], T>;
+
+/** The property `K`, which is optional if `V` has no required field. */
+export type Field<K extends string, V> =
+  Record<never, never> extends V ? { [_ in K]?: V | undefined } : { [_ in K]: V };
+
+/** A last parameter, which is optional if `O` has no required field. */
+export type OptionsParameter<O> = Record<never, never> extends O ? [options?: O] : [options: O];
+
+/** The options of every call. */
+export interface CallOptions {
+  /** Cancels the call, which then throws the signal's reason. A write may still be applied. */
+  signal?: AbortSignal | undefined;
+  /** How long to keep trying, in milliseconds. Overrides the client's `timeoutMs`. */
+  timeoutMs?: number | undefined;
+  /** A W3C `traceparent`. Defaults to that of the active OpenTelemetry context, if any. */
+  traceparent?: string | undefined;
+  /** W3C baggage, as `key=value,...`. Has the same default as `traceparent`. */
+  baggage?: string | undefined;
+}
+
+/** The options of every read. */
+export interface ReadOptions extends CallOptions {
+  /** `stale` reads the state of one node without asking the leader, and may miss recent writes. */
+  consistency?: "linearizable" | "lease" | "stale" | undefined;
+}
+
+/** The options of every write. */
+export interface WriteOptions extends CallOptions {
+  /**
+   * The idempotency key, of 1 to 64 visible ASCII characters. Defaults to a random one; pass your
+   * own if your program may repeat the call.
+   */
+  key?: string | undefined;
+  /** Instead of `key`, a request number in a session: `SESSION:SEQUENCE[:ACKNOWLEDGED]`. */
+  request?: string | undefined;
+  /** If you repeat a call with the same `key`, the milliseconds since it was first made. */
+  ageMs?: number | undefined;
+  /** The user or service behind the write, for the history. Overrides the client's `actor`. */
+  actor?: string | undefined;
+}
+
+/** The fields that proposals have in common. */
+export interface ProposalFields<T extends MachineTypes> {
+  expect?: Expect<T> | undefined;
+  /** Creates the instance first, with `context`, if it does not exist. */
+  create?: boolean | undefined;
+  context?: T["input"] | undefined;
+  /** Operators only: when an imported event happened, in Unix milliseconds. */
+  original_time_ms?: number | undefined;
+}
+
+/** The fields of a creation. */
+export type CreationFields<T extends MachineTypes> = Field<"context", T["input"]> & {
+  /** Defaults to a random id. */
+  id?: string | undefined;
+  /** Operators only: the state in which an imported instance starts. */
+  state?: T["state"] | undefined;
+  /** Operators only: when an imported instance was created, in Unix milliseconds. */
+  original_time_ms?: number | undefined;
+};
+
+/** Any one event of a machine, with its data. */
+export type EventWithData<T extends MachineTypes> = {
+  [E in EventName<T>]: { event: E; to?: never } & Field<"data", T["events"][E]>;
+}[EventName<T>];
+
+type TypesOf<M> = M extends Machine<infer T> ? T : MachineTypes;
+
+type Action<T extends MachineTypes> =
+  | (CreationFields<T> & { event?: never; to?: never })
+  | (ProposalFields<T> & { id: string } & EventWithData<T>)
+  | (ProposalFields<T> & { id: string; to: StateName<T>; event?: never; data?: JsonObject });
+
+/** A step of a transaction. With `event` or `to` it is a proposal, and otherwise a creation. */
+export type Step<M = string> = { machine: M } & NoInfer<Action<TypesOf<M>>>;
+
+/** A line of a batch: a step that may have its own idempotency key or request number. */
+export type Line<M = string> = Step<M> & Pick<WriteOptions, "key" | "request">;
+
+/** The result of a line of a batch. One without an `outcome` is an error. */
+export type LineResult = Schemas["Outcome"] | LineError;
+
+/** The error of a line of a batch. */
+export interface LineError {
+  outcome?: never;
+  code: ErrorCode;
+  detail: string;
+  hint: string;
+  applied: Schemas["WasApplied"];
+}
+
+/**
+ * The code of an error or a rejection. `no_response` and `invalid_response` come from the client.
+ * A newer server may send codes that are not listed.
+ */
+export type ErrorCode =
+  | Exclude<Schemas["ProblemCode" | "RejectionCode"], "other">
+  | "no_response"
+  | "invalid_response"
+  | (string & {});
+
+/** Returns the name of a machine. */
+export function nameOf(machine: MachineRef): string {
+  return typeof machine === "string" ? machine : machine.name;
+}

@@ -1,0 +1,83 @@
+import type { JsonObject } from "./types.js";
+
+/** 128 random bits in hex. Browsers offer `randomUUID` only to pages that are served over TLS. */
+export function randomId(): string {
+  const words = crypto.getRandomValues(new Uint32Array(4));
+  return Array.from(words, (word) => word.toString(16).padStart(8, "0")).join("");
+}
+
+export type Timer = ReturnType<typeof setTimeout>;
+
+/** Like `setTimeout`, which would fire at once after a delay of more than 24 days. */
+export function after(ms: number, callback: () => void): Timer {
+  return setTimeout(callback, Math.min(Math.max(Math.ceil(ms), 0), 2 ** 31 - 1));
+}
+
+/** Resolves to the first of `promises`, or to nothing after `ms` or when `signal` is aborted. */
+export function race<T>(promises: Promise<T>[], ms: number, signal?: AbortSignal) {
+  return new Promise<T | undefined>((resolve, reject) => {
+    if (signal?.aborted) return resolve(undefined);
+    const finish = (value?: T) => {
+      clearTimeout(timer);
+      signal?.removeEventListener("abort", giveUp);
+      resolve(value);
+    };
+    const giveUp = () => finish();
+    const timer = after(ms, giveUp);
+    signal?.addEventListener("abort", giveUp);
+    for (const promise of promises) promise.then(finish, reject);
+  });
+}
+
+/** Resolves after `ms`, or when `signal` is aborted. */
+export async function sleep(ms: number, signal?: AbortSignal): Promise<void> {
+  await race([], ms, signal);
+}
+
+/** Returns a function that schedules one run of `task` after everything that is ready to run. */
+export function coalesced(task: () => void): () => void {
+  let scheduled = false;
+  const run = () => {
+    scheduled = false;
+    task();
+  };
+  return () => {
+    if (scheduled) return;
+    scheduled = true;
+    if (typeof setImmediate === "function") setImmediate(run);
+    else setTimeout(run);
+  };
+}
+
+export function isObject(value: unknown): value is JsonObject {
+  return typeof value === "object" && value !== null && !Array.isArray(value);
+}
+
+/** Returns nothing unless `text` is a JSON object. */
+export function parseObject(text: string): JsonObject | undefined {
+  try {
+    const value: unknown = JSON.parse(text);
+    return isObject(value) ? value : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+const encoder = new TextEncoder();
+
+/** The length of `text` in UTF-8. */
+export function byteLength(text: string): number {
+  return /[\u0080-\uffff]/.test(text) ? encoder.encode(text).length : text.length;
+}
+
+/** Throws if `rest` has a property. A misspelt option must not be ignored. */
+export function refuseUnknown(rest: object): void {
+  const [name] = Object.keys(rest);
+  if (name !== undefined) throw new TypeError(`unknown option ${name}`);
+}
+
+/** Throws unless `value` is a number of milliseconds, which may be infinite. */
+export function checkDuration(name: string, value: number): number {
+  if (typeof value === "number" && value >= 0) return value;
+  throw new TypeError(`${name} must be a number of milliseconds, not ${value}`);
+}

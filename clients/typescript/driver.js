@@ -1,47 +1,105 @@
-// Lets e2e/tests/it/clients/conformance.rs control the TypeScript client. Reads one JSON call per line from stdin, and writes one JSON result per line to stdout.
+// Lets the conformance tests control this client. ../README.md describes the protocol.
+
 import { createInterface } from "node:readline";
-import { Client, QuorateError } from "./quorate.js";
+import { Client, QuorateError } from "quorate";
 
-let client = new Client(undefined, { timeoutMs: 120_000 });
+let client;
+/** The watch, and the controller that cancels it. */
 let feed;
+let worker;
+/** The controller of each call in progress, by its `ref`. */
+const running = new Map();
+/** For each job that a handler holds, the function that lets it return. */
+const held = new Map();
 
-const collect = async (items, count = Infinity) => {
+const write = (line) => console.log(JSON.stringify(line));
+
+async function collect(items) {
   const all = [];
-  while (all.length < count) {
-    const { value, done } = await items.next();
-    if (done) break;
-    all.push(value);
-  }
+  for await (const item of items) all.push(item);
   return all;
-};
+}
+
+function handlerFor(script, name) {
+  return async ({ id, signal }) => {
+    write({ event: "started", id });
+    if (script === "raise") throw new Error("boom");
+    if (script === "hold") {
+      await new Promise((resume) => {
+        held.set(id, resume);
+        signal.addEventListener("abort", resume);
+      });
+    }
+    write({ event: signal.aborted ? "cancelled" : "finished", id });
+    return { by: name };
+  };
+}
+
+function replaceFeed(changes, controller) {
+  feed?.changes.close();
+  feed = changes && { changes, controller };
+}
 
 const calls = {
-  connect: async (a) => {
-    client = new Client(a.endpoints, { timeoutMs: a.timeout_ms ?? undefined });
-    feed = undefined;
-    return null;
+  connect({ endpoints, timeout_ms: timeoutMs, certs, token }) {
+    client = new Client({ endpoints, timeoutMs, certs, token });
+    replaceFeed();
   },
-  apply: (a) => client.apply(a.machine, a.definition),
-  create: ({ machine, ...rest }) => client.create(machine, rest),
-  propose: ({ machine, id, event, ...rest }) => client.propose(machine, id, event, rest),
-  propose_all: (a) => client.proposeAll(a.lines),
-  get: (a) => client.get(a.machine, a.id),
-  list: ({ machine, ...rest }) => collect(client.list(machine, rest)),
-  count: (a) => client.count(a.machine),
-  position: (a) => client.position(a.machine),
-  take: (a) => client.take(a.machine, a.state, a.event, { max: a.max, waitMs: a.wait_ms }),
-  watch: ({ count, ...rest }) => collect((feed ??= client.watch(rest)), count),
+  apply: ({ machine, definition }) => client.apply(machine, definition),
+  create: ({ machine, ...rest }, { signal }) => client.create(machine, { ...rest, signal }),
+  propose: ({ machine, id, event, revision, lease, ...rest }, { signal }) =>
+    client.propose(machine, id, event, { ...rest, expect: { revision, lease }, signal }),
+  propose_all: ({ lines }) => client.proposeAll(lines, { throwOnFailure: false }),
+  get: ({ machine, id }) => client.get(machine, id),
+  list: ({ machine, state }) => collect(client.list(machine, { state })),
+  count: async ({ machine }) => (await client.count(machine)).states,
+  take: ({ machine, wait_ms: waitMs, ...rest }, { signal }) =>
+    client.take(machine, { ...rest, waitMs, signal }),
+  async watch({ machine, position: from }, controller) {
+    replaceFeed(await client.watch({ machine, from, signal: controller.signal }), controller);
+  },
+  async list_and_watch({ machine }, controller) {
+    const { signal } = controller;
+    const { instances, changes } = await client.listAndWatch(machine, { signal });
+    replaceFeed(changes, controller);
+    return instances;
+  },
+  async next({ count }, { signal }) {
+    const { changes, controller } = feed;
+    signal.addEventListener("abort", () => controller.abort());
+    const all = [];
+    while (all.length < count) all.push((await changes.next()).value);
+    return all;
+  },
+  cancel: ({ target }) => running.get(target)?.abort(),
+  work({ name, machine, script, grace_ms: graceMs, ...rest }) {
+    const onError = (error) => console.error(`${name}: ${error}`);
+    const handler = handlerFor(script, name);
+    worker = client.worker(machine, { ...rest, graceMs, handler, onError });
+    return worker.run();
+  },
+  stop: () => void worker.stop(),
+  resume: ({ id }) => held.get(id)?.(),
 };
 
-for await (const line of createInterface({ input: process.stdin })) {
-  const { call, ...rest } = JSON.parse(line);
-  const settled = calls[call](rest).then(
-    (result) => ({ result }),
-    (error) => {
-      if (!(error instanceof QuorateError)) return { error: { exception: String(error) } };
-      return { error: { code: error.code, applied: error.applied } };
-    },
-  );
-  console.log(JSON.stringify(await settled));
+function describe(error) {
+  if (error?.name === "AbortError") return { cancelled: true };
+  if (!(error instanceof QuorateError)) return { exception: String(error) };
+  const { code, applied } = error;
+  return error.rejection ? { code, rejected: true } : { code, applied };
 }
+
+async function respond({ ref, call, ...given }) {
+  const args = Object.fromEntries(Object.entries(given).filter(([, value]) => value !== null));
+  const controller = new AbortController();
+  running.set(ref, controller);
+  try {
+    write({ ref, result: (await calls[call](args, controller)) ?? null });
+  } catch (error) {
+    write({ ref, error: describe(error) });
+  }
+  running.delete(ref);
+}
+
+for await (const line of createInterface({ input: process.stdin })) respond(JSON.parse(line));
 process.exit();

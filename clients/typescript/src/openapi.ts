@@ -4547,6 +4547,12 @@ export interface components {
             lease: components["schemas"]["Lease"];
             /**
              * Format: int64
+             * @description The milliseconds from the take until the earliest `timeout` of the instance ends the lease.
+             *     Absent if no `timeout` is running. A retry of the take gets the same number.
+             */
+            lease_ms?: number | null;
+            /**
+             * Format: int64
              * @description The instance's revision after the transition: one more than before.
              */
             revision: number;

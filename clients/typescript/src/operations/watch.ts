@@ -86,7 +86,7 @@ export async function watch<T extends MachineTypes>(
   const changes = run();
   await changes.next();
   const done = { done: true, value: undefined } as const;
-  return {
+  const iterator: Watch<T> = {
     get position() {
       return position as string;
     },
@@ -103,10 +103,9 @@ export async function watch<T extends MachineTypes>(
       closed.abort();
       return done;
     },
-    [Symbol.asyncIterator]() {
-      return this;
-    },
+    [Symbol.asyncIterator]: () => iterator,
   };
+  return iterator;
 }
 
 /** Parses the server-sent events that a node writes: each has one line of data. */

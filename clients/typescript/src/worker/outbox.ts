@@ -79,7 +79,9 @@ export class Outbox {
       let error: QuorateError | undefined;
       while (!error && batch.length > 0) {
         error = await exchange(this.#transport, call, batch);
-        if (error) for (const proposal of batch) proposal.pending = isTemporary(error);
+        for (const proposal of batch) {
+          if (error && !proposal.result?.outcome) proposal.pending = isTemporary(error);
+        }
         batch = settle(batch);
       }
       if (error) this.#onError(error);

@@ -1,0 +1,12 @@
+// Defines the queue, enqueues a job, and waits until worker.ts has finished it.
+
+import { readFile } from "node:fs/promises";
+import { Client } from "quorate";
+import { jobs } from "./jobs.js";
+
+const client = new Client();
+await client.apply(jobs, await readFile("jobs.toml", "utf8"));
+
+const { id } = await client.create(jobs, { context: { tenant: "acme", payload: "hello" } });
+const job = await client.wait(jobs, id, { states: ["Done", "Dead"] });
+if (job.outcome === "reached") console.log(job.state, job.context.result);

@@ -1,0 +1,187 @@
+import assert from "node:assert/strict";
+import { readFile } from "node:fs/promises";
+import { test } from "node:test";
+import { context, propagation, trace } from "@opentelemetry/api";
+import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
+import { W3CTraceContextPropagator } from "@opentelemetry/core";
+import {
+  BatchError,
+  Client,
+  ConflictError,
+  InvalidDefinitionError,
+  LeaseLostError,
+  NotFoundError,
+  RejectedError,
+  UnavailableError,
+} from "quorate";
+import { jobs } from "../examples/jobs.js";
+import { collect, ROOT, sharedServer } from "./support.js";
+
+const { client, endpoints } = await sharedServer();
+await client.apply(jobs, await readFile(`${ROOT}examples/jobs.toml`, "utf8"));
+
+/** A client whose requests are recorded, and get their response from `respond`. */
+function spy(respond: (url: string, init: RequestInit) => Promise<Response> = fetch) {
+  const requests: { url: string; headers: Headers }[] = [];
+  const record = (url: string, init: RequestInit) => {
+    requests.push({ url, headers: new Headers(init.headers) });
+    return respond(url, init);
+  };
+  return { requests, client: new Client({ endpoints, fetch: record }) };
+}
+
+test("errors and rejections throw their class", async () => {
+  await assert.rejects(client.create("lifecicle"), NotFoundError);
+  await assert.rejects(client.get("lifecycle", "none"), NotFoundError);
+  const { id } = await client.create(jobs, { context: { tenant: "errors" } });
+  await assert.rejects(client.create(jobs, { id, context: { tenant: "x" } }), ConflictError);
+  await assert.rejects(client.propose(jobs, id, "finish"), (error) => {
+    assert(error instanceof RejectedError);
+    assert.deepEqual([error.applied, error.rejection.state], ["no", "Queued"]);
+    return true;
+  });
+  const [job] = await client.take(jobs, { state: "Queued", event: "start" });
+  await client.propose(jobs, id, "finish", { expect: { lease: job?.lease ?? "" } });
+  const again = client.propose(jobs, id, "finish", { expect: { lease: job?.lease ?? "" } });
+  await assert.rejects(again, LeaseLostError);
+  await assert.rejects(client.apply("broken", "format = 1\nmachine = 7"), (error) => {
+    assert(error instanceof InvalidDefinitionError);
+    assert(error.message.includes(error.errors[0]?.rendered ?? "no errors"));
+    return true;
+  });
+  const transaction = client.transact([{ machine: "lifecycle" }, { machine: "none" }]);
+  await assert.rejects(transaction, (error: NotFoundError) => error.rejection?.step === 1);
+  const nowhere = new Client({ endpoints: "127.0.0.1:1", timeoutMs: 300 });
+  await assert.rejects(nowhere.get("lifecycle", "1"), UnavailableError);
+});
+
+test("bad input is refused and changes nothing", async () => {
+  const { id } = await client.create("lifecycle");
+  for (const options of [{ revison: 7 }, { expect: { revison: 7 } }] as object[]) {
+    await assert.rejects(client.propose("lifecycle", id, "start", options), /revison/);
+  }
+  await assert.rejects(collect(client.list("lifecycle", { stat: "Init" } as object)), /stat/);
+  await assert.rejects(client.propose("lifecycle", id, "start", { key: "a\nb" }), TypeError);
+  for (const id of ["", "..", undefined as never]) {
+    await assert.rejects(client.delete("lifecycle", id), TypeError);
+  }
+  assert.equal((await client.get("lifecycle", id)).revision, 1);
+  for (const options of [
+    { endpoints: "" },
+    { endpoints: "ftp://host" },
+    { endpoints: "http://host/path" },
+    { endpoints: "10.0.0.1", token: "secret" },
+    { token: "two words" },
+    { timeoutMs: Number.NaN },
+    { certs: ROOT },
+    { timeout: 1 } as object,
+  ]) {
+    assert.throws(() => new Client(options), TypeError, JSON.stringify(options));
+  }
+});
+
+test("ids and actors may be any text", async () => {
+  const [id, actor] = ["a/b?c#d %2e é😀", "Zoë 😀"];
+  await client.create("lifecycle", { id, actor });
+  const [record] = await collect(client.history("lifecycle", id));
+  assert.equal(record?.actor, actor);
+});
+
+test("settings come from the environment", async (t) => {
+  t.after(() => {
+    for (const name of ["ENDPOINTS", "TOKEN", "TIMEOUT"]) delete process.env[`QUORATE_${name}`];
+  });
+  Object.assign(process.env, {
+    QUORATE_ENDPOINTS: "localhost",
+    QUORATE_TOKEN: "secret",
+    QUORATE_TIMEOUT: "0s250ms",
+  });
+  let seen: unknown;
+  const silent = (url: string, init: RequestInit) => {
+    seen = [url, new Headers(init.headers).get("authorization")];
+    return new Promise<Response>((_, reject) => init.signal?.addEventListener("abort", reject));
+  };
+  await assert.rejects(new Client({ fetch: silent }).principals.me(), /within 250 ms/);
+  assert.deepEqual(seen, ["http://localhost:7480/v1/access", "Bearer secret"]);
+  process.env.QUORATE_TIMEOUT = "10";
+  assert.throws(() => new Client(), /QUORATE_TIMEOUT/);
+});
+
+test("a batch throws if a line fails, unless it is told not to", async () => {
+  const lines = [{ machine: "lifecycle" }, { machine: "lifecicle" }];
+  await assert.rejects(client.proposeAll(lines), (error) => {
+    assert(error instanceof BatchError);
+    assert.deepEqual([error.code, error.applied], ["machine_not_found", "yes"]);
+    return error.results.map((result) => result.outcome).join() === "created,rejected";
+  });
+  assert.equal((await client.proposeAll(lines, { throwOnFailure: false })).length, 2);
+  assert.deepEqual(await client.proposeAll([]), []);
+});
+
+test("lists, histories, bulk operations and migrations cover all pages", async () => {
+  const states = { A: { on: { tick: "A" } } };
+  const definition = { format: 1, machine: "many", version: 1, initial: "A", states };
+  await client.apply("many", definition);
+  const ids = Array.from({ length: 1001 }, (_, index) => String(index));
+  await client.proposeAll(ids.map((id) => ({ machine: "many", id })));
+  await client.proposeAll(ids.map(() => ({ machine: "many", id: "0", event: "tick" })));
+  assert.equal((await collect(client.list("many"))).length, 1001);
+  const histories = await collect(client.histories("many"));
+  const history = await collect(client.history("many", "0"));
+  assert.deepEqual([histories.length, history.length], [1001, 1002]);
+  assert.deepEqual(histories[0]?.records, history);
+  assert.equal((await client.bulk("many", { all: true, event: "tick" })).committed, 1001);
+  await client.apply("many", { ...definition, version: 2 });
+  assert.deepEqual(await client.machines.migrate("many"), { version: 2, moved: 1001, failed: 0 });
+});
+
+test("a watch resumes from its position, and ends when it is closed or aborted", async () => {
+  const first = await client.watch({ machine: "lifecycle" });
+  await client.proposeAll(["w1", "w2"].map((id) => ({ machine: "lifecycle", id })));
+  for await (const change of first) {
+    assert.equal(change.id, "w1");
+    break;
+  }
+  const abort = new AbortController();
+  const options = { machine: "lifecycle", from: first.position, signal: abort.signal };
+  const [second, third] = [await client.watch(options), await client.watch()];
+  assert.equal((await second.next()).value.id, "w2");
+  const [aborted, closed] = [second.next(), third.next()];
+  abort.abort(new Error("enough"));
+  third.close();
+  await assert.rejects(aborted, /enough/);
+  assert.equal((await closed).done, true);
+  await assert.rejects(client.watch({ machine: "lifecicle" }), NotFoundError);
+});
+
+test("a wait ends at its limit or its signal", async () => {
+  const { id } = await client.create("lifecycle");
+  const states = ["Running"];
+  assert.equal((await client.wait("lifecycle", id, { states, waitMs: 20 })).outcome, "timed_out");
+  const signal = AbortSignal.timeout(20);
+  await assert.rejects(client.wait("lifecycle", id, { states, signal }), { name: "TimeoutError" });
+  const { client: cancelled, requests } = spy();
+  await assert.rejects(cancelled.create("lifecycle", { signal }), { name: "TimeoutError" });
+  assert.deepEqual(requests, []);
+});
+
+test("a change that is not idempotent is not repeated after an unknown outcome", async () => {
+  const { client, requests } = spy(async () => new Response("", { status: 502 }));
+  await assert.rejects(client.cluster.removeMember(2), { applied: "unknown" });
+  assert.equal(requests.length, 1);
+});
+
+test("the active trace context is passed on", async () => {
+  const { client, requests } = spy();
+  await client.create("lifecycle");
+  context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
+  propagation.setGlobalPropagator(new W3CTraceContextPropagator());
+  const span = { traceId: "1".repeat(32), spanId: "2".repeat(16), traceFlags: 1 };
+  const traceparent = `00-${"3".repeat(32)}-${"4".repeat(16)}-00`;
+  await context.with(trace.setSpanContext(context.active(), span), async () => {
+    await client.proposeAll([{ machine: "lifecycle" }]);
+    await client.count("lifecycle", { traceparent });
+  });
+  const sent = new Set(requests.map((request) => request.headers.get("traceparent")));
+  assert.deepEqual([...sent], [null, `00-${span.traceId}-${span.spanId}-01`, traceparent]);
+});

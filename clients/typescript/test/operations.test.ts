@@ -1,0 +1,151 @@
+// Calls every operation of the API on a real node, over TLS.
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { createHash, generateKeyPairSync, sign } from "node:crypto";
+import { subscribe } from "node:diagnostics_channel";
+import { copyFile, cp, readFile, writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import { test } from "node:test";
+import { AccessDeniedError, Client } from "quorate";
+import { BINARY, collect, ROOT, sharedServer, until } from "./support.js";
+
+const { client, endpoints, certs = "" } = await sharedServer({ tls: true });
+/** A path in the server's directory, which is deleted with it. */
+const scratch = (name: string) => join(certs, "../..", name);
+const quorate = (...args: string[]) => execFileSync(BINARY, args, { stdio: "pipe" });
+
+const requests = new Set<string>();
+subscribe("undici:request:create", (message) => {
+  const { method, path } = (message as { request: { method: string; path: string } }).request;
+  requests.add(`${method} ${path.split("?")[0]}`);
+});
+
+test("machines and instances", async () => {
+  const states = { A: { on: { go: "B" } }, B: { on: { end: "C" } }, C: { type: "final" } };
+  const definition = { format: 1, machine: "m", version: 1, initial: "A", states };
+  assert.equal((await client.apply("m", definition)).created, true);
+  assert((await collect(client.machines.list())).some((one) => one.machine === "m"));
+  assert.match(await client.machines.diagram("m", { format: "mermaid" }), /A --> B/);
+
+  const changes = await client.watch({ machine: "m" });
+  const request = `${await client.openSession()}:1`;
+  const created = await client.create("m", { id: "1", request });
+  assert.deepEqual(await client.create("m", { id: "1", request }), created);
+  assert.equal((await changes.next()).value.id, "1");
+  changes.close();
+  await client.proposeAll([{ machine: "m", id: "2" }]);
+  assert.equal((await client.transact([{ machine: "m", id: "3" }]))[0]?.outcome, "created");
+  assert.equal((await client.take("m", { state: "A", event: "go" }))[0]?.id, "1");
+  assert((await client.proposeTo("m", "1", "C", { explain: true })).explain);
+  assert.equal((await client.wait("m", "1")).outcome, "reached");
+  assert.equal((await client.get("m", "1", { consistency: "stale" })).final, true);
+  assert.deepEqual((await client.count("m")).states, { A: 2, B: 0, C: 1 });
+  assert.equal((await collect(client.list("m", { state: "A", pageSize: 1 }))).length, 2);
+  assert.equal((await collect(client.history("m", "1", { from: 2 }))).length, 2);
+  assert.equal((await collect(client.histories("m", { state: "C" })))[0]?.records.length, 3);
+  assert.equal((await client.delete("m", "1")).state, "C");
+  assert.equal((await client.delete("m", "2", { force: "test" })).state, "A");
+
+  await client.apply("m", { ...definition, version: 2 });
+  assert.equal((await client.machines.get("m", { version: 1 })).version, 1);
+  assert.equal((await collect(client.machines.planMigration("m")))[0]?.instances, 1);
+  assert.equal((await client.machines.migrate("m")).moved, 1);
+  assert.equal((await client.bulk("m", { all: true, delete: true, force: "test" })).committed, 1);
+  assert.equal((await client.machines.delete("m")).outcome, "deleted");
+});
+
+test("webhooks", async () => {
+  const { webhooks } = client;
+  const { secret } = await webhooks.set("w", { url: "http://127.0.0.1:1/", max_attempts: 1 });
+  assert.notEqual((await webhooks.rotateSecret("w")).secret, secret);
+  await client.create("lifecycle");
+  await until(async () => (await collect(webhooks.parked("w"))).length === 1);
+  await webhooks.set("w", { url: "http://127.0.0.1:1/", paused: true });
+  assert.equal((await webhooks.redeliver("w", { all: true })).events, 1);
+  assert.equal((await webhooks.discard("w", { all: true })).events, 1);
+  await webhooks.delete("w");
+  assert.deepEqual(await webhooks.list(), []);
+});
+
+test("the cluster and the node", async () => {
+  const { cluster, node } = client;
+  assert.equal((await cluster.status()).leader, 1);
+  assert.equal((await cluster.transferLeadership({ to: 1 })).leader, 1);
+  const { id } = await cluster.addMember({ peer: "127.0.0.1:1", voter: false });
+  assert.equal((await cluster.removeMember(id)).id, id);
+  await assert.rejects(cluster.promoteMember(id), { code: "refused" });
+  await cluster.setStorage({ feed_max_age_ms: 86_400_000 });
+  assert.equal((await cluster.storage()).settings.feed_max_age_ms, 86_400_000);
+  await writeFile(scratch("backup"), await cluster.backup());
+  quorate("backup", "verify", scratch("backup"));
+
+  assert.equal((await node.info()).node, 1);
+  assert.equal((await node.live()).ok, true);
+  assert((await node.ready({ verbose: true, exclude: ["disk", "applied"] })).checks?.length);
+  assert.match(await node.metrics(), /^quorate_/m);
+  assert((await node.openapi()).paths);
+  assert((await node.config()).settings.length > 0);
+  assert.equal((await node.setLogLevel("warn")).level, "warn");
+});
+
+test("certificates are reloaded, and files that are half replaced are ignored", async () => {
+  const directory = scratch("rotating");
+  await cp(certs, directory, { recursive: true });
+  const rotating = new Client({ endpoints, certs: directory });
+  assert.equal((await rotating.principals.me()).name, "dev");
+  quorate("cert", "client", "next", "--dir", join(certs, ".."));
+  const replace = (name: string) =>
+    copyFile(join(certs, "../client-next", name), join(directory, name));
+  await replace("tls.crt");
+  for (const end = performance.now() + 1100; performance.now() < end; ) {
+    assert.equal((await rotating.principals.me()).name, "dev");
+  }
+  await replace("tls.key");
+  await until(async () => (await rotating.principals.me()).name === "next");
+});
+
+test("principals, tokens and signatures", async () => {
+  const { principals } = client;
+  await principals.add("dev", { roles: ["operator"] });
+  const token = "quorate_0123456789abcdef";
+  const token_sha256 = createHash("sha256").update(token).digest("hex");
+  await principals.add("ann", { roles: ["proposer"], token_sha256 });
+  assert.equal((await principals.list()).length, 2);
+  await cp(join(certs, "ca.crt"), scratch("ca-only/ca.crt"));
+  const ann = new Client({ endpoints, certs: scratch("ca-only"), token });
+  assert.equal((await ann.principals.me()).name, "ann");
+
+  const { publicKey, privateKey } = generateKeyPairSync("ed25519");
+  const public_key = Buffer.from(publicKey.export({ format: "jwk" }).x ?? "", "base64url");
+  const { cluster } = await principals.addKey("ann", { public_key: public_key.toString("hex") });
+  const { id } = await ann.create("lifecycle");
+  const text = JSON.stringify({
+    ...{ purpose: "quorate proposal 1", cluster, by: "ann", machine: "lifecycle", id },
+    ...{ proposal: { event: "start" }, key: "k", until_ms: Date.now() + 600_000 },
+  });
+  const signature = sign(null, Buffer.from(text), privateKey).toString("hex");
+  assert.equal((await ann.proposeSigned({ text, signature })).outcome, "committed");
+  await principals.revokeKey("ann");
+
+  const events = { state: "Running", start: "stop", done: "reset" };
+  const ended = ann.worker("lifecycle", { ...events, handler() {}, onError() {} }).run();
+  const refused = assert.rejects(ended, AccessDeniedError);
+  await until(async () => (await client.get("lifecycle", id)).revision > 2);
+  await principals.revoke("ann");
+  await refused;
+});
+
+test("every operation of the OpenAPI document has been called", async () => {
+  const document = JSON.parse(await readFile(`${ROOT}../../crates/server/openapi.json`, "utf8"));
+  const operations = Object.entries<object>(document.paths)
+    // These are the files of the web console.
+    .filter(([path]) => !path.startsWith("/ui"))
+    .flatMap(([path, methods]) => Object.keys(methods).map((m) => `${m.toUpperCase()} ${path}`));
+  assert(operations.length > 40);
+  const missing = operations.filter((operation) => {
+    const pattern = new RegExp(`^${operation.replace(/\{\w+\}/g, "[^/]+")}$`);
+    return ![...requests].some((request) => pattern.test(request));
+  });
+  assert.deepEqual(missing, []);
+});

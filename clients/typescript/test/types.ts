@@ -1,0 +1,94 @@
+// Checks of the types. Compiling this file is the test; nothing runs it.
+
+import type { Client, Job, Machine } from "quorate";
+import { type JobsState, jobs } from "../examples/jobs.js";
+
+declare const client: Client;
+declare const order: Machine<{
+  state: "Open.New" | "Open.Paid" | "Closed";
+  parent: "Open";
+  events: { pay: { amount: number }; [event: `note.${string}`]: Record<string, unknown> };
+  context: Record<string, never>;
+  input: Record<string, never>;
+}>;
+const context = { tenant: "acme" };
+
+// Names need no types.
+await client.create("any");
+await client.propose("any", "1", "event", { data: { any: 1 } });
+await client.take("any", { state: "A", event: "e" });
+await client.bulk("any", { all: true, delete: true });
+client.worker("any", { state: "A", start: "s", done: "d", handler: (job) => job.context });
+
+await client.create(order);
+await client.create(jobs, { context });
+// @ts-expect-error: the context is required
+await client.create(jobs);
+// @ts-expect-error: unknown field
+await client.create(jobs, { context: { tenant: "acme", urgency: 1 } });
+
+await client.propose(jobs, "1", "cancel");
+await client.propose(jobs, "1", "delay", { data: { ms: 1 }, expect: { state: "Queued" } });
+await client.propose(order, "1", "note.added");
+// @ts-expect-error: misspelt event
+await client.propose(jobs, "1", "cancle");
+// @ts-expect-error: the payload is required
+await client.propose(jobs, "1", "delay");
+// @ts-expect-error: the payload of another event
+await client.propose(jobs, "1", "delay", { data: { at: 1 } });
+// @ts-expect-error: unknown state
+await client.propose(jobs, "1", "cancel", { expect: { state: "Waiting" } });
+// @ts-expect-error: unknown state
+await client.proposeTo(jobs, "1", "Waiting");
+// @ts-expect-error: misspelt event
+await client.take(jobs, { state: "Queued", event: "strat" });
+// @ts-expect-error: misspelt event
+await client.bulk(jobs, { all: true, event: "cancle" });
+
+client.list(order, { state: "Open" });
+// @ts-expect-error: unknown state
+client.list(order, { state: "Shut" });
+// @ts-expect-error: unknown state
+await client.watch({ machine: order, state: "Shut" });
+// @ts-expect-error: unknown state
+await client.wait(order, "1", { states: ["Shut"] });
+
+// Each step has the types of its own machine.
+await client.transact([
+  { machine: jobs, context },
+  { machine: order, id: "1", event: "pay", data: { amount: 1 } },
+  { machine: "any", id: "1", event: "event" },
+]);
+await client.transact([
+  { machine: order, id: "1", to: "Closed" },
+  // @ts-expect-error: the event of another machine
+  { machine: jobs, id: "1", event: "pay", data: { amount: 1 } },
+]);
+await client.proposeAll(["1"].map((id) => ({ machine: jobs, id, event: "cancel" })));
+// @ts-expect-error: misspelt event
+await client.proposeAll(["1"].map((id) => ({ machine: jobs, id, event: "cancle" })));
+// @ts-expect-error: the context is required
+await client.proposeAll([{ machine: jobs }]);
+
+// Results.
+(await client.get(jobs, "1")).state satisfies JobsState;
+(await client.get(jobs, "1")).context.priority satisfies number;
+(await client.count(jobs)).states.Done satisfies number;
+for await (const change of await client.watch({ machine: jobs })) {
+  if (change.outcome === "committed") change.to satisfies JobsState;
+  // @ts-expect-error: not every change has a target
+  change.to;
+}
+
+const queue = { state: "Queued", start: "start", done: "finish" } as const;
+client.worker(jobs, { ...queue, handler: async () => {} });
+client.worker(jobs, { ...queue, handler: (job) => ({ result: job.context.payload }) });
+client.worker(jobs, { ...queue, handler: async (job: Job) => console.log(job.id) });
+// @ts-expect-error: misspelt event
+client.worker(jobs, { ...queue, start: "strat", handler: () => {} });
+// @ts-expect-error: misspelt event
+client.worker(jobs, { ...queue, done: "cancle", handler: () => {} });
+// @ts-expect-error: the result must be the payload of `done`
+client.worker(jobs, { ...queue, handler: async () => ({ result: 1 }) });
+// @ts-expect-error: this payload is required
+client.worker(jobs, { ...queue, done: "delay", handler: async () => {} });

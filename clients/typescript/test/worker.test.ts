@@ -1,0 +1,149 @@
+// What the conformance tests do not cover; see e2e/tests/it/clients.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { test } from "node:test";
+import { Client, type ClientOptions, LeaseLostError, type WorkerOptions } from "quorate";
+import { collect, gate, sharedServer, until } from "./support.js";
+
+const { client, endpoints } = await sharedServer();
+let machines = 0;
+
+/** Defines a new queue with `count` jobs. */
+async function queue(count: number, timeout = "1h") {
+  const machine = `queue${++machines}`;
+  const on = { finish: "Done", fail: "Failed", release: "Queued", park: "Failed" };
+  await client.apply(machine, {
+    ...{ format: 1, machine, version: 1, initial: "Queued" },
+    events: { finish: { payload: { result: { type: "int", default: 0 } } } },
+    states: {
+      Queued: { on: { start: "Running" } },
+      Running: { timeout, onTimeout: "Queued", on: { ...on, "note.*": "Done" } },
+      Done: { type: "final" },
+      Failed: { type: "final" },
+    },
+  });
+  await client.proposeAll(Array.from({ length: count }, (_, id) => ({ machine, id: `${id}` })));
+  const errors: unknown[] = [];
+  return {
+    machine,
+    errors,
+    count: async (state: string) => (await client.count(machine)).states[state],
+    history: (id: string) => collect(client.history(machine, id)),
+    worker: (options: Partial<WorkerOptions>, fetch?: ClientOptions["fetch"]) =>
+      new Client({ endpoints, fetch }).worker(machine, {
+        ...{ state: "Queued", start: "start", done: "finish", error: "fail" },
+        handler() {},
+        onError: (error) => errors.push(error),
+        ...options,
+      }),
+  };
+}
+
+test("a worker fills its slots, never exceeds them, and sends results in batches", async () => {
+  const { worker, count, errors } = await queue(600);
+  const { open, opened } = gate();
+  const [started, batches] = [[] as string[], new Set<unknown>()];
+  const abort = new AbortController();
+  const handler = async ({ id }: { id: string }) => {
+    started.push(id);
+    await opened;
+  };
+  const running = worker({ concurrency: 250, handler }, (url, init) => {
+    if (url.endsWith("/v1/proposals")) batches.add(init.body);
+    return fetch(url, init);
+  }).run({ signal: abort.signal });
+  await until(() => started.length >= 250);
+  assert.deepEqual([await count("Running"), started.length], [250, 250]);
+  open();
+  await until(async () => (await count("Done")) === 600);
+  abort.abort();
+  await running;
+  assert.deepEqual([started.length, new Set(started).size, errors], [600, 600, []]);
+  assert(batches.size < 100, `${batches.size} batches`);
+});
+
+test("a result that cannot be sent or is rejected fails the job", async () => {
+  const cases: [() => unknown, RegExp][] = [
+    [() => 7, /must return an object/],
+    [() => ({ result: 1n }), /BigInt/],
+    [() => ({ result: "text" }), /payload_invalid/],
+    [() => ({ result: "x".repeat(70_000) }), /too_large/],
+    [() => Promise.reject(new Error(`\ud800${"😀".repeat(5000)}`)), /^\ufffd😀{999}$/u],
+    [() => Promise.reject(Object.create(null)), /unknown error/],
+  ];
+  const { worker, count, history, errors } = await queue(cases.length);
+  const failing = worker({ handler: (job) => cases[Number(job.id)]?.[0]() as undefined });
+  const running = failing.run();
+  await until(async () => (await count("Failed")) === cases.length);
+  await failing.stop();
+  await running;
+  for (const [id, [, message]] of cases.entries()) {
+    assert.match(String((await history(`${id}`)).at(-1)?.data?.error), message);
+  }
+  assert.equal(errors.length, cases.length);
+});
+
+test("without heartbeats, the signal is aborted when the lease runs out", async () => {
+  const { worker, history, errors } = await queue(1, "100ms");
+  let reason: unknown;
+  const slow = worker({
+    async handler({ signal }) {
+      await once(signal, "abort");
+      reason ??= signal.reason;
+      void slow.stop();
+    },
+  });
+  await slow.run();
+  assert(reason instanceof LeaseLostError);
+  assert.equal(errors[0], reason);
+  assert(!(await history("0")).some((record) => "event" in record && record.event === "finish"));
+});
+
+test("a job that is taken as the worker stops is not stranded", async () => {
+  for (const [release, state] of [
+    [undefined, "Done"],
+    ["release", "Queued"],
+  ] as const) {
+    const { worker, count, history } = await queue(1);
+    let isFirst = true;
+    const stopping = worker({ release }, async (url, init) => {
+      const response = await fetch(url, init);
+      if (url.includes("/take") && isFirst) {
+        isFirst = false;
+        void stopping.stop();
+        init.signal?.throwIfAborted();
+        await once(init.signal as AbortSignal, "abort");
+      }
+      return response;
+    });
+    await stopping.run();
+    assert.deepEqual([await count(state), (await history("0")).length], [1, 3]);
+  }
+});
+
+test("stop does not wait for a handler that ignores its signal", async () => {
+  const { worker, count } = await queue(1);
+  const { open, opened } = gate();
+  const handler = () => new Promise<void>(open);
+  const stuck = worker({ handler, graceMs: 0, release: "release" });
+  const running = stuck.run();
+  await opened;
+  await stuck.stop();
+  await running;
+  assert.equal(await count("Queued"), 1);
+  await assert.rejects(stuck.run(), /only once/);
+});
+
+test("options are checked, and an event may match a wildcard", async () => {
+  const { worker, count } = await queue(1);
+  assert.throws(() => worker({ concurrency: 0 }), TypeError);
+  assert.throws(() => worker({ workers: 2 } as object), /unknown option/);
+  await assert.rejects(worker({ done: "notes" }).run(), /"notes" in the option `done`/);
+  await assert.rejects(worker({ where: "ctx." }).run(), /where|condition|expression/);
+  await worker({}).run({ signal: AbortSignal.abort() });
+  assert.equal(await count("Queued"), 1);
+  const noting = worker({ done: "note.added", handler: () => void noting.stop() });
+  await noting.run();
+  assert.equal(await count("Done"), 1);
+});

@@ -24,6 +24,7 @@ import {
   type Instance,
   type InstanceSummary,
   type JsonObject,
+  type KeepLiterals,
   type Line,
   type LineResult,
   type MachineRef,
@@ -63,7 +64,7 @@ export interface ClientOptions {
   certs?: string | undefined;
   /** How long a call keeps trying, in milliseconds. Defaults to `QUORATE_TIMEOUT`, or 30 s. */
   timeoutMs?: number | undefined;
-  /** The user or service behind this client's writes, for histories. */
+  /** The user or service behind this client's writes, for histories, in ASCII. */
   actor?: string | undefined;
   /** Replaces the global `fetch`, for example to use a proxy. */
   fetch?: Fetch | undefined;
@@ -272,7 +273,7 @@ export class Client {
    * only if no line has received a response.
    */
   async proposeAll<const M extends readonly MachineRef[]>(
-    lines: { readonly [K in keyof M]: Line<M[K]> },
+    lines: { readonly [K in keyof M]: Line<M[K]> } & KeepLiterals,
     options: BatchOptions = {},
   ): Promise<LineResult[]> {
     const { throwOnFailure = true, ...rest } = options;
@@ -289,7 +290,7 @@ export class Client {
    * the error is its index.
    */
   async transact<const M extends readonly MachineRef[]>(
-    steps: { readonly [K in keyof M]: Step<M[K]> },
+    steps: { readonly [K in keyof M]: Step<M[K]> } & KeepLiterals,
     options: WriteOptions = {},
   ): Promise<Accepted<Schemas["Outcome"]>[]> {
     const body = { steps: (Array.from(steps) as AnyStep[]).map(toMutation) };

@@ -164,10 +164,14 @@ type Action<T extends MachineTypes> =
   | (ProposalFields<T> & { id: string; to: StateName<T>; event?: never; data?: JsonObject });
 
 /** A step of a transaction. With `event` or `to` it is a proposal, and otherwise a creation. */
-export type Step<M = string> = { machine: M } & NoInfer<Action<TypesOf<M>>>;
+export type Step<M = string> = { machine: M } & Action<TypesOf<M>>;
 
 /** A line of a batch: a step that may have its own idempotency key or request number. */
 export type Line<M = string> = Step<M> & Pick<WriteOptions, "key" | "request">;
+
+/** Keeps names from widening to `string` in the result of a callback, such as that of `map`. */
+export type KeepLiterals = readonly { event?: Name; to?: Name; [field: string]: unknown }[];
+type Name = "" | (string & {});
 
 /** The result of a line of a batch. One without an `outcome` is an error. */
 export type LineResult = Schemas["Outcome"] | LineError;

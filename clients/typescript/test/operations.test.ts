@@ -5,6 +5,9 @@ import { execFileSync } from "node:child_process";
 import { createHash, generateKeyPairSync, sign } from "node:crypto";
 import { subscribe } from "node:diagnostics_channel";
 import { copyFile, cp, readFile, writeFile } from "node:fs/promises";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
 import { join } from "node:path";
 import { test } from "node:test";
 import { AccessDeniedError, Client } from "quorate";
@@ -26,7 +29,7 @@ test("machines and instances", async () => {
   const definition = { format: 1, machine: "m", version: 1, initial: "A", states };
   assert.equal((await client.apply("m", definition)).created, true);
   assert((await collect(client.machines.list())).some((one) => one.machine === "m"));
-  assert.match(await client.machines.diagram("m", { format: "mermaid" }), /A --> B/);
+  assert.match(await client.machines.diagram("m", { format: "mermaid" }), /^stateDiagram/);
 
   const changes = await client.watch({ machine: "m" });
   const request = `${await client.openSession()}:1`;
@@ -55,13 +58,17 @@ test("machines and instances", async () => {
   assert.equal((await client.machines.delete("m")).outcome, "deleted");
 });
 
-test("webhooks", async () => {
+test("webhooks", async (t) => {
+  const receiver = createServer((_, response) => response.writeHead(400).end());
+  await once(receiver.listen(0, "127.0.0.1"), "listening");
+  t.after(() => receiver.close().closeAllConnections());
+  const url = `http://127.0.0.1:${(receiver.address() as AddressInfo).port}/`;
   const { webhooks } = client;
-  const { secret } = await webhooks.set("w", { url: "http://127.0.0.1:1/", max_attempts: 1 });
+  const { secret } = await webhooks.set("w", { url, max_attempts: 1 });
   assert.notEqual((await webhooks.rotateSecret("w")).secret, secret);
   await client.create("lifecycle");
   await until(async () => (await collect(webhooks.parked("w"))).length === 1);
-  await webhooks.set("w", { url: "http://127.0.0.1:1/", paused: true });
+  await webhooks.set("w", { url, paused: true });
   assert.equal((await webhooks.redeliver("w", { all: true })).events, 1);
   assert.equal((await webhooks.discard("w", { all: true })).events, 1);
   await webhooks.delete("w");

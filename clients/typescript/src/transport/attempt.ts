@@ -6,7 +6,7 @@ import {
   type QuorateError,
   toError,
 } from "../errors.js";
-import { after, parseObject } from "../util.js";
+import { after, parseObject, type Timer } from "../util.js";
 import type { Endpoint } from "./endpoints.js";
 
 /** The silence after which an attempt fails. A node reports its own timeout after 10 s. */
@@ -96,7 +96,7 @@ export class Attempt {
   }
 
   /** Cancels the attempt after `ms`, unless the timer is cleared. */
-  expectDataWithin(ms: number) {
+  expectDataWithin(ms: number): Timer {
     return after(ms, () => this.cancel(new Error(`no data for ${Math.round(ms)} ms`)));
   }
 

@@ -86,9 +86,8 @@ export class Transport {
     const set = (name: string, value: string | undefined) => {
       if (value === undefined) return;
       // Checked here, because a browser's `fetch` throws the same error for a network failure.
-      if (/\p{Cc}/u.test(value)) throw new TypeError(`${name} must not contain control characters`);
-      // A header is a string of bytes.
-      headers[name] = String.fromCharCode(...new TextEncoder().encode(value));
+      if (/[^ -~]/.test(value)) throw new TypeError(`${name} must be printable ASCII`);
+      headers[name] = value;
     };
     set("idempotency-key", key);
     set("quorate-request", request);

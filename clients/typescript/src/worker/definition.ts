@@ -14,7 +14,9 @@ export function eventsOf(state: JsonObject, events = new Set<string>()): Set<str
 /** Throws unless some state handles `event`, which is the value of the worker's `option`. */
 export function checkEvent(events: ReadonlySet<string>, option: string, event: string): void {
   const matches = (key: string) =>
-    key === event || key === "*" || (key.endsWith(".*") && `${event}.`.startsWith(key.slice(0, -1)));
+    key === event ||
+    key === "*" ||
+    (key.endsWith(".*") && `${event}.`.startsWith(key.slice(0, -1)));
   if ([...events].some(matches)) return;
   const known = [...events].sort().join(", ");
   const detail = `unknown event "${event}" in the option \`${option}\`; the machine has: ${known}`;

@@ -18,7 +18,11 @@ const { values } = parseArgs({
   },
 });
 const [jobs, rounds] = [Number(values.jobs), Number(values.rounds)];
-if (!values.quorate || !values.postgres || ![jobs, rounds].every((n) => Number.isInteger(n) && n > 0)) {
+if (
+  !values.quorate ||
+  !values.postgres ||
+  ![jobs, rounds].every((n) => Number.isInteger(n) && n > 0)
+) {
   console.error(USAGE);
   process.exit(2);
 }
@@ -46,7 +50,9 @@ async function measure(system, settings) {
 
     const finished = await queue.countFinishedOnce();
     if (finished !== jobs || runs.some((count) => count !== 1)) {
-      throw new Error(`${system.name}: not every job ran once; ${finished} of ${jobs} are finished`);
+      throw new Error(
+        `${system.name}: not every job ran once; ${finished} of ${jobs} are finished`,
+      );
     }
     return jobs / seconds;
   } finally {
@@ -82,7 +88,9 @@ for (let round = 0; round < rounds; round++) {
   for (const entry of round % 2 ? entries.toReversed() : entries) {
     entry.rates.push(await measure(entry.system, entry.settings));
   }
-  console.log(`round ${round + 1}: ${entries.map(({ rates }) => format(rates[round])).join(" / ")}`);
+  console.log(
+    `round ${round + 1}: ${entries.map(({ rates }) => format(rates[round])).join(" / ")}`,
+  );
 }
 
 console.log("\n| System | Settings | Jobs/s | Ratio to pg-boss (range) |\n|---|---|---|---|");

@@ -59,7 +59,9 @@ export function pgBoss(bin) {
         },
         async countFinishedOnce() {
           const condition = "name = 'bench' AND state = 'completed' AND retry_count = 0";
-          return Number((await sql(`SELECT count(*) FROM pgboss.job WHERE ${condition}`)).rows[0].count);
+          return Number(
+            (await sql(`SELECT count(*) FROM pgboss.job WHERE ${condition}`)).rows[0].count,
+          );
         },
         async stop() {
           await boss.stop({ graceful: false });
@@ -80,7 +82,11 @@ async function startPostgres(bin) {
   const user = process.getuid() === 0 ? { uid: NOBODY, gid: NOBODY } : {};
   if (user.uid) chownSync(cwd, NOBODY, NOBODY);
   const run = (program, ...args) =>
-    execFileSync(resolve(bin, program), ["--pgdata=data", ...args], { cwd, stdio: "pipe", ...user });
+    execFileSync(resolve(bin, program), ["--pgdata=data", ...args], {
+      cwd,
+      stdio: "pipe",
+      ...user,
+    });
   run("initdb", "--username=postgres", "--auth=trust", "--no-locale", "--encoding=UTF8");
   appendFileSync(join(cwd, "data/postgresql.conf"), `${SETTINGS}port = ${port}\n`);
   run("pg_ctl", "--log=log", "start");

@@ -1,0 +1,129 @@
+"""Writes the generated modules, or with `--check`, fails if they are stale.
+
+`types.py` comes from the server's OpenAPI document, and `_blocking/operations.py` from
+`_asyncio/operations.py`.
+"""
+
+import ast
+import json
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+PACKAGE = ROOT / "src/quorate"
+OPENAPI = ROOT / "../../crates/server/openapi.json"
+#: The schemas whose states and context get the types of a `Machine`.
+GENERIC = "Instance|InstanceSummary|Taken|WaitOutcome_(reached|ended)|Event_(?!defined).*"
+
+
+def tool(*args: str, stdin: str) -> str:
+    command = [sys.executable, "-m", *args]
+    return subprocess.check_output(command, input=stdin, encoding="utf-8", cwd=ROOT)
+
+
+def wire_types() -> str:
+    document = json.loads(OPENAPI.read_text(encoding="utf-8"))
+    schemas = document["components"]["schemas"]
+    # The client adds this field, so that `outcome` discriminates all results of a batch.
+    error = schemas["LineResult_error"]
+    error["properties"]["outcome"] = {"type": "string", "enum": ["error"]}
+    error["required"].append("outcome")
+    bases = {}
+    for name, schema in schemas.items():
+        if re.fullmatch(GENERIC, name):
+            # Only a class can be generic, and `from` is a keyword, so a base class declares it.
+            base = "TypedDict"
+            if schema["properties"].pop("from", None):
+                base = "_From" if "from" in schema["required"] else "_MaybeFrom"
+                schema["required"] = [field for field in schema["required"] if field != "from"]
+            bases["".join(word[0].upper() + word[1:] for word in name.split("_"))] = base
+    code = tool(
+        "datamodel_code_generator",
+        "--input-file-type=openapi",
+        "--output-model-type=typing.TypedDict",
+        "--target-python-version=3.10",
+        "--enum-field-as-literal=all",
+        "--use-schema-description",
+        "--use-field-description",
+        "--no-use-closed-typed-dict",
+        "--disable-future-imports",
+        "--no-formatters",
+        stdin=json.dumps(document),
+    )
+    blocks = []
+    for node in ast.parse(code).body:
+        block = ast.get_source_segment(code, node) or ""
+        if isinstance(node, ast.ClassDef) and node.name in bases:
+            parents = f"({bases[node.name]}, Generic[StateT, ContextT])"
+            block = block.replace("(TypedDict)", parents, 1)
+            block = re.sub(r"(?m)^(    (state|to): )str$", r"\1StateT", block)
+            block = re.sub(r"(?m)^(    context: .*)dict\[str, Any\]", r"\1ContextT", block)
+        elif isinstance(node, ast.AnnAssign):
+            block = re.sub(rf"\b({'|'.join(bases)})\b", r"\1[StateT, ContextT]", block)
+        if not isinstance(node, ast.Import | ast.ImportFrom):
+            blocks.append(block)
+    return """
+'''The requests and responses of the HTTP API.
+
+A newer server may send fields, codes and outcomes that are not listed here.
+'''
+from typing import Any, Generic, Literal, TypeAlias
+from typing_extensions import NotRequired, TypedDict
+from ._machine import ContextT, StateT
+
+_From = TypedDict("_From", {"from": str})
+_MaybeFrom = TypedDict("_MaybeFrom", {"from": NotRequired[str]})
+""" + "\n".join(blocks)
+
+
+def blocking_operations() -> str:
+    source = (PACKAGE / "_asyncio/operations.py").read_text(encoding="utf-8")
+    (operations,) = (node for node in ast.parse(source).body if isinstance(node, ast.ClassDef))
+    code = """
+'''The operations of the API, as blocking methods.'''
+import builtins
+import os
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any
+from .. import types
+from .._asyncio.client import AsyncClient
+from .._machine import AnyMachine, ContextT, EventT, InputT, Machine, NoInfer, PayloadT, StateT
+from .loop import iterate, run
+
+class Operations:
+    '''The methods of `Client` that map to requests.'''
+    _client: AsyncClient
+"""
+    lines = source.splitlines()
+    for method in operations.body:
+        if isinstance(method, ast.FunctionDef | ast.AsyncFunctionDef) and method.name[0] != "_":
+            # The signature and the docstring.
+            head = "\n".join(lines[method.lineno - 1 : method.body[0].end_lineno])
+            head = head.replace("async def", "def", 1).replace("AsyncIterator", "Iterator")
+            arguments = [argument.arg for argument in method.args.args[1:]]
+            arguments += [f"{argument.arg}={argument.arg}" for argument in method.args.kwonlyargs]
+            adapter = "run" if isinstance(method, ast.AsyncFunctionDef) else "iterate"
+            call = f"self._client.{method.name}({', '.join(arguments)})"
+            code += f"\n{head}\n        return {adapter}({call})\n"
+    return code
+
+
+def main() -> None:
+    for name, code in (
+        ("types.py", wire_types()),
+        ("_blocking/operations.py", blocking_operations()),
+    ):
+        path = PACKAGE / name
+        code = f"# Generated by scripts/generate.py. Do not edit.\n{code}"
+        for step in ("check", "--select=I", "--fix"), ("format",):
+            code = tool("ruff", *step, "--quiet", f"--stdin-filename={path}", stdin=code)
+        if "--check" not in sys.argv:
+            path.write_text(code, encoding="utf-8")
+        elif path.read_text(encoding="utf-8") != code:
+            sys.exit(f"{path} is stale: run `clients/python/check --fix`")
+
+
+if __name__ == "__main__":
+    main()

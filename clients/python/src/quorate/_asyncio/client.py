@@ -1,0 +1,181 @@
+"""`AsyncClient`: its settings, and the methods that return something long-lived."""
+
+import builtins
+import copy
+import os
+from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
+from typing import Any, Literal
+
+from typing_extensions import Self
+
+from .. import types
+from .._machine import ContextT, EventT, Machine, NoInfer, StateT, name_of
+from .._transport.pool import Pool
+from .._transport.request import path
+from .._transport.retry import Transport
+from .._transport.settings import actor_header, parse_endpoints, parse_timeout, parse_token
+from .._transport.tls import Certificates
+from .._worker.job import ErrorHook, Job, Result
+from .._worker.worker import AsyncWorker, Settings
+from .operations import AsyncOperations
+from .watch import AsyncWatch
+
+
+class AsyncClient(AsyncOperations):
+    """A client for asyncio. Share one between all tasks, and close it with `async with`.
+
+    A call fails over between nodes until it succeeds or times out. Each write has an idempotency
+    key, so it is applied at most once. A cancelled write may or may not have been applied.
+
+    Args:
+        endpoints: The addresses of nodes, as a list or separated by commas. Defaults to
+            QUORATE_ENDPOINTS, or 127.0.0.1:7480.
+        token: A bearer token. Defaults to QUORATE_TOKEN.
+        certs: A directory with `ca.crt`, and optionally `tls.crt` and `tls.key`. It enables TLS,
+            and the files are reloaded when they change. Defaults to QUORATE_CERTS.
+        timeout: The most seconds for a call, including retries. Defaults to QUORATE_TIMEOUT, or 30.
+        actor: The user or service behind the writes, for the history.
+
+    Raises:
+        ValueError: A setting is invalid.
+    """
+
+    def __init__(
+        self,
+        endpoints: str | Sequence[str] | None = None,
+        *,
+        token: str | None = None,
+        certs: str | os.PathLike[str] | None = None,
+        timeout: float | None = None,
+        actor: str | None = None,
+    ) -> None:
+        certs = os.environ.get("QUORATE_CERTS") if certs is None else certs
+        urls = parse_endpoints(endpoints, tls=bool(certs))
+        pool = Pool(urls, Certificates(Path(certs)) if certs else None)
+        self._transport = Transport(pool, parse_token(token, urls))
+        self._timeout = parse_timeout(timeout)
+        self._headers = actor_header(actor)
+        self._consistency = None
+
+    def with_options(
+        self,
+        *,
+        timeout: float | None = None,
+        actor: str | None = None,
+        consistency: Literal["linearizable", "stale"] | None = None,
+    ) -> Self:
+        """Returns a client with other settings. It shares the connections, so closing closes both.
+
+        Args:
+            timeout: The most seconds for a call.
+            actor: The user or service behind the writes.
+            consistency: With "stale", reads do not ask the leader and may miss recent commits.
+        """
+        client = copy.copy(self)
+        client._timeout = self._timeout if timeout is None else parse_timeout(timeout)
+        client._headers = self._headers | actor_header(actor)
+        client._consistency = consistency or self._consistency
+        return client
+
+    async def watch(
+        self,
+        machine: str | Machine[StateT, Any, Any, Any, ContextT] | None = None,
+        id: str | None = None,
+        *,
+        state: NoInfer[StateT] | None = None,
+        position: str | None = None,
+    ) -> AsyncWatch[StateT, ContextT]:
+        """Watches the feed. It is connected when this returns, so it sees every later change.
+
+        Args:
+            machine: Only the changes of this machine.
+            id: Only the changes of this instance.
+            state: Only the changes that lead into this state or its descendants.
+            position: Start after this position, at this UTC time, or at "oldest" instead.
+        """
+        query = {"machine": None if machine is None else name_of(machine), "id": id, "state": state}
+        watch: AsyncWatch[StateT, ContextT]
+        watch = AsyncWatch(self._transport, query, position, self._timeout)
+        return await watch._start()
+
+    async def list_and_watch(
+        self, machine: str | Machine[StateT, Any, Any, Any, ContextT]
+    ) -> tuple[
+        builtins.list[types.InstanceSummary[StateT, ContextT]], AsyncWatch[StateT, ContextT]
+    ]:
+        """Returns all instances with their contexts, and a watch that goes on without a gap.
+
+        The watch may repeat changes that the list already shows. Apply all of them in order.
+        """
+        pages = self._pages(
+            path("machines", name_of(machine), "instances"), "instances", context=True
+        )
+        instances = [instance async for instance in pages]
+        return instances, await self.watch(machine, position=pages.position or "oldest")
+
+    def worker(
+        self,
+        machine: str | Machine[StateT, EventT, Any, Any, ContextT],
+        *,
+        state: NoInfer[StateT],
+        start: NoInfer[EventT],
+        done: NoInfer[EventT],
+        error: NoInfer[EventT] | None = None,
+        handler: Callable[[Job[ContextT]], Awaitable[Result] | Result],
+        concurrency: int = 1,
+        where: str | None = None,
+        heartbeat: NoInfer[EventT] | Literal[False] | None = None,
+        release: NoInfer[EventT] | None = None,
+        grace: float = 30,
+        on_error: ErrorHook | None = None,
+    ) -> AsyncWorker:
+        """Creates a worker for a job queue. Call its `run` to start it.
+
+        Args:
+            machine: The machine of the jobs.
+            state: The state in which jobs wait.
+            start: The event that takes a job.
+            done: The event for a handler that returns. The return value is its data.
+            error: The event for a handler that raises, with the data `{"error": message}`.
+                Without it, the job stays where it is until its lease ends.
+            handler: Works on one job. If the lease is lost or the grace period ends,
+                `job.cancelled` is set and the result is discarded. A coroutine function is also
+                cancelled; any other function runs in a thread.
+            concurrency: The most jobs in progress.
+            where: Only jobs for which this expression holds.
+            heartbeat: The event that renews the lease, sent three times per lease. Defaults to
+                "heartbeat" if the machine has that event. False turns it off.
+            release: The event that returns a job which the worker gives up when it stops.
+            grace: The seconds for which handlers may go on after `stop`.
+            on_error: Gets each problem that does not end the worker, and the job if there is one,
+                instead of the logger "quorate.worker". It must not block.
+        """
+        names: dict[str, Any] = {
+            "state": state,
+            "start": start,
+            "done": done,
+            "error": error,
+            "heartbeat": heartbeat,
+            "release": release,
+        }
+        settings = Settings(
+            machine=name_of(machine),
+            handler=handler,
+            concurrency=concurrency,
+            where=where,
+            grace=grace,
+            on_error=on_error,
+            **names,
+        )
+        return AsyncWorker(self, settings)
+
+    async def aclose(self) -> None:
+        """Closes all connections. Calls in progress and later ones raise `RuntimeError`."""
+        await self._transport.pool.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()

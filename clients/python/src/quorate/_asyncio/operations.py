@@ -1,0 +1,652 @@
+"""The operations of the API. `scripts/generate.py` derives the blocking methods from these."""
+
+import asyncio
+import builtins
+import math
+import os
+import tempfile
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from pathlib import Path
+from time import monotonic
+from typing import Any, cast
+
+from .. import types
+from .._errors import BatchError, is_failure
+from .._machine import (
+    AnyMachine,
+    ContextT,
+    EventT,
+    InputT,
+    Machine,
+    NoInfer,
+    PayloadT,
+    StateT,
+    name_of,
+)
+from .._transport.batch import Line, send_lines
+from .._transport.pool import NETWORK_ERRORS
+from .._transport.request import (
+    Request,
+    decode,
+    duration,
+    encode,
+    key_or_random,
+    path,
+    present,
+    random_id,
+)
+from .._transport.retry import Call, Transport
+from .pager import Pager
+from .poll import Poll
+
+_PAGE = 1000
+#: The seconds of the first and of the longest poll. Polls grow, so that waiting costs little.
+_FIRST_POLL, _MAX_POLL = 0.8, 20.0
+#: A node writes its state to disk before it sends the first byte of a backup.
+_BACKUP_WAIT = 600.0
+_JSON = {"Content-Type": "application/json"}
+
+
+class AsyncOperations:
+    """The methods of `AsyncClient` that map to requests."""
+
+    _transport: Transport
+    _timeout: float
+    _headers: dict[str, str]
+    _consistency: str | None
+
+    # Instances
+
+    async def create(
+        self,
+        machine: str | Machine[Any, Any, Any, InputT, Any],
+        id: str | None = None,
+        context: NoInfer[InputT] | None = None,
+        *,
+        key: str | None = None,
+        state: str | None = None,
+        original_time_ms: int | None = None,
+    ) -> types.OutcomeCreated:
+        """Creates an instance.
+
+        Args:
+            machine: Its machine.
+            id: Its id. By default it gets a random one.
+            context: Its data.
+            key: An idempotency key, if your application may repeat this call.
+            state: For imports by an operator: the state in which it starts.
+            original_time_ms: For imports by an operator: when it was first created.
+
+        Raises:
+            AlreadyExistsError: The id is in use.
+            RejectedError: The machine does not exist, or the context is invalid.
+        """
+        # With a key the server picks the id, because a repeated call must have the same body.
+        if id is None and key is None:
+            id = random_id()
+        body = present(id=id, context=context, state=state, original_time_ms=original_time_ms)
+        result = await self._write("POST", _machine(machine, "instances"), body, key)
+        return cast(types.OutcomeCreated, result)
+
+    async def propose(
+        self,
+        machine: str | Machine[StateT, EventT, PayloadT, InputT, Any],
+        id: str,
+        event: NoInfer[EventT] | None = None,
+        data: NoInfer[PayloadT] | None = None,
+        *,
+        to: NoInfer[StateT] | None = None,
+        lease: str | None = None,
+        revision: int | None = None,
+        state: NoInfer[StateT] | None = None,
+        etag: str | None = None,
+        create: bool = False,
+        context: NoInfer[InputT] | None = None,
+        key: str | None = None,
+        force: str | None = None,
+        original_time_ms: int | None = None,
+        explain: bool = False,
+    ) -> types.ProposalResponseCommitted | types.ProposalResponseIgnored:
+        """Proposes an event to an instance, and returns once a quorum has it on disk.
+
+        Args:
+            machine: The machine of the instance.
+            id: The id of the instance.
+            event: The event.
+            data: The payload of the event.
+            to: A target state, instead of an event.
+            lease: The lease from `take`, which must not have ended.
+            revision: The revision that the instance must have.
+            state: The state that the instance must be in.
+            etag: The etag that the instance must have.
+            create: Whether to create the instance first if it is missing, atomically.
+            context: The context for `create`.
+            key: An idempotency key, if your application may repeat this call.
+            force: An operator's reason for setting `to` although no transition leads there.
+            original_time_ms: For imports by an operator: when the event happened.
+            explain: Whether to trace the proposal through the cluster.
+
+        Raises:
+            LeaseLostError: The lease has ended.
+            ConflictError: The revision, the state or the etag differs.
+            RejectedError: The machine does not allow the transition.
+        """
+        body = present(
+            event=event,
+            to=to,
+            data=data,
+            expect=present(lease=lease, revision=revision, state=state, etag=etag) or None,
+            create=create or None,
+            context=context,
+            force=force,
+            original_time_ms=original_time_ms,
+        )
+        route = _machine(machine, "instances", id, "proposals")
+        result = await self._write("POST", route, body, key, explain=explain or None)
+        return cast("types.ProposalResponseCommitted | types.ProposalResponseIgnored", result)
+
+    async def propose_signed(
+        self, text: bytes, signature: bytes
+    ) -> types.ProposalResponseCommitted | types.ProposalResponseIgnored:
+        """Sends a signed proposal: its JSON text, and the Ed25519 signature of these bytes.
+
+        "Signed proposals" in docs/http.md describes the text. Raises like `propose`.
+        """
+        fields = decode(text)
+        if "machine" not in fields or "id" not in fields:
+            raise ValueError("the signed text must be a JSON object with `machine` and `id`")
+        route = _machine(fields["machine"], "instances", fields["id"], "proposals")
+        headers = {**self._headers, **_JSON, "Quorate-Signature": signature.hex()}
+        result = await self._json(Request("POST", route, body=text, headers=headers))
+        return cast("types.ProposalResponseCommitted | types.ProposalResponseIgnored", result)
+
+    async def propose_all(
+        self, lines: Iterable[types.Mutation], *, check: bool = True
+    ) -> builtins.list[types.LineResult]:
+        """Sends many creations and proposals, and returns one result for each, in order.
+
+        This is much faster than single calls, but not atomic. The lines of an instance are applied
+        in order. They are split into requests of at most 1,000 lines and 256 KiB, and the timeout
+        applies to each.
+
+        Args:
+            lines: Each is `{"machine", "id", "event"?, "data"?, "context"?, "expect"?, ...}`.
+                A line with neither `event` nor `to` creates an instance.
+            check: Whether to raise if a line is rejected or fails. If it is false, look for the
+                outcomes "rejected" and "error" yourself.
+
+        Raises:
+            BatchError: A line was rejected or failed. The exception has all results.
+            QuorateError: No line got a response.
+        """
+        batch = [Line(line) for line in lines]
+        await send_lines(self._transport, batch, self._headers, self._timeout)
+        results = [line.result() for line in batch]
+        if check and (failed := [n for n, result in enumerate(results) if is_failure(result)]):
+            first = results[failed[0]]
+            applied = {r.get("applied", "no") if is_failure(r) else "yes" for r in results}
+            raise BatchError(
+                {
+                    "code": first["code"],
+                    "detail": f"{len(failed)} of {len(results)} lines failed; "
+                    f"at index {failed[0]}: {first['detail']}",
+                    "applied": next(a for a in ("unknown", "yes", "no") if a in applied),
+                    "results": results,
+                }
+            )
+        return results
+
+    async def transact(
+        self, steps: Iterable[types.Mutation], *, key: str | None = None
+    ) -> types.TransactionOutcomeCommitted:
+        """Applies all steps or none. A step looks like a line of `propose_all`.
+
+        Raises:
+            RejectedError: A step was rejected. `step` says which.
+        """
+        result = await self._write("POST", path("transactions"), {"steps": [*steps]}, key)
+        return cast(types.TransactionOutcomeCommitted, result)
+
+    async def delete(
+        self, machine: AnyMachine, id: str, *, force: str | None = None, key: str | None = None
+    ) -> types.DeletionDeletedDeleted:
+        """Deletes an instance and its history.
+
+        Raises:
+            ConflictError: Its state is not final, and `force` does not give an operator's reason.
+        """
+        route, forced = _machine(machine, "instances", id), None if force is None else True
+        result = await self._write("DELETE", route, None, key, force=forced, reason=force)
+        return cast(types.DeletionDeletedDeleted, result)
+
+    async def get(
+        self, machine: str | Machine[StateT, Any, Any, Any, ContextT], id: str
+    ) -> types.Instance[StateT, ContextT]:
+        """Reads an instance. Raises `NotFoundError` if there is none."""
+        result = await self._read(_machine(machine, "instances", id))
+        return cast("types.Instance[StateT, ContextT]", result)
+
+    def list(
+        self,
+        machine: str | Machine[StateT, Any, Any, Any, ContextT],
+        *,
+        state: NoInfer[StateT] | None = None,
+        where: str | None = None,
+        older_than: float | None = None,
+        context: bool = False,
+    ) -> AsyncIterator[types.InstanceSummary[StateT, ContextT]]:
+        """Yields the instances of a machine. A list of several pages is not a snapshot.
+
+        Args:
+            machine: The machine.
+            state: Only instances in this state or its descendants.
+            where: Only instances for which this expression holds, such as `ctx.amount > 100`.
+            older_than: Only instances that have been in their state for this many seconds.
+            context: Whether to include the context of each instance.
+        """
+        query = {"state": state, "where": where, "older_than": duration(older_than)}
+        return self._pages(_machine(machine, "instances"), "instances", context=context, **query)
+
+    async def count(self, machine: AnyMachine, *, where: str | None = None) -> types.Count:
+        """Counts the instances of a machine by state, or those for which `where` holds."""
+        return cast(types.Count, await self._read(_machine(machine, "count"), where=where))
+
+    def history(
+        self, machine: AnyMachine, id: str, *, from_revision: int | None = None
+    ) -> AsyncIterator[types.HistoryRecord]:
+        """Yields the history of an instance, oldest first.
+
+        Raises:
+            CompactedError: The machine no longer keeps `from_revision`.
+        """
+        route = _machine(machine, "instances", id, "history")
+        return Pager(
+            lambda next: self._read(route, limit=_PAGE, **{"from": next or from_revision}),
+            "records",
+            cursor="next",
+        )
+
+    def list_histories(
+        self,
+        machine: str | Machine[StateT, Any, Any, Any, Any],
+        *,
+        state: NoInfer[StateT] | None = None,
+        where: str | None = None,
+    ) -> AsyncIterator[types.HistoryPage]:
+        """Yields the histories of many instances. If one has `next`, `history` has the rest."""
+        return self._pages(_machine(machine, "histories"), "histories", state=state, where=where)
+
+    async def wait(
+        self,
+        machine: str | Machine[StateT, Any, Any, Any, ContextT],
+        id: str,
+        *,
+        states: NoInfer[Sequence[StateT]] = (),
+        wait: float | None = None,
+        position: str | None = None,
+    ) -> types.WaitOutcome[StateT, ContextT]:
+        """Waits until an instance is in one of some states, even if it only passes through.
+
+        Args:
+            machine: The machine of the instance.
+            id: The id of the instance.
+            states: The states. By default, any final state.
+            wait: The most seconds to wait. By default there is no limit.
+            position: A position in the feed, or a UTC time, from which earlier changes count too.
+
+        Returns:
+            The outcome "reached"; "ended" for another final state; "deleted"; or "timed_out".
+        """
+        names = states if isinstance(states, str) else ",".join(cast("Sequence[str]", states))
+        route = _machine(machine, "instances", id, "wait")
+        until = monotonic() + (math.inf if wait is None else wait)
+        # The first request only fetches a position: until then, a retry could miss a change.
+        poll, longest = 0.001, _FIRST_POLL
+        while True:
+            query = {"state": names or None, "wait": duration(poll), "from": position}
+            result = await self._json(Request("GET", route, query, wait=poll))
+            poll, longest = min(until - monotonic(), longest), min(2 * longest, _MAX_POLL)
+            if result["outcome"] != "timed_out" or poll < 0.001:
+                return cast("types.WaitOutcome[StateT, ContextT]", result)
+            position = result["position"]
+
+    # Queues
+
+    async def take(
+        self,
+        machine: str | Machine[StateT, EventT, PayloadT, Any, ContextT],
+        state: NoInfer[StateT],
+        event: NoInfer[EventT],
+        *,
+        max: int = 1,
+        wait: float = 0,
+        where: str | None = None,
+        data: NoInfer[PayloadT] | None = None,
+        key: str | None = None,
+    ) -> builtins.list[types.Taken[StateT, ContextT]]:
+        """Proposes an event to the first instances in a state, and returns them with their leases.
+
+        Most programs use `worker` instead. A job that a cancelled call has taken returns to the
+        queue when its lease ends.
+
+        Args:
+            machine: The machine.
+            state: The state in which the jobs wait.
+            event: The event that takes a job.
+            max: The most jobs to take, from 1 to 100.
+            wait: The most seconds to wait for a job. If none comes, the list is empty.
+            where: Only jobs for which this expression holds.
+            data: The payload of the event.
+            key: An idempotency key, if your application may repeat this call.
+        """
+        body = present(state=state, event=event, max=max, where=where, data=data)
+        poll = Poll(self._transport, name_of(machine), body, self._headers, key)
+        until, longest = monotonic() + wait, _FIRST_POLL
+        while True:
+            left = min(until - monotonic(), longest)
+            jobs = await poll.next(left if left >= 0.001 else 0, self._timeout)
+            if jobs or until - monotonic() < 0.001:
+                return jobs
+            longest = min(2 * longest, _MAX_POLL)
+
+    async def bulk(self, machine: AnyMachine, operation: types.Bulk) -> types.BulkOutcomeProcessed:
+        """Proposes an event to, or deletes, all matching instances. Returns the sum of all steps.
+
+        Rejections of single instances are counted, not raised, and the first few are listed.
+
+        Args:
+            machine: The machine.
+            operation: A filter and an action, such as `{"state": "Dead", "event": "redrive"}`.
+        """
+        if operation.get("limit") == 0:
+            raise ValueError("with a limit of 0 the operation would never end")
+        total = await self.bulk_step(machine, operation)
+        while cursor := total.get("cursor"):
+            step = await self.bulk_step(machine, {**operation, "cursor": cursor})
+            for name in ("scanned", "matched", "committed", "ignored", "rejected"):
+                step[name] += total[name]
+            step["rejections"] = (total["rejections"] + step["rejections"])[:3]
+            total = step
+        return total
+
+    async def bulk_step(
+        self, machine: AnyMachine, operation: types.Bulk, *, key: str | None = None
+    ) -> types.BulkOutcomeProcessed:
+        """Carries out one step of `bulk`. Repeat it with the returned cursor while there is one."""
+        result = await self._write("POST", _machine(machine, "bulk"), operation, key)
+        return cast(types.BulkOutcomeProcessed, result)
+
+    # Machines
+
+    async def apply(
+        self, machine: AnyMachine, definition: str | Mapping[str, Any]
+    ) -> types.DefinitionApplied:
+        """Adds a version of a machine, from TOML or JSON text or from a mapping.
+
+        Applying the same definition again changes nothing.
+
+        Raises:
+            InvalidDefinitionError: The definition has errors.
+            ConflictError: The version exists with other content, or is below the latest.
+        """
+        text = definition.encode() if isinstance(definition, str) else encode(definition)
+        kind = "application/json" if text.lstrip().startswith(b"{") else "application/toml"
+        headers = {**self._headers, "Content-Type": kind, "Idempotency-Key": random_id()}
+        request = Request("PUT", _machine(machine), body=text, headers=headers)
+        return cast(types.DefinitionApplied, await self._json(request))
+
+    def list_machines(self) -> AsyncIterator[types.MachineSummary]:
+        """Yields the machines that the caller may read."""
+        return self._pages(path("machines"), "machines")
+
+    async def get_machine(
+        self, machine: AnyMachine, *, version: int | None = None
+    ) -> types.MachineDefinition:
+        """Returns a definition in canonical form, by default the latest version."""
+        return cast(types.MachineDefinition, await self._read(_machine(machine), version=version))
+
+    async def draw_machine(
+        self,
+        machine: AnyMachine,
+        *,
+        format: types.DiagramFormat = "text",
+        version: int | None = None,
+    ) -> str:
+        """Returns a diagram of a machine."""
+        query = {"format": format, "version": version, "consistency": self._consistency}
+        return await self._text(Request("GET", _machine(machine, "diagram"), query))
+
+    async def delete_machine(self, machine: AnyMachine) -> types.DeletionDeletedMachineDeleted:
+        """Deletes a machine. Raises `ConflictError` if it has instances."""
+        result = await self._write("DELETE", _machine(machine))
+        return cast(types.DeletionDeletedMachineDeleted, result)
+
+    def plan_migration(self, machine: AnyMachine) -> AsyncIterator[types.MigrationRow]:
+        """Yields what `migrate` would do with the instances of each version and state."""
+        route = _machine(machine, "migration")
+        return Pager(lambda cursor: self._read(route, cursor=cursor), "rows")
+
+    async def migrate(self, machine: AnyMachine) -> types.MigrationBatch:
+        """Migrates all instances to the latest version. Returns the sum of all batches.
+
+        Instances that cannot be migrated are counted in `failed`, and `failure` has the first.
+        """
+        route = _machine(machine, "migration")
+        total: types.MigrationBatch = await self._write("POST", route)
+        while cursor := total.get("cursor"):
+            step: types.MigrationBatch = await self._write("POST", route, cursor=cursor)
+            step["moved"] += total["moved"]
+            step["failed"] += total["failed"]
+            if failure := total.get("failure"):
+                step["failure"] = failure
+            total = step
+        return total
+
+    # Webhooks
+
+    async def set_webhook(self, name: str, webhook: types.SetWebhook) -> types.WebhookChanged:
+        """Adds a webhook, or replaces its settings. The result of a new one has its `secret`."""
+        return cast(types.WebhookChanged, await self._write("PUT", path("webhooks", name), webhook))
+
+    def list_webhooks(self) -> AsyncIterator[types.WebhookStatus]:
+        """Yields the webhooks, with their state and lag."""
+        return Pager(lambda _: self._read(path("webhooks")), "webhooks")
+
+    async def delete_webhook(self, name: str) -> types.WebhookChanged:
+        """Deletes a webhook and its parked events."""
+        return cast(types.WebhookChanged, await self._write("DELETE", path("webhooks", name)))
+
+    async def rotate_webhook_secret(
+        self, name: str, *, secret: str | None = None, overlap: float | None = None
+    ) -> types.WebhookChanged:
+        """Replaces the secret of a webhook. For `overlap` seconds, both secrets sign messages."""
+        body = present(secret=secret, overlap_ms=None if overlap is None else round(overlap * 1000))
+        result = await self._write("POST", path("webhooks", name, "rotate"), body)
+        return cast(types.WebhookChanged, result)
+
+    def list_parked(self, name: str) -> AsyncIterator[types.ParkedEvent]:
+        """Yields the events that a webhook has given up on."""
+        return self._pages(path("webhooks", name, "parked"), "parked")
+
+    async def redeliver_parked(
+        self, name: str, id: str | None = None, *, all: bool = False
+    ) -> types.ParkedChanged:
+        """Schedules the redelivery of one parked event, or of all."""
+        route, body = path("webhooks", name, "parked", "redeliver"), present(id=id, all=all)
+        return cast(types.ParkedChanged, await self._write("POST", route, body))
+
+    async def discard_parked(
+        self, name: str, id: str | None = None, *, all: bool = False
+    ) -> types.ParkedChanged:
+        """Discards one parked event, or all."""
+        route, body = path("webhooks", name, "parked", "discard"), present(id=id, all=all)
+        return cast(types.ParkedChanged, await self._write("POST", route, body))
+
+    # Access
+
+    async def get_access(self) -> types.Access:
+        """Returns the name and the roles of the caller."""
+        return cast(types.Access, await self._json(Request("GET", path("access"))))
+
+    def list_principals(self) -> AsyncIterator[types.PrincipalRow]:
+        """Yields the principals, with their roles."""
+        return Pager(lambda _: self._read(path("principals")), "principals")
+
+    async def add_principal(
+        self, name: str, roles: Sequence[str], *, token_sha256: str | None = None
+    ) -> types.PrincipalChanged:
+        """Gives roles to the token with this SHA-256 (in hex), or to the certificate `name`."""
+        body = present(roles=roles, token_sha256=token_sha256)
+        result = await self._write("PUT", path("principals", name), body)
+        return cast(types.PrincipalChanged, result)
+
+    async def revoke_principal(self, name: str) -> types.PrincipalChanged:
+        """Revokes a principal. Its open requests end within 5 seconds."""
+        return cast(types.PrincipalChanged, await self._write("DELETE", path("principals", name)))
+
+    async def add_key(self, name: str, public_key: bytes) -> types.PrincipalChanged:
+        """Sets the Ed25519 key (32 bytes) with which a principal signs proposals."""
+        route, body = path("principals", name, "key"), {"public_key": public_key.hex()}
+        return cast(types.PrincipalChanged, await self._write("PUT", route, body))
+
+    async def revoke_key(self, name: str) -> types.PrincipalChanged:
+        """Revokes the signing key of a principal."""
+        result = await self._write("DELETE", path("principals", name, "key"))
+        return cast(types.PrincipalChanged, result)
+
+    async def open_session(self, id: str | None = None) -> types.SessionOpened:
+        """Opens a session, for the `request` of batch lines. The id is 32 hex digits, or random."""
+        result = await self._admin("POST", path("sessions"), {"id": id or random_id()})
+        return cast(types.SessionOpened, result)
+
+    # The cluster
+
+    async def get_cluster(self) -> types.ClusterStatus:
+        """Returns the status of every member, as one node sees it."""
+        # The node waits a second for members that do not respond.
+        return cast(types.ClusterStatus, await self._json(Request("GET", path("cluster"), wait=1)))
+
+    async def transfer_leadership(self, to: int | None = None) -> types.LeadershipTransferred:
+        """Makes another node the leader. Without `to`, an unknown outcome is not retried."""
+        route = path("cluster", "transfer")
+        result = await self._admin("POST", route, present(to=to), idempotent=to is not None)
+        return cast(types.LeadershipTransferred, result)
+
+    async def add_member(self, member: types.AddMember) -> types.MemberAdded:
+        """Adds a node. Without an `id`, an unknown outcome is not retried."""
+        route, has_id = path("cluster", "members"), member.get("id") is not None
+        return cast(types.MemberAdded, await self._admin("POST", route, member, idempotent=has_id))
+
+    async def promote_member(self, node: int) -> types.MemberChanged:
+        """Makes a learner a voter as soon as it has caught up."""
+        result = await self._admin("POST", path("cluster", "members", node, "promote"))
+        return cast(types.MemberChanged, result)
+
+    async def remove_member(self, node: int) -> types.MemberChanged:
+        """Removes a node permanently. An unknown outcome is not retried."""
+        result = await self._admin("DELETE", path("cluster", "members", node), idempotent=False)
+        return cast(types.MemberChanged, result)
+
+    async def get_storage(self) -> types.StorageUsage:
+        """Returns the quota and the retention of the feed, and how much of each is used."""
+        return cast(types.StorageUsage, await self._read(path("storage")))
+
+    async def set_storage(self, change: types.StorageChange) -> types.StorageUsage:
+        """Changes the storage settings that `change` names."""
+        return cast(types.StorageUsage, await self._write("PUT", path("storage"), change))
+
+    async def backup(self, file: str | os.PathLike[str]) -> int:
+        """Saves a backup with every acknowledged write, and returns its size in bytes.
+
+        The file appears, or is replaced, only once it is complete and on disk. A node gets ten
+        minutes to begin its response.
+        """
+        target = Path(file)
+        request = Request("GET", path("backup"), wait=_BACKUP_WAIT, response="stream")
+        with tempfile.TemporaryDirectory(dir=target.parent, prefix=".backup-") as directory:
+            descriptor, partial = tempfile.mkstemp(dir=directory)
+            with os.fdopen(descriptor, "wb") as output:
+                call = Call(self._timeout + _BACKUP_WAIT)
+                attempt = await self._transport.send(request, call)
+                try:
+                    chunks = attempt.chunks()
+                    while True:
+                        try:
+                            chunk = await anext(chunks, None)
+                        except NETWORK_ERRORS as error:
+                            raise call.error(request, attempt.broken(error)) from error
+                        if chunk is None:
+                            break
+                        await asyncio.to_thread(output.write, chunk)
+                finally:
+                    await attempt.close()
+                output.flush()
+                await asyncio.to_thread(os.fsync, descriptor)
+                size = output.tell()
+            os.replace(partial, target)
+        return size
+
+    # Single nodes. Any endpoint may respond, so give the client only the one that you mean.
+
+    async def livez(self, *, exclude: Sequence[str] = ()) -> types.Health:
+        """Runs the liveness checks. Raises `UnavailableError` if no node passes in time."""
+        query = {"verbose": True, "exclude": ",".join(exclude) or None}
+        return cast(types.Health, await self._json(Request("GET", "/livez", query)))
+
+    async def readyz(self, *, exclude: Sequence[str] = ()) -> types.Health:
+        """Runs the readiness checks. Raises `UnavailableError` if no node passes in time."""
+        query = {"verbose": True, "exclude": ",".join(exclude) or None}
+        return cast(types.Health, await self._json(Request("GET", "/readyz", query)))
+
+    async def get_config(self) -> types.NodeConfig:
+        """Returns the settings of a node, with secrets masked."""
+        return cast(types.NodeConfig, await self._json(Request("GET", path("config"))))
+
+    async def set_log_level(self, level: str) -> types.LogLevelChanged:
+        """Changes the log level of a node until it restarts."""
+        result = await self._admin("PUT", path("log-level"), {"level": level})
+        return cast(types.LogLevelChanged, result)
+
+    async def get_metrics(self) -> str:
+        """Returns the metrics of a node in the OpenMetrics text format."""
+        return await self._text(Request("GET", "/metrics"))
+
+    async def list_routes(self) -> types.Index:
+        """Returns the version of a node, and its routes."""
+        return cast(types.Index, await self._json(Request("GET", "/")))
+
+    async def get_openapi(self) -> dict[str, Any]:
+        """Returns the OpenAPI document of a node."""
+        return cast("dict[str, Any]", await self._json(Request("GET", "/openapi.json")))
+
+    # Helpers
+
+    async def _json(self, request: Request) -> Any:
+        return await self._transport.json(request, Call(self._timeout + request.wait))
+
+    async def _text(self, request: Request) -> str:
+        return (await self._transport.send(request, Call(self._timeout))).body.decode()
+
+    async def _read(self, route: str, **query: Any) -> Any:
+        return await self._json(Request("GET", route, {**query, "consistency": self._consistency}))
+
+    def _pages(self, route: str, items: str, **query: Any) -> Pager[Any]:
+        return Pager(lambda cursor: self._read(route, **query, limit=_PAGE, cursor=cursor), items)
+
+    async def _write(
+        self, method: str, route: str, body: object = None, key: str | None = None, **query: Any
+    ) -> Any:
+        headers = {**self._headers, **_JSON, "Idempotency-Key": key_or_random(key)}
+        text = b"" if body is None else encode(body)
+        return await self._json(Request(method, route, query, text, headers))
+
+    async def _admin(
+        self, method: str, route: str, body: object = None, *, idempotent: bool = True
+    ) -> Any:
+        """Sends a write that cannot have an idempotency key."""
+        text = b"" if body is None else encode(body)
+        return await self._json(Request(method, route, {}, text, _JSON, idempotent=idempotent))
+
+
+def _machine(machine: AnyMachine, *segments: str) -> str:
+    return path("machines", name_of(machine), *segments)

@@ -1,0 +1,87 @@
+"""Requests, and the JSON in them."""
+
+import json
+import math
+import re
+import uuid
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, Literal
+from urllib.parse import quote, urlencode
+
+
+@dataclass
+class Request:
+    """One HTTP request, which may be sent to several nodes."""
+
+    method: str
+    path: str
+    query: Mapping[str, Any] = field(default_factory=dict)
+    body: bytes = b""
+    headers: dict[str, str] = field(default_factory=dict)
+    #: The seconds for which a node may hold the request.
+    wait: float = 0
+    #: Whether the request may be sent again after an attempt that may have been applied.
+    idempotent: bool = True
+    #: A "batch" response is of use even if it is cut short. The caller reads a "stream" itself.
+    response: Literal["whole", "batch", "stream"] = "whole"
+
+    def target(self) -> bytes:
+        query = {
+            name: str(value).lower() if isinstance(value, bool) else value
+            for name, value in present(**self.query).items()
+        }
+        return (f"{self.path}?{urlencode(query)}" if query else self.path).encode()
+
+
+def path(*segments: str | int) -> str:
+    """A path below `/v1`."""
+    # A proxy would resolve the ids "." and "..".
+    quoted = (quote(str(segment), safe="") for segment in segments)
+    return "/v1/" + "/".join(s.replace(".", "%2E") if s in (".", "..") else s for s in quoted)
+
+
+def present(**fields: Any) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def duration(seconds: float | None) -> str | None:
+    # The API has no duration of zero.
+    return f"{math.ceil(seconds * 1000)}ms" if seconds else None
+
+
+def random_id() -> str:
+    return uuid.uuid4().hex
+
+
+def key_or_random(key: str | None) -> str:
+    if key is None:
+        return random_id()
+    if not re.fullmatch("[!-~]{1,64}", key):
+        raise ValueError(f"invalid key {key!r}: expected 1 to 64 visible ASCII characters")
+    return key
+
+
+def encode(value: object) -> bytes:
+    """Raises `TypeError` or `ValueError` if the value cannot be written as JSON."""
+    return _ENCODER.encode(value).encode()
+
+
+def _as_dict(value: object) -> dict[Any, Any]:
+    if isinstance(value, Mapping):
+        return dict(value)
+    raise TypeError(f"a value of type {type(value).__name__} cannot be written as JSON")
+
+
+_ENCODER = json.JSONEncoder(
+    ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_as_dict
+)
+
+
+def decode(text: bytes | bytearray) -> dict[str, Any]:
+    """Parses a JSON object. Anything else gives an empty dictionary."""
+    try:
+        value = json.loads(text)
+    except ValueError:
+        return {}
+    return value if isinstance(value, dict) else {}

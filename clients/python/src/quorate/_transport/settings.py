@@ -1,0 +1,76 @@
+"""The settings of a client, from its arguments and the environment."""
+
+import ipaddress
+import os
+import re
+from collections.abc import Sequence
+from urllib.parse import urlsplit
+
+import httpx
+
+_DEFAULT_PORT = 7480
+_DEFAULT_TIMEOUT = 30.0
+_SECONDS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
+_DURATION = r"(\d+(?:\.\d+)?) ?(ms|s|m|h|d) ?"
+
+
+def parse_endpoints(endpoints: str | Sequence[str] | None, *, tls: bool) -> list[httpx.URL]:
+    if endpoints is None:
+        endpoints = os.environ.get("QUORATE_ENDPOINTS") or "127.0.0.1"
+    texts = endpoints.split(",") if isinstance(endpoints, str) else endpoints
+    urls = [_endpoint(text.strip(), tls) for text in texts if text.strip()]
+    if not urls:
+        raise ValueError("the list of endpoints is empty")
+    return urls
+
+
+def _endpoint(text: str, tls: bool) -> httpx.URL:
+    invalid = f"invalid endpoint {text!r}: expected [http:// or https://]HOST[:PORT]"
+    try:
+        url = urlsplit(text if "://" in text else f"{'https' if tls else 'http'}://{text}")
+        has_more = url.path.strip("/") or url.query or url.fragment or url.username
+        if url.scheme in ("http", "https") and url.hostname and not has_more:
+            return httpx.URL(scheme=url.scheme, host=url.hostname, port=url.port or _DEFAULT_PORT)
+    except (ValueError, httpx.InvalidURL) as error:
+        raise ValueError(invalid) from error
+    raise ValueError(invalid)
+
+
+def parse_token(token: str | None, endpoints: Sequence[httpx.URL]) -> str | None:
+    token = (os.environ.get("QUORATE_TOKEN", "") if token is None else token).strip()
+    if not token:
+        return None
+    if not re.fullmatch("[!-~]+", token):
+        raise ValueError("the token must consist of visible ASCII characters")
+    for url in endpoints:
+        if url.scheme == "http" and not _is_loopback(url.host):
+            raise ValueError(f"refusing to send the token unencrypted to {url}; use https://")
+    return token
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
+def parse_timeout(timeout: float | None) -> float:
+    if timeout is None:
+        text = os.environ.get("QUORATE_TIMEOUT")
+        if not text:
+            return _DEFAULT_TIMEOUT
+        if not re.fullmatch(f"({_DURATION})+", text):
+            raise ValueError(f"invalid QUORATE_TIMEOUT {text!r}: expected a duration such as 10s")
+        timeout = sum(float(count) * _SECONDS[unit] for count, unit in re.findall(_DURATION, text))
+    if not timeout > 0:
+        raise ValueError("the timeout must be positive")
+    return timeout
+
+
+def actor_header(actor: str | None) -> dict[str, str]:
+    if actor is None:
+        return {}
+    if not re.fullmatch("[ -~]+", actor.strip()):
+        raise ValueError(f"invalid actor {actor!r}: expected visible ASCII characters")
+    return {"Quorate-Actor": actor.strip()}

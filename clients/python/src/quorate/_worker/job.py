@@ -1,0 +1,62 @@
+"""Jobs, and the handlers that work on them."""
+
+import asyncio
+import contextvars
+import inspect
+import threading
+from collections.abc import Awaitable, Callable, Mapping
+from concurrent.futures import Executor
+from dataclasses import dataclass, field
+from typing import Any, Generic, TypeAlias
+
+from typing_extensions import TypeVar
+
+_ContextT_co = TypeVar("_ContextT_co", bound=Mapping[str, Any], covariant=True, default=Any)
+
+
+@dataclass(frozen=True)
+class Job(Generic[_ContextT_co]):
+    """An instance that a worker has taken. To test a handler, pass it `Job("1", {...})`."""
+
+    id: str
+    #: The context after the take.
+    context: _ContextT_co
+    #: Pass it with any proposal of your own about this job.
+    lease: str = ""
+    #: Set once the handler should give up. Its result is then discarded.
+    cancelled: threading.Event = field(default_factory=threading.Event, repr=False, compare=False)
+
+
+Result: TypeAlias = Mapping[str, Any] | None
+Handler: TypeAlias = Callable[[Job], Awaitable[Result] | Result]
+ErrorHook: TypeAlias = Callable[[BaseException, Job | None], object]
+
+
+async def invoke(handler: Handler, job: Job, threads: Executor) -> object:
+    """Returns what the handler returns or raises. A thread is awaited even after a cancellation."""
+    try:
+        result: object
+        if inspect.iscoroutinefunction(handler):
+            result = handler(job)
+        else:
+            run = contextvars.copy_context().run
+            thread = asyncio.get_running_loop().run_in_executor(threads, run, _catch, handler, job)
+            try:
+                result = await asyncio.shield(thread)
+            except asyncio.CancelledError:
+                # The job keeps its slot for as long as it keeps its thread.
+                if inspect.iscoroutine(unused := await thread):
+                    unused.close()
+                raise
+        # A plain callable, such as a lambda, may return a coroutine.
+        return await result if inspect.isawaitable(result) else result
+    except (Exception, SystemExit, asyncio.CancelledError) as error:
+        return error
+
+
+def _catch(handler: Handler, job: Job) -> object:
+    try:
+        return handler(job)
+    except BaseException as error:
+        # A future cannot carry every exception, for example `StopIteration`.
+        return error

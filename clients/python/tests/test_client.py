@@ -1,0 +1,216 @@
+"""Settings, TLS, trace context, threads, event loops, forks and signals."""
+
+import asyncio
+import gc
+import hashlib
+import shutil
+import signal
+import socket
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+from opentelemetry import trace
+from support import TIMEOUT, fake_node, output, python, read_line, wait_until
+
+import quorate
+from quorate import AsyncClient, Client
+from quorate._transport.settings import parse_endpoints, parse_timeout
+from quorate.testing import Server, find_binary
+
+
+def test_settings_come_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("QUORATE_ENDPOINTS", "a, [::1]:9,http://b:1/")
+    urls = parse_endpoints(None, tls=True)
+    assert [str(url) for url in urls] == ["https://a:7480", "https://[::1]:9", "http://b:1"]
+    for text, seconds in ("500ms", 0.5), ("1m30s", 90):
+        monkeypatch.setenv("QUORATE_TIMEOUT", text)
+        assert parse_timeout(None) == seconds
+    monkeypatch.setenv("QUORATE_TOKEN", "secret\n")
+    with fake_node(200, {"roles": []}) as (address, requests), Client(address) as client:
+        client.get_access()
+    assert requests[0].headers["Authorization"] == "Bearer secret"
+    monkeypatch.setenv("QUORATE_TIMEOUT", "10")
+    with pytest.raises(ValueError, match="QUORATE_TIMEOUT"):
+        Client("localhost")
+
+
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        ({"endpoints": " , "}, "empty"),
+        ({"endpoints": "ftp://a"}, "invalid endpoint"),
+        ({"endpoints": "a:port"}, "invalid endpoint"),
+        ({"endpoints": "http://a/prefix"}, "invalid endpoint"),
+        ({"endpoints": "example.com", "token": "secret"}, "unencrypted"),
+        ({"token": "a secret"}, "visible ASCII"),
+        ({"certs": "missing"}, "cannot load"),
+        ({"timeout": 0}, "positive"),
+        ({"actor": "a\nb"}, "invalid actor"),
+    ],
+)
+def test_invalid_settings_are_refused(settings: dict[str, Any], message: str) -> None:
+    with pytest.raises(ValueError, match=message) as raised:
+        Client(**settings)
+    assert "secret" not in str(raised.value)
+
+
+def test_invalid_arguments_are_refused(client: Client, queue: str) -> None:
+    with pytest.raises(ValueError, match="key"):
+        client.create(queue, key="a\nb")
+    with pytest.raises(ValueError, match="JSON"):
+        client.create(queue, context={"text": float("nan")})
+    with pytest.raises(TypeError):
+        client.propose_all(
+            [{"machine": queue, "id": "a"}, {"machine": queue, "id": "b", "context": {"x": {1}}}]
+        )
+    assert client.count(queue)["total"] == 0
+
+
+def test_certificates_are_verified_and_reloaded(tmp_path: Path) -> None:
+    for args in ["init"], ["client", "stranger"]:
+        subprocess.run([find_binary(), "cert", *args, "--dir", tmp_path], check=True)
+    certs = tmp_path / "client-stranger"
+    with Server(tls=True) as server, Client(server.endpoints, certs=certs) as client:
+        assert server.certs
+        impatient = client.with_options(timeout=0.2)
+        with pytest.raises(quorate.UnavailableError):
+            impatient.get_access()
+        shutil.copy(server.certs / "ca.crt", certs)
+        # The node refuses the certificate. Then the key does not match, and the old pair is kept.
+        with pytest.raises(quorate.UnavailableError):
+            impatient.get_access()
+        shutil.copy(server.certs / "tls.crt", certs)
+        with pytest.raises(quorate.UnavailableError):
+            impatient.get_access()
+        shutil.copy(server.certs / "tls.key", certs)
+        assert client.get_access()["name"] == "dev"
+
+        client.add_principal("dev", ["operator"])
+        client.add_principal("ann", ["reader"], token_sha256=hashlib.sha256(b"t").hexdigest())
+        for name in "tls.crt", "tls.key":
+            (certs / name).unlink()
+        with pytest.raises(quorate.UnauthenticatedError):
+            client.get_access()
+        with Client(server.endpoints, certs=certs, token="t") as ann:
+            with pytest.raises(quorate.ForbiddenError):
+                ann.create("lifecycle")
+
+
+def test_cancelling_a_tls_handshake_closes_the_connection() -> None:
+    async def main(listener: socket.socket) -> None:
+        loop = asyncio.get_running_loop()
+        async with AsyncClient(f"https://127.0.0.1:{listener.getsockname()[1]}") as client:
+            call = asyncio.create_task(client.get_access())
+            with (await loop.sock_accept(listener))[0] as node:
+                await loop.sock_recv(node, 1)
+                call.cancel()
+                while await asyncio.wait_for(loop.sock_recv(node, 4096), TIMEOUT):
+                    pass
+            await asyncio.wait([call])
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setblocking(False)
+        # The garbage collector would close it too, some time.
+        gc.disable()
+        try:
+            asyncio.run(main(listener))
+        finally:
+            gc.enable()
+
+
+def test_the_trace_context_of_the_calling_thread_is_passed_on() -> None:
+    span = trace.NonRecordingSpan(trace.SpanContext(1, 2, False, trace.TraceFlags(1)))
+    with fake_node(200, {"roles": []}) as (address, requests), Client(address) as client:
+        with trace.use_span(span):
+            client.get_access()
+        client.get_access()
+    parents = [request.headers["traceparent"] for request in requests]
+    assert (parents[0], parents[-1]) == (f"00-{1:032}-{2:016}-01", None)
+
+
+def test_many_tasks_share_a_few_connections(server: Server, queue: str) -> None:
+    async def main() -> None:
+        async with AsyncClient(server.endpoints, timeout=TIMEOUT) as client:
+            calls = asyncio.gather(*(client.create(queue) for _ in range(200)))
+            while not calls.done():
+                assert len(client._transport.pool._busy) <= 64
+                await asyncio.wait([calls], timeout=0.005)
+            assert len({created["id"] for created in await calls}) == 200
+
+    asyncio.run(main())
+
+
+def test_a_cancelled_watch_goes_on_without_a_gap(server: Server, queue: str) -> None:
+    async def main() -> None:
+        async with server.async_client() as client, await client.watch(queue) as watch:
+            with pytest.raises(asyncio.TimeoutError):
+                await asyncio.wait_for(anext(watch), 0.01)
+            await client.create(queue, "a")
+            assert (await anext(watch))["id"] == "a"
+
+    asyncio.run(main())
+
+
+def test_closing_ends_a_watch_in_another_thread(client: Client, queue: str) -> None:
+    with ThreadPoolExecutor() as threads:
+        with client.watch(queue) as watch:
+            changes = threads.submit(list, watch)
+            start = watch.position
+            client.create(queue, "a")
+            wait_until(lambda: watch.position != start)
+        assert len(changes.result(TIMEOUT)) == 1
+    client.close()
+    with pytest.raises(RuntimeError):
+        client.count(queue)
+
+
+def test_a_blocking_client_works_within_an_event_loop(client: Client, queue: str) -> None:
+    async def notebook_cell() -> int:
+        return client.count(queue)["total"]
+
+    assert asyncio.run(notebook_cell()) == 0
+
+
+FORK = """
+import gc, os, sys, quorate
+client, queue = quorate.Client(sys.argv[1]), sys.argv[2]
+watch = client.watch(queue)
+client.create(queue, "before")
+if (child := os.fork()) == 0:
+    client.create(queue, "child")
+    watch.close()
+    client.close()
+    gc.collect()
+    sys.exit()
+assert os.waitpid(child, 0)[1] == 0
+client.create(queue, "after")
+print(*(next(watch)["id"] for _ in range(3)))
+"""
+
+
+def test_a_client_works_on_both_sides_of_a_fork(server: Server, queue: str) -> None:
+    assert output("-c", FORK, server.endpoints, queue) == "before child after\n"
+
+
+CTRL_C = """
+import signal, sys, quorate
+signal.signal(signal.SIGINT, signal.default_int_handler)
+client, queue = quorate.Client(sys.argv[1]), sys.argv[2]
+watch = client.watch(queue)
+try:
+    print("waiting")
+    next(watch)
+except KeyboardInterrupt:
+    client.create(queue, "a")
+    print(next(watch)["id"])
+"""
+
+
+def test_ctrl_c_interrupts_a_call_and_leaves_the_client_usable(server: Server, queue: str) -> None:
+    with python("-c", CTRL_C, server.endpoints, queue) as child:
+        assert read_line(child) == "waiting"
+        child.send_signal(signal.SIGINT)
+        assert (read_line(child), child.wait()) == ("a", 0)

@@ -1,0 +1,88 @@
+"""Runs and type-checks the examples and the README."""
+
+import re
+import shutil
+from pathlib import Path
+from typing import Any
+
+import pytest
+from support import ROOT, output, python
+
+import quorate
+
+EXAMPLES = ROOT / "examples"
+BLOCKS = re.findall(r"(?s)```(\w+)\n(.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"))
+
+
+@pytest.mark.usefixtures("environment")
+def test_the_example_worker_finishes_a_job(client: quorate.Client) -> None:
+    assert len((EXAMPLES / "worker.py").read_text().splitlines()) <= 15
+    client.apply("jobs", (EXAMPLES / "jobs.toml").read_text())
+    with python(EXAMPLES / "worker.py") as worker:
+        assert output(EXAMPLES / "producer.py") == "Done HELLO\n"
+        worker.terminate()
+        assert worker.wait() == 0
+
+
+def test_the_readme_prints_what_it_says(
+    quorate_client: quorate.Client, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    """The Python blocks form one program. Its output is the text blocks."""
+    monkeypatch.chdir(tmp_path)
+    shutil.copytree(EXAMPLES, tmp_path, dirs_exist_ok=True)
+    Path("readme.py").write_text("\n".join(code for kind, code in BLOCKS if kind == "python"))
+    assert output("readme.py") == "".join(text for kind, text in BLOCKS if kind == "text")
+    (test,) = (code for _, code in BLOCKS if "def test_" in code)
+    names: dict[str, Any] = {}
+    exec(test, names)
+    names["test_a_new_job_can_start"](quorate_client)
+
+
+MISTAKES = """
+from typing import Any
+from typing_extensions import assert_type
+import quorate
+from jobs import JOBS, JobsContext, JobsState
+
+def handle(job: quorate.Job[JobsContext]) -> None:
+    job.context["customer"]  # wrong
+
+async def main(client: quorate.Client, other: quorate.AsyncClient) -> None:
+    client.propose(JOBS, "1", "finish", {"result": "ok"})
+    client.propose(JOBS, "1", "finnish")  # wrong
+    await other.propose(JOBS, "1", "finnish")  # wrong
+    client.propose(JOBS, "1", "finish", {"outcome": "ok"})  # wrong
+    client.propose(JOBS, "1", "delay", {"ms": "1"})  # wrong
+    client.create(JOBS, context={"priority": 1})  # wrong
+    client.list(JOBS, state="Queue")  # wrong
+    client.wait(JOBS, "1", states=["Done", "Deed"])  # wrong
+    client.worker(JOBS, state="Queued", start="start", done="finish", handler=handle)
+    client.worker(JOBS, state="Queued", start="start", done="finnish", handler=handle)  # wrong
+    assert_type(client.get(JOBS, "1")["state"], JobsState)
+    assert_type(client.take(JOBS, "Queued", "start")[0]["context"], JobsContext)
+    for change in client.watch(JOBS):
+        change["event"]  # wrong
+        if change["outcome"] == "committed":
+            assert_type(change["context"], JobsContext)
+    for result in client.propose_all([], check=False):
+        if result["outcome"] == "error":
+            assert_type(result["applied"], quorate.types.WasApplied)
+
+    client.propose("untyped", "1", "anything", {"any": 1})
+    client.worker("untyped", state="A", start="a", done="b", handler=handle)
+    assert_type(client.get("untyped", "1")["context"], dict[str, Any])
+"""
+
+
+def test_mypy_accepts_the_readme_and_finds_misspelt_names(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    readme, mistakes = tmp_path / "readme.py", tmp_path / "mistakes.py"
+    readme.write_text("\n".join(code for kind, code in BLOCKS if kind == "python"))
+    mistakes.write_text(MISTAKES)
+    monkeypatch.chdir(ROOT)
+    with python("-m", "mypy", "examples/jobs.py", readme, mistakes) as mypy:
+        report = mypy.communicate()[0]
+    wrong = [n for n, line in enumerate(MISTAKES.splitlines(), 1) if line.endswith("# wrong")]
+    found = set(re.findall(r"(\w+\.py:\d+): error", report))
+    assert found == {f"mistakes.py:{number}" for number in wrong}, report

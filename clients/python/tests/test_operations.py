@@ -1,0 +1,239 @@
+"""The operations, against real nodes."""
+
+import contextlib
+import hashlib
+import json
+import pickle
+import re
+import socket
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from support import QUEUE, ROOT, TIMEOUT, fake_node, wait_until
+
+import quorate
+from quorate import Client
+from quorate._transport.request import Request
+from quorate._transport.retry import Call, Transport
+from quorate.testing import Server, find_binary
+
+#: The web console is for browsers.
+CONSOLE = {"redirect_to_console", "get_console", "get_console_file"}
+
+
+def test_every_operation_has_a_method_that_the_server_understands(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    sent = set()
+    send = Transport.send
+
+    async def record(self: Transport, request: Request, call: Call) -> Any:
+        sent.add(f"{request.method.lower()} {request.path}")
+        return await send(self, request, call)
+
+    monkeypatch.setattr(Transport, "send", record)
+    with Server(tls=True) as server, server.client() as client:
+        for use in (use_instances, use_machines, use_webhooks, use_access, use_cluster):
+            use(client.with_options(timeout=TIMEOUT))
+        assert client.backup(tmp_path / "backup") == (tmp_path / "backup").stat().st_size
+    assert [file.name for file in tmp_path.iterdir()] == ["backup"]
+    subprocess.run([find_binary(), "backup", "verify", tmp_path / "backup"], check=True)
+
+    paths = json.loads((ROOT / "../../crates/server/openapi.json").read_bytes())["paths"]
+    unused = {
+        operation["operationId"]
+        for path, methods in paths.items()
+        for method, operation in methods.items()
+        if not any(re.fullmatch(f"{method} {re.sub('{.*?}', '[^/]+', path)}", s) for s in sent)
+    }
+    assert unused == CONSOLE
+
+
+def use_instances(client: Client) -> None:
+    assert client.apply("q", QUEUE.replace("NAME", "q"))["created"]
+    with client.watch("q", state="Done") as watch:
+        client.with_options(actor="bob").create("q", "a", {"text": "x"})
+        (job,) = client.take("q", "Queued", "start", where="ctx.text == 'x'")
+        assert client.wait("q", "a", wait=0)["outcome"] == "timed_out"
+        assert client.propose("q", "a", "finish", lease=job["lease"], explain=True)["explain"]
+        assert next(watch)["id"] == "a"
+    assert client.wait("q", "a", states=["Done", "Failed"])["outcome"] == "reached"
+    assert str(next(client.history("q", "a"))["actor"]).endswith(" for bob")
+    assert [record["revision"] for record in client.history("q", "a", from_revision=3)] == [3]
+    assert [history["id"] for history in client.list_histories("q", state="Done")] == ["a"]
+    assert client.with_options(consistency="stale").get("q", "a")["final"]
+    assert client.delete("q", "a")["state"] == "Done"
+
+    request = f"{client.open_session()['id']}:1"
+    client.propose_all([{"machine": "q", "id": "b", "request": request}])
+    assert len(client.transact([{"machine": "q", "id": "c"}])["steps"]) == 1
+    assert client.propose("q", "d", to="Running", create=True, revision=0).get("created")
+    assert client.delete("q", "d", force="a test")["state"] == "Running"
+    assert [row["id"] for row in client.list("q", state="Queued", older_than=0)] == ["b", "c"]
+    assert client.bulk("q", {"state": "Queued", "event": "start", "limit": 1})["committed"] == 2
+    assert client.count("q", where="ctx.text == ''")["states"]["Running"] == 2
+
+
+def use_machines(client: Client) -> None:
+    assert client.apply("q", {**client.get_machine("q")["definition"], "version": 2})["created"]
+    assert client.get_machine("q", version=1)["version"] == 1
+    assert [row["instances"] for row in client.plan_migration("q")] == [2]
+    assert client.migrate("q")["moved"] == 2
+    assert "digraph" in client.draw_machine("q", format="dot")
+    client.bulk("q", {"all": True, "delete": True, "force": "a test"})
+    client.delete_machine("q")
+    assert [machine["machine"] for machine in client.list_machines()] == ["lifecycle"]
+
+
+def use_webhooks(client: Client) -> None:
+    with fake_node(500, {}) as (address, _):
+        hook = client.set_webhook("hook", {"url": f"http://{address}/", "max_attempts": 1})
+        assert client.rotate_webhook_secret("hook", overlap=1)["secret"] != hook["secret"]
+        client.create("lifecycle", "hooked")
+        wait_until(lambda: next(client.list_webhooks())["parked"])
+        (parked,) = client.list_parked("hook")
+        assert client.discard_parked("hook", parked["id"])["events"] == 1
+        assert client.redeliver_parked("hook", all=True)["events"] == 0
+        client.delete_webhook("hook")
+
+
+def use_access(client: Client) -> None:
+    me = client.get_access()["name"]
+    assert me
+    client.add_principal(me, ["operator"])
+    client.add_principal("ann", ["reader"], token_sha256=hashlib.sha256(b"secret").hexdigest())
+    assert "ann" in [principal["name"] for principal in client.list_principals()]
+    client.revoke_principal("ann")
+
+    key = Ed25519PrivateKey.generate()
+    cluster = client.add_key(me, key.public_key().public_bytes_raw())["cluster"]
+    text = {
+        "purpose": "quorate proposal 1",
+        "cluster": cluster,
+        "by": me,
+        "machine": "lifecycle",
+        "id": "hooked",
+        "proposal": {"event": "start"},
+        "key": "k",
+        "until_ms": int(time.time() + 600) * 1000,
+    }
+    signed = json.dumps(text).encode()
+    with pytest.raises(quorate.ForbiddenError):
+        client.propose_signed(signed, bytes(64))
+    assert client.propose_signed(signed, key.sign(signed))["outcome"] == "committed"
+    client.revoke_key(me)
+
+
+def use_cluster(client: Client) -> None:
+    assert client.livez()["ok"]
+    assert client.readyz(exclude=["disk"])["ok"]
+    assert client.get_config()["node"] == client.list_routes()["node"] == 1
+    assert client.set_log_level("error")["level"] == "error"
+    assert client.get_metrics().endswith("# EOF\n")
+    assert "paths" in client.get_openapi()
+    client.set_storage({"feed_max_age_ms": 86_400_000})
+    assert client.get_storage()["settings"]["feed_max_age_ms"] == 86_400_000
+    assert client.get_cluster()["leader"] == 1
+    with pytest.raises(quorate.QuorateError, match="refused"):
+        client.transfer_leadership(9)
+    with unused_address() as peer:
+        node = client.add_member({"peer": peer, "voter": False, "id": 2})["id"]
+        with pytest.raises(quorate.QuorateError, match="refused"):
+            client.promote_member(9)
+        assert client.remove_member(node)["id"] == node
+
+
+@contextlib.contextmanager
+def unused_address() -> Iterator[str]:
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{reserved.getsockname()[1]}"
+
+
+def test_errors_have_types(client: Client, queue: str) -> None:
+    etag = client.create(queue, "a")["etag"]
+    with pytest.raises(quorate.AlreadyExistsError):
+        client.create(queue, "a")
+    with pytest.raises(quorate.NotFoundError) as missing:
+        client.create("missing")
+    assert isinstance(missing.value, quorate.RejectedError)
+    with pytest.raises(quorate.NotFoundError):
+        client.get(queue, "b")
+    with pytest.raises(quorate.RejectedError) as rejected:
+        client.propose(queue, "a", "finish")
+    copy = pickle.loads(pickle.dumps(rejected.value))
+    assert (copy.code, copy.state, copy.allowed) == ("no_transition", "Queued", ["start"])
+    (job,) = client.take(queue, "Queued", "start")
+    with pytest.raises(quorate.ConflictError):
+        client.propose(queue, "a", "release", etag=etag)
+    client.propose(queue, "a", "release")
+    with pytest.raises(quorate.LeaseLostError):
+        client.propose(queue, "a", "finish", lease=job["lease"])
+    with pytest.raises(quorate.RejectedError) as rejected:
+        client.transact([{"machine": queue, "id": "b"}, {"machine": queue, "id": "a"}])
+    assert rejected.value.step == 1
+    with pytest.raises(quorate.InvalidDefinitionError, match='did you mean "Queued"'):
+        client.apply("x", QUEUE.replace("NAME", "x").replace('initial = "Q', 'initial = "QQ'))
+    with (
+        unused_address() as address,
+        Client(address, timeout=0.1) as lonely,
+        pytest.raises(quorate.UnavailableError),
+    ):
+        lonely.get(queue, "a")
+
+
+def test_a_batch_raises_if_a_line_fails(client: Client, queue: str) -> None:
+    with pytest.raises(quorate.BatchError, match="2 of 3 lines") as raised:
+        client.propose_all({"machine": queue, "id": id} for id in ("a", "a", ""))
+    error = raised.value
+    assert [result["outcome"] for result in error.results] == ["created", "rejected", "error"]
+    assert (error.code, error.applied, list(error.failures)) == ("already_exists", "yes", [1, 2])
+    assert isinstance(error.failures[1], quorate.AlreadyExistsError)
+    assert client.propose_all([]) == []
+
+
+def test_a_repeated_key_creates_one_instance_without_an_id(client: Client, queue: str) -> None:
+    assert client.create(queue, key=queue) == client.create(queue, key=queue)
+    assert client.create(queue)["id"] != client.create(queue)["id"]
+
+
+@pytest.mark.parametrize("id", ["a/b?c#d%2F +", "ü\u2028"])
+def test_ids_may_have_any_characters(client: Client, queue: str, id: str) -> None:
+    with client.watch(queue, id) as watch:
+        client.create(queue, id)
+        assert client.get(queue, id)["id"] == next(watch)["id"] == id
+
+
+def test_lists_and_migrations_cover_all_pages(client: Client, queue: str) -> None:
+    client.propose_all({"machine": queue, "id": str(id)} for id in range(1001))
+    assert len({row["id"] for row in client.list(queue)}) == 1001
+    client.apply(queue, QUEUE.replace("NAME", queue).replace("version = 1", "version = 2"))
+    assert client.migrate(queue)["moved"] == 1001
+
+
+def test_a_history_covers_all_pages(client: Client) -> None:
+    id = client.create("lifecycle")["id"]
+    events = ["start", "stop", "reset"] * 334
+    client.propose_all({"machine": "lifecycle", "id": id, "event": event} for event in events)
+    assert [record["revision"] for record in client.history("lifecycle", id)] == [*range(1, 1004)]
+
+
+def test_a_write_that_is_not_idempotent_is_sent_once() -> None:
+    with fake_node(502, "bad gateway") as (address, requests), Client([address] * 2) as client:
+        with pytest.raises(quorate.UnavailableError) as raised:
+            client.remove_member(2)
+        assert (raised.value.applied, len(requests)) == ("unknown", 1)
+
+
+def test_a_failed_backup_keeps_the_previous_file(tmp_path: Path) -> None:
+    file = tmp_path / "backup"
+    file.write_text("previous")
+    with fake_node(200, "short", length=100) as (address, _), Client(address) as client:
+        with pytest.raises(quorate.UnavailableError):
+            client.backup(file)
+    assert [file.read_text() for file in tmp_path.iterdir()] == ["previous"]

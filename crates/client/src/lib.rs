@@ -71,8 +71,11 @@ pub use request::items::Items;
 pub use request::read::{Instance, ListedInstance, Waited};
 pub use request::take::Job;
 pub use request::write::{Accepted, Proposed};
-pub use retry::breaker::{Breaker, BreakerPolicy, BreakerState};
-pub use retry::policy::{Jitter, RetryPolicy};
+pub use retry::breaker::BreakerPolicy;
+pub use retry::policy::RetryPolicy;
+// For Quorate's own crates and tests.
+#[doc(hidden)]
+pub use retry::{breaker::Breaker, breaker::BreakerState, policy::Jitter};
 #[cfg(all(unix, feature = "test-util"))]
 pub use test_util::{TestCluster, TestClusterBuilder};
 pub use worker::{Worker, WorkerBuilder, WorkerError};

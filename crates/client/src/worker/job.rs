@@ -206,8 +206,8 @@ fn is_lost(error: &ClientError) -> bool {
 }
 
 fn is_bad_data(error: &ClientError) -> bool {
-    error.rejection().is_some_and(|rejection| {
-        matches!(rejection.code, RejectionCode::PayloadInvalid | RejectionCode::TooLarge)
+    error.kind() == ErrorKind::InvalidArgument || error.rejection().is_some_and(|rejection| {
+        matches!(rejection.code, RejectionCode::PayloadInvalid | RejectionCode::InvariantViolated)
     })
 }
 

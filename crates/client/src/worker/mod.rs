@@ -28,7 +28,8 @@ const MAX_TAKE: u32 = 100;
 /// for its last results.
 const LAST_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Takes jobs from a queue and runs a handler for each; see [`Client::worker`](crate::Client::worker).
+/// Takes jobs from a queue, and runs a handler for each. [`Client::worker`](crate::Client::worker)
+/// builds one.
 ///
 /// - It takes only as many jobs as it has free slots, and renews their leases with heartbeats.
 /// - If a lease is lost, it cancels the handler by dropping its future, and proposes nothing more
@@ -196,7 +197,7 @@ impl Run {
         let mut kept: Option<Poller> = None;
         while !stopping.is_cancelled() {
             while jobs.try_join_next().is_some() {}
-            let free = self.settings.concurrency - jobs.len();
+            let free = self.settings.concurrency.saturating_sub(jobs.len());
             if free == 0 {
                 stopping.run_until_cancelled(jobs.join_next()).await;
                 // The other jobs of the same batch end now too.

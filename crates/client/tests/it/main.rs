@@ -5,6 +5,7 @@ mod breaker;
 mod calls;
 mod endpoint;
 mod fake;
+mod guide;
 mod openapi;
 mod requests;
 mod support;

@@ -23,3 +23,26 @@ async fn a_test_cluster_says_why_it_did_not_start() {
     let error = cluster().nodes(0).start().await.unwrap_err();
     assert!(error.to_string().contains("--nodes"), "{error}");
 }
+
+/// Runs itself in a second process, which exits without dropping its cluster.
+#[tokio::test]
+async fn a_test_cluster_ends_with_its_process() {
+    const IS_CHILD: &str = "ABANDON_TEST_CLUSTER";
+    if std::env::var_os(IS_CHILD).is_some() {
+        let _cluster = TestCluster::start().await.unwrap();
+        assert!(std::env::temp_dir().read_dir().unwrap().next().is_some());
+        std::process::exit(42);
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let child = std::process::Command::new(std::env::current_exe().unwrap())
+        .arg("a_test_cluster_ends_with_its_process")
+        .env(IS_CHILD, "1")
+        .env("QUORATE_BIN", quorate_e2e::quorate().unwrap())
+        .env("TMPDIR", directory.path())
+        .output()
+        .unwrap();
+    assert_eq!(child.status.code(), Some(42), "{child:?}");
+    // The data is removed only after the server has exited.
+    let is_empty = || directory.path().read_dir().unwrap().next().is_none();
+    quorate_e2e::wait_until("the data is removed", is_empty).unwrap();
+}

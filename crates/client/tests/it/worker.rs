@@ -15,12 +15,15 @@ machine = "job"
 version = 1
 initial = "Open"
 context.error = { type = "string", default = "" }
+context.brief = { type = "string", default = "", maxLength = 5 }
+events.brief.payload.error = { type = "string", default = "none" }
 events.finish.payload.n = { type = "int", default = 0 }
 events."failed.*".payload.error = { type = "string", maxLength = 1000 }
 states.Open.initial = "Queued"
 states.Open.states.Queued.on.start = "Running"
 states.Running.on.finish = "Done"
 states.Running.on."failed.*" = { target = "Failed", assign.error = "event.error" }
+states.Running.on.brief = { target = "Failed", assign.brief = "event.error" }
 states.Done.type = "final"
 states.Failed.type = "final"
 "#;
@@ -31,6 +34,7 @@ async fn handle(job: Job) -> Result<Value, String> {
         "long" => Err("é".repeat(2_000)),
         "list" => Ok(json!([1])),
         "huge" => Ok(json!({ "n": "x".repeat(2 << 20) })),
+        "large" => Ok(json!({ "n": "x".repeat(200 << 10) })),
         "invalid" => Ok(json!({ "n": "one" })),
         _ => Ok(json!({ "n": 1 })),
     }
@@ -52,6 +56,7 @@ async fn a_bad_handler_fails_only_its_own_job() {
         ("long", format!("Failed \"{}\"", "é".repeat(1_000))),
         ("list", "Failed \"the handler's result is not an object".to_owned()),
         ("huge", "Failed \"the handler's result exceeds".to_owned()),
+        ("large", "Failed".to_owned()),
         ("invalid", "Failed \"payload_invalid".to_owned()),
         ("good", "Done".to_owned()),
     ];
@@ -70,7 +75,15 @@ async fn a_bad_handler_fails_only_its_own_job() {
     };
     worker.handler(handle).run_until(check).await.unwrap();
     let errors = std::iter::from_fn(|| errors.try_recv().ok());
-    assert_eq!(errors.filter(|error| matches!(error, WorkerError::Handler { .. })).count(), 5);
+    assert_eq!(errors.filter(|error| matches!(error, WorkerError::Handler { .. })).count(), 6);
+
+    // The message fits the payload, but not the field to which it is assigned.
+    client.delete("job", "long").await.unwrap();
+    client.create("job", ()).id("long").await.unwrap();
+    let worker = client.worker("job", "Open", "start", "finish").error("brief").handler(handle);
+    let failed = async { assert!(end_of(client, "long").await.starts_with("Failed")) };
+    worker.run_until(failed).await.unwrap();
+    assert_eq!(client.get("job", "long").await.unwrap().context["brief"], "none");
 }
 
 #[tokio::test]

@@ -23,8 +23,8 @@ use crate::retry::policy::{Jitter, RetryPolicy, may_retry};
 ///
 /// # Errors
 ///
-/// Every operation can fail with a [`ClientError`]. So does a write that the machine rejects, unless
-/// it is made through [`Client::raw`].
+/// Every operation can fail with a [`ClientError`]. So does a write that the machine rejects,
+/// unless it is made through [`Client::raw`].
 ///
 /// # Cancellation
 ///

@@ -151,7 +151,8 @@ pub enum ErrorKind {
     Unauthenticated,
     /// The caller lacks a role.
     Forbidden,
-    /// The cluster is unreachable or overloaded. A write [may have been applied](ClientError::applied).
+    /// The cluster is unreachable or overloaded. A write
+    /// [may have been applied](ClientError::applied).
     Unavailable,
     /// The changes that a watch or a history needs are no longer kept.
     Compacted,

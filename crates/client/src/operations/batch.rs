@@ -327,7 +327,7 @@ fn parse(
     {
         let count = responses.len() as u64;
         let error = match serde_json::from_slice(text) {
-            Ok(LineResponse { line, result: response })
+            Ok(LineResponse { line, result: response, .. })
                 if line == count + 1 && responses.len() < sent =>
             {
                 responses.push(response);

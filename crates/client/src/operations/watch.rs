@@ -99,8 +99,8 @@ impl Watch {
         Ok(self)
     }
 
-    /// How far the feed has been read. A watch that starts [`from`](crate::request::Subscribe::from)
-    /// here misses no change.
+    /// How far the feed has been read. A watch that starts
+    /// [`from`](crate::request::Subscribe::from) here misses no change.
     pub fn position(&self) -> Option<Position> {
         let Some(Start::After(position)) = self.from else { return None };
         self.first.is_none().then_some(position)

@@ -6,7 +6,8 @@
 macro_rules! write_options {
     () => {
         /// Sets the idempotency key, of 1 to 64 printable ASCII characters. A later request with
-        /// the same key gets the same response, even if that was a rejection. Default: a random key.
+        /// the same key gets the same response, even if that was a rejection. The default is
+        /// a random key.
         pub fn key(mut self, key: impl Into<String>) -> Self {
             self.draft.options.request_id = Some(crate::RequestId::Key(key.into()));
             self

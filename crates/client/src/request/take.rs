@@ -64,8 +64,8 @@ impl Client {
     /// Proposes an event to the first instances in a state that can take it, and returns them with
     /// a lease on each. The result is empty if there are none.
     ///
-    /// A [`worker`](Self::worker) does this in a loop, and looks after the leases. If you cancel the
-    /// request, it may have taken jobs, which return to the queue when their leases end.
+    /// A [`worker`](Self::worker) does this in a loop, and looks after the leases. If you cancel
+    /// the request, it may have taken jobs, which return to the queue when their leases end.
     pub fn take<M: Machine>(
         &self,
         machine: M,

@@ -206,9 +206,13 @@ fn is_lost(error: &ClientError) -> bool {
 }
 
 fn is_bad_data(error: &ClientError) -> bool {
-    error.kind() == ErrorKind::InvalidArgument || error.rejection().is_some_and(|rejection| {
-        matches!(rejection.code, RejectionCode::PayloadInvalid | RejectionCode::InvariantViolated)
-    })
+    error.kind() == ErrorKind::InvalidArgument
+        || error.rejection().is_some_and(|rejection| {
+            matches!(
+                rejection.code,
+                RejectionCode::PayloadInvalid | RejectionCode::InvariantViolated
+            )
+        })
 }
 
 fn panicked(error: JoinError) -> Verdict {

@@ -1,5 +1,5 @@
-//! Batches and pipelines, against a scripted server. `e2e/tests/it/clients/retries.rs` has the
-//! scenarios that all three clients share.
+//! Batches and pipelines, against a scripted server. `clients/retries.toml` has the cases that all
+//! clients share.
 
 use quorate_api::batch::{LineResult, Mutation};
 use quorate_api::problem::WasApplied;

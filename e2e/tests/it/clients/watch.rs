@@ -1,90 +1,96 @@
-//! The watch of the Python and TypeScript clients leaves a node that no longer serves it, and fails
-//! when no node is left.
+//! A watch misses no change: not at its start, not after a list, and not when its node goes away.
 
-use std::io::{BufRead, BufReader};
-use std::path::Path;
-use std::process::{Command, Stdio};
-use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::io::Write;
+use std::sync::{Arc, Mutex};
 
-use quorate_e2e::Cluster;
+use quorate_e2e::{Cluster, wait_until};
+use serde_json::{Value, json};
 
-const PYTHON: &str = r#"
-from quorate import Client, QuorateError
-try:
-    for event in Client(timeout=15).watch("lifecycle"):
-        print(event["id"], flush=True)
-except QuorateError as error:
-    print(error.code, flush=True)
-"#;
+use super::harness::driver::{Driver, each};
+use super::harness::proxy;
+use super::harness::queue::{LONG_LEASE, Queue};
+use super::harness::server::Server;
 
-const JAVASCRIPT: &str = r#"
-import { Client } from "./quorate.js";
-try {
-  for await (const event of new Client(undefined, { timeoutMs: 15000 }).watch({ machine: "lifecycle" })) console.log(event.id);
-} catch (error) {
-  console.log(error.code);
-}
-"#;
+for_all_clients!(
+    a_watch_is_connected_when_the_call_returns,
+    list_and_watch_leaves_no_gap,
+    a_watch_leaves_a_removed_node_and_reports_an_outage,
+);
 
-const LINE_TIMEOUT: Duration = Duration::from_secs(90);
-
-#[test]
-#[ignore = "needs python3"]
-fn the_python_watch_leaves_a_removed_node_and_reports_an_outage() {
-    check("python", Command::new("python3").args(["-B", "-c", PYTHON]));
-}
-
-#[test]
-#[ignore = "needs node"]
-fn the_typescript_watch_leaves_a_removed_node_and_reports_an_outage() {
-    check("typescript", Command::new("node").args(["--input-type=module", "-e", JAVASCRIPT]));
-}
-
-/// Kills the script if the test fails.
-struct Script(std::process::Child);
-
-impl Drop for Script {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-fn check(language: &str, command: &mut Command) {
-    let mut cluster = Cluster::start(3).unwrap();
-    (0..3).for_each(|node| cluster.wait_ready(node).unwrap());
-    let create = |cluster: &Cluster, id: &str| {
-        let output = cluster.cli(&["create", &format!("lifecycle/{id}")]).unwrap();
-        assert!(output.status.success(), "{output:?}");
-    };
-    command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../clients").join(language));
-    command.env("QUORATE_ENDPOINTS", cluster.endpoints()).stdout(Stdio::piped());
-    let mut script = Script(command.spawn().unwrap());
-    let stdout = BufReader::new(script.0.stdout.take().unwrap());
-    let (sender, lines) = mpsc::sync_channel(1_000);
-    std::thread::spawn(move || {
-        stdout.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+fn a_watch_is_connected_when_the_call_returns(clients: &[&'static str]) {
+    let cluster = Cluster::start(1).unwrap();
+    each(clients, |client| {
+        let queue = Queue::new(client, &cluster.endpoints(), LONG_LEASE);
+        let refused = queue.client.call("watch", json!({ "machine": "typo" }));
+        assert_eq!(refused.unwrap_err()["code"], "machine_not_found");
+        queue.create(0);
+        queue.client.call("watch", json!({ "machine": queue.machine })).unwrap();
+        queue.create(1);
+        assert_eq!(next_ids(&queue.client, 1), ["1"]);
+        let next = queue.client.begin("next", json!({ "count": 1 }));
+        assert_eq!(queue.client.cancel(next), Err(json!({ "cancelled": true })));
     });
-    let next = || loop {
-        let line = lines.recv_timeout(LINE_TIMEOUT).unwrap();
-        if !line.starts_with("early") {
-            return line;
-        }
-    };
-    // The watch starts at the first endpoint, and sees only what happens after it has connected.
-    let begin = Instant::now();
-    for number in 0.. {
-        create(&cluster, &format!("early{number}"));
-        if lines.recv_timeout(Duration::from_millis(200)).is_ok() {
-            break;
-        }
-        assert!(begin.elapsed() < LINE_TIMEOUT, "the watch does not start");
-    }
-    let removed = cluster.cli(&["cluster", "remove", "1"]).unwrap();
-    assert!(removed.status.success(), "{removed:?}");
-    create(&cluster, "later");
-    assert_eq!(next(), "later");
+}
+
+/// A proxy creates an instance after each page has been read, and before the client gets it.
+fn list_and_watch_leaves_no_gap(clients: &[&'static str]) {
+    /// More than the largest page.
+    const JOBS: usize = 1_001;
+    let cluster = Cluster::start(1).unwrap();
+    each(clients, |client| {
+        let queue = Queue::new(client, &cluster.endpoints(), LONG_LEASE);
+        queue.create_all(0..JOBS);
+        let Queue { machine, client, observer } = queue;
+        let added = Arc::new(Mutex::new(Vec::new()));
+        let (node, shared, name) = (cluster.api(0).to_owned(), Arc::clone(&added), machine.clone());
+        let proxy = Server::start(move |request, stream| {
+            if !request.path().ends_with("/instances") {
+                return proxy::pass(&node, request, stream);
+            }
+            let (page, mut added) = (proxy::fetch(&node, request)?, shared.lock().unwrap());
+            // This id sorts first, so no later page has it.
+            let id = format!("-{}", added.len());
+            observer.call("create", json!({ "machine": name, "id": id })).unwrap();
+            added.push(id);
+            stream.write_all(page.as_bytes())
+        });
+        client.connect(json!({ "endpoints": proxy.address }));
+        let listed = ids(&client.call("list_and_watch", json!({ "machine": machine })).unwrap());
+        assert!((0..JOBS).all(|id| listed.contains(&id.to_string())), "{listed:?}");
+        let added = added.lock().unwrap().clone();
+        assert!(added.len() > 1, "the list has only one page");
+        assert_eq!(next_ids(&client, added.len()), added);
+    });
+}
+
+fn a_watch_leaves_a_removed_node_and_reports_an_outage(clients: &[&'static str]) {
+    let mut cluster = Cluster::start(3).unwrap();
+    let (endpoints, filter) = (cluster.endpoints(), json!({ "machine": "lifecycle" }));
+    // The watch starts at the first endpoint.
+    let drivers = each(clients, |client| {
+        let driver = Driver::connected(client, &endpoints);
+        driver.call("watch", filter.clone()).unwrap();
+        driver
+    });
+    cluster.remove(0).unwrap();
+    drivers[0].call("create", json!({ "machine": "lifecycle", "id": "later" })).unwrap();
+    each(&drivers, |driver| {
+        assert_eq!(next_ids(driver, 1), ["later"]);
+        driver.call("connect", json!({ "endpoints": endpoints, "timeout_ms": 1_000 })).unwrap();
+        wait_until("the watch starts", || driver.call("watch", filter.clone()).is_ok()).unwrap();
+    });
     (0..3).for_each(|node| cluster.kill(node).unwrap());
-    assert_eq!(next(), "no_response");
+    each(&drivers, |driver| {
+        let error = driver.call("next", json!({ "count": 1 })).unwrap_err();
+        assert!(error["code"] == "no_response" && error["applied"] == "no", "{error}");
+    });
+}
+
+#[track_caller]
+fn next_ids(driver: &Driver, count: usize) -> Vec<String> {
+    ids(&driver.call("next", json!({ "count": count })).unwrap())
+}
+
+fn ids(items: &Value) -> Vec<String> {
+    items.as_array().unwrap().iter().map(|item| item["id"].as_str().unwrap().to_owned()).collect()
 }

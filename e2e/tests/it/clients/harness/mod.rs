@@ -1,0 +1,7 @@
+//! What the tests of the clients share.
+
+pub(super) mod driver;
+pub(super) mod proxy;
+pub(super) mod queue;
+mod rust_driver;
+pub(super) mod server;

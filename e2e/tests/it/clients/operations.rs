@@ -1,0 +1,173 @@
+//! The common operations have the same results in all clients, even when the leader fails.
+
+use quorate_e2e::fault::process::signal;
+use quorate_e2e::{Cluster, http, wait_until};
+use serde_json::{Value, json};
+
+use super::harness::driver::{Driver, each};
+
+for_all_clients!(
+    operations_survive_leader_kills,
+    a_batch_has_one_result_per_line_when_the_leader_stops,
+    a_batch_has_one_result_per_line_when_the_leader_pauses,
+);
+
+const JOB: &str = r#"
+format = 1
+machine = "$machine"
+version = 1
+initial = "Queued"
+context.url = { type = "string" }
+[states.Queued]
+on.start = "Running"
+[states.Running]
+on.finish = "Done"
+[states.Done]
+type = "final"
+"#;
+
+fn operations_survive_leader_kills(clients: &[&'static str]) {
+    let mut cluster = Cluster::start(3).unwrap();
+    let drivers = each(clients, |client| {
+        let driver = Driver::connected(client, &cluster.endpoints());
+        let definition = JOB.replace("$machine", &machine(&driver));
+        let applied = call(&driver, "apply", json!({ "definition": definition })).unwrap();
+        assert_eq!(applied["created"], true, "{applied}");
+        call(&driver, "watch", json!({})).unwrap();
+        (0..10).for_each(|id| create(&driver, id));
+        driver
+    });
+    let killed = cluster.leader().unwrap();
+    cluster.kill(killed).unwrap();
+    let next = |driver: &Driver, count: usize| -> Vec<Value> {
+        serde_json::from_value(driver.call("next", json!({ "count": count })).unwrap()).unwrap()
+    };
+    let first_changes = each(&drivers, |driver| {
+        (10..30).for_each(|id| create(driver, id));
+        check_operations(driver);
+        next(driver, 20)
+    });
+
+    // The watch must deliver each change once and in order, even if its node dies in between.
+    cluster.start_node(killed).unwrap();
+    let leader = cluster.leader().unwrap();
+    cluster.kill(leader).unwrap();
+    for (driver, mut changes) in drivers.iter().zip(first_changes) {
+        changes.extend(next(driver, 31));
+        let mut positions: Vec<_> = changes.iter().map(|change| &change["position"]).collect();
+        let created = changes.iter().filter(|change| change["outcome"] == "created").count();
+        positions.dedup();
+        let context = format!("{}: {changes:?}", driver.name);
+        assert_eq!((changes.len(), positions.len(), created), (51, 51, 30), "{context}");
+        assert_eq!(changes[0]["context"]["url"], "u", "{context}");
+    }
+}
+
+fn machine(driver: &Driver) -> String {
+    driver.name.replace('-', "_")
+}
+
+/// Makes a call about the client's own machine.
+#[track_caller]
+fn call(driver: &Driver, name: &'static str, mut args: Value) -> Result<Value, Value> {
+    args["machine"] = machine(driver).into();
+    driver.call(name, args)
+}
+
+fn create(driver: &Driver, id: usize) {
+    let key = format!("{}-{id}", driver.name);
+    let job = json!({ "id": id.to_string(), "context": { "url": "u" }, "key": key });
+    let created = call(driver, "create", job.clone()).unwrap();
+    assert_eq!((&created["outcome"], &created["id"]), (&json!("created"), &job["id"]));
+    if id % 10 == 5 {
+        assert_eq!(call(driver, "create", job), Ok(created), "the same key gets the same response");
+    }
+}
+
+fn check_operations(driver: &Driver) {
+    let rejection = |name, args| {
+        let error = call(driver, name, args).unwrap_err();
+        assert_eq!(error["rejected"], true, "{error}");
+        error["code"].clone()
+    };
+    assert_eq!(rejection("propose", json!({ "id": "1", "event": "finish" })), "no_transition");
+    let stale = json!({ "id": "1", "event": "start", "revision": 7 });
+    assert_eq!(rejection("propose", stale), "conflict");
+    let duplicate = json!({ "id": "1", "context": { "url": "u" } });
+    assert_eq!(rejection("create", duplicate), "already_exists");
+    let misspelt = json!({ "machine": "typo", "id": "1" });
+    assert_eq!(driver.call("create", misspelt.clone()).unwrap_err()["code"], "machine_not_found");
+    let unknown = driver.call("get", misspelt).unwrap_err();
+    assert!(unknown["code"] == "machine_not_found" && unknown["applied"] == "no", "{unknown}");
+    let unnamed = driver.call("create", json!({ "machine": "lifecycle" })).unwrap();
+    let read = driver.call("get", json!({ "machine": "lifecycle", "id": unnamed["id"] }));
+    assert_eq!(read.unwrap()["revision"], 1);
+
+    let take = json!({ "state": "Queued", "event": "start", "wait_ms": 5000 });
+    let taken = call(driver, "take", take).unwrap();
+    assert_eq!((&taken[0]["id"], &taken[1]), (&json!("0"), &Value::Null), "{taken}");
+    let take = json!({ "state": "Running", "event": "finish", "wait_ms": 0, "max": 5 });
+    assert_eq!(call(driver, "take", take.clone()).unwrap()[0]["id"], "0");
+    assert_eq!(call(driver, "take", take), Ok(json!([])));
+    let late = json!({ "id": "0", "event": "finish", "lease": taken[0]["lease"] });
+    assert_eq!(rejection("propose", late), "lease_lost");
+
+    let line =
+        |id: usize| json!({ "machine": machine(driver), "id": id.to_string(), "event": "start" });
+    let lines: Vec<Value> = (0..20).map(line).collect();
+    let results = driver.call("propose_all", json!({ "lines": lines })).unwrap();
+    let outcomes: Vec<_> = results.as_array().unwrap().iter().map(|one| &one["outcome"]).collect();
+    assert_eq!(
+        (outcomes.len(), outcomes[0], outcomes[19]),
+        (20, &json!("rejected"), &json!("committed"))
+    );
+    let rows = call(driver, "list", json!({ "state": "Running" })).unwrap();
+    assert_eq!(rows.as_array().unwrap().len(), 19);
+    let counts = call(driver, "count", json!({}));
+    assert_eq!(counts, Ok(json!({ "Queued": 10, "Running": 19, "Done": 1 })));
+}
+
+fn a_batch_has_one_result_per_line_when_the_leader_stops(clients: &[&'static str]) {
+    check_batch(clients, "TERM");
+}
+
+fn a_batch_has_one_result_per_line_when_the_leader_pauses(clients: &[&'static str]) {
+    check_batch(clients, "STOP");
+}
+
+/// Regression test: when the leader stopped during `propose_all`, the result was too short, or its
+/// items were out of order.
+fn check_batch(clients: &[&'static str], fault: &str) {
+    let cluster = Cluster::start(3).unwrap();
+    let leader = cluster.leader().unwrap();
+    let endpoints = [0, 1, 2].map(|step| cluster.endpoint((leader + step) % 3)).join(",");
+    let drivers = each(clients, |client| Driver::connected(client, &endpoints));
+    // The lines of one instance are applied one after the other, so the batch lasts long enough for
+    // the fault.
+    let events = [None].into_iter().chain(["start", "stop", "reset"].map(Some).into_iter().cycle());
+    let events: Vec<_> = events.take(250).flat_map(|event| [event; 10]).collect();
+    let batches = each(&drivers, |driver| {
+        let lines = events.iter().zip((0..10).cycle()).map(|(event, id)| {
+            json!({ "machine": "lifecycle", "id": format!("{}-{id}", driver.name), "event": event })
+        });
+        driver.begin("propose_all", json!({ "lines": lines.collect::<Vec<_>>() }))
+    });
+    for client in clients {
+        let path = format!("/v1/machines/lifecycle/instances/{client}-9");
+        wait_until("the batch has begun", || http::is_ok(cluster.api(leader), &path)).unwrap();
+    }
+    signal(cluster.pid(leader).unwrap(), fault).unwrap();
+    for (driver, batch) in drivers.iter().zip(batches) {
+        let results = driver.finish(batch).unwrap();
+        assert_eq!(results.as_array().unwrap().len(), events.len(), "{}", driver.name);
+        for (number, event) in events.iter().enumerate() {
+            let (result, expected) = (&results[number], (&json!(event), &json!(number / 10 + 1)));
+            assert_eq!(
+                (&result["event"], &result["revision"]),
+                expected,
+                "{}: {result}",
+                driver.name
+            );
+        }
+    }
+}

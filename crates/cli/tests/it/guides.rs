@@ -1,6 +1,7 @@
 //! Follows the README and the tutorials, and checks the scripts and settings in the other guides.
 
 use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
 
 use crate::documentation::{examples, page, run, shell};
 use crate::support::dev::Dev;
@@ -44,6 +45,67 @@ fn the_first_tutorial_works() {
         }
     }
     run(examples, dir.path(), &dev.endpoints);
+}
+
+/// Kills its process when dropped.
+struct Worker(Child);
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Follows the worker tutorial in `dir`. The last script of the section `language` starts the
+/// worker, with `tools` in its `PATH`.
+fn follow_the_worker_tutorial(language: &str, dir: &Path, tools: &Path) {
+    assert!(tools.exists(), "{} is missing; run .ci/install-tools", tools.display());
+    let dev = Dev::start(1, &dir.join("data"));
+    let mut before = examples("workers.md", dir);
+    let first_wait = before.iter().position(|it| it.command.starts_with("quorate wait"));
+    let after = before.split_off(first_wait.expect("the tutorial waits for a job"));
+    run(before, dir, &dev.endpoints);
+
+    let page = page("workers.md");
+    let section = page.split("\n##").find(|it| it.starts_with(&format!("# {language}\n")));
+    let scripts = blocks(section.expect("the language has a section"));
+    let (_, script) = scripts.filter(|(kind, _)| *kind == "sh").last().expect("a script");
+    let (preparation, start) = script.rsplit_once('\n').expect("a script of several lines");
+    let inherited = std::env::var("PATH").expect("PATH is set");
+    let path = format!("{}:{inherited}", tools.display());
+    let preparation = format!("set -e; PATH=${{PATH%%:*}}:'{path}'\n{preparation}");
+    shell(&preparation, dir, &dev.endpoints).check(0, &[]);
+
+    let mut command = Command::new("sh");
+    command.args(["-c", &format!("exec {start}")]).current_dir(dir);
+    command.env("PATH", path).env("QUORATE_ENDPOINTS", &dev.endpoints);
+    let _worker = Worker(command.spawn().expect("a shell runs"));
+    run(after, dir, &dev.endpoints);
+}
+
+#[test]
+#[ignore = "needs the Python client"]
+fn the_worker_tutorial_works_in_python() {
+    let dir = tempfile::tempdir().expect("a directory");
+    follow_the_worker_tutorial("Python", dir.path(), &repository().join("target/clients/venv/bin"));
+}
+
+#[test]
+#[ignore = "needs node and the TypeScript client"]
+fn the_worker_tutorial_works_in_typescript() {
+    let dir = tempfile::tempdir().expect("a directory");
+    // This stands for `npm install`, which would need the network.
+    let (client, modules) =
+        (repository().join("clients/typescript"), dir.path().join("node_modules"));
+    write(dir.path(), "package.json", r#"{"type": "module"}"#);
+    std::fs::create_dir(&modules).expect("the directory can be written");
+    for (name, target) in
+        [("quorate", ""), ("@types", "node_modules/@types"), (".bin", "node_modules/.bin")]
+    {
+        std::os::unix::fs::symlink(client.join(target), modules.join(name)).expect("a link");
+    }
+    follow_the_worker_tutorial("TypeScript", dir.path(), &modules.join(".bin"));
 }
 
 #[test]

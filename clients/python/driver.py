@@ -1,6 +1,6 @@
 """The driver of the conformance tests; ../README.md has its protocol.
 
-Usage: driver.py sync|asyncio
+Usage: driver.py [sync|asyncio]
 """
 
 import asyncio
@@ -250,7 +250,7 @@ class SyncDriver(Driver):
 
 
 if __name__ == "__main__":
-    if sys.argv[1:] == ["sync"]:
+    if sys.argv[1:] in ([], ["sync"]):
         SyncDriver().serve()
     elif sys.argv[1:] == ["asyncio"]:
         asyncio.run(AsyncDriver().serve())

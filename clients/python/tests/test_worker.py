@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from support import QUEUE, TIMEOUT, python, read_line, wait_until
+from support import QUEUE, TIMEOUT, output, python, read_line, wait_until
 
 import quorate
 from quorate import Client, Job
@@ -168,6 +168,32 @@ def test_cancelling_run_cancels_the_handlers_and_releases_their_jobs(
             assert result["outcome"] == "reached"
 
     asyncio.run(main())
+
+
+ORPHAN = """
+import sys, threading, quorate
+
+def work():
+    threading.main_thread().join()
+    try:
+        worker.run()
+    except RuntimeError as error:
+        print(error)
+
+worker = quorate.Client(sys.argv[1]).worker(
+    sys.argv[2], state="Queued", start="start", done="finish", error="fail", handler=print,
+    on_error=lambda *_: worker.stop(),
+)
+threading.Thread(target=work).start()
+"""
+
+
+def test_a_job_does_not_fail_because_no_thread_can_be_started(
+    server: Server, client: Client, queue: str
+) -> None:
+    client.create(queue, "a")
+    assert "shutdown" in output("-c", ORPHAN, server.endpoints, queue)
+    assert client.get(queue, "a")["state"] != "Failed"
 
 
 WORKER = """

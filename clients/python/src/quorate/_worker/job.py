@@ -34,13 +34,16 @@ ErrorHook: TypeAlias = Callable[[BaseException, Job | None], object]
 
 async def invoke(handler: Handler, job: Job, threads: Executor) -> object:
     """Returns what the handler returns or raises. A thread is awaited even after a cancellation."""
+    thread = None
+    if not inspect.iscoroutinefunction(handler):
+        # This raises once the main thread has ended, which is not the fault of the job.
+        run = contextvars.copy_context().run
+        thread = asyncio.get_running_loop().run_in_executor(threads, run, _catch, handler, job)
     try:
         result: object
-        if inspect.iscoroutinefunction(handler):
+        if thread is None:
             result = handler(job)
         else:
-            run = contextvars.copy_context().run
-            thread = asyncio.get_running_loop().run_in_executor(threads, run, _catch, handler, job)
             try:
                 result = await asyncio.shield(thread)
             except asyncio.CancelledError:

@@ -106,7 +106,7 @@ impl ClientConfig {
     /// | `QUORATE_ENDPOINTS` | Nodes, separated by commas | `127.0.0.1:7480` |
     /// | `QUORATE_TOKEN` | A bearer token | none |
     /// | `QUORATE_CERTS` | A directory with `ca.crt`, and optionally `tls.crt` and `tls.key` | no TLS |
-    /// | `QUORATE_TIMEOUT` | How long a call [keeps trying](Self::with_persistence), e.g. `500ms` | `30s` |
+    /// | `QUORATE_TIMEOUT` | How long a call [keeps trying](Self::with_retry_timeout), e.g. `500ms` | `30s` |
     ///
     /// # Errors
     ///
@@ -126,14 +126,14 @@ impl ClientConfig {
         Ok(ClientConfig {
             token: text("QUORATE_TOKEN").map(|token| Token::parse(&token)).transpose()?,
             tls: value("QUORATE_CERTS").map(|path| ClientTls::open(path.as_ref())).transpose()?,
-            ..config.with_persistence(timeout.unwrap_or(DEFAULT_TIMEOUT))
+            ..config.with_retry_timeout(timeout.unwrap_or(DEFAULT_TIMEOUT))
         })
     }
 
     /// Makes calls retry until `timeout` has passed, however many attempts that takes. Sets
     /// [`call_timeout`](Self::call_timeout), and lifts the limit in [`retry`](Self::retry).
     #[must_use]
-    pub fn with_persistence(mut self, timeout: Duration) -> ClientConfig {
+    pub fn with_retry_timeout(mut self, timeout: Duration) -> ClientConfig {
         self.retry.max_attempts = u32::MAX;
         self.with_call_timeout(timeout)
     }

@@ -131,7 +131,7 @@ impl TestClusterBuilder {
             )));
         };
         let endpoints = Endpoint::parse_list(endpoints).map_err(io::Error::other)?;
-        let config = ClientConfig::new(endpoints).with_persistence(CALL_TIMEOUT);
+        let config = ClientConfig::new(endpoints).with_retry_timeout(CALL_TIMEOUT);
         let client = Client::new(config.clone()).map_err(io::Error::other)?;
         Ok(TestCluster { config, client, _supervisor: supervisor })
     }

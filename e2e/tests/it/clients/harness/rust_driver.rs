@@ -213,7 +213,7 @@ fn connect(args: &Value) -> Client {
     let endpoints = Endpoint::parse_list(args["endpoints"].as_str().unwrap()).unwrap();
     let mut config = ClientConfig::new(endpoints);
     if let Some(timeout) = millis(&args["timeout_ms"]) {
-        config = config.with_persistence(timeout);
+        config = config.with_retry_timeout(timeout);
     }
     config.tls = args["certs"].as_str().map(|dir| ClientTls::open(Path::new(dir)).unwrap());
     config.token = args["token"].as_str().map(|token| Token::parse(token).unwrap());

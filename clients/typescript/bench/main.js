@@ -1,4 +1,4 @@
-// Compares the worker with pg-boss: how fast one Node process drains a queue of jobs that do nothing.
+// Compares the worker with pg-boss: how fast one Node process drains a queue of no-op jobs.
 // See "Job queues in Node" in docs/performance.md.
 
 import { parseArgs } from "node:util";

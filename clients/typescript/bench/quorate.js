@@ -1,6 +1,6 @@
 import { startServer } from "../dist/node/testing.js";
 
-/** Like a queue of pg-boss by default: priorities, a lease of 15 minutes, two retries, retention. */
+/** Like a default queue of pg-boss: priorities, a lease of 15 minutes, two retries, retention. */
 const DEFINITION = `
 format = 1
 machine = "bench"

@@ -58,8 +58,9 @@ export interface ClientOptions {
   /** A bearer token. Defaults to `QUORATE_TOKEN`. It is never sent to another host without TLS. */
   token?: string | undefined;
   /**
-   * Node only: enables TLS with the files in this directory: `ca.crt` and, for a client certificate,
-   * `tls.crt` and `tls.key`. They are reloaded when they change. Defaults to `QUORATE_CERTS`.
+   * Node only: enables TLS with the files in this directory: `ca.crt` and, for a client
+   * certificate, `tls.crt` and `tls.key`. They are reloaded when they change. Defaults to
+   * `QUORATE_CERTS`.
    */
   certs?: string | undefined;
   /** How long a call keeps trying, in milliseconds. Defaults to `QUORATE_TIMEOUT`, or 30 s. */
@@ -269,8 +270,8 @@ export class Client {
    * Sends any number of creations and proposals, which is much faster than one call for each.
    * Lines for the same instance are applied in order. Returns one result per line.
    *
-   * Throws `BatchError`, which has all results, if a line is rejected or fails. Throws another error
-   * only if no line has received a response.
+   * Throws `BatchError`, which has all results, if a line is rejected or fails. Throws another
+   * error only if no line has received a response.
    */
   async proposeAll<const M extends readonly MachineRef[]>(
     lines: { readonly [K in keyof M]: Line<M[K]> } & KeepLiterals,
@@ -417,8 +418,8 @@ export class Client {
   }
 
   /**
-   * Proposes `event` to the first instances in `state` that can take it, and returns them with their
-   * leases; none if `waitMs` passes first. Most programs use a `worker` instead.
+   * Proposes `event` to the first instances in `state` that can take it, and returns them with
+   * their leases; none if `waitMs` passes first. Most programs use a `worker` instead.
    */
   async take<T extends MachineTypes = MachineTypes>(
     machine: MachineRef<T>,
@@ -461,7 +462,7 @@ export class Client {
 
   /**
    * Lists all instances of a machine with their contexts, and watches it from where the list began.
-   * Apply every change in order to keep an exact copy; the first ones may repeat what the list shows.
+   * Apply every change in order to keep an exact copy; the first ones may repeat the list.
    */
   async listAndWatch<T extends MachineTypes = MachineTypes>(
     machine: MachineRef<T>,

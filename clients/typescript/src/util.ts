@@ -13,18 +13,40 @@ export function after(ms: number, callback: () => void): Timer {
   return setTimeout(callback, Math.min(Math.max(Math.ceil(ms), 0), 2 ** 31 - 1));
 }
 
+const abortCallbacks = new WeakMap<AbortSignal, Set<() => void>>();
+
+function runAbortCallbacks(this: AbortSignal): void {
+  for (const callback of abortCallbacks.get(this) ?? []) callback();
+}
+
+/**
+ * Calls `callback` when `signal` is aborted, or at once if it is. Returns a function that undoes
+ * this. All callbacks share one listener, because Node 20 warns of a leak if a signal has eleven.
+ */
+export function onAbort(signal: AbortSignal | undefined, callback: () => void): () => void {
+  if (signal?.aborted) callback();
+  if (!signal || signal.aborted) return () => {};
+  const callbacks = abortCallbacks.get(signal) ?? new Set();
+  abortCallbacks.set(signal, callbacks.add(callback));
+  signal.addEventListener("abort", runAbortCallbacks);
+  return () => {
+    callbacks.delete(callback);
+    if (callbacks.size === 0) signal.removeEventListener("abort", runAbortCallbacks);
+  };
+}
+
 /** Resolves to the first of `promises`, or to nothing after `ms` or when `signal` is aborted. */
 export function race<T>(promises: Promise<T>[], ms: number, signal?: AbortSignal) {
   return new Promise<T | undefined>((resolve, reject) => {
     if (signal?.aborted) return resolve(undefined);
     const finish = (value?: T) => {
       clearTimeout(timer);
-      signal?.removeEventListener("abort", giveUp);
+      unlisten();
       resolve(value);
     };
     const giveUp = () => finish();
     const timer = after(ms, giveUp);
-    signal?.addEventListener("abort", giveUp);
+    const unlisten = onAbort(signal, giveUp);
     for (const promise of promises) promise.then(finish, reject);
   });
 }

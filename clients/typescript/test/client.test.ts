@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { getEventListeners } from "node:events";
 import { readFile } from "node:fs/promises";
 import { test } from "node:test";
 import { context, propagation, trace } from "@opentelemetry/api";
@@ -96,13 +97,13 @@ test("settings come from the environment", async (t) => {
     QUORATE_TOKEN: "secret",
     QUORATE_TIMEOUT: "0s250ms",
   });
-  let seen: unknown;
-  const silent = (url: string, init: RequestInit) => {
-    seen = [url, new Headers(init.headers).get("authorization")];
-    return new Promise<Response>((_, reject) => init.signal?.addEventListener("abort", reject));
-  };
+  const silent = (_: string, init: RequestInit) =>
+    new Promise<Response>((_, reject) => init.signal?.addEventListener("abort", reject));
   await assert.rejects(new Client({ fetch: silent }).principals.me(), /within 250 ms/);
-  assert.deepEqual(seen, ["http://localhost:7480/v1/access", "Bearer secret"]);
+  const echo = async (url: string, init: RequestInit) =>
+    Response.json({ roles: [url, new Headers(init.headers).get("authorization")] });
+  const { roles } = await new Client({ fetch: echo }).principals.me({ timeoutMs: 60_000 });
+  assert.deepEqual(roles, ["http://localhost:7480/v1/access", "Bearer secret"]);
   process.env.QUORATE_TIMEOUT = "10";
   assert.throws(() => new Client(), /QUORATE_TIMEOUT/);
 });
@@ -137,7 +138,7 @@ test("lists, histories, bulk operations and migrations cover all pages", async (
 
 test("a watch resumes from its position, and ends when it is closed or aborted", async () => {
   const first = await client.watch({ machine: "lifecycle" });
-  await client.proposeAll(["w1", "w2"].map((id) => ({ machine: "lifecycle", id })));
+  for (const id of ["w1", "w2"]) await client.create("lifecycle", { id });
   for await (const change of first) {
     assert.equal(change.id, "w1");
     break;
@@ -163,6 +164,17 @@ test("a wait ends at its limit or its signal", async () => {
   const { client: cancelled, requests } = spy();
   await assert.rejects(cancelled.create("lifecycle", { signal }), { name: "TimeoutError" });
   assert.deepEqual(requests, []);
+});
+
+/** Node 20.20 warns of a leak when a signal has more than ten listeners. */
+test("calls that share a signal add one listener to it, and remove it", async () => {
+  const { signal } = new AbortController();
+  const calls = Array.from({ length: 12 }, () => client.count("lifecycle", { signal }));
+  assert.equal(getEventListeners(signal, "abort").length, 1);
+  await Promise.all(calls);
+  (await client.watch({ signal })).close();
+  await assert.rejects(client.watch({ machine: "lifecicle", signal }), NotFoundError);
+  assert.equal(getEventListeners(signal, "abort").length, 0);
 });
 
 test("a change that is not idempotent is not repeated after an unknown outcome", async () => {

@@ -20,7 +20,7 @@ export interface ServerOptions {
   nodes?: number | undefined;
   /** Issues certificates, and uses TLS. */
   tls?: boolean | undefined;
-  /** The program. Defaults to `QUORATE_BIN`, the package `quorate-server`, or `quorate` on `PATH`. */
+  /** Defaults to `QUORATE_BIN`, the package `quorate-server`, or the one on `PATH`. */
   binary?: string | undefined;
 }
 

@@ -118,7 +118,7 @@ export function fitting(lines: readonly BatchLine[]): number {
   return count;
 }
 
-/** Gets one response to `lines`, and records their results. Returns the error that ends the call. */
+/** Gets one response to `lines`, and records their results. Returns an error that ends the call. */
 export async function exchange(transport: Transport, call: Call, lines: readonly BatchLine[]) {
   // Each line keeps track of its own commit status.
   call.unknown = false;
@@ -163,8 +163,8 @@ function keepOrder(lines: readonly BatchLine[]): void {
 }
 
 /**
- * Returns the results of the first lines, and the error `end` of any others. Throws if a line number
- * or the end line is wrong, because then no result can be trusted to belong to its line.
+ * Returns the results of the first lines, and the error `end` of any others. Throws if a line
+ * number or the end line is wrong, because then no result can be trusted to belong to its line.
  *
  * Only the end line shows that a response is whole. `fetch` of Node 20.20.2 (undici 6.24.1) reports
  * no error if a chunked response with `Connection: close` is cut before its last chunk, although

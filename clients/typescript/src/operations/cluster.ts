@@ -2,7 +2,7 @@ import { messageOf, noResponse } from "../errors.js";
 import { type Api, path, split } from "../transport/api.js";
 import { IDLE_TIMEOUT_MS } from "../transport/attempt.js";
 import type { CallOptions, ReadOptions, Schemas, WriteOptions } from "../types.js";
-import { refuseUnknown } from "../util.js";
+import { onAbort, refuseUnknown } from "../util.js";
 
 /** A node may have to write a snapshot before it sends the first byte of a backup. */
 const BACKUP_TIMEOUT_MS = 600_000;
@@ -79,8 +79,7 @@ export class Cluster {
       response: "stream",
       waitMs: timeoutMs,
     });
-    const cancel = () => attempt.cancel();
-    signal?.addEventListener("abort", cancel, { once: true });
+    const unlisten = onAbort(signal, () => attempt.cancel());
     const reader = attempt.response?.body?.getReader();
     return (async function* () {
       try {
@@ -95,8 +94,8 @@ export class Cluster {
         signal?.throwIfAborted();
         throw noResponse(`the backup is incomplete: ${messageOf(error)}`, "no");
       } finally {
-        signal?.removeEventListener("abort", cancel);
-        cancel();
+        unlisten();
+        attempt.cancel();
       }
     })();
   }

@@ -3,7 +3,7 @@ import { query } from "../transport/api.js";
 import type { Attempt } from "../transport/attempt.js";
 import type { Call, Transport } from "../transport/transport.js";
 import type { CallOptions, Change, MachineTypes } from "../types.js";
-import { sleep } from "../util.js";
+import { onAbort, sleep } from "../util.js";
 
 /** A node sends a heartbeat every 5 seconds. */
 const SILENCE_MS = 15_000;
@@ -29,8 +29,10 @@ export async function watch<T extends MachineTypes>(
   filter: { from?: string | undefined },
   options: CallOptions,
 ): Promise<Watch<T>> {
-  const closed = new AbortController();
-  const signal = options.signal ? AbortSignal.any([options.signal, closed.signal]) : closed.signal;
+  const ended = new AbortController();
+  const { signal } = ended;
+  const unlink = onAbort(options.signal, () => ended.abort(options.signal?.reason));
+  let isClosed = false;
   let position = filter.from;
 
   /** Yields nothing as soon as the watch can resume without a gap, and then the changes. */
@@ -39,8 +41,7 @@ export async function watch<T extends MachineTypes>(
     for (let isOpen = false; ; ) {
       const path = `/v1/watch${query({ ...filter, from: position })}`;
       const attempt = await transport.send(call, { method: "GET", path, response: "stream" });
-      const cancel = () => attempt.cancel();
-      signal.addEventListener("abort", cancel);
+      const unlisten = onAbort(signal, () => attempt.cancel());
       let [wasServed, end]: [boolean, ErrorFields | undefined] = [false, undefined];
       let reason = "the stream has ended";
       try {
@@ -70,7 +71,7 @@ export async function watch<T extends MachineTypes>(
       } catch (error) {
         reason = messageOf(error);
       } finally {
-        signal.removeEventListener("abort", cancel);
+        unlisten();
         attempt.cancel();
       }
       signal.throwIfAborted();
@@ -84,27 +85,32 @@ export async function watch<T extends MachineTypes>(
   }
 
   const changes = run();
-  await changes.next();
   const done = { done: true, value: undefined } as const;
   const iterator: Watch<T> = {
     get position() {
       return position as string;
     },
-    close: () => closed.abort(),
+    close() {
+      isClosed = true;
+      unlink();
+      ended.abort();
+    },
     async next() {
       try {
         return (await changes.next()) as IteratorResult<Change<T>>;
       } catch (error) {
-        if (closed.signal.aborted) return done;
+        unlink();
+        if (isClosed) return done;
         throw error;
       }
     },
     async return() {
-      closed.abort();
+      iterator.close();
       return done;
     },
     [Symbol.asyncIterator]: () => iterator,
   };
+  await iterator.next();
   return iterator;
 }
 

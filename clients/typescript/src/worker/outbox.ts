@@ -17,7 +17,7 @@ export function isTemporary(error: QuorateError): boolean {
 
 /** A proposal in the outbox. */
 export class Proposal extends BatchLine {
-  /** When to stop retrying, on the clock of `performance.now`. Lower it to withdraw the proposal. */
+  /** When to stop retrying, on the clock of `performance.now`. Lower it to withdraw it. */
   until: number;
   readonly onResult: (result: LineResult) => void;
 

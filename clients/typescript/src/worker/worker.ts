@@ -3,7 +3,7 @@ import { Machines } from "../operations/machines.js";
 import { Take } from "../operations/take.js";
 import { type Api, keyed } from "../transport/api.js";
 import type { Schemas } from "../types.js";
-import { checkDuration, coalesced, race, refuseUnknown, sleep } from "../util.js";
+import { checkDuration, coalesced, onAbort, race, refuseUnknown, sleep } from "../util.js";
 import { checkEvent, eventsOf } from "./definition.js";
 import { Execution, type Host } from "./execution.js";
 import type { Job, WorkerOptions } from "./options.js";
@@ -71,17 +71,15 @@ export class Worker {
    */
   async run({ signal }: { signal?: AbortSignal | undefined } = {}): Promise<void> {
     if (this.#running) throw new TypeError("a worker runs only once");
-    const stop = () => this.#stopTaking();
-    if (signal?.aborted) stop();
-    signal?.addEventListener("abort", stop);
-    this.#running = this.#run().finally(() => signal?.removeEventListener("abort", stop));
+    const unlisten = onAbort(signal, () => this.#stopTaking());
+    this.#running = this.#run().finally(unlisten);
     return this.#running;
   }
 
   /**
    * Takes no more jobs, lets handlers finish for `graceMs`, and then cancels the rest and proposes
-   * `release` for their jobs. Resolves when the cluster has all results, or has been unavailable for
-   * the client's timeout. It does not wait for a handler that ignores its signal.
+   * `release` for their jobs. Resolves when the cluster has all results, or has been unavailable
+   * for the client's timeout. It does not wait for a handler that ignores its signal.
    */
   async stop(): Promise<void> {
     this.#stopTaking();
@@ -110,7 +108,7 @@ export class Worker {
     if (unsent > 0) this.#report(new Error(`stopped before ${unsent} results were confirmed`));
   }
 
-  /** Checks the events. The server checks `state`, and that it handles `start`, at the first take. */
+  /** Checks the events. The server checks `state`, and that it handles `start`, in each take. */
   async #checkMachine(): Promise<void> {
     const { signal } = this.#stopping;
     const { start, done, error, release, heartbeat } = this.#options;

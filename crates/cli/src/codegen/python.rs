@@ -3,7 +3,7 @@
 use heck::ToShoutySnakeCase;
 use quorate_api::text::is_hidden;
 
-use crate::codegen::model::{Body, CONTEXT, INPUT, Member, Model, Type};
+use crate::codegen::model::{Body, CONTEXT, Declaration, INPUT, Member, Model, Type};
 use crate::codegen::source::{WIDTH, emit, wrap};
 
 /// The keywords, and the built-in types that annotations use.
@@ -76,7 +76,7 @@ pub(super) fn print(model: &Model) -> String {
                     &declaration.doc,
                 );
             }
-            Body::Object(members) => typed_dict(&mut out, prefix, &name, &declaration.doc, members),
+            Body::Object(_) => typed_dict(&mut out, model, declaration),
         }
     }
     let payload = match &payloads[..] {
@@ -120,14 +120,34 @@ fn literal<'a>(values: impl Iterator<Item = &'a str>) -> String {
     format!("Literal[\n{}]", lines.collect::<String>())
 }
 
-fn typed_dict(out: &mut String, prefix: &str, name: &str, doc: &str, members: &[Member]) {
+/// Whether the declaration is a payload, and another payload has the same fields and more.
+///
+/// mypy 2.5 takes the larger one for a subtype and drops it from the union of all payloads, after
+/// which it rejects the additional fields. A closed `TypedDict` (PEP 728) has no such subtypes. The
+/// others stay open, because older type checkers do not know the keyword.
+fn must_be_closed(model: &Model, declaration: &Declaration) -> bool {
+    let is_payload = |it: &Declaration| {
+        model.events.iter().any(|event| event.payload.as_ref() == Some(&it.name))
+    };
+    let own = declaration.body.members();
+    let has_more = |other: &&Declaration| {
+        let other = other.body.members();
+        other.len() > own.len() && own.iter().all(|own| other.iter().any(|it| it.name == own.name))
+    };
+    is_payload(declaration) && model.declarations.iter().filter(has_more).any(is_payload)
+}
+
+fn typed_dict(out: &mut String, model: &Model, declaration: &Declaration) {
+    let (prefix, doc, members) = (&model.identifier, &declaration.doc, declaration.body.members());
+    let (name, is_closed) =
+        (format!("{prefix}{}", declaration.name), must_be_closed(model, declaration));
     // In a class, a capital could hide a type, and `__` at the start changes the name.
     let suits_a_class = |member: &Member| {
         member.name.starts_with(char::is_lowercase)
             && !RESERVED.split(' ').any(|it| it == member.name)
     };
     if members.iter().all(suits_a_class) {
-        emit!(out, "\n\nclass {name}(TypedDict):");
+        emit!(out, "\n\nclass {name}(TypedDict{}):", if is_closed { ", closed=True" } else { "" });
         docstring(out, "    ", doc);
         if !members.is_empty() {
             emit!(out);
@@ -144,7 +164,7 @@ fn typed_dict(out: &mut String, prefix: &str, name: &str, doc: &str, members: &[
             wrap(&member.doc, 11).iter().for_each(|line| emit!(out, "        #: {line}"));
             emit!(out, "        \"{}\": {},", member.name, annotation(prefix, member));
         }
-        emit!(out, "    }},\n)");
+        emit!(out, "    }},{}\n)", if is_closed { "\n    closed=True," } else { "" });
         docstring(out, "", doc);
     }
 }

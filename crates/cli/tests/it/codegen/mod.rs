@@ -1,5 +1,8 @@
 //! `quorate codegen`. The directory `machines` has definitions, and `generated` their code.
 
+mod checkers;
+mod rust;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -22,6 +25,13 @@ fn definition(name: &str) -> String {
     here(&format!("machines/{name}.toml")).to_string_lossy().into_owned()
 }
 
+/// The code block in this language in the guide.
+fn guide_block(language: &str) -> String {
+    let page = fs::read_to_string(repository("docs/codegen.md")).expect("the guide exists");
+    let block = page.split("```").find_map(|it| it.strip_prefix(language)?.strip_prefix('\n'));
+    block.expect("the guide has the block").to_owned()
+}
+
 /// Checks a generated file of the repository, or with `QUORATE_PAGE_UPDATE` writes it.
 fn check_committed(definition: &Path, file: &Path) {
     let mut arguments = vec!["codegen".as_ref(), definition, "--file".as_ref(), file];
@@ -39,6 +49,17 @@ fn the_output_matches_the_snapshots() {
             let file = here(&format!("generated/{name}.{extension}"));
             check_committed(definition(name).as_ref(), &file);
         }
+    }
+}
+
+#[test]
+fn the_examples_of_the_clients_are_up_to_date() {
+    for (definition, file) in [
+        ("clients/python/examples/jobs.toml", "clients/python/examples/jobs.py"),
+        ("clients/typescript/examples/jobs.toml", "clients/typescript/examples/jobs.ts"),
+        ("examples/worker/jobs.toml", "examples/worker/src/jobs.rs"),
+    ] {
+        check_committed(&repository(definition), &repository(file));
     }
 }
 

@@ -27,6 +27,7 @@ DefaultEvent: TypeAlias = Literal[
     "invoice any",
     "invoice paid",
     "invoice.paid",
+    "lambda",
     "new",
     "self",
 ] | DefaultWildcardEvent
@@ -203,7 +204,7 @@ DefaultInput = TypedDict(
 """The context of a new instance. Fields with a default may be left out."""
 
 
-class DefaultEvent2faData(TypedDict):
+class DefaultEvent2faData(TypedDict, closed=True):
     """The data of `2fa`."""
 
 
@@ -221,11 +222,12 @@ DefaultInvoicePaidData = TypedDict(
     {
         "lambda": str,
     },
+    closed=True,
 )
 """The data of `invoice paid`."""
 
 
-class DefaultInvoiceAnyData(TypedDict):
+class DefaultInvoiceAnyData(TypedDict, closed=True):
     """The data of `invoice.*`."""
 
     id: str
@@ -239,12 +241,22 @@ class DefaultInvoicePaidData2(TypedDict):
     """Default: `""`."""
 
 
+DefaultLambdaData = TypedDict(
+    "DefaultLambdaData",
+    {
+        "lambda": str,
+        "more": int,
+    },
+)
+"""The data of `lambda`."""
+
 DefaultData: TypeAlias = (
     DefaultEvent2faData
     | DefaultContextData
     | DefaultInvoicePaidData
     | DefaultInvoiceAnyData
     | DefaultInvoicePaidData2
+    | DefaultLambdaData
 )
 """The data of any of the events."""
 

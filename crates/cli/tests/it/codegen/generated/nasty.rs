@@ -63,6 +63,8 @@ pub enum Event {
     InvoicePaid(InvoicePaidData),
     #[serde(rename = "invoice.paid")]
     InvoicePaid2(InvoicePaidData2),
+    #[serde(rename = "lambda")]
+    Lambda(LambdaData),
     #[serde(rename = "new")]
     New,
     #[serde(rename = "self")]
@@ -92,6 +94,8 @@ pub enum EventName {
     InvoicePaid,
     #[serde(rename = "invoice.paid")]
     InvoicePaid2,
+    #[serde(rename = "lambda")]
+    Lambda,
     #[serde(rename = "new")]
     New,
     #[serde(rename = "self")]
@@ -455,4 +459,11 @@ impl InvoicePaidData2 {
             id: None,
         }
     }
+}
+
+/// The data of `lambda`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LambdaData {
+    pub lambda: String,
+    pub more: i64,
 }

@@ -178,6 +178,12 @@ export type DefaultInvoicePaidData2 = {
   id?: string;
 };
 
+/** The data of `lambda`. */
+export type DefaultLambdaData = {
+  lambda: string;
+  more: number;
+};
+
 /** The events, each with the data that it takes. */
 export type DefaultEvents = {
   "-": Record<string, unknown>;
@@ -188,6 +194,7 @@ export type DefaultEvents = {
   "invoice paid": DefaultInvoicePaidData;
   invoice: DefaultInvoiceAnyData;
   "invoice.paid": DefaultInvoicePaidData2;
+  lambda: DefaultLambdaData;
   log: Record<string, unknown>;
   new: Record<string, unknown>;
   self: Record<string, unknown>;

@@ -1,0 +1,145 @@
+//! The Rust output, compiled into this binary, against a real node.
+
+#[path = "generated/empty.rs"]
+mod empty;
+#[path = "generated/nasty.rs"]
+mod nasty;
+#[path = "generated/ticket.rs"]
+mod ticket;
+#[path = "generated/wildcard.rs"]
+mod wildcard;
+
+use quorate_client::{Client, ClientConfig, ClientError, Endpoint};
+use serde_json::json;
+use tempfile::TempDir;
+
+use super::{check_committed, definition, guide_block, here};
+use crate::support::dev::{DEADLINE, Dev};
+use crate::support::run::write;
+
+fn start(definitions: &[&str]) -> (TempDir, Dev, Client) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start(1, &dir.path().join("data"));
+    dev.run(&[&["apply"], definitions].concat()).check(0, &[]);
+    let config = ClientConfig::new(Endpoint::parse_list(&dev.endpoints).expect("valid endpoints"));
+    (dir, dev, Client::new(config.with_call_timeout(DEADLINE)).expect("a valid configuration"))
+}
+
+#[tokio::test]
+async fn contexts_survive_a_round_trip() -> Result<(), ClientError> {
+    use nasty::{Context, ContextPoint, ContextTier, Default as Nasty, Input, State};
+    use nasty::{InputOrdersValue as Order, InputOrdersValueLinesItem as Line};
+
+    let (_dir, dev, client) = start(&[&definition("nasty"), &definition("empty")]);
+    let full = Input {
+        self_2: Some(i64::MIN),
+        bool: Some(false),
+        double: Some(0.1),
+        time: Some("2030-01-31T09:00:00+01:00".into()),
+        maybe_json: Some(json!([u64::MAX])),
+        matrix: Some(vec![vec![7.0, 1e300]]),
+        tier: Some(ContextTier::Value4),
+        point: Some(ContextPoint { x: 1.0, y: -2.5 }),
+        orders: Some([("a".to_owned(), Order { lines: vec![Line::new("nut")] })].into()),
+        ..Input::new(json!({"any": null}), "full")
+    };
+    for (id, input) in [("least", Input::new(json!(null), "")), ("full", full)] {
+        client.create(Nasty, input).id(id).await?;
+        let instance = client.get(Nasty, id).await?;
+        assert_eq!(instance.state, State::PastDue);
+        let stored = &dev.run(&["get", &format!("default/{id}"), "-o", "json"]).json()["context"];
+        assert_eq!(json!(instance.context), *stored);
+    }
+    let Context { self_, self_2, time, delay, tier, orders, .. } =
+        client.get(Nasty, "full").await?.context;
+    assert_eq!((self_, self_2, tier), (3, i64::MIN, ContextTier::Value4));
+    assert_eq!((&*time, &*delay), ("2030-01-31T08:00:00Z", "5400s"));
+    assert_eq!(orders["a"].lines[0].qty, 1);
+
+    client.create(empty::Machine1, empty::Input::default()).id("1").await?;
+    assert_eq!(client.get(empty::Machine1, "1").await?.state, empty::State::Only);
+    Ok(())
+}
+
+#[tokio::test]
+async fn every_event_is_accepted_under_its_name() -> Result<(), ClientError> {
+    use nasty::{Default as Nasty, Event, State};
+
+    let (_dir, dev, client) = start(&[&definition("nasty"), &definition("wildcard")]);
+    client.create(Nasty, nasty::Input::new(json!(1), "")).id("1").await?;
+    let invoice = nasty::InvoiceAnyData { id: "i".into() };
+    let events = [
+        ("-", Event::Event, State::Value),
+        ("__proto__", Event::Proto, State::Other1),
+        ("new", Event::New, State::PastDue2),
+        ("self", Event::Self2, State::Self2),
+        ("2fa", Event::Event2fa(nasty::Event2faData {}), State::PastDue),
+        ("context", Event::Context(nasty::ContextData::new("s")), State::PastDue),
+        (
+            "lambda",
+            Event::Lambda(nasty::LambdaData { lambda: "l".into(), more: 1 }),
+            State::PastDue,
+        ),
+        ("invoice any", Event::InvoiceAny, State::PastDue),
+        (
+            "invoice paid",
+            Event::InvoicePaid(nasty::InvoicePaidData { lambda: "l".into() }),
+            State::PastDue,
+        ),
+        ("invoice.paid", Event::InvoicePaid2(nasty::InvoicePaidData2::new(5)), State::PastDue),
+        (
+            "invoice.x",
+            Event::InvoiceAny2 { event: "invoice.x".into(), data: invoice },
+            State::PastDue,
+        ),
+        ("log", Event::LogAny { event: "log".into(), data: json!({"a": 1}) }, State::PastDue),
+    ];
+    for (name, event, state) in events {
+        client.propose(Nasty, "1", event).await?;
+        assert_eq!(client.get(Nasty, "1").await?.state, state);
+        let history = dev.run(&["history", "default/1", "-o", "jsonl"]).stdout;
+        let last: serde_json::Value =
+            serde_json::from_str(history.lines().last().unwrap()).unwrap();
+        assert_eq!(last["event"], name);
+    }
+    assert_eq!(json!(nasty::EventName::InvoicePaid), "invoice paid");
+    assert_eq!(json!(nasty::EventName::LogAny("log.in".into())), "log.in");
+
+    let machine = wildcard::StateMachine;
+    client.create(machine, wildcard::Input {}).id("1").await?;
+    let data = wildcard::JobAnyData { id: 1 };
+    client
+        .propose(machine, "1", wildcard::Event::JobAny { event: "job.done".into(), data })
+        .await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_instance_of_a_newer_version_can_be_read() -> Result<(), ClientError> {
+    let dir = tempfile::tempdir().unwrap();
+    let newer = guide_block("toml")
+        .replace("Open", "New")
+        .replace("low", "least")
+        .replace("[context]", "[context]\nmore = { type = \"int\", default = 0 }");
+    let (_dir, _dev, client) = start(&[&write(dir.path(), "ticket.toml", newer)]);
+    client.create(ticket::Ticket, ticket::Input::new("")).id("1").await?;
+    let instance = client.get(ticket::Ticket, "1").await?;
+    assert_eq!(instance.state, ticket::State::Other("New".into()));
+    assert_eq!(instance.context.priority, ticket::ContextPriority::Other("least".into()));
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_example_of_the_guide_works() -> Result<(), ClientError> {
+    let dir = tempfile::tempdir().unwrap();
+    let definition = write(dir.path(), "ticket.toml", guide_block("toml"));
+    check_committed(definition.as_ref(), &here("generated/ticket.rs"));
+    let (_dir, _dev, client) = start(&[&definition]);
+
+    use ticket::{ClaimData, ContextPriority, Event, Input, Ticket};
+
+    client.create(Ticket, Input::new("No coffee")).id("7").await?;
+    client.propose(Ticket, "7", Event::Claim(ClaimData { by: "ann".into() })).await?;
+    assert_eq!(client.get(Ticket, "7").await?.context.priority, ContextPriority::Low);
+    Ok(())
+}

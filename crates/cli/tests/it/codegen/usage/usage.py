@@ -1,0 +1,63 @@
+"""Uses generated types. `mypy --strict` fails on each `type: ignore` that hides no error."""
+
+from typing import get_args
+
+import quorate
+from approval import EXPENSE
+from empty import MACHINE1
+from nasty import DEFAULT, DefaultContextTier, DefaultWildcardEvent
+from subscription import SUBSCRIPTION
+from typing_extensions import assert_type
+from wildcard import STATE, StateWildcardEvent
+
+
+def valid(client: quorate.Client) -> None:
+    for number, tier in enumerate(get_args(DefaultContextTier)):
+        client.create(DEFAULT, f"t{number}", context={"string": "", "json": 1, "tier": tier})
+    client.create(
+        DEFAULT,
+        "1",
+        context={
+            "string": "",
+            "json": None,
+            "bool": None,
+            "__private": 1,
+            "orders": {"a": {"lines": [{"sku": "nut"}]}},
+        },
+    )
+    context = client.get(DEFAULT, "1")["context"]
+    assert assert_type(context["orders"]["a"]["lines"][0]["qty"], int) == 1
+    assert assert_type(context.get("bool"), bool | None) is None
+    client.propose(DEFAULT, "1", "invoice paid", {"lambda": ""})
+    # These have the fields of another payload, and more.
+    client.propose(DEFAULT, "1", "lambda", {"lambda": "", "more": 1})
+    client.propose(DEFAULT, "1", "invoice.paid", {"id": "", "cents": 1})
+    client.propose(DEFAULT, "1", DefaultWildcardEvent("invoice.sent"), {"id": ""})
+    client.propose(DEFAULT, "1", "__proto__")
+    assert [row["id"] for row in client.list(DEFAULT, state="Other")] == ["1"]
+
+    client.create(STATE, "1")
+    client.propose(STATE, "1", StateWildcardEvent("job.done"), {"id": 1})
+    client.create(MACHINE1, "1")
+    client.create(EXPENSE, "1", context={"owner": "ann"})
+    client.create(SUBSCRIPTION, "1", context={"email": "ann@example.com"})
+    client.propose(SUBSCRIPTION, "1", "card.updated", {"token": "t"})
+
+
+def invalid(client: quorate.Client) -> None:
+    client.propose(SUBSCRIPTION, "1", "cancle")  # type: ignore
+    client.propose(DEFAULT, "1", "invoice.due")  # type: ignore
+    client.propose(MACHINE1, "1", "any")  # type: ignore
+    client.propose(SUBSCRIPTION, "1", "card.updated", {"tokens": "t"})  # type: ignore
+    client.list(SUBSCRIPTION, state="Billing.Past")  # type: ignore
+    client.create(SUBSCRIPTION, context={"emial": ""})  # type: ignore
+    client.create(SUBSCRIPTION, context={"card": ""})  # type: ignore
+    client.create(SUBSCRIPTION, context={"email": "", "failures": None})  # type: ignore
+    client.create(DEFAULT, context={"string": "", "json": 1, "tier": "2nd"})  # type: ignore
+    client.get(SUBSCRIPTION, "1")["context"]["emial"]  # type: ignore
+    client.get(EXPENSE, "1")["context"]["items"][0]["cents"].upper()  # type: ignore
+
+
+with quorate.Client() as connected:
+    valid(connected)
+print("done")

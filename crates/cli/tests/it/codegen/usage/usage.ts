@@ -1,0 +1,68 @@
+// Uses generated types. `tsc` fails on each `@ts-expect-error` that hides no error.
+
+import { Client } from "quorate";
+import { expense } from "./approval.js";
+import { machine1 } from "./empty.js";
+import { defaultMachine } from "./nasty.js";
+import { subscription } from "./subscription.js";
+import { state } from "./wildcard.js";
+
+const client = new Client();
+
+const orders = { a: { lines: [{ sku: "nut" }] } };
+await client.create(defaultMachine, {
+  id: "1",
+  context: { string: "", json: null, bool: null, tier: "\n\0", orders },
+});
+const { context } = await client.get(defaultMachine, "1");
+const qty: number | undefined = context.orders.a?.lines[0]?.qty;
+const unset: boolean | undefined = context.bool;
+if (qty !== 1 || unset !== undefined) throw new Error(JSON.stringify(context));
+await client.propose(defaultMachine, "1", "invoice paid", { data: { lambda: "" } });
+await client.propose(defaultMachine, "1", "invoice.paid", { data: { cents: 1 } });
+await client.propose(defaultMachine, "1", "invoice.sent", { data: { id: "" } });
+await client.propose(defaultMachine, "1", "invoice", { data: { id: "" } });
+await client.propose(defaultMachine, "1", "log.in");
+await client.propose(defaultMachine, "1", "2fa");
+await client.propose(defaultMachine, "1", "__proto__");
+for await (const row of client.list(defaultMachine, { state: "Other" })) {
+  if (row.state !== "Other.1") throw new Error(row.state);
+}
+
+await client.create(state, { id: "1" });
+await client.propose(state, "1", "job.done", { data: { id: 1 } });
+await client.propose(state, "1", "anything", { data: { by: "ann" } });
+await client.create(machine1, { id: "1" });
+await client.create(expense, { id: "1", context: { owner: "ann" } });
+await client.create(subscription, { id: "1", context: { email: "ann@example.com" } });
+await client.propose(subscription, "1", "card.updated", { data: { token: "t" } });
+console.log("done");
+
+export async function invalid(): Promise<void> {
+  // @ts-expect-error
+  await client.propose(subscription, "1", "cancle");
+  // @ts-expect-error
+  await client.propose(defaultMachine, "1", "invoices.sent", { data: { id: "" } });
+  // @ts-expect-error
+  await client.propose(machine1, "1", "any");
+  // @ts-expect-error
+  await client.propose(subscription, "1", "card.updated", { data: { tokens: "t" } });
+  // @ts-expect-error
+  await client.propose(subscription, "1", "card.updated");
+  // @ts-expect-error
+  await client.propose(defaultMachine, "1", "invoice.sent", { data: { cents: 1 } });
+  // @ts-expect-error
+  client.list(subscription, { state: "Billing.Past" });
+  // @ts-expect-error
+  (await client.get(subscription, "1")).state === "Billing";
+  // @ts-expect-error
+  await client.create(subscription, { context: { email: "", acount: "" } });
+  // @ts-expect-error
+  await client.create(subscription, { context: { card: "" } });
+  // @ts-expect-error
+  await client.create(subscription, { context: { email: "", failures: null } });
+  // @ts-expect-error
+  await client.create(defaultMachine, { context: { string: "", json: 1, tier: "2nd" } });
+  // @ts-expect-error
+  (await client.get(subscription, "1")).context.emial;
+}

@@ -203,10 +203,13 @@ fn under_load(queues: &[Queue], fault: impl FnOnce(&dyn Fn())) {
         let worker = queue.work("return", &json!({ "concurrency": 8 }));
         let mut next = 0;
         while !stopped.load(Ordering::SeqCst) && !queue.client.has_finished(worker) {
-            queue.create(next);
-            queue.create_all(next + 1..next + ROUND);
-            next += ROUND;
-            created[&queue.machine].store(next, Ordering::SeqCst);
+            // A backlog would only prolong the test.
+            if next < queue.client.events("finished").len() + 3 * ROUND {
+                queue.create(next);
+                queue.create_all(next + 1..next + ROUND);
+                next += ROUND;
+                created[&queue.machine].store(next, Ordering::SeqCst);
+            }
             // Leaves CPU time for the other tests.
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -217,8 +220,9 @@ fn under_load(queues: &[Queue], fault: impl FnOnce(&dyn Fn())) {
         let load = scope.spawn(|| each(queues, produce_and_work));
         let wait_progress = || {
             each(queues, |queue| {
-                let later = created[&queue.machine].load(Ordering::SeqCst) + 3 * ROUND;
-                let is_handled = || queue.client.events("finished").contains(&later.to_string());
+                let later = created[&queue.machine].load(Ordering::SeqCst) + 2 * ROUND;
+                let is_later = |id: &String| id.parse::<usize>().unwrap() >= later;
+                let is_handled = || queue.client.events("finished").iter().any(is_later);
                 wait_until("jobs are handled", || load.is_finished() || is_handled()).unwrap();
             });
         };

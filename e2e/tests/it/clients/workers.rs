@@ -93,14 +93,17 @@ fn heartbeats_keep_a_long_job(clients: &[&'static str]) {
     each(clients, |client| {
         let queue = Queue::new(client, &cluster.endpoints(), SHORT_LEASE);
         queue.create(0);
-        // The milliseconds from the last take to the last heartbeat after it.
-        let kept_ms = || {
+        // The time from the last take to the last heartbeat after it, in percent of the lease.
+        let kept_percent = || {
             let history = queue.histories().remove("0").unwrap();
-            let time = |event: &str| {
-                let is_match = |one: &&Value| one["event"] == event && one["to"] == "Running";
-                u128::from(history.iter().rfind(is_match).map_or(0, time_ms))
+            let last = |event: &str| {
+                history.iter().rfind(|record| record["event"] == event && record["to"] == "Running")
             };
-            time("heartbeat").saturating_sub(time("start"))
+            let (Some(start), Some(heartbeat)) = (last("start"), last("heartbeat")) else {
+                return 0;
+            };
+            let lease_ms = start["context"]["lease_ms"].as_u64().unwrap();
+            time_ms(heartbeat).saturating_sub(time_ms(start)) * 100 / lease_ms
         };
         let begin = Instant::now();
         // A slow host can lose the lease in spite of the heartbeats.
@@ -109,10 +112,10 @@ fn heartbeats_keep_a_long_job(clients: &[&'static str]) {
             let started = queue.client.events("started").len();
             let worker = queue.work("hold", &json!({}));
             let has_ended = || queue.client.has_finished(worker);
-            let is_held = || queue.client.events("started").len() > started && kept_ms() > 0;
+            let is_held = || queue.client.events("started").len() > started && kept_percent() > 0;
             wait_until("a heartbeat is committed", || has_ended() || is_held()).unwrap();
             queue.client.call("stop", json!({})).unwrap();
-            let is_old = || kept_ms() > SHORT_LEASE.as_millis() * 5 / 4;
+            let is_old = || kept_percent() > 125;
             wait_until("the job has outlived its lease", || has_ended() || is_old()).unwrap();
             queue.client.call("resume", json!({ "id": "0" })).unwrap();
             queue.client.finish(worker).unwrap();

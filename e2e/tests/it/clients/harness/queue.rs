@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 use super::driver::{Call, Driver};
 
-/// A lease that ends within a test. A slow host may lose it at any time, which tests must allow for.
+/// A lease that ends within a test. A slow host may lose it at any time, which tests must allow
+/// for. A job's lease doubles after each timeout, so that even such a host finishes the job.
 pub(crate) const SHORT_LEASE: Duration = Duration::from_secs(2);
 /// A lease that outlasts every test, so that a job that is stranded fails the test.
 pub(crate) const LONG_LEASE: Duration = Duration::from_secs(3_600);
@@ -19,14 +20,15 @@ format = 1
 machine = "$machine"
 version = 1
 initial = "Queued"
+context.lease_ms = { type = "int", default = $lease_ms }
 events.give_up.payload.reason = { type = "string", default = "" }
 
 [states.Queued]
 on = { start = "Running", park = "Parked", finish = "Done" }
 
 [states.Running]
-timeout = "$lease"
-onTimeout = "Queued"
+timeout = "ctx.lease_ms"
+onTimeout = { target = "Queued", assign.lease_ms = "ctx.lease_ms * 2" }
 on.heartbeat = { target = "Running", reenter = true }
 on.finish = "Done"
 on.fail = "Failed"
@@ -64,8 +66,8 @@ impl Queue {
         let [client, observer] = [client, "rust"].map(Driver::start);
         client.connect(settings.clone());
         observer.connect(settings.clone());
-        let lease = format!("{}s", lease.as_secs());
-        let definition = DEFINITION.replace("$machine", &machine).replace("$lease", &lease);
+        let lease = lease.as_millis().to_string();
+        let definition = DEFINITION.replace("$machine", &machine).replace("$lease_ms", &lease);
         observer.call("apply", json!({ "machine": machine, "definition": definition })).unwrap();
         Queue { machine, client, observer }
     }

@@ -14,8 +14,13 @@ pub(crate) fn check(root: &Path, quick: bool) -> Result<()> {
     let metadata = MetadataCommand::new().current_dir(root).no_deps().exec()?;
     let published: Vec<_> =
         metadata.packages.iter().filter(|package| package.publish.is_none()).collect();
+    // Cargo 1.95 takes a crate's siblings from a registry in the target directory, and caches their
+    // sources and builds by version. In the same directory, it can verify against an earlier run's.
+    fs::create_dir_all(&metadata.target_directory)?;
+    let target = tempfile::tempdir_in(&metadata.target_directory)?;
     let mut cargo = Command::new(env!("CARGO"));
     cargo.current_dir(root).args(["package", "--locked", "--allow-dirty"]);
+    cargo.arg("--target-dir").arg(target.path());
     cargo.args(published.iter().map(|package| format!("--package={}", package.name)));
     if quick {
         cargo.args(["--no-verify", "--quiet"]);
@@ -26,7 +31,7 @@ pub(crate) fn check(root: &Path, quick: bool) -> Result<()> {
     let mut problems = Vec::new();
     for package in &published {
         let name = format!("{}-{}", package.name, package.version);
-        let file = metadata.target_directory.join(format!("package/{name}.crate"));
+        let file = target.path().join(format!("package/{name}.crate"));
         run(Command::new("tar").current_dir(&unpacked).arg("-xzf").arg(file))?;
         let found = [manifest_problems(package), missing_files(&unpacked.path().join(&name))?];
         problems.extend(found.concat().iter().map(|problem| format!("{name}: {problem}")));

@@ -105,8 +105,9 @@ impl Driver {
             "typescript" => ("node", &["../clients/typescript/driver.js"]),
             _ => panic!("there is no client {name}"),
         };
-        let spawned =
-            Command::new(program).args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let mut command = Command::new(program);
+        command.args(args).env("PYTHONPYCACHEPREFIX", "../target/clients/pycache");
+        let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut child = spawned
             .unwrap_or_else(|error| panic!("cannot run {program}: {error}; see .ci/install-tools"));
         let (stdout, shared) = (child.stdout.take().unwrap(), Arc::clone(&output));

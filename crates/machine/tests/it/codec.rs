@@ -66,6 +66,10 @@ fn commands() -> Vec<Command> {
         id: Some("1".into()),
         state: Some("Done".into()),
     };
+    let redelivered = |kind| {
+        let failure = Some(DeliveryFailure { kind, error: "no".into() });
+        webhook(WebhookChange::Redelivered { generation: 4, event: position, failure })
+    };
     vec![
         Command::Define {
             canonical_json: definition.canonical_json().to_owned(),
@@ -157,6 +161,8 @@ fn commands() -> Vec<Command> {
         webhook(WebhookChange::Redelivered { generation: 4, event: position, failure: None }),
         Command::creation("job".into(), "1".into(), Some("{}".into()), Some("A".into()), Some(0)),
         Command::proposal(proposal(Trigger::Event("start".into())), Some(7)),
+        redelivered(FailureKind::Failed),
+        redelivered(FailureKind::Unavailable),
     ]
 }
 
@@ -321,6 +327,7 @@ fn replies() -> Vec<Reply> {
         Reason::OverBudget,
         Reason::LeaseLost,
         Reason::EtagChanged,
+        Reason::Unsettled { state: text("Init") },
     ];
     replies.extend(reasons.map(|reason| rejected(reason, Some(instance.clone()))));
     replies.extend(detailed_reasons().into_iter().map(|reason| rejected(reason, None)));
@@ -402,8 +409,8 @@ fn commands_and_replies_round_trip() {
     replies().iter().for_each(|reply| drop(round_trip(reply)));
 }
 
-/// Commands are stored in the log, and replies are hashed to compare nodes. After the first
-/// release, these bytes must never change.
+/// Commands are stored in the log, and replies are hashed to compare nodes. These bytes must
+/// never change; see docs/compatibility.md.
 #[test]
 fn encodings_are_pinned() {
     let line = |bytes: Vec<u8>| format!("{}\n", bytes.escape_ascii());

@@ -79,11 +79,28 @@ fn envelopes() -> Vec<Envelope> {
         Message::RepairRequest { wanted: vec![], lost_snapshot: Some(last) },
         Message::RepairResponse { entries, snapshot: EntryId::ZERO },
         Message::RepairResponse { entries: vec![], snapshot: last },
+        Message::SnapshotOffer { last },
+        Message::VoteRequest { last, reason: CampaignReason::ElectionTimeout, two_voters: true },
+        Message::VoteRequest { last, reason: CampaignReason::Operator, two_voters: false },
+        heartbeat_response(true, false),
+        heartbeat_response(false, true),
     ];
     messages
         .into_iter()
         .map(|message| Envelope { from: id(1), to: id(MAX_NODE_ID), term: Term(4), message })
         .collect()
+}
+
+fn heartbeat_response(in_cooldown: bool, full: bool) -> Message {
+    Message::HeartbeatResponse {
+        round: 1,
+        health: PeerHealth { priority: 2, disk_ticks: 3, in_cooldown, full, may_vote: false },
+        wall_ms: 4,
+        features: Level::FIRST,
+        promise_us: 5,
+        rollback_id: 6,
+        mac: 7,
+    }
 }
 
 fn encoded(envelope: &Envelope) -> Bytes {
@@ -125,6 +142,14 @@ fn decoding_does_not_copy_commands() {
 
 /// Compares an encoded message with fixed bytes, because logs and peers of other versions depend on
 /// the format.
+/// Only a new sample may change the golden file; see docs/compatibility.md.
+#[test]
+fn encodings_match_the_golden_file() {
+    let actual: String = envelopes().iter().map(|it| hex::encode(encoded(it)) + "\n").collect();
+    let expected = include_str!("../../golden/messages-v1.txt");
+    assert!(actual == expected, "the encoding is now:\n{actual}");
+}
+
 #[test]
 fn encoding_is_stable() {
     let entry = Entry {

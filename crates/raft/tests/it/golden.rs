@@ -14,7 +14,8 @@ use quorate_verify::golden;
 #[test]
 fn scripts_produce_their_expected_output() {
     let directory = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("golden");
-    let mut paths: Vec<PathBuf> = list(&directory).flat_map(|topic| list(&topic)).collect();
+    let topics = list(&directory).filter(|path| path.is_dir());
+    let mut paths: Vec<PathBuf> = topics.flat_map(|topic| list(&topic)).collect();
     paths.sort();
     assert!(paths.len() >= 100, "the scripts were found");
     if let Some(wanted) =

@@ -8,6 +8,7 @@ use std::fmt::Write;
 use std::path::Path;
 
 use bytes::Bytes;
+use quorate_raft::bootstrap::{ClusterRecord, Probe, ProbeReply};
 use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
 use quorate_transport::{
     HandshakeAck, HandshakeRejection, HandshakeResponse, Hello, Identity, Lane, RejectionCode,
@@ -47,13 +48,44 @@ fn version_1_matches_the_golden_file() {
         text: "this is n3".to_owned(),
         known_start: None,
     };
-    let messages: [(&str, Vec<u8>); 5] = [
+    let mut messages = vec![
         ("hello", hello.encode()),
         ("accepted", HandshakeResponse::Accepted(ack).encode()),
         ("rejected", HandshakeResponse::Rejected(rejection).encode()),
         ("empty frame", bytes_of(&[frame(1, Bytes::new())]).to_vec()),
         ("frame", bytes_of(&[frame(2, "a body")]).to_vec()),
     ];
+    let probe = Some(Probe { token: 4, members: 5, round: 6, confirm: true });
+    let storage = StorageIdentity { rolled_back: true, ..ack.storage };
+    messages.extend([
+        ("bulk hello", Hello { lane: Lane::Bulk, ..hello }.encode()),
+        ("rolled-back hello", Hello { rolled_back: true, ..hello }.encode()),
+        ("probe", Hello { probe, ..hello }.encode()),
+        ("rolled back", HandshakeResponse::Accepted(HandshakeAck { storage, ..ack }).encode()),
+    ]);
+    for reply in [
+        ProbeReply::Empty { incarnation: 7 },
+        ProbeReply::Member(ClusterRecord { id: cluster, founders: [(to, 8)].into() }),
+        ProbeReply::Busy,
+        ProbeReply::Mismatch,
+    ] {
+        messages.push(("probed", HandshakeResponse::Probed(reply).encode()));
+    }
+    for code in [
+        RejectionCode::NoCommonVersion,
+        RejectionCode::WrongCluster,
+        RejectionCode::WrongGroup,
+        RejectionCode::UnknownNode,
+        RejectionCode::OtherIncarnation,
+        RejectionCode::CheckFailed,
+        RejectionCode::StaleStart,
+        RejectionCode::WrongCertificate,
+        RejectionCode::NoCluster,
+    ] {
+        let known_start = (code == RejectionCode::StaleStart).then_some(start);
+        let rejection = HandshakeRejection { code, text: String::new(), known_start };
+        messages.push(("rejected", HandshakeResponse::Rejected(rejection).encode()));
+    }
     let mut said = String::new();
     for (name, bytes) in messages {
         let hex = hex::encode(bytes);

@@ -1,6 +1,6 @@
 //! Golden tests for the exact bytes of a data directory in format version 0. The golden files of
-//! each release are kept and must stay readable. `QUORATE_GOLDEN=update` regenerates the files; use
-//! it only for an intended change of the format.
+//! each release are kept and must stay readable. `QUORATE_GOLDEN=update` writes the files of a new
+//! format; see docs/compatibility.md.
 
 use std::path::PathBuf;
 

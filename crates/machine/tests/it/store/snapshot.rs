@@ -127,8 +127,8 @@ fn restore_stops_at_the_end_record() {
 
 #[test]
 fn the_snapshot_format_is_pinned() {
-    // The hash below detects changes of the snapshot format. After the first release, a changed
-    // format needs a new version number, and the old format must stay readable.
+    // Nodes of 0.1.0 must be able to read what is written at feature level 1, so this hash must
+    // never change; see docs/compatibility.md.
     use sha2::Digest;
     let hash = quorate_machine::Hash(sha2::Sha256::digest(snapshot_bytes(&full().registry)).into());
     assert_eq!(

@@ -245,6 +245,31 @@ fn message_encodings_match_the_golden_file() {
     );
 }
 
+/// These bytes stay in logs, which later releases must read.
+#[test]
+fn envelope_encodings_match_the_golden_file() {
+    let ids = [
+        None,
+        Some(RequestId::Key(Bytes::from_static(b"key"))),
+        Some(RequestId::Session { session: 1, sequence: 3, acknowledged: 2 }),
+    ];
+    let group = ids.map(|id| wire::group::encode_command(id.as_ref(), b"command").unwrap());
+    let others = [
+        (CommandKind::Group, group.concat()),
+        (CommandKind::RaiseLevel, Level { engine: 2, machine: 3 }.to_bytes().into()),
+        (CommandKind::Wake, Vec::new()),
+    ]
+    .map(|(kind, body)| CommandEnvelope {
+        kind,
+        body: body.into(),
+        ..CommandEnvelope::default()
+    });
+    let line = |envelope: CommandEnvelope| hex::encode(envelope.encode().unwrap()) + "\n";
+    let actual: String = envelopes().into_iter().chain(others).map(line).collect();
+    let expected = include_str!("../../../golden/envelopes-v1.txt");
+    assert!(actual == expected, "the encoding is now:\n{actual}");
+}
+
 /// Builds the body of an `AdminRequest` with ticket 5 from protobuf bytes written by hand.
 fn admin_request(protobuf: &[u8]) -> Result<PeerMessage, DecodeError> {
     let len = protobuf.len() as u64;

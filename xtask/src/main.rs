@@ -1,5 +1,6 @@
 //! `cargo xtask`: the repository checks that no standard tool provides, and developer commands.
 
+mod compat;
 mod crate_graph;
 mod dist;
 mod package;
@@ -36,6 +37,9 @@ enum Task {
     },
     /// Build the archive, the Debian package, the wheels and the npm packages of a release
     Dist(dist::DistArgs),
+    /// Compare this version with the last release, or make it a release
+    #[command(subcommand)]
+    Compat(compat::Task),
     /// Package the published crates, and compile each from its package
     Package {
         /// Check the manifests and the embedded files, but compile nothing
@@ -50,6 +54,7 @@ fn main() -> Result<()> {
     match Task::parse() {
         Task::Tidy => tidy(root),
         Task::Dist(args) => dist::build(root, args),
+        Task::Compat(task) => task.run(root),
         Task::Package { quick } => package::check(root, quick),
         Task::Docs => site::build(root),
         Task::PreprocessDocs { question } if question.is_empty() => site::preprocess(root),

@@ -5,6 +5,7 @@
 #[path = "../../../crates/quorate/tests/it/support/attacker.rs"]
 mod attacker;
 mod clients;
+mod compat;
 mod console;
 mod faults;
 mod features;

@@ -24,6 +24,13 @@ impl Endpoint {
     ///
     /// Fails on any other scheme, an invalid port, or a path, query or user name.
     pub fn parse(text: &str) -> Result<Endpoint, ConfigError> {
+        // What precedes `@` may be a password, which must not reach a log.
+        if let Some((_, host)) = text.rsplit_once('@') {
+            return Err(ConfigError::InvalidEndpoint {
+                endpoint: format!("***@{host}"),
+                reason: format!("unexpected `@{host}`; an endpoint has no user name or password"),
+            });
+        }
         let invalid = |reason: &str| ConfigError::InvalidEndpoint {
             endpoint: text.to_owned(),
             reason: reason.to_owned(),
@@ -41,7 +48,7 @@ impl Endpoint {
         if rest.contains("://") {
             return Err(invalid("only http:// and https:// are supported"));
         }
-        if let Some(at) = rest.find(['/', '?', '#', '@', ' ']) {
+        if let Some(at) = rest.find(['/', '?', '#', ' ']) {
             return Err(invalid(&format!("unexpected `{}` after the address", &rest[at..])));
         }
         let with_port = match rest.rfind(':') {

@@ -17,7 +17,7 @@ pub enum ConfigError {
     /// An endpoint cannot be parsed.
     #[error("invalid endpoint `{endpoint}`: {reason}")]
     InvalidEndpoint {
-        /// The text that was given.
+        /// The text that was given, without any user name or password.
         endpoint: String,
         /// What is wrong with it.
         reason: String,

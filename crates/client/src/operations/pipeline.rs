@@ -48,7 +48,7 @@ impl Pipeline {
     /// Submits a creation or a proposal and waits for its outcome. To keep writes to one instance
     /// in order, await each before submitting the next.
     pub async fn submit(&self, write: impl Into<Write>) -> Result<Accepted, ClientError> {
-        self.resubmit(write.into().0?, None).await
+        self.resubmit(write.into().line?, None).await
     }
 
     /// `first_sent`: when the line was first submitted, if this is a retry.

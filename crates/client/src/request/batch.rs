@@ -17,7 +17,10 @@ use crate::{Accepted, Client, ClientError, Items, Machine, RequestId, WriteOptio
 /// awaiting that. Such a request cannot have an actor or be forced.
 #[derive(Debug)]
 #[must_use = "a write does nothing until it is sent"]
-pub struct Write(pub(crate) Result<Mutation, ClientError>);
+pub struct Write {
+    pub(crate) line: Result<Mutation, ClientError>,
+    has_random_id: bool,
+}
 
 impl Write {
     fn new(mut draft: Draft, line: Mutation) -> Write {
@@ -26,31 +29,37 @@ impl Write {
         }
         let checked = draft.check();
         let line = Mutation { machine: draft.machine, ..line };
-        Write(checked.map(|()| match draft.options.request_id {
+        let line = checked.map(|()| match draft.options.request_id {
             Some(RequestId::Key(key)) => Mutation { key: Some(key), ..line },
             Some(RequestId::Session(id)) => Mutation { request: Some(id.to_string()), ..line },
             None => line,
-        }))
+        });
+        Write { line, has_random_id: false }
     }
 }
 
 impl From<Mutation> for Write {
     fn from(line: Mutation) -> Write {
-        Write(Ok(line))
+        Write { line: Ok(line), has_random_id: false }
     }
 }
 
 impl From<Create> for Write {
     fn from(Create { draft, body }: Create) -> Write {
-        // A write that is repeated with its request id must name the same instance.
-        let derive = |text: &str| hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..16]);
-        let id = body.id.unwrap_or_else(|| match &draft.options.request_id {
-            Some(RequestId::Key(key)) => derive(key),
-            Some(RequestId::Session(id)) => derive(&format!("{}/{}", id.session, id.sequence)),
-            None => random_key(),
-        });
-        Write::new(draft, Mutation { id, context: body.context, ..Mutation::default() })
+        let id = body.id.or_else(|| draft.options.request_id.as_ref().map(|it| derive_id(it, "")));
+        let (has_random_id, id) = (id.is_none(), id.unwrap_or_else(random_key));
+        let line = Mutation { id, context: body.context, ..Mutation::default() };
+        Write { has_random_id, ..Write::new(draft, line) }
     }
+}
+
+/// A creation that is repeated with its request id must name the same instance.
+fn derive_id(request_id: &RequestId, suffix: &str) -> String {
+    let text = match request_id {
+        RequestId::Key(key) => format!("{key}{suffix}"),
+        RequestId::Session(id) => format!("{}/{}{suffix}", id.session, id.sequence),
+    };
+    hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..16])
 }
 
 impl<M> From<Propose<M>> for Write {
@@ -90,7 +99,7 @@ impl Client {
         &self,
         lines: impl IntoIterator<Item = impl Into<Write>>,
     ) -> impl Future<Output = Result<Vec<Accepted>, ClientError>> + Send {
-        let lines = mutations(lines);
+        let lines: Result<Vec<_>, _> = lines.into_iter().map(|line| line.into().line).collect();
         async move {
             let results = self.raw().propose_all(&lines?).await?;
             let results: Vec<_> = results.into_iter().map(accepted).collect();
@@ -115,7 +124,7 @@ impl Client {
     /// # }
     /// ```
     pub fn transact(&self, steps: impl IntoIterator<Item = impl Into<Write>>) -> Transact {
-        Transact { draft: Draft::new(self, ""), steps: mutations(steps) }
+        Transact { draft: Draft::new(self, ""), steps: steps.into_iter().map(Into::into).collect() }
     }
 
     /// Proposes an event to, or deletes, all instances that match a filter. Each item that you read
@@ -150,12 +159,6 @@ impl Client {
     }
 }
 
-fn mutations(
-    lines: impl IntoIterator<Item = impl Into<Write>>,
-) -> Result<Vec<Mutation>, ClientError> {
-    lines.into_iter().map(|line| line.into().0).collect()
-}
-
 pub(crate) fn accepted(result: LineResult) -> Result<Accepted, ClientError> {
     match result {
         LineResult::Outcome(outcome) => outcome.try_into(),
@@ -168,7 +171,7 @@ pub(crate) fn accepted(result: LineResult) -> Result<Accepted, ClientError> {
 #[must_use = "a request does nothing until it is awaited"]
 pub struct Transact {
     draft: Draft,
-    steps: Result<Vec<Mutation>, ClientError>,
+    steps: Vec<Write>,
 }
 
 impl Transact {
@@ -182,7 +185,16 @@ impl IntoFuture for Transact {
     fn into_future(self) -> Self::IntoFuture {
         let Transact { draft, steps } = self;
         Box::pin(async move {
-            let transaction = Transaction { steps: steps? };
+            let steps = steps.into_iter().enumerate().map(|(position, step)| {
+                step.line.map(|line| match &draft.options.request_id {
+                    // No key contains a line break.
+                    Some(request_id) if step.has_random_id => {
+                        Mutation { id: derive_id(request_id, &format!("\n{position}")), ..line }
+                    }
+                    Some(_) | None => line,
+                })
+            });
+            let transaction = Transaction { steps: steps.collect::<Result<_, _>>()? };
             match draft.client.raw().transact(&transaction, &draft.options).await? {
                 TransactionOutcome::Committed { steps } => {
                     steps.into_iter().map(Accepted::try_from).collect()

@@ -2,6 +2,7 @@
 
 use std::fmt::{self, Display};
 use std::marker::PhantomData;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,7 +52,8 @@ impl fmt::Debug for Hook {
 impl Settings {
     pub(super) fn report(&self, error: WorkerError) {
         match &self.on_error {
-            Some(Hook(hook)) => hook(error),
+            // The panic is printed as usual, but must not end the worker or strand a job.
+            Some(Hook(hook)) => drop(catch_unwind(AssertUnwindSafe(|| hook(error)))),
             None => tracing::warn!(machine = self.draft.machine, "{error}"),
         }
     }
@@ -104,7 +106,7 @@ impl<M: Machine> WorkerBuilder<M> {
     }
 
     /// Sets the event that restarts the `timeout` of a job. It is proposed three times per lease
-    /// period. Default: `heartbeat`, if the machine has it.
+    /// period. Default: `heartbeat`, if the job's version of the machine has it.
     pub fn heartbeat(mut self, event: impl Into<M::EventName>) -> Self {
         self.settings.heartbeat = self.settings.draft.encode("event", event.into());
         self

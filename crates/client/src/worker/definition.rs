@@ -1,16 +1,60 @@
-//! Checks a worker's settings against the canonical form of its machine's definition.
+//! What a worker learns from the canonical form of its machine's definitions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use quorate_api::definition::MachineDefinition;
 use serde_json::Value;
+use tokio::sync::{Mutex, OnceCell};
 
 use super::builder::Settings;
 use crate::ClientError;
 
-/// Returns the settings with the default heartbeat. A misspelled `done` would otherwise show only
-/// after the work of a job.
-pub(super) fn check(mut settings: Settings, definition: &Value) -> Result<Settings, ClientError> {
-    let Settings { draft, take, done, error, heartbeat, release, .. } = &settings;
+const DEFAULT_HEARTBEAT: &str = "heartbeat";
+const MAX_CACHED_VERSIONS: usize = 1_000;
+
+/// Remembers which versions of the machine have the default heartbeat.
+pub(super) struct Heartbeats(Mutex<BTreeMap<u64, Arc<OnceCell<bool>>>>);
+
+impl Heartbeats {
+    pub(super) fn new(machine: &MachineDefinition) -> Heartbeats {
+        let known = Arc::new(OnceCell::from(has_heartbeat(machine)));
+        Heartbeats(Mutex::new(BTreeMap::from([(machine.version, known)])))
+    }
+
+    /// Returns the heartbeat event for the jobs of a version.
+    pub(super) async fn event<'a>(
+        &self,
+        settings: &'a Settings,
+        version: u64,
+    ) -> Result<Option<&'a str>, ClientError> {
+        let Settings { draft, heartbeat: None, .. } = settings else {
+            return Ok(settings.heartbeat.as_deref());
+        };
+        let cell = {
+            let mut versions = self.0.lock().await;
+            if versions.len() > MAX_CACHED_VERSIONS {
+                versions.pop_first();
+            }
+            Arc::clone(versions.entry(version).or_default())
+        };
+        let read = || async {
+            let machine = draft.client.machine_version(&draft.machine, version).await;
+            machine.map(|machine| has_heartbeat(&machine))
+        };
+        Ok(cell.get_or_try_init(read).await?.then_some(DEFAULT_HEARTBEAT))
+    }
+}
+
+fn has_heartbeat(machine: &MachineDefinition) -> bool {
+    let mut known = BTreeSet::new();
+    collect_events(&machine.definition, &mut known);
+    known.contains(DEFAULT_HEARTBEAT)
+}
+
+/// Checks the settings. A misspelled `done` would otherwise show only after the work of a job.
+pub(super) fn check(settings: &Settings, definition: &Value) -> Result<(), ClientError> {
+    let Settings { draft, take, done, error, heartbeat, release, .. } = settings;
     let missing = |what: String| {
         ClientError::InvalidArgument(format!("the machine {:?} has no {what}", draft.machine))
     };
@@ -26,10 +70,7 @@ pub(super) fn check(mut settings: Settings, definition: &Value) -> Result<Settin
         let known = Vec::from_iter(known).join(", ");
         return Err(missing(format!("event {event:?}; its events are {known}")));
     }
-    if settings.heartbeat.is_none() && known.contains("heartbeat") {
-        settings.heartbeat = Some("heartbeat".to_owned());
-    }
-    Ok(settings)
+    Ok(())
 }
 
 fn collect_events<'a>(state: &'a Value, events: &mut BTreeSet<&'a str>) {

@@ -5,29 +5,36 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::batch::Mutation;
-use quorate_api::outcome::RejectionCode;
+use quorate_api::outcome::{Committed, RejectionCode};
 use quorate_api::proposal::Expect;
 use quorate_api::take::Taken;
 use quorate_api::token::Lease;
 use serde_json::{Map, Value};
 use tokio::task::JoinError;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::builder::Verdict;
+use super::builder::{Settings, Verdict};
 use super::{LAST_CALL_TIMEOUT, Run, WorkerError, back_off, has_expired, is_temporary};
 use crate::operations::options::random_key;
 use crate::{Accepted, ClientError, ErrorKind};
 
 /// The longest message in the data of the error event, in characters.
 const MAX_MESSAGE_CHARS: usize = 1_000;
+/// How long the cluster has to confirm a lease that has run out on the local clock.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A worker's hold on a job.
 pub(super) struct Claim {
     run: Arc<Run>,
     id: String,
     lease: Lease,
+    /// The transition of the take.
+    start: Committed,
+    /// Whether heartbeats renew the lease. If not, only the cluster knows when it ends: the handler
+    /// may have moved the job out of the state with the earliest timeout.
+    has_heartbeat: bool,
     /// How long the lease lasts after a take or a heartbeat. `None`: it has no timeout.
     period: Option<Duration>,
     /// When the job arrived, or the last committed heartbeat was sent.
@@ -40,7 +47,8 @@ impl Claim {
     pub(super) fn new(run: &Arc<Run>, taken: &Taken) -> Claim {
         let (now, period) = (Instant::now(), taken.lease_ms.map(Duration::from_millis));
         let (run, id, lease) = (Arc::clone(run), taken.id.clone(), taken.lease);
-        Claim { run, id, lease, period, renewed: now, last_sent: now }
+        let start = taken.committed.clone();
+        Claim { run, id, lease, start, has_heartbeat: false, period, renewed: now, last_sent: now }
     }
 
     /// Runs the handler, and proposes its result. If the lease `may_be_old`, the first heartbeat
@@ -57,6 +65,11 @@ impl Claim {
             () = self.renew_until_lost(may_be_old) => (true, None),
             ended = &mut task => (false, Some(ended)),
             () = run.abort.cancelled() => (false, None),
+        };
+        // The check may have failed for another reason, so the cluster decides on such a result.
+        let (is_lost, ended) = match is_lost && !self.has_heartbeat && task.is_finished() {
+            true => (false, Some((&mut task).await)),
+            false => (is_lost, ended),
         };
         task.abort();
         drop(cancel_on_drop);
@@ -109,9 +122,11 @@ impl Claim {
     async fn renew_until_lost(&mut self, may_be_old: bool) {
         let Some(period) = self.period else { return pending().await };
         let run = Arc::clone(&self.run);
-        let Some(event) = &run.settings.heartbeat else {
-            return sleep_until(self.renewed + period).await;
+        let end = self.renewed + period;
+        let Ok(Some(event)) = timeout_at(end, self.heartbeat_event(&run)).await else {
+            return self.check_until_lost(end, period).await;
         };
+        self.has_heartbeat = true;
         let mut due = if may_be_old { self.renewed } else { self.renewed + period / 3 };
         loop {
             let end = self.renewed + period;
@@ -135,12 +150,53 @@ impl Claim {
         }
     }
 
+    async fn heartbeat_event<'a>(&self, run: &'a Run) -> Option<&'a str> {
+        let mut failures = 0;
+        loop {
+            match run.heartbeats.event(&run.settings, self.start.version).await {
+                Ok(event) => return event,
+                Err(error) => run.settings.report(WorkerError::Take(error)),
+            }
+            back_off(&mut failures).await;
+        }
+    }
+
+    /// Checks the lease at `first` and then once per period. Returns when it is not confirmed.
+    async fn check_until_lost(&self, first: Instant, period: Duration) {
+        sleep_until(first).await;
+        while timeout(CHECK_TIMEOUT, self.outlasts_first_timeout()).await == Ok(true) {
+            sleep(period).await;
+        }
+    }
+
+    async fn outlasts_first_timeout(&self) -> bool {
+        let Settings { draft, take, .. } = &self.run.settings;
+        let Ok(instance) = draft.client.raw().instance(&draft.machine, &self.id).await else {
+            return false;
+        };
+        // Without a transition the timeout is due, and no lease outlasts its top-level state.
+        if instance.revision == self.start.revision
+            || instance.state.split('.').next() != self.start.to.split('.').next()
+        {
+            return false;
+        }
+        // A read does not show the lease, and the job may have been taken again. This proposal is
+        // always rejected for its old revision, but the lease is checked first.
+        let probe = draft.client.propose(&draft.machine, &self.id, take.event.as_str());
+        let result = probe.lease(self.lease).revision(self.start.revision).await;
+        result
+            .is_err_and(|error| error.rejection().is_some() && error.kind() == ErrorKind::Conflict)
+    }
+
     /// Proposes a result for as long as the lease may last. Returns the error that has ended the
     /// attempts, except that it reports a lost lease itself.
     async fn deliver(&self, event: &str, data: Option<Map<String, Value>>) -> Option<ClientError> {
         let lease_ends = async {
             let Some(period) = self.period else { return pending().await };
-            sleep_until(self.last_sent + period).await;
+            match self.has_heartbeat {
+                true => sleep_until(self.last_sent + period).await,
+                false => self.check_until_lost(Instant::now() + period, period).await,
+            }
         };
         let worker_ends = async {
             self.run.abort.cancelled().await;
@@ -210,7 +266,10 @@ fn is_bad_data(error: &ClientError) -> bool {
         || error.rejection().is_some_and(|rejection| {
             matches!(
                 rejection.code,
-                RejectionCode::PayloadInvalid | RejectionCode::InvariantViolated
+                RejectionCode::PayloadInvalid
+                    | RejectionCode::GuardFailed
+                    | RejectionCode::InvariantViolated
+                    | RejectionCode::CostExceeded
             )
         })
 }

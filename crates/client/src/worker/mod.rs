@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::builder::WorkerBuilder;
 use self::builder::{Handler, Settings};
+use self::definition::Heartbeats;
 use self::job::Claim;
 use crate::operations::take::Poller;
 use crate::{ClientError, Jitter, Pipeline, RequestId, RetryPolicy, WriteOptions};
@@ -105,6 +106,7 @@ pub enum WorkerError {
 struct Run {
     settings: Settings,
     handler: Handler,
+    heartbeats: Heartbeats,
     pipeline: Pipeline,
     /// Cancelled when the grace period has ended.
     abort: CancellationToken,
@@ -120,12 +122,19 @@ impl Worker {
     /// will not fix, such as a revoked token or a deleted machine. It then first stops as usual. It
     /// keeps running while the cluster is unavailable.
     pub async fn run(&self) -> Result<(), ClientError> {
-        let Some(settings) = self.stop.run_until_cancelled(self.prepare()).await else {
+        let Some(heartbeats) = self.stop.run_until_cancelled(self.prepare()).await else {
             return Ok(());
         };
-        let (settings, handler) = (settings?, Arc::clone(&self.handler));
+        let heartbeats = heartbeats?;
+        let (settings, handler) = (self.settings.clone(), Arc::clone(&self.handler));
         let pipeline = settings.draft.client.pipeline();
-        let run = Arc::new(Run { settings, handler, pipeline, abort: CancellationToken::new() });
+        let run = Arc::new(Run {
+            settings,
+            handler,
+            heartbeats,
+            pipeline,
+            abort: CancellationToken::new(),
+        });
         let stopping = self.stop.child_token();
         let work = async {
             let mut jobs = JoinSet::new();
@@ -166,14 +175,15 @@ impl Worker {
         self.stop.cancel();
     }
 
-    /// Returns the settings, checked against the definition.
-    async fn prepare(&self) -> Result<Settings, ClientError> {
+    /// Checks the settings against the latest definition.
+    async fn prepare(&self) -> Result<Heartbeats, ClientError> {
         let (draft, mut failures) = (&self.settings.draft, 0);
         draft.check()?;
         loop {
             match draft.client.machine(&draft.machine).await {
                 Ok(machine) => {
-                    return definition::check(self.settings.clone(), &machine.definition);
+                    definition::check(&self.settings, &machine.definition)?;
+                    return Ok(Heartbeats::new(&machine));
                 }
                 Err(error) if is_temporary(&error) => {
                     self.settings.report(WorkerError::Take(error))

@@ -21,6 +21,14 @@ fn scheme_and_port_are_optional() {
 }
 
 #[test]
+fn an_error_does_not_show_a_password() {
+    for text in ["https://ann:secret@a", "ftp://ann:secret@a", "ann:x/@secret@a"] {
+        let error = Endpoint::parse(text).expect_err(text);
+        assert!(!format!("{error} {error:?}").contains("secret"), "{error}");
+    }
+}
+
+#[test]
 fn invalid_endpoints_are_refused() {
     let table = [
         ("", "the host is missing"),

@@ -98,6 +98,18 @@ async fn a_batch_fails_if_any_line_does() {
 }
 
 #[tokio::test]
+async fn a_repeated_key_creates_no_second_instance_without_an_id() {
+    let cluster = start().await;
+    let client = cluster.client();
+    let create = || client.create("order", ());
+    let both = |key| client.transact([create(), create()]).key(key);
+    assert_eq!(both("a").await.unwrap(), both("a").await.unwrap());
+    both("b").await.unwrap();
+    assert_eq!(create().key("c").await.unwrap(), create().key("c").await.unwrap());
+    assert_eq!(client.count("order").await.unwrap().total, 5);
+}
+
+#[tokio::test]
 async fn lists_have_all_pages_and_watches_all_later_changes() {
     let cluster = start().await;
     let client = cluster.client();

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use quorate_client::{Client, ErrorKind, Job, Waited, WorkerError};
+use quorate_client::{Client, ClientError, ErrorKind, Job, Waited, WorkerError};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
 
 use crate::fake::{FakeServer, Step};
 use crate::support::{COMMITTED, DEADLINE, client, cluster, reply};
@@ -21,7 +22,7 @@ events.finish.payload.n = { type = "int", default = 0 }
 events."failed.*".payload.error = { type = "string", maxLength = 1000 }
 states.Open.initial = "Queued"
 states.Open.states.Queued.on.start = "Running"
-states.Running.on.finish = "Done"
+states.Running.on.finish = { target = "Done", guard = "event.n >= 0" }
 states.Running.on."failed.*" = { target = "Failed", assign.error = "event.error" }
 states.Running.on.brief = { target = "Failed", assign.brief = "event.error" }
 states.Done.type = "final"
@@ -35,6 +36,7 @@ async fn handle(job: Job) -> Result<Value, String> {
         "list" => Ok(json!([1])),
         "huge" => Ok(json!({ "n": "x".repeat(2 << 20) })),
         "large" => Ok(json!({ "n": "x".repeat(200 << 10) })),
+        "guarded" => Ok(json!({ "n": -1 })),
         "invalid" => Ok(json!({ "n": "one" })),
         _ => Ok(json!({ "n": 1 })),
     }
@@ -43,7 +45,7 @@ async fn handle(job: Job) -> Result<Value, String> {
 async fn end_of(client: &Client, id: &str) -> String {
     let waited = client.wait("job", id).max_wait(DEADLINE).await.expect("the job exists");
     let Waited::Reached { state, context, .. } = waited else { panic!("{waited:?}") };
-    format!("{state} {}", context["error"])
+    format!("{state} {}", context.get("error").unwrap_or(&Value::Null))
 }
 
 #[tokio::test]
@@ -58,6 +60,7 @@ async fn a_bad_handler_fails_only_its_own_job() {
         ("huge", "Failed \"the handler's result exceeds".to_owned()),
         ("large", "Failed".to_owned()),
         ("invalid", "Failed \"payload_invalid".to_owned()),
+        ("guarded", "Failed \"guard_failed".to_owned()),
         ("good", "Done".to_owned()),
     ];
     client.propose_all(cases.iter().map(|(id, _)| client.create("job", ()).id(*id))).await.unwrap();
@@ -75,7 +78,7 @@ async fn a_bad_handler_fails_only_its_own_job() {
     };
     worker.handler(handle).run_until(check).await.unwrap();
     let errors = std::iter::from_fn(|| errors.try_recv().ok());
-    assert_eq!(errors.filter(|error| matches!(error, WorkerError::Handler { .. })).count(), 6);
+    assert_eq!(errors.filter(|error| matches!(error, WorkerError::Handler { .. })).count(), 7);
 
     // The message fits the payload, but not the field to which it is assigned.
     client.delete("job", "long").await.unwrap();
@@ -84,6 +87,131 @@ async fn a_bad_handler_fails_only_its_own_job() {
     let failed = async { assert!(end_of(client, "long").await.starts_with("Failed")) };
     worker.run_until(failed).await.unwrap();
     assert_eq!(client.get("job", "long").await.unwrap().context["brief"], "none");
+}
+
+#[tokio::test]
+async fn a_hook_that_panics_strands_no_job() {
+    let cluster = cluster().start().await.unwrap();
+    let client = cluster.client();
+    client.apply("job", JOB).await.unwrap();
+    client.create("job", ()).id("long").await.unwrap();
+    let worker = client.worker("job", "Open", "start", "finish").error("failed.hard");
+    let failed = async { assert!(end_of(client, "long").await.starts_with("Failed")) };
+    worker.on_error(|_| panic!("on purpose")).handler(handle).run_until(failed).await.unwrap();
+}
+
+const NESTED: &str = r#"
+format = 1
+machine = "job"
+version = 1
+initial = "Queued"
+states.Queued.on.start = "Running"
+states.Running.initial = "Fetch"
+states.Running.on = { finish = "Done", requeue = "Queued" }
+states.Running.states.Fetch = { timeout = "1s", onTimeout = "Done", on.fetched = "Encode" }
+states.Running.states.Encode = {}
+states.Done.type = "final"
+"#;
+
+/// Works on new jobs until `is_proof` accepts one, which is told whether the worker has lost the
+/// lease. On a busy host, any job may lose its short lease.
+async fn work_until<F>(
+    client: &Client,
+    prepare: impl Future,
+    handler: impl Fn(Job) -> F + Send + Sync + 'static,
+    is_proof: impl AsyncFn(&str, bool) -> bool,
+) where
+    F: Future<Output = Result<(), ClientError>> + Send + 'static,
+{
+    let (sender, mut errors) = mpsc::unbounded_channel();
+    let worker = client.worker("job", "Queued", "start", "finish").grace(Duration::ZERO);
+    let worker = worker.on_error(move |error| drop(sender.send(error))).handler(handler);
+    let attempts = async {
+        prepare.await;
+        for id in (0_u32..).map(|id| id.to_string()) {
+            client.create("job", ()).id(&id).await.expect("the id is new");
+            let lost = async {
+                while !matches!(errors.recv().await, Some(WorkerError::LeaseLost { id: it, .. }) if it == id)
+                {
+                }
+            };
+            let is_lost = tokio::select! {
+                () = lost => true,
+                _ = client.wait("job", &id).into_future() => false,
+            };
+            if is_proof(&id, is_lost).await {
+                return;
+            }
+        }
+    };
+    let result = timeout(DEADLINE, worker.run_until(attempts)).await;
+    result.expect("some job behaves as expected").expect("the worker runs");
+}
+
+async fn was_finished(client: &Client, id: &str) -> bool {
+    let mut history = client.history("job", id).all().await.expect("the job exists");
+    let last = serde_json::to_value(history.pop()).expect("a record is JSON");
+    last["event"] == "finish" && last["to"] == "Done"
+}
+
+#[tokio::test]
+async fn a_lease_outlasts_the_timeout_of_a_state_that_the_job_has_left() {
+    let cluster = cluster().start().await.unwrap();
+    let client = cluster.client();
+    client.apply("job", NESTED).await.unwrap();
+    let own = client.clone();
+    let handler = move |job: Job| {
+        let fetched = own.propose("job", &job.id, "fetched").lease(job.lease);
+        async move {
+            fetched.await?;
+            sleep(Duration::from_millis(2_500)).await;
+            Ok(())
+        }
+    };
+    work_until(client, async {}, handler, async |id, _| was_finished(client, id).await).await;
+}
+
+#[tokio::test]
+async fn a_job_that_was_taken_again_is_cancelled_without_heartbeats() {
+    let cluster = cluster().start().await.unwrap();
+    let client = cluster.client();
+    client.apply("job", NESTED).await.unwrap();
+    let own = client.clone();
+    let handler = move |job: Job| {
+        let client = own.clone();
+        async move {
+            client.propose("job", &job.id, "requeue").await?;
+            client.take("job", "Queued", "start").await?;
+            client.propose("job", &job.id, "fetched").await?;
+            std::future::pending().await
+        }
+    };
+    let is_proof = async |id: &str, is_lost| {
+        is_lost && client.get("job", id).await.unwrap().state == "Running.Encode"
+    };
+    work_until(client, async {}, handler, is_proof).await;
+}
+
+#[tokio::test]
+async fn the_heartbeat_of_a_later_version_is_used() {
+    let cluster = cluster().start().await.unwrap();
+    let client = cluster.client();
+    client.apply("job", NESTED).await.unwrap();
+    let upgrade = async {
+        // Once this job has ended, the worker has read the first version.
+        client.create("job", ()).id("first").await.unwrap();
+        end_of(client, "first").await;
+        let heartbeat = r#"on.heartbeat = { target = "Fetch", reenter = true }, on.fetched"#;
+        let second = NESTED.replace("version = 1", "version = 2").replace("on.fetched", heartbeat);
+        client.apply("job", &second).await.unwrap();
+    };
+    let handler = async |job: Job| {
+        if job.id != "first" {
+            sleep(Duration::from_millis(1_500)).await;
+        }
+        Ok(())
+    };
+    work_until(client, upgrade, handler, async |id, _| was_finished(client, id).await).await;
 }
 
 #[tokio::test]
@@ -103,7 +231,7 @@ async fn stopping_releases_the_jobs_of_a_poll_whose_response_is_missing() {
     .await;
     let polled = async {
         while fake.seen().len() < 2 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            sleep(Duration::from_millis(5)).await;
         }
     };
     let worker = client(&[&fake]).worker("m", "S", "start", "finish").release("release");

@@ -30,6 +30,11 @@ def wire_types() -> str:
     error = schemas["LineResult_error"]
     error["properties"]["outcome"] = {"type": "string", "enum": ["error"]}
     error["required"].append("outcome")
+    # Only the events that are about a whole machine have no id.
+    for outcome in ("created", "committed", "timed_out", "forced", "migrated", "rejected"):
+        event = schemas[f"Event_{outcome}"]
+        event["properties"]["id"] = {"type": "string", "description": "The instance id."}
+        event["required"].append("id")
     bases = {}
     for name, schema in schemas.items():
         if re.fullmatch(GENERIC, name):
@@ -60,6 +65,10 @@ def wire_types() -> str:
             block = block.replace("(TypedDict)", parents, 1)
             block = re.sub(r"(?m)^(    (state|to): )str$", r"\1StateT", block)
             block = re.sub(r"(?m)^(    context: .*)dict\[str, Any\]", r"\1ContextT", block)
+        elif isinstance(node, ast.ClassDef) and node.name == "Mutation":
+            # A `TypedDict` is a `Mapping`, but not a `dict`.
+            block = block.replace("dict[str, Any]", "Mapping[str, Any]")
+            block = block.replace("    machine: str", "    machine: AnyMachine")
         elif isinstance(node, ast.AnnAssign):
             block = re.sub(rf"\b({'|'.join(bases)})\b", r"\1[StateT, ContextT]", block)
         if not isinstance(node, ast.Import | ast.ImportFrom):
@@ -69,9 +78,10 @@ def wire_types() -> str:
 
 A newer server may send fields, codes and outcomes that are not listed here.
 '''
+from collections.abc import Mapping
 from typing import Any, Generic, Literal, TypeAlias
 from typing_extensions import NotRequired, TypedDict
-from ._machine import ContextT, StateT
+from ._machine import AnyMachine, ContextT, StateT
 
 _From = TypedDict("_From", {"from": str})
 _MaybeFrom = TypedDict("_MaybeFrom", {"from": NotRequired[str]})

@@ -9,7 +9,7 @@ import socket
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
+from typing import Any, TypedDict
 
 import pytest
 from opentelemetry import trace
@@ -44,6 +44,8 @@ def test_settings_come_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> 
         ({"endpoints": "ftp://a"}, "invalid endpoint"),
         ({"endpoints": "a:port"}, "invalid endpoint"),
         ({"endpoints": "http://a/prefix"}, "invalid endpoint"),
+        ({"endpoints": "http://ann:secret@a"}, "password"),
+        ({"endpoints": "ann:secret,1@a"}, "password"),
         ({"endpoints": "example.com", "token": "secret"}, "unencrypted"),
         ({"token": "a secret"}, "visible ASCII"),
         ({"certs": "missing"}, "cannot load"),
@@ -55,6 +57,25 @@ def test_invalid_settings_are_refused(settings: dict[str, Any], message: str) ->
     with pytest.raises(ValueError, match=message) as raised:
         Client(**settings)
     assert "secret" not in str(raised.value)
+
+
+def test_an_empty_id_is_refused(client: Client, queue: str) -> None:
+    with pytest.raises(ValueError, match="empty"):
+        client.get(queue, "")
+
+
+def test_batches_and_transactions_take_typed_machines(client: Client, queue: str) -> None:
+    class Text(TypedDict):
+        text: str
+
+    machine = quorate.Machine[str, str, Text, Text, Text](queue)
+    text: Text = {"text": "x"}
+    with client.watch(machine) as watch:
+        client.propose_all([{"machine": machine, "id": "a", "context": text}])
+        id = next(change["id"] for change in watch if change["outcome"] == "created")
+    client.propose(machine, id, "start")
+    client.transact([{"machine": machine, "id": "a", "event": "finish", "data": text}])
+    assert client.get(machine, "a")["state"] == "Done"
 
 
 def test_invalid_arguments_are_refused(client: Client, queue: str) -> None:

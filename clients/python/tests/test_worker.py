@@ -14,6 +14,7 @@ from support import QUEUE, TIMEOUT, output, python, read_line, wait_until
 
 import quorate
 from quorate import Client, Job
+from quorate._asyncio.poll import Poll
 from quorate.testing import Server
 
 NAMES: dict[str, Any] = {"state": "Queued", "start": "start", "done": "finish", "error": "fail"}
@@ -34,6 +35,10 @@ def working(client: Client, queue: str, **options: Any) -> Iterator[None]:
 def last_record(client: Client, queue: str, id: str) -> Any:
     client.wait(queue, id, wait=TIMEOUT)
     return list(client.history(queue, id))[-1]
+
+
+def second_version(queue: str, change: tuple[str, str]) -> str:
+    return QUEUE.replace("NAME", queue).replace("version = 1", "version = 2").replace(*change)
 
 
 @pytest.mark.usefixtures("environment")
@@ -77,7 +82,20 @@ def test_a_bad_result_or_any_exception_fails_only_its_job(client: Client, queue:
     def raise_(error: BaseException) -> None:
         raise error
 
+    class UnprintableError(Exception):
+        def __str__(self) -> str:
+            raise ValueError
+
+    class Abort(BaseException):
+        pass
+
+    async def abort() -> None:
+        raise Abort
+
     cases: dict[str, Any] = {
+        "UnprintableError": lambda: raise_(UnprintableError()),
+        "Abort": abort,
+        "KeyError: 'smtp'": lambda: raise_(KeyError("smtp")),
         "must return a mapping": lambda: "text",
         "cannot be written as JSON": lambda: {"text": {1}},
         "payload_invalid": lambda: {"text": 1},
@@ -100,6 +118,126 @@ def test_a_bad_result_or_any_exception_fails_only_its_job(client: Client, queue:
             assert message in record["data"]["error"]
             assert len(record["data"]["error"]) <= 1000
     assert {job.id for job in failed if job} == set(cases)
+
+
+def test_a_result_that_a_guard_rejects_fails_the_job(client: Client, queue: str) -> None:
+    client.apply(queue, second_version(queue, ("assign.text", 'guard = "false", assign.text')))
+    client.create(queue, "a")
+    with working(client, queue, handler=lambda _: None):
+        assert "guard_failed" in last_record(client, queue, "a")["data"]["error"]
+
+
+def test_a_heartbeat_of_a_later_version_is_sent(client: Client, queue: str) -> None:
+    def handler(job: Job) -> None:
+        while job.id == "new" and not has_heartbeat() and not job.cancelled.wait(0.05):
+            pass
+
+    def has_heartbeat() -> bool:
+        return any(record.get("event") == "heartbeat" for record in client.history(queue, "new"))
+
+    heartbeat = 'timeout = "1s"\non.heartbeat = { target = "Running", reenter = true }'
+    with working(client, queue, handler=handler):
+        client.create(queue, "old")
+        last_record(client, queue, "old")
+        client.apply(queue, second_version(queue, ('timeout = "10m"', heartbeat)))
+        client.create(queue, "new")
+        wait_until(has_heartbeat)
+
+
+@pytest.fixture
+def short_lease(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes leases run out on the worker's clock, but not on the server's."""
+    poll = Poll.next
+
+    async def shortened(*args: Any) -> list[Any]:
+        return [{**taken, "lease_ms": 200} for taken in await poll(*args)]
+
+    monkeypatch.setattr(Poll, "next", shortened)
+    monkeypatch.setattr("quorate._worker.worker._CONFIRM", TIMEOUT)
+
+
+@pytest.mark.usefixtures("short_lease")
+def test_a_lease_without_heartbeats_lasts_until_the_job_leaves_its_state(
+    client: Client, queue: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    children = """initial = "Fetch"
+states.Fetch = { timeout = "5m", onTimeout = "Queued", on.fetched = "Encode" }
+states.Encode = {}
+timeout = "10m"
+"""
+    client.apply(queue, second_version(queue, ('timeout = "10m"', children)))
+    client.create(queue, "a")
+    jobs: list[Job] = []
+    reads: list[None] = []
+    poll, history = Poll.next, quorate.AsyncClient.history
+
+    async def fetch(*args: Any) -> list[Any]:
+        # Here rather than in the handler, which would race with the short lease.
+        taken = await poll(*args)
+        if taken and not jobs:
+            await asyncio.to_thread(client.propose, queue, "a", "fetched", lease=taken[0]["lease"])
+        return taken
+
+    def counted(*args: Any, **options: Any) -> Any:
+        reads.append(None)
+        return history(*args, **options)
+
+    def handler(job: Job) -> None:
+        jobs.append(job)
+        job.cancelled.wait(TIMEOUT)
+
+    monkeypatch.setattr(Poll, "next", fetch)
+    monkeypatch.setattr(quorate.AsyncClient, "history", counted)
+    with working(client, queue, handler=handler, grace=0):
+        wait_until(lambda: jobs and (len(reads) > 3 or jobs[0].cancelled.is_set()))
+        assert not jobs[0].cancelled.is_set()
+        # The job is in the same state as before, but with another lease.
+        events = ("release", "start", "fetched")
+        client.transact({"machine": queue, "id": "a", "event": event} for event in events)
+        assert jobs[0].cancelled.wait(TIMEOUT)
+
+
+@pytest.mark.usefixtures("short_lease")
+def test_a_job_that_was_lost_during_a_pause_does_not_start(
+    client: Client, queue: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    poll = Poll.next
+    started: list[Job] = []
+    errors: list[BaseException] = []
+
+    async def paused(*args: Any) -> list[Any]:
+        if taken := await poll(*args):
+            await asyncio.to_thread(client.propose, queue, "a", "finish")
+            await asyncio.sleep(1.1)  # Longer than the poll and a third of the lease.
+        return taken
+
+    monkeypatch.setattr(Poll, "next", paused)
+    client.create(queue, "a")
+    with working(client, queue, handler=started.append, on_error=lambda e, _: errors.append(e)):
+        wait_until(lambda: any(isinstance(error, quorate.LeaseLostError) for error in errors))
+    assert not started
+
+
+def test_a_job_that_is_abandoned_at_the_stop_is_reported(client: Client, queue: str) -> None:
+    started = threading.Event()
+    reported: list[Job | None] = []
+
+    def handler(job: Job) -> None:
+        started.set()
+        job.cancelled.wait(TIMEOUT)
+
+    client.create(queue, "a")
+    with working(client, queue, handler=handler, grace=0, on_error=lambda _, j: reported.append(j)):
+        assert started.wait(TIMEOUT)
+    assert [job.id for job in reported if job] == ["a"]
+
+
+def test_a_coroutine_function_cannot_be_the_error_hook(client: Client) -> None:
+    async def hook(*_: object) -> None:
+        pass
+
+    with pytest.raises(TypeError, match="on_error"):
+        client.worker("jobs", handler=print, on_error=hook, **NAMES)
 
 
 def test_handlers_run_side_by_side_and_may_use_the_client(client: Client, queue: str) -> None:
@@ -194,6 +332,58 @@ def test_a_job_does_not_fail_because_no_thread_can_be_started(
     client.create(queue, "a")
     assert "shutdown" in output("-c", ORPHAN, server.endpoints, queue)
     assert client.get(queue, "a")["state"] != "Failed"
+
+
+EXIT = """
+import sys, quorate
+
+client = quorate.Client(sys.argv[1], timeout=100)
+try:
+    client.worker(
+        sys.argv[2], state="Queued", start="start", done="finish", error="fail",
+        handler=lambda job: 1 / 0,
+        on_error=lambda error, job: isinstance(error, ZeroDivisionError) and sys.exit(3),
+    ).run()
+except SystemExit as exit:
+    print(exit.code, client.get(sys.argv[2], "a")["state"])
+"""
+
+
+def test_an_exit_in_the_error_hook_is_raised_by_run(
+    server: Server, client: Client, queue: str
+) -> None:
+    client.create(queue, "a")
+    assert output("-c", EXIT, server.endpoints, queue) == "3 Failed\n"
+
+
+FORK = """
+import multiprocessing, sys, time, quorate
+
+def handler(job):
+    # The first signal arrives while the child is still starting.
+    for delay in (0, 0.1):
+        child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(50,))
+        child.start()
+        time.sleep(delay)
+        child.terminate()
+        child.join()
+        print(child.exitcode)
+    child = multiprocessing.get_context("fork").Process()
+    child.start()
+    child.join()
+    print(child.exitcode)
+    worker.stop()
+
+worker = quorate.Client(sys.argv[1]).worker(
+    sys.argv[2], state="Queued", start="start", done="finish", handler=handler
+)
+worker.run()
+"""
+
+
+def test_a_child_of_a_handler_ends_as_usual(server: Server, client: Client, queue: str) -> None:
+    client.create(queue, "a")
+    assert output("-c", FORK, server.endpoints, queue).split() == ["-15", "-15", "0"]
 
 
 WORKER = """

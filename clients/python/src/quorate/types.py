@@ -5,11 +5,12 @@
 A newer server may send fields, codes and outcomes that are not listed here.
 """
 
+from collections.abc import Mapping
 from typing import Any, Generic, Literal, TypeAlias
 
 from typing_extensions import NotRequired, TypedDict
 
-from ._machine import ContextT, StateT
+from ._machine import AnyMachine, ContextT, StateT
 
 _From = TypedDict("_From", {"from": str})
 _MaybeFrom = TypedDict("_MaybeFrom", {"from": NotRequired[str]})
@@ -2276,9 +2277,9 @@ class EventCommitted(_From, Generic[StateT, ContextT]):
     The name of the event. If the proposal named a target state, the event that was chosen
     for it.
     """
-    id: NotRequired[str | None]
+    id: str
     """
-    The instance id. Absent if the event is about the machine itself.
+    The instance id.
     """
     index: int
     """
@@ -2338,9 +2339,9 @@ class EventCreated(TypedDict, Generic[StateT, ContextT]):
     """
     The data of the proposal.
     """
-    id: NotRequired[str | None]
+    id: str
     """
-    The instance id. Absent if the event is about the machine itself.
+    The instance id.
     """
     index: int
     """
@@ -2516,9 +2517,9 @@ class EventForced(_From, Generic[StateT, ContextT]):
     """
     The data of the proposal.
     """
-    id: NotRequired[str | None]
+    id: str
     """
-    The instance id. Absent if the event is about the machine itself.
+    The instance id.
     """
     index: int
     """
@@ -2578,9 +2579,9 @@ class EventMigrated(TypedDict, Generic[StateT, ContextT]):
     """
     The data of the proposal.
     """
-    id: NotRequired[str | None]
+    id: str
     """
-    The instance id. Absent if the event is about the machine itself.
+    The instance id.
     """
     index: int
     """
@@ -2648,9 +2649,9 @@ class EventRejected(TypedDict, Generic[StateT, ContextT]):
     """
     The proposed event. For a timer, `(timeout)` or `(after NAME)`.
     """
-    id: NotRequired[str | None]
+    id: str
     """
-    The instance id. Absent if the event is about the machine itself.
+    The instance id.
     """
     index: int
     """
@@ -2714,9 +2715,9 @@ class EventTimedOut(_From, Generic[StateT, ContextT]):
     """
     The data of the proposal.
     """
-    id: NotRequired[str | None]
+    id: str
     """
-    The instance id. Absent if the event is about the machine itself.
+    The instance id.
     """
     index: int
     """
@@ -3552,7 +3553,7 @@ class Mutation(TypedDict):
     neither it creates an instance.
     """
 
-    context: NotRequired[dict[str, Any]]
+    context: NotRequired[Mapping[str, Any]]
     """
     Only for creating an instance: initial values for the fields of the instance (its context).
     Omitted fields get their defaults.
@@ -3561,7 +3562,7 @@ class Mutation(TypedDict):
     """
     For a proposal: creates the instance first, with `context`, if it does not exist.
     """
-    data: NotRequired[dict[str, Any]]
+    data: NotRequired[Mapping[str, Any]]
     """
     For a proposal: the data of the event.
     """
@@ -3578,7 +3579,7 @@ class Mutation(TypedDict):
     """
     Batches only: the idempotency key of this line, as in the `Idempotency-Key` header.
     """
-    machine: str
+    machine: AnyMachine
     """
     The machine name.
     """

@@ -106,7 +106,8 @@ class AsyncClient(AsyncOperations):
     ]:
         """Returns all instances with their contexts, and a watch that goes on without a gap.
 
-        The watch may repeat changes that the list already shows. Apply all of them in order.
+        The watch may repeat changes that the list already shows. Apply all of them in order,
+        as upserts, or compare revisions. See "List, then watch" in docs/http.md.
         """
         pages = self._pages(
             path("machines", name_of(machine), "instances"), "instances", context=True
@@ -145,7 +146,7 @@ class AsyncClient(AsyncOperations):
             concurrency: The most jobs in progress.
             where: Only jobs for which this expression holds.
             heartbeat: The event that renews the lease, sent three times per lease. Defaults to
-                "heartbeat" if the machine has that event. False turns it off.
+                "heartbeat" if the job's version has that event. False turns it off.
             release: The event that returns a job which the worker gives up when it stops.
             grace: The seconds for which handlers may go on after `stop`.
             on_error: Gets each problem that does not end the worker, and the job if there is one,

@@ -179,7 +179,7 @@ class AsyncOperations:
             BatchError: A line was rejected or failed. The exception has all results.
             QuorateError: No line got a response.
         """
-        batch = [Line(line) for line in lines]
+        batch = [Line(_named(line)) for line in lines]
         await send_lines(self._transport, batch, self._headers, self._timeout)
         results = [line.result() for line in batch]
         if check and (failed := [n for n, result in enumerate(results) if is_failure(result)]):
@@ -204,7 +204,8 @@ class AsyncOperations:
         Raises:
             RejectedError: A step was rejected. `step` says which.
         """
-        result = await self._write("POST", path("transactions"), {"steps": [*steps]}, key)
+        body = {"steps": [_named(step) for step in steps]}
+        result = await self._write("POST", path("transactions"), body, key)
         return cast(types.TransactionOutcomeCommitted, result)
 
     async def delete(
@@ -646,6 +647,11 @@ class AsyncOperations:
         """Sends a write that cannot have an idempotency key."""
         text = b"" if body is None else encode(body)
         return await self._json(Request(method, route, {}, text, _JSON, idempotent=idempotent))
+
+
+def _named(line: Mapping[str, Any]) -> Mapping[str, Any]:
+    machine = line.get("machine")
+    return {**line, "machine": machine.name} if isinstance(machine, Machine) else line
 
 
 def _machine(machine: AnyMachine, *segments: str) -> str:

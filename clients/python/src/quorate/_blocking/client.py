@@ -3,8 +3,6 @@
 import builtins
 import copy
 import os
-import signal
-import threading
 from collections.abc import Callable, Sequence
 from typing import Any, Generic, Literal
 
@@ -18,6 +16,7 @@ from .._worker.job import ErrorHook, Job, Result
 from .._worker.worker import AsyncWorker
 from .loop import run
 from .operations import Operations
+from .signals import on_first_signal
 
 
 class Watch(Generic[StateT, ContextT]):
@@ -87,24 +86,8 @@ class Worker:
         Raises:
             QuorateError: A permanent error, such as an unknown event or a revoked token.
         """
-        defaults = {signal.SIGINT: signal.default_int_handler, signal.SIGTERM: signal.SIG_DFL}
-        is_main = threading.current_thread() is threading.main_thread()
-        ours = [n for n in defaults if is_main and signal.getsignal(n) == defaults[n]]
-
-        def restore() -> None:
-            for number in ours:
-                signal.signal(number, defaults[number])  # type: ignore[arg-type]
-
-        def on_signal(*_: object) -> None:
-            restore()
-            self.stop()
-
-        try:
-            for number in ours:
-                signal.signal(number, on_signal)
+        with on_first_signal(self.stop):
             run(self._worker.run())
-        finally:
-            restore()
 
     def stop(self) -> None:
         """Tells `run` to take no more jobs and to return. It does not wait.
@@ -176,7 +159,8 @@ class Client(Operations):
     ) -> tuple[builtins.list[types.InstanceSummary[StateT, ContextT]], Watch[StateT, ContextT]]:
         """Returns all instances with their contexts, and a watch that goes on without a gap.
 
-        The watch may repeat changes that the list already shows. Apply all of them in order.
+        The watch may repeat changes that the list already shows. Apply all of them in order,
+        as upserts, or compare revisions. See "List, then watch" in docs/http.md.
         """
         instances, watch = run(self._client.list_and_watch(machine))
         return instances, Watch(watch)

@@ -2,6 +2,7 @@
 
 import asyncio
 import concurrent.futures
+import contextlib
 import os
 import threading
 from collections.abc import AsyncIterator, Coroutine, Iterator
@@ -25,7 +26,9 @@ class _Background:
         with self._lock:
             if self._loop is None:
                 loop = asyncio.new_event_loop()
-                self.thread = threading.Thread(target=loop.run_forever, name="quorate", daemon=True)
+                self.thread = threading.Thread(
+                    target=_serve, args=(loop,), name="quorate", daemon=True
+                )
                 self.thread.start()
                 self._loop = loop
             return self._loop
@@ -35,6 +38,13 @@ class _Background:
         # loop or its tasks would unregister or shut down the parent's connections.
         self._inherited.append((self._loop, self._loop and asyncio.all_tasks(self._loop)))
         self._lock, self._loop, self.thread = threading.Lock(), None, None
+
+
+def _serve(loop: asyncio.AbstractEventLoop) -> None:
+    while True:
+        # A task that raises one of these also ends `run_forever`. Its caller still gets it.
+        with contextlib.suppress(SystemExit, KeyboardInterrupt):
+            loop.run_forever()
 
 
 _background = _Background()

@@ -36,6 +36,8 @@ class Request:
 
 def path(*segments: str | int) -> str:
     """A path below `/v1`."""
+    if "" in segments:
+        raise ValueError("an id or a name must not be empty")
     # A proxy would resolve the ids "." and "..".
     quoted = (quote(str(segment), safe="") for segment in segments)
     return "/v1/" + "/".join(s.replace(".", "%2E") if s in (".", "..") else s for s in quoted)

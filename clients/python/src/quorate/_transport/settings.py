@@ -18,6 +18,9 @@ def parse_endpoints(endpoints: str | Sequence[str] | None, *, tls: bool) -> list
     if endpoints is None:
         endpoints = os.environ.get("QUORATE_ENDPOINTS") or "127.0.0.1"
     texts = endpoints.split(",") if isinstance(endpoints, str) else endpoints
+    if any("@" in text for text in texts):
+        # The message must not repeat the endpoint.
+        raise ValueError("invalid endpoint: it cannot have a user name or a password; use a token")
     urls = [_endpoint(text.strip(), tls) for text in texts if text.strip()]
     if not urls:
         raise ValueError("the list of endpoints is empty")
@@ -28,7 +31,7 @@ def _endpoint(text: str, tls: bool) -> httpx.URL:
     invalid = f"invalid endpoint {text!r}: expected [http:// or https://]HOST[:PORT]"
     try:
         url = urlsplit(text if "://" in text else f"{'https' if tls else 'http'}://{text}")
-        has_more = url.path.strip("/") or url.query or url.fragment or url.username
+        has_more = url.path.strip("/") or url.query or url.fragment
         if url.scheme in ("http", "https") and url.hostname and not has_more:
             return httpx.URL(scheme=url.scheme, host=url.hostname, port=url.port or _DEFAULT_PORT)
     except (ValueError, httpx.InvalidURL) as error:

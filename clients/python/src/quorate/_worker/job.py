@@ -1,8 +1,10 @@
 """Jobs, and the handlers that work on them."""
 
 import asyncio
+import concurrent.futures.thread
 import contextvars
 import inspect
+import os
 import threading
 from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import Executor
@@ -12,6 +14,12 @@ from typing import Any, Generic, TypeAlias
 from typing_extensions import TypeVar
 
 _ContextT_co = TypeVar("_ContextT_co", bound=Mapping[str, Any], covariant=True, default=Any)
+
+# In Python 3.11, a `multiprocessing` child that a thread of an executor forks tries to join that
+# thread at its exit, and so ends with status 1. A child has none of its parent's threads to join.
+if hasattr(os, "register_at_fork"):
+    _executor_threads = getattr(concurrent.futures.thread, "_threads_queues", {})
+    os.register_at_fork(after_in_child=_executor_threads.clear)
 
 
 @dataclass(frozen=True)
@@ -53,7 +61,9 @@ async def invoke(handler: Handler, job: Job, threads: Executor) -> object:
                 raise
         # A plain callable, such as a lambda, may return a coroutine.
         return await result if inspect.isawaitable(result) else result
-    except (Exception, SystemExit, asyncio.CancelledError) as error:
+    except KeyboardInterrupt:
+        raise
+    except BaseException as error:
         return error
 
 

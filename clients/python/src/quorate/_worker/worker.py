@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import copy
+import inspect
 import logging
 import math
 import random
@@ -19,16 +21,19 @@ from .._errors import (
     LeaseLostError,
     NotFoundError,
     QuorateError,
+    RejectedError,
     UnauthenticatedError,
     UnavailableError,
     error_of,
     is_failure,
+    problem,
 )
 from .._transport.batch import Line
 from .._transport.request import present
 from .._transport.retry import cancel
 from .check import Chart
 from .job import ErrorHook, Handler, Job, invoke
+from .lease import Lease
 from .outbox import Outbox
 
 _log = logging.getLogger("quorate.worker")
@@ -37,6 +42,8 @@ _log = logging.getLogger("quorate.worker")
 _POLL = 1.0
 #: The most seconds to wait for the last poll, and for a cancelled handler.
 _CLEANUP = 5.0
+#: The most seconds for the read that confirms a lease.
+_CONFIRM = 2.0
 _MAX_TAKE = 100
 _MAX_MESSAGE_CHARS = 1000
 #: Besides unavailability, the errors of a take that can pass without anybody changing the worker.
@@ -48,8 +55,6 @@ _PASSING = (
     "request_id_expired",
     "request_timeout",
 )
-#: The rejections that the data of a proposal can cause.
-_BAD_DATA = ("invalid_argument", "invariant_violated", "payload_invalid", "too_large")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -76,22 +81,8 @@ class Settings:
             raise ValueError("`grace` must not be negative")
         if not callable(self.handler):
             raise TypeError("`handler` must be a function")
-
-
-class _Lease:
-    """What the local clock says about a lease."""
-
-    def __init__(self, lease_ms: int | None, delay: float) -> None:
-        self.seconds = math.inf if lease_ms is None else lease_ms / 1000
-        #: When the job was taken, or the last committed heartbeat was sent.
-        self.renewed = monotonic()
-        #: When the last heartbeat was sent, which may have been committed without a response.
-        self.tried = self.renewed
-        #: The response to a retried take may be `delay` seconds younger than the lease.
-        self.heartbeat_due = self.renewed - delay + self.seconds / 3
-
-    def left(self) -> float:
-        return self.renewed + self.seconds - monotonic()
+        if inspect.iscoroutinefunction(self.on_error):
+            raise TypeError("`on_error` must not be a coroutine function")
 
 
 class AsyncWorker:
@@ -101,7 +92,9 @@ class AsyncWorker:
         self._client, self._settings = client, settings
         self._outbox = Outbox(client._transport, client._headers, client._timeout)
         self._threads = ThreadPoolExecutor(settings.concurrency, "quorate-handler")
-        self._heartbeat = settings.heartbeat or None
+        #: Whether each version of the machine that a job has had has the event "heartbeat".
+        self._has_heartbeat: dict[int, bool] = {}
+        self._reading_version = asyncio.Lock()
         self._jobs: set[asyncio.Task[None]] = set()
         self._slot_freed = asyncio.Event()
         self._is_polling = self._stop_requested = False
@@ -180,31 +173,43 @@ class AsyncWorker:
         if self._settings.on_error:
             try:
                 self._settings.on_error(error, job)
-            except Exception:
+            except (SystemExit, KeyboardInterrupt) as request:
+                self._fail(request)
+            except BaseException:
                 _log.exception("`on_error` failed")
         else:
             subject = self._settings.machine + (f"/{job.id}" if job else "")
             trace = None if isinstance(error, QuorateError) else error
-            _log.warning("%s: %s: %s", subject, what, error, exc_info=trace)
+            _log.warning("%s: %s: %s", subject, what, _message(error), exc_info=trace)
 
     # Taking jobs
 
     async def _check(self) -> None:
         settings = self._settings
+        chart = await self._read_chart()
+        chart.check_state(settings.state)
+        chart.check_event(settings.start, settings.state)
+        for event in (settings.done, settings.error, settings.release, settings.heartbeat or None):
+            if event is not None:
+                chart.check_event(event)
+
+    async def _read_chart(self, version: int | None = None) -> Chart:
         while True:
             try:
-                chart = Chart(await self._client.get_machine(settings.machine))
-                break
+                machine = await self._client.get_machine(self._settings.machine, version=version)
             except UnavailableError as error:
                 self._report("cannot read the definition", error)
                 await _pause()
-        chart.check_state(settings.state)
-        chart.check_event(settings.start, settings.state)
-        for event in (settings.done, settings.error, settings.release, self._heartbeat):
-            if event is not None:
-                chart.check_event(event)
-        if settings.heartbeat is None and "heartbeat" in chart.events():
-            self._heartbeat = "heartbeat"
+            else:
+                chart = Chart(machine)
+                self._has_heartbeat[machine["version"]] = "heartbeat" in chart.events()
+                return chart
+
+    def _heartbeat(self, version: int) -> str | None:
+        """The heartbeat event for the jobs of a version, as far as it is known."""
+        if self._settings.heartbeat is None:
+            return "heartbeat" if self._has_heartbeat.get(version) else None
+        return self._settings.heartbeat or None
 
     async def _take_jobs(self) -> None:
         await self._check()
@@ -237,31 +242,39 @@ class AsyncWorker:
             self._is_polling = False
             for taken in jobs:
                 poll = None
-                lease = _Lease(taken.get("lease_ms"), max(0, monotonic() - sent - _POLL))
+                lease = Lease(taken, settings.state, max(0, monotonic() - sent - _POLL))
                 task = asyncio.create_task(self._process(taken, lease))
                 self._jobs.add(task)
                 task.add_done_callback(self._on_end)
 
     # One job
 
-    async def _process(self, taken: types.Taken, lease: _Lease) -> None:
+    async def _process(self, taken: types.Taken, lease: Lease) -> None:
         job = Job(taken["id"], taken["context"], taken["lease"])
-        release = self._settings.release
+        release, version = self._settings.release, taken["version"]
+        # The process may have been paused. If the read fails, the server still fences the result.
+        if lease.is_stale and not lease.survives(await self._changes(taken) or []):
+            self._report("the handler is not started", _lease_lost("the lease has ended"), job)
+            return
         if self._grace_over.done() or (self._stop_requested and release):
             await self._propose(job, lease, release)
             return
         handler = asyncio.create_task(invoke(self._settings.handler, job, self._threads))
         heartbeats = []
-        if self._heartbeat and lease.seconds < math.inf:
-            heartbeats.append(asyncio.create_task(self._send_heartbeats(job, lease)))
+        may_beat = self._settings.heartbeat is None and version not in self._has_heartbeat
+        if (may_beat or self._heartbeat(version)) and lease.seconds < math.inf:
+            heartbeats.append(asyncio.create_task(self._send_heartbeats(job, lease, version)))
         ends: list[asyncio.Future[Any]] = [handler, self._grace_over, *heartbeats]
         try:
-            while (left := lease.left()) > 0 and not any(end.done() for end in ends):
-                await _first(*ends, timeout=left)
+            while not any(end.done() for end in ends):
+                if lease.left() > 0:
+                    await _first(*ends, timeout=lease.left())
+                elif self._heartbeat(version) or not await self._confirm(taken, lease):
+                    break
             lost = next((task.result() for task in heartbeats if task.done()), None)
-            if not lost and left <= 0:
-                detail = "the lease has expired without a heartbeat"
-                lost = LeaseLostError({"code": "lease_lost", "detail": detail})
+            # Without heartbeats, only the server knows whether a result is too late.
+            if not lost and lease.left() <= 0 and (self._heartbeat(version) or not handler.done()):
+                lost = _lease_lost("the lease has expired without a heartbeat")
             if lost or not handler.done():
                 job.cancelled.set()
                 handler.cancel()
@@ -276,27 +289,68 @@ class AsyncWorker:
             return
         if lost:
             self._report("the handler is cancelled", lost, job)
-        else:
+        elif release:
             await self._propose(job, lease, release)
+        else:
+            detail = "the worker has stopped, and the job stays where it is until its lease ends"
+            stopped = problem("stopping", detail, "set `release` to return it at once")
+            self._report("the handler is cancelled", stopped, job)
         await _first(handler, self._grace_over)
         await _first(handler, timeout=_CLEANUP)
 
-    async def _send_heartbeats(self, job: Job, lease: _Lease) -> QuorateError:
+    async def _confirm(self, taken: types.Taken, lease: Lease) -> bool:
+        """Extends the lease if the job has moved on, so that the first timeout may be gone."""
+        sent = monotonic()
+        changes = await self._changes(taken)
+        if not changes or not lease.survives(changes):
+            return False
+        lease.renewed = sent
+        return True
+
+    async def _changes(self, taken: types.Taken) -> list[types.HistoryRecord] | None:
+        """The changes of a job since its take, or `None` if they cannot be read in time."""
+        # An instance does not show its lease, and looks the same after another worker's take.
+        client = copy.copy(self._client)
+        client._consistency = None
+        start = taken["revision"] + 1
+
+        async def read() -> list[types.HistoryRecord]:
+            records = client.history(self._settings.machine, taken["id"], from_revision=start)
+            return [record async for record in records if record["outcome"] != "rejected"]
+
+        reading = asyncio.create_task(read())
+        try:
+            await _first(reading, timeout=_CONFIRM)
+            return reading.result() if reading.done() else None
+        except QuorateError:
+            return None
+        finally:
+            await cancel([reading])
+
+    async def _send_heartbeats(self, job: Job, lease: Lease, version: int) -> QuorateError:
         """Returns once the server says that the lease has ended."""
         while True:
             await asyncio.sleep(lease.heartbeat_due - monotonic())
-            lease.tried = monotonic()
-            lease.heartbeat_due = lease.tried + lease.seconds / 3
-            result = await self._deliver(job, self._line(job, self._heartbeat))
+            lease.heartbeat_due = monotonic() + lease.seconds / 3
+            try:
+                async with self._reading_version:
+                    if self._settings.heartbeat is None and version not in self._has_heartbeat:
+                        await self._read_chart(version)
+            except QuorateError as failure:
+                self._report("cannot read the definition", failure, job)
+            if not (event := self._heartbeat(version)):
+                continue
+            sent = monotonic()
+            result = await self._deliver(job, self._line(job, event))
             if result["outcome"] == "committed":
-                lease.renewed = lease.tried
+                lease.renewed = sent
             elif is_failure(result):
                 error = error_of(result)
                 if isinstance(error, LeaseLostError | NotFoundError):
                     return error
                 self._report("the heartbeat failed", error, job)
 
-    async def _finish(self, job: Job, lease: _Lease, result: object) -> None:
+    async def _finish(self, job: Job, lease: Lease, result: object) -> None:
         if isinstance(result, BaseException):
             failure = result
             self._report("the handler failed", failure, job)
@@ -310,30 +364,28 @@ class AsyncWorker:
                 failure = error
                 self._report("the result is invalid", failure, job)
             else:
-                if not refusal or refusal.code not in _BAD_DATA:
+                if not refusal or not _is_refusal(refusal):
                     return
                 failure = refusal
-        # A message can have surrogates, for example from a file name.
-        message = (str(failure) or type(failure).__name__).encode(errors="replace").decode()
-        data = {"error": message[:_MAX_MESSAGE_CHARS]}
-        refusal = await self._propose(job, lease, self._settings.error, data, expected=_BAD_DATA)
-        if refusal and refusal.code in _BAD_DATA:
+        data = {"error": _message(failure)[:_MAX_MESSAGE_CHARS]}
+        refusal = await self._propose(job, lease, self._settings.error, data, may_be_refused=True)
+        if refusal and _is_refusal(refusal):
             await self._propose(job, lease, self._settings.error)
 
     async def _propose(
         self,
         job: Job,
-        lease: _Lease,
+        lease: Lease,
         event: str | None,
         data: Mapping[str, Any] | None = None,
-        expected: tuple[str, ...] = (),
+        may_be_refused: bool = False,
     ) -> QuorateError | None:
         """Proposes the event, if there is one, for as long as the lease may last."""
         if event is None:
             return None
         delivery = asyncio.create_task(self._deliver(job, self._line(job, event, data)))
         try:
-            await _first(delivery, timeout=lease.tried + lease.seconds - monotonic())
+            await _first(delivery, timeout=lease.seconds)
             if delivery.done():
                 result = delivery.result()
             else:
@@ -344,7 +396,7 @@ class AsyncWorker:
         if not is_failure(result):
             return None
         error = error_of(result)
-        if error.code not in expected:
+        if not (may_be_refused and _is_refusal(error)):
             self._report(f'"{event}" failed', error, job)
         return error
 
@@ -363,6 +415,27 @@ class AsyncWorker:
             self._report("a proposal will be retried", error, job)
             await _pause()
         return result
+
+
+def _is_refusal(error: QuorateError) -> bool:
+    """Whether the server has refused this proposal, but may accept another about the job."""
+    if isinstance(error, RejectedError):
+        return not isinstance(error, LeaseLostError | NotFoundError | ForbiddenError)
+    return error.code in ("invalid_argument", "too_large")
+
+
+def _lease_lost(detail: str) -> QuorateError:
+    return LeaseLostError({"code": "lease_lost", "detail": detail})
+
+
+def _message(error: BaseException) -> str:
+    text = ""
+    with contextlib.suppress(Exception):  # `__str__` can fail.
+        text = str(error)
+    if text and isinstance(error, KeyError):  # Its text is only the key.
+        text = f"KeyError: {text}"
+    # A message can have surrogates, for example from a file name.
+    return (text or type(error).__name__).encode(errors="replace").decode()
 
 
 def _set(future: asyncio.Future[None]) -> None:

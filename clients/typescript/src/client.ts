@@ -1,5 +1,5 @@
 import { BatchError, isFailure } from "./errors.js";
-import { type AnyStep, proposeAll, toMutation } from "./operations/batch.js";
+import { type AnyStep, isRepeatable, proposeAll, toMutation } from "./operations/batch.js";
 import { Cluster } from "./operations/cluster.js";
 import { Machines } from "./operations/machines.js";
 import { Node } from "./operations/node.js";
@@ -213,7 +213,9 @@ export class Client {
   ): Promise<Created<T>>;
   async create(machine: MachineRef, options: WriteOptions & { id?: string | undefined } = {}) {
     const url = path`/v1/machines/${machine}/instances`;
-    return this.#api.write<Created>("POST", url, options, { id: options.id ?? randomId() });
+    // A repeated call must have the same body, so the server chooses the id of such a call.
+    const id = options.id ?? (isRepeatable(options) ? undefined : randomId());
+    return this.#api.write<Created>("POST", url, options, { id });
   }
 
   /**
@@ -294,7 +296,8 @@ export class Client {
     steps: { readonly [K in keyof M]: Step<M[K]> } & KeepLiterals,
     options: WriteOptions = {},
   ): Promise<Accepted<Schemas["Outcome"]>[]> {
-    const body = { steps: (Array.from(steps) as AnyStep[]).map(toMutation) };
+    const given = Array.from(steps) as AnyStep[];
+    const body = { steps: given.map((step) => toMutation(step, isRepeatable(options))) };
     type Response = { steps: Accepted<Schemas["Outcome"]>[] };
     return (await this.#api.write<Response>("POST", "/v1/transactions", options, body)).steps;
   }

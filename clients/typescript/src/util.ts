@@ -85,6 +85,17 @@ export function parseObject(text: string): JsonObject | undefined {
   }
 }
 
+/** Like `JSON.stringify`, but throws for a `Map` or a `Set`, which that would turn into `{}`. */
+export function toJson(value: object): string {
+  const text = JSON.stringify(value);
+  // A replacer is slow, so it runs only if it can find something.
+  if (!text.includes("{}")) return text;
+  return JSON.stringify(value, (_, part: unknown) => {
+    if (!(part instanceof Map || part instanceof Set)) return part;
+    throw new TypeError(`a ${part[Symbol.toStringTag]} is not JSON; use an object or an array`);
+  });
+}
+
 const encoder = new TextEncoder();
 
 /** The length of `text` in UTF-8. */

@@ -81,6 +81,29 @@ test("bad input is refused and changes nothing", async () => {
   }
 });
 
+test("a password in an endpoint is not repeated in the error", () => {
+  for (const endpoints of ["http://ann:secret@host", "ann:secret,1@host", ["a", "b:secret@c"]]) {
+    const isDiscreet = (error: Error) =>
+      error instanceof TypeError && !/secret/.test(error.message);
+    assert.throws(() => new Client({ endpoints }), isDiscreet);
+  }
+});
+
+test("a Map is refused, because JSON would drop its entries", async () => {
+  const context = new Map([["a", 1]]) as never;
+  await assert.rejects(client.create("lifecycle", { context }), /Map/);
+});
+
+test("a creation with a key and no id is replayed, or refused before it is sent", async () => {
+  const machine = "lifecycle";
+  const first = await client.create(machine, { key: "again" });
+  assert.equal((await client.create(machine, { key: "again" })).id, first.id);
+  const { client: spied, requests } = spy();
+  await assert.rejects(spied.transact([{ machine }], { key: "steps" }), /needs an `id`/);
+  await assert.rejects(spied.proposeAll([{ machine }, { machine, key: "line" }]), /needs an `id`/);
+  assert.equal(requests.length, 0);
+});
+
 test("an id may be any text", async () => {
   const [id, actor] = ["a/b?c#d %2e é😀", "ann"];
   await client.create("lifecycle", { id, actor });

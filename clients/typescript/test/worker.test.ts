@@ -3,11 +3,23 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 import { Client, type ClientOptions, LeaseLostError, type WorkerOptions } from "quorate";
 import { collect, gate, sharedServer, until } from "./support.js";
 
 const { client, endpoints } = await sharedServer();
 let machines = 0;
+
+/** A `fetch` whose takes report a lease of `ms`, so that only the worker's own clock runs out. */
+function withLease(ms: number, onTaken = async () => {}) {
+  return async (url: string, init: RequestInit) => {
+    const response = await fetch(url, init);
+    if (!url.includes("/take")) return response;
+    const text = await response.text();
+    if (text.includes("lease_ms")) await onTaken();
+    return new Response(text.replace(/"lease_ms":\d+/g, `"lease_ms":${ms}`), response);
+  };
+}
 
 /** Defines a new queue with `count` jobs. */
 async function queue(count: number, timeout = "1h") {
@@ -66,6 +78,8 @@ test("a worker fills its slots, never exceeds them, and sends results in batches
 test("a result that cannot be sent or is rejected fails the job", async () => {
   const cases: [() => unknown, RegExp][] = [
     [() => 7, /must return an object/],
+    [() => new Map([["result", 1]]), /Map/],
+    [() => ({ result: new Set([1]) }), /Set/],
     [() => ({ result: 1n }), /BigInt/],
     [() => ({ result: "text" }), /payload_invalid/],
     [() => ({ result: "x".repeat(70_000) }), /too_large/],
@@ -98,6 +112,142 @@ test("without heartbeats, the signal is aborted when the lease runs out", async 
   assert(reason instanceof LeaseLostError);
   assert.equal(errors[0], reason);
   assert(!(await history("0")).some((record) => "event" in record && record.event === "finish"));
+});
+
+test("without heartbeats, a job goes on for as long as the cluster confirms its lease", async (t) => {
+  const { machine, worker, count } = await queue(1);
+  let now = performance.now();
+  // The clock stands still unless the test moves it, so a slow check does not count as failed.
+  t.mock.method(performance, "now", () => now);
+  let [checks, signal] = [0, undefined as AbortSignal | undefined];
+  const { open, opened } = gate();
+  const short = withLease(30);
+  const slow = worker(
+    {
+      handler(job) {
+        signal = job.signal;
+        return opened;
+      },
+    },
+    async (url, init) => {
+      const response = await short(url, init);
+      if (url.endsWith("/v1/proposals")) checks++;
+      return response;
+    },
+  );
+  t.after(open);
+  t.after(() => slow.stop());
+  const running = slow.run();
+  await until(() => signal);
+  for (const expected of [1, 2]) {
+    let steps = 0;
+    await until(() => {
+      if (steps++ < 15 || steps % 100 === 0) now += 31;
+      return checks >= expected || signal?.aborted;
+    });
+  }
+  assert.equal(signal?.aborted, false);
+  assert.equal((await client.get(machine, "0")).revision, 2, "a check changes nothing");
+  now += 31;
+  open();
+  await slow.stop();
+  await running;
+  assert.equal(await count("Done"), 1);
+});
+
+test("without heartbeats, a lease that cannot be checked is lost", async () => {
+  const { worker } = await queue(1);
+  const short = withLease(1000);
+  let [isCut, reason] = [false, undefined as unknown];
+  const cut = worker(
+    {
+      async handler({ signal }) {
+        isCut = true;
+        await once(signal, "abort");
+        reason = signal.reason;
+        void cut.stop();
+      },
+    },
+    (url, init) => (isCut ? Promise.reject(new Error("cut")) : short(url, init)),
+  );
+  await cut.run();
+  assert(reason instanceof LeaseLostError);
+});
+
+test("a take that is handled late starts only the jobs that it still holds", async (t) => {
+  const { machine, worker, errors } = await queue(2);
+  const started: string[] = [];
+  const now = performance.now.bind(performance);
+  let pausedMs = 0;
+  t.mock.method(performance, "now", () => now() + pausedMs);
+  const late = worker(
+    { concurrency: 2, handler: ({ id }) => void started.push(id) },
+    withLease(30_000, async () => {
+      await client.propose(machine, "0", "park", { key: machine });
+      // As if the process had been paused for more than a third of the lease.
+      pausedMs = 11_000;
+    }),
+  );
+  const running = late.run();
+  await until(() => started.includes("1") && errors.length > 0);
+  await late.stop();
+  await running;
+  assert.deepEqual(started, ["1"]);
+  assert(errors.some((error) => error instanceof LeaseLostError));
+});
+
+test("a heartbeat event that a later version adds is used", async () => {
+  const { machine, worker, count, history } = await queue(1);
+  const hasHeartbeat = async () =>
+    (await history("new")).some((record) => "event" in record && record.event === "heartbeat");
+  const { open, opened } = gate();
+  const old = worker(
+    {
+      async handler({ id, signal }) {
+        if (id === "0") return;
+        while (!signal.aborted && !(await hasHeartbeat())) await setTimeout(20);
+        // A slow host may lose the lease, so the job gets more attempts.
+        if (signal.aborted) await client.propose(machine, id, "release");
+        else open();
+      },
+    },
+    withLease(1500),
+  );
+  const running = old.run();
+  await until(async () => (await count("Done")) === 1);
+  const { definition } = await client.machines.get(machine);
+  const text = JSON.stringify({ ...definition, version: 2 });
+  await client.apply(machine, JSON.parse(text.replace('"park":', '"heartbeat":"Running","park":')));
+  await client.create(machine, { id: "new" });
+  await Promise.race([opened, until(hasHeartbeat)]).finally(() => old.stop());
+  await running;
+});
+
+test("a result that is too large for a whole batch fails the job, not the worker", async () => {
+  const { worker, count } = await queue(1);
+  const refusal = { code: "too_large", detail: "the batch exceeds 67108864 bytes", applied: "no" };
+  const large = worker({ handler: () => void large.stop() }, async (url, init) =>
+    String(init.body).includes('"finish"')
+      ? Response.json(refusal, { status: 413 })
+      : fetch(url, init),
+  );
+  await large.run();
+  assert.equal(await count("Failed"), 1);
+});
+
+test("an error hook that rejects is logged", async (t) => {
+  const log = t.mock.method(console, "error", () => {});
+  const { worker } = await queue(1);
+  const failure = new Error("hook");
+  const failing = worker({
+    handler() {
+      void failing.stop();
+      throw new Error("handler");
+    },
+    onError: () => Promise.reject(failure),
+  });
+  await failing.run();
+  assert.equal(log.mock.calls[0]?.arguments[1], failure);
 });
 
 test("a job that is taken as the worker stops is not stranded", async () => {

@@ -14,7 +14,7 @@ import type { Attempt } from "../transport/attempt.js";
 import type { Call, Transport } from "../transport/transport.js";
 import type { LineError, LineResult, MachineRef, Schemas, WriteOptions } from "../types.js";
 import { nameOf } from "../types.js";
-import { byteLength, parseObject, randomId } from "../util.js";
+import { byteLength, parseObject, randomId, toJson } from "../util.js";
 
 const MAX_BATCH_LEN = 1000;
 /**
@@ -26,9 +26,17 @@ const MAX_BATCH_BYTES = 256 << 10;
 /** A line or a step as the caller has given it. */
 export type AnyStep = { machine: MachineRef; id?: string; [field: string]: unknown };
 
+/** Whether the caller has identified a write, and so may repeat it. */
+export function isRepeatable({ key, request }: { key?: unknown; request?: unknown }): boolean {
+  return key != null || request != null;
+}
+
 /** Names the machine, and gives a creation a random id if it has none. */
-export function toMutation(step: AnyStep): Schemas["Mutation"] {
+export function toMutation(step: AnyStep, repeatable: boolean): Schemas["Mutation"] {
   const isCreation = step.event == null && step.to == null;
+  if (isCreation && step.id == null && repeatable) {
+    throw new TypeError("a creation with `key` or `request` needs an `id`, to be repeatable");
+  }
   const id = step.id ?? (isCreation ? randomId() : undefined);
   return { ...step, machine: nameOf(step.machine), id } as Schemas["Mutation"];
 }
@@ -48,7 +56,7 @@ export class BatchLine {
 
   constructor(mutation: Schemas["Mutation"]) {
     this.mutation = mutation;
-    this.json = `${JSON.stringify(mutation)}\n`;
+    this.json = `${toJson(mutation)}\n`;
     this.bytes = byteLength(this.json);
   }
 
@@ -83,7 +91,7 @@ export class BatchLine {
 export async function proposeAll(transport: Transport, steps: AnyStep[], options: WriteOptions) {
   const prefix = randomId();
   const lines = steps.map((step, index) => {
-    const mutation = toMutation(step);
+    const mutation = toMutation(step, isRepeatable({ key: step.key, request: step.request }));
     if (mutation.request == null) mutation.key ??= `${prefix}-${index}`;
     return new BatchLine(mutation);
   });

@@ -1,6 +1,7 @@
 import { path, query } from "../transport/api.js";
 import type { Transport } from "../transport/transport.js";
 import type { MachineRef, Schemas, WriteOptions } from "../types.js";
+import { toJson } from "../util.js";
 
 /**
  * The first and the longest poll. Each is twice as long as the one before: a busy worker notices a
@@ -13,6 +14,8 @@ const LONGEST_POLL_MS = 20_000;
 export class Take {
   /** Whether an attempt that got no response may have taken jobs. */
   unknown = false;
+  /** By how many milliseconds the jobs have arrived after their poll should have ended. */
+  overdueMs = 0;
   readonly #transport: Transport;
   readonly #path: string;
   readonly #body: string;
@@ -24,7 +27,7 @@ export class Take {
   constructor(transport: Transport, machine: MachineRef, body: object, options: WriteOptions) {
     this.#transport = transport;
     this.#path = path`/v1/machines/${machine}/take`;
-    this.#body = JSON.stringify(body);
+    this.#body = toJson(body);
     this.#options = options;
     this.#since = performance.now() - (options.ageMs ?? 0);
   }
@@ -48,6 +51,7 @@ export class Take {
         .finally(() => {
           this.unknown = call.unknown;
         });
+      this.overdueMs = performance.now() - this.#since - wait;
       if (response.outcome !== "none") return response.instances;
       if (wait === 0) return [];
       this.#after = response.after;

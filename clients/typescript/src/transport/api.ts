@@ -3,7 +3,7 @@
 
 import type { Accepted, CallOptions, MachineRef, WriteOptions } from "../types.js";
 import { nameOf } from "../types.js";
-import { randomId } from "../util.js";
+import { randomId, toJson } from "../util.js";
 import type { Request } from "./attempt.js";
 import type { Transport } from "./transport.js";
 
@@ -69,7 +69,7 @@ export class Api {
   /** Sends a write with an idempotency key. Its body has `extra` and the fields of `options`. */
   write<R>(method: "POST" | "PUT", path: string, options: WriteOptions, extra: object = {}) {
     const { call, fields } = split(options);
-    const body = JSON.stringify({ ...fields, ...extra });
+    const body = toJson({ ...fields, ...extra });
     return this.send<R>({ method, path, body }, keyed(call));
   }
 

@@ -10,6 +10,9 @@ export interface Endpoint {
 
 /** Splits a list of addresses, and gives `scheme` to those that have none. */
 export function withScheme(addresses: string | readonly string[], scheme: string): string[] {
+  if (String(addresses).includes("@")) {
+    throw new TypeError("invalid endpoint: must not have a user or a password; use `token`");
+  }
   return (typeof addresses === "string" ? addresses.split(",") : addresses)
     .map((address) => address.trim())
     .filter(Boolean)

@@ -5,11 +5,15 @@ import type { Job, WorkerOptions } from "./options.js";
 import type { Outbox, Proposal } from "./outbox.js";
 
 const MAX_ERROR_CHARS = 1000;
+/** How long a job without heartbeats goes on while the worker asks whether it still holds it. */
+const CHECK_MS = 2000;
 
 /** What an execution needs from its worker. */
-export interface Host extends Pick<WorkerOptions, "done" | "error" | "release" | "handler"> {
+export interface Host
+  extends Pick<WorkerOptions, "start" | "done" | "error" | "release" | "handler"> {
   machine: string;
-  heartbeat: string | undefined;
+  /** The heartbeat event for jobs of this version, if there is one and it is known yet. */
+  heartbeatOf(version: number): string | undefined;
   outbox: Outbox;
   report(error: unknown, job: Job): void;
   /** Is called whenever `isSettled` or `isRunning` changes. */
@@ -22,6 +26,8 @@ export class Execution {
   isRunning = false;
   /** Whether the worker has nothing more to propose. */
   isSettled = false;
+  /** The version of the job's definition. */
+  readonly version: number;
   readonly #host: Host;
   readonly #job: LeasedJob;
   readonly #leaseMs: number;
@@ -29,6 +35,8 @@ export class Execution {
   #deadline: number;
   #nextHeartbeat: number;
   #heartbeat: Proposal | undefined;
+  /** Whether `#deadline` is that of a check of the lease. */
+  #isChecking = false;
   #timer: Timer | undefined;
   /** Whether the job's fate is decided, so that a later result of the handler is discarded. */
   #isDecided = false;
@@ -36,6 +44,7 @@ export class Execution {
   /** `isFresh` is false if the take may be a replay, whose lease began some time ago. */
   constructor(host: Host, taken: Schemas["Taken"], isFresh: boolean) {
     const now = performance.now();
+    this.version = taken.version;
     this.#host = host;
     this.#job = new LeasedJob(taken);
     this.#leaseMs = taken.lease_ms ?? Number.POSITIVE_INFINITY;
@@ -43,10 +52,21 @@ export class Execution {
     this.#nextHeartbeat = isFresh ? now + this.#leaseMs / 3 : now;
   }
 
-  /** Runs the handler. Never rejects. */
-  async run(): Promise<void> {
+  /** Runs the handler, but first checks the lease of a take that is overdue. */
+  start(overdueMs: number): void {
+    this.setTimer();
+    if (overdueMs <= this.#leaseMs / 3) {
+      void this.#run();
+    } else {
+      this.#checkLease(this.#deadline, () => {
+        if (this.#holdsLease()) void this.#run();
+      });
+    }
+  }
+
+  /** Never rejects. */
+  async #run(): Promise<void> {
     this.isRunning = true;
-    this.#setTimer();
     try {
       const data: unknown = await this.#host.handler(this.#job);
       if (data != null && !isObject(data)) {
@@ -114,15 +134,44 @@ export class Execution {
     return this.#host.outbox.submit(mutation as Schemas["Mutation"], until, onResult);
   }
 
-  #setTimer(): void {
+  /** Schedules the next heartbeat, or the end of the lease. */
+  setTimer(): void {
     clearTimeout(this.#timer);
-    if (this.#leaseMs === Number.POSITIVE_INFINITY) return;
-    const event = this.#heartbeat ? undefined : this.#host.heartbeat;
+    if (this.#isDecided || this.#leaseMs === Number.POSITIVE_INFINITY) return;
+    const event = this.#heartbeat ? undefined : this.#host.heartbeatOf(this.version);
     const due = event ? Math.min(this.#nextHeartbeat, this.#deadline) : this.#deadline;
     this.#timer = after(due - performance.now(), () => {
       if (!this.#holdsLease()) return;
       if (event) this.#sendHeartbeat(event);
-      this.#setTimer();
+      else if (performance.now() >= this.#deadline) this.#extendIfHeld();
+      this.setTimer();
+    });
+  }
+
+  /** A lease outlasts `lease_ms` if the handler has moved its job out of a state with a timeout. */
+  #extendIfHeld(): void {
+    this.#isChecking = true;
+    this.#deadline = performance.now() + CHECK_MS;
+    this.#checkLease(this.#deadline, (isHeld) => {
+      if (!isHeld) return;
+      this.#isChecking = false;
+      this.#deadline = performance.now() + this.#leaseMs;
+      this.setTimer();
+    });
+  }
+
+  /**
+   * Asks whether the lease holds, and abandons the job if it has ended. A read does not show leases,
+   * so this is a proposal that is always rejected: no instance has revision 0, and the lease is
+   * checked first.
+   */
+  #checkLease(until: number, otherwise: (isHeld: boolean) => void): void {
+    const { machine, start: event, outbox } = this.#host;
+    const { id, lease } = this.#job;
+    outbox.submit({ machine, id, event, expect: { lease, revision: 0 } }, until, (result) => {
+      if (this.#isDecided) return;
+      if (isFailure(result) && isGone(result)) this.#lose(toError(result));
+      else otherwise(result.outcome === "rejected");
     });
   }
 
@@ -132,8 +181,11 @@ export class Execution {
     this.#heartbeat = this.#propose(event, undefined, this.#deadline, (result) => {
       this.#heartbeat = undefined;
       if (this.#isDecided) return;
-      if (result.outcome === "committed") this.#deadline = sent + this.#leaseMs;
-      this.#setTimer();
+      if (result.outcome === "committed") {
+        this.#deadline = sent + this.#leaseMs;
+        this.#isChecking = false;
+      }
+      this.setTimer();
       if (!isFailure(result)) return;
       if (isGone(result)) this.abandon(toError(result));
       this.#host.report(toError(result), this.#job);
@@ -142,13 +194,18 @@ export class Execution {
 
   /** Whether the handler still decides the job's fate. Notices that the lease has run out. */
   #holdsLease(): boolean {
-    if (!this.#isDecided && performance.now() >= this.#deadline) {
+    // Without heartbeats, the clock alone proves nothing: the cluster has to be asked first.
+    const isFinal = this.#isChecking || this.#host.heartbeatOf(this.version) !== undefined;
+    if (!this.#isDecided && isFinal && performance.now() >= this.#deadline) {
       const detail = `the lease was not renewed within ${this.#leaseMs} ms`;
-      const error = toError({ outcome: "rejected", code: "lease_lost", detail });
-      this.abandon(error);
-      this.#host.report(error, this.#job);
+      this.#lose(toError({ outcome: "rejected", code: "lease_lost", detail }));
     }
     return !this.#isDecided;
+  }
+
+  #lose(error: Error): void {
+    this.abandon(error);
+    this.#host.report(error, this.#job);
   }
 
   #decide(): void {

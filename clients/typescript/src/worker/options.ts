@@ -44,7 +44,7 @@ export interface WorkerOptions<
   where?: string | undefined;
   /**
    * The event that renews a lease, which is proposed three times per lease. Defaults to `heartbeat`
-   * if the machine has that event; `false` sends none.
+   * if the job's version has it; `false` sends none.
    */
   heartbeat?: EventName<T> | false | undefined;
   /** The event that returns a job which `stop` has cancelled. Without it, its lease does. */

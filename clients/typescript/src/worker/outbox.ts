@@ -84,7 +84,8 @@ export class Outbox {
         }
         batch = settle(batch);
       }
-      if (error) this.#onError(error);
+      // A line that is too large is sent by itself, so that error concerns only its own job.
+      if (error && error.code !== "too_large") this.#onError(error);
       if (batch.length > 0) {
         await sleep(Math.max(RETRY_DELAY_MS, call.notBefore - performance.now()), this.#signal);
         batch = settle(batch);

@@ -23,6 +23,8 @@ export class Worker {
   readonly #host: Host;
   /** The jobs that occupy a slot. */
   readonly #executions = new Set<Execution>();
+  /** The default heartbeat event of each version that has been read, or is being read. */
+  readonly #heartbeats = new Map<number, string | undefined>();
   /** The takes in progress, each with what interrupts it. */
   readonly #takes = new Set<AbortController>();
   /** The slots that these takes may fill. */
@@ -51,8 +53,8 @@ export class Worker {
     this.#concurrency = concurrency;
     this.#graceMs = checkDuration("graceMs", graceMs);
     this.#host = {
-      ...{ machine, done, error, release, handler },
-      heartbeat: heartbeat || undefined,
+      ...{ machine, start, done, error, release, handler },
+      heartbeatOf: (version) => (heartbeat ?? this.#heartbeats.get(version)) || undefined,
       outbox: new Outbox(api.transport, this.#ended.signal, (error) => this.#onError(error)),
       report: (error, job) => this.#report(error, job),
       onChange: (execution) => {
@@ -114,18 +116,43 @@ export class Worker {
     const { start, done, error, release, heartbeat } = this.#options;
     while (!signal.aborted) {
       try {
-        const { definition } = await new Machines(this.#api).get(this.#host.machine, { signal });
-        const events = eventsOf(definition);
+        const events = await this.#readEvents({ signal });
         for (const [option, event] of Object.entries({ start, done, error, release, heartbeat })) {
           if (typeof event === "string") checkEvent(events, option, event);
         }
-        if (heartbeat === undefined && events.has("heartbeat")) this.#host.heartbeat = "heartbeat";
         return;
       } catch (error) {
         if (!signal.aborted) this.#onError(error);
         await sleep(RETRY_DELAY_MS, signal);
       }
     }
+  }
+
+  /** Returns the events of a version, by default the latest, and notes whether it has heartbeats. */
+  async #readEvents(options: { signal: AbortSignal; version?: number }): Promise<Set<string>> {
+    const { definition, version } = await new Machines(this.#api).get(this.#host.machine, options);
+    const events = eventsOf(definition);
+    this.#heartbeats.set(version, events.has("heartbeat") ? "heartbeat" : undefined);
+    return events;
+  }
+
+  /** Starts the heartbeats for the jobs of a new version, if it has that event. Never rejects. */
+  async #learnVersion(version: number): Promise<void> {
+    const { signal } = this.#ended;
+    const jobs = () => [...this.#executions].filter((job) => job.version === version);
+    this.#heartbeats.set(version, undefined);
+    while (!signal.aborted && jobs().length > 0) {
+      try {
+        await this.#readEvents({ signal, version });
+        for (const execution of jobs()) execution.setTimer();
+        return;
+      } catch (error) {
+        if (!signal.aborted) this.#report(error);
+        if (!(error instanceof QuorateError && isTemporary(error))) break;
+        await sleep(RETRY_DELAY_MS, signal);
+      }
+    }
+    this.#heartbeats.delete(version);
   }
 
   /** Starts takes for the free slots. Slots that become free together share a take. */
@@ -156,10 +183,13 @@ export class Worker {
         if (this.#ended.signal.aborted) break;
         const execution = new Execution(this.#host, taken, !take.unknown);
         this.#executions.add(execution);
+        if (this.#options.heartbeat === undefined && !this.#heartbeats.has(taken.version)) {
+          void this.#learnVersion(taken.version);
+        }
         // Without `release`, running the job is the only way not to strand it.
         const isLate = this.#stopping.signal.aborted && this.#host.release !== undefined;
         if (isLate || this.#isPastGrace) execution.release();
-        else void execution.run();
+        else execution.start(take.overdueMs);
       }
     } catch (error) {
       if (!this.#ended.signal.aborted) this.#onError(error);
@@ -209,7 +239,8 @@ export class Worker {
     const log = (error: unknown) =>
       console.error(`quorate worker ${this.#host.machine}${job ? `/${job.id}` : ""}:`, error);
     try {
-      (this.#options.onError ?? log)(error, job);
+      // The hook may be an async function.
+      Promise.resolve((this.#options.onError ?? log)(error, job)).catch(log);
     } catch (hookError) {
       log(hookError);
     }

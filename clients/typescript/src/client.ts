@@ -206,7 +206,7 @@ export class Client {
     );
   }
 
-  /** Creates an instance, or enqueues a job. Throws `ConflictError` if the id exists. */
+  /** Creates an instance, or enqueues a job. Throws `AlreadyExistsError` if the id exists. */
   create<T extends MachineTypes = MachineTypes>(
     machine: MachineRef<T>,
     ...options: OptionsParameter<WriteOptions & CreationFields<NoInfer<T>>>
@@ -275,10 +275,16 @@ export class Client {
    * Throws `BatchError`, which has all results, if a line is rejected or fails. Throws another
    * error only if no line has received a response.
    */
-  async proposeAll<const M extends readonly MachineRef[]>(
+  proposeAll<const M extends readonly MachineRef[]>(
     lines: { readonly [K in keyof M]: Line<M[K]> } & KeepLiterals,
-    options: BatchOptions = {},
-  ): Promise<LineResult[]> {
+    options?: BatchOptions,
+  ): Promise<LineResult[]>;
+  /** The same for any iterable, such as a generator. It is read in full before anything is sent. */
+  proposeAll<M extends MachineRef>(
+    lines: Iterable<Line<M>>,
+    options?: BatchOptions,
+  ): Promise<LineResult[]>;
+  async proposeAll(lines: Iterable<unknown>, options: BatchOptions = {}): Promise<LineResult[]> {
     const { throwOnFailure = true, ...rest } = options;
     const { call, fields } = split(rest);
     refuseUnknown(fields);
@@ -346,6 +352,15 @@ export class Client {
   }
 
   /** Yields the matching instances, and fetches pages as needed. The list is not a snapshot. */
+  list<T extends MachineTypes = MachineTypes>(
+    machine: MachineRef<T>,
+    options: NoInfer<ListOptions<T>> & { context: true },
+  ): AsyncGenerator<InstanceSummary<T> & { context: T["context"] }, void>;
+  /** Yields the matching instances, and fetches pages as needed. The list is not a snapshot. */
+  list<T extends MachineTypes = MachineTypes>(
+    machine: MachineRef<T>,
+    options?: NoInfer<ListOptions<T>>,
+  ): AsyncGenerator<InstanceSummary<T>, void>;
   async *list<T extends MachineTypes = MachineTypes>(
     machine: MachineRef<T>,
     options: NoInfer<ListOptions<T>> = {},
@@ -465,7 +480,8 @@ export class Client {
 
   /**
    * Lists all instances of a machine with their contexts, and watches it from where the list began.
-   * Apply every change in order to keep an exact copy; the first ones may repeat the list.
+   * The first changes may repeat what the list already shows, so apply each as an upsert, in order,
+   * or compare revisions. See "List, then watch" in the HTTP guide.
    */
   async listAndWatch<T extends MachineTypes = MachineTypes>(
     machine: MachineRef<T>,

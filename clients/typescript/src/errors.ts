@@ -38,11 +38,24 @@ export class RejectedError extends QuorateError {
   override name = "RejectedError";
   /** The instance's `state` and `allowed` events, and the `step` of a transaction. */
   declare readonly rejection: Schemas["Rejected"];
+
+  /** A `ConflictError` or a `NotFoundError` is also a `RejectedError` if it has a `rejection`. */
+  static override [Symbol.hasInstance](value: unknown): boolean {
+    // biome-ignore lint/complexity/noThisInStatic: subclasses inherit this method
+    if (this !== RejectedError) return Function.prototype[Symbol.hasInstance].call(this, value);
+    return value instanceof QuorateError && value.rejection !== undefined;
+  }
 }
 
-/** The instance already exists or differs from `expect`, or the key belongs to another write. */
-export class ConflictError extends RejectedError {
+/** The instance differs from `expect`, or an id, a key or a version is already in use. */
+export class ConflictError extends QuorateError {
   override name = "ConflictError";
+}
+
+/** An instance with this id exists. */
+export class AlreadyExistsError extends ConflictError {
+  override name = "AlreadyExistsError";
+  declare readonly rejection: Schemas["Rejected"];
 }
 
 /** The lease has ended, so the job may belong to another worker. */
@@ -140,6 +153,8 @@ const CLASSES: ReadonlyMap<string, typeof QuorateError> = new Map([
   ["instance_not_found", NotFoundError],
   ["unauthenticated", AccessDeniedError],
   ["forbidden", AccessDeniedError],
+  ["version_conflict", ConflictError],
+  ["idempotency_conflict", ConflictError],
   ["compacted", CompactedError],
   ["invalid_definition", InvalidDefinitionError],
 ]);
@@ -147,7 +162,7 @@ const CLASSES: ReadonlyMap<string, typeof QuorateError> = new Map([
 const REJECTIONS: ReadonlyMap<string, typeof QuorateError> = new Map([
   ["machine_not_found", NotFoundError],
   ["instance_not_found", NotFoundError],
-  ["already_exists", ConflictError],
+  ["already_exists", AlreadyExistsError],
   ["conflict", ConflictError],
   ["idempotency_conflict", ConflictError],
   ["lease_lost", LeaseLostError],

@@ -15,6 +15,7 @@ export {
 } from "./client.js";
 export {
   AccessDeniedError,
+  AlreadyExistsError,
   BatchError,
   CompactedError,
   ConflictError,

@@ -80,7 +80,14 @@ export type HistoryRecord<T extends MachineTypes = MachineTypes> = Typed<
 >;
 
 /** An event of the feed. Its `outcome` says which kind it is. */
-export type Change<T extends MachineTypes = MachineTypes> = Typed<Schemas["Event"], T>;
+export type Change<T extends MachineTypes = MachineTypes> = WithId<Typed<Schemas["Event"], T>>;
+
+/** Only the events that can concern a whole machine may lack an `id`. */
+type WithId<E> = E extends {
+  outcome: "created" | "committed" | "timed_out" | "forced" | "migrated";
+}
+  ? E & { id: string }
+  : E;
 
 /** An instance that `take` has leased to the caller. */
 export type Taken<T extends MachineTypes = MachineTypes> = Typed<Schemas["Taken"], T>;

@@ -6,6 +6,7 @@ import { context, propagation, trace } from "@opentelemetry/api";
 import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
 import { W3CTraceContextPropagator } from "@opentelemetry/core";
 import {
+  AlreadyExistsError,
   BatchError,
   Client,
   ConflictError,
@@ -54,6 +55,31 @@ test("errors and rejections throw their class", async () => {
   await assert.rejects(transaction, (error: NotFoundError) => error.rejection?.step === 1);
   const nowhere = new Client({ endpoints: "127.0.0.1:1", timeoutMs: 300 });
   await assert.rejects(nowhere.get("lifecycle", "1"), UnavailableError);
+});
+
+test("an error is a RejectedError whenever it has a rejection", async () => {
+  const classes = [AlreadyExistsError, ConflictError, LeaseLostError, NotFoundError, RejectedError];
+  const classesOf = (call: Promise<unknown>) =>
+    call.catch((error) => classes.filter((type) => error instanceof type));
+  const { id } = await client.create("lifecycle");
+  const other = {
+    format: 1,
+    machine: "jobs",
+    version: 1,
+    initial: "A",
+    states: { A: { type: "final" } },
+  };
+  assert.deepEqual(await classesOf(client.apply(jobs, other)), [ConflictError]);
+  assert.deepEqual(await classesOf(client.create("lifecycle", { id })), [
+    AlreadyExistsError,
+    ConflictError,
+    RejectedError,
+  ]);
+  assert.deepEqual(await classesOf(client.get("lifecycle", "none")), [NotFoundError]);
+  assert.deepEqual(await classesOf(client.propose("lifecycle", "none", "start")), [
+    NotFoundError,
+    RejectedError,
+  ]);
 });
 
 test("bad input is refused and changes nothing", async () => {

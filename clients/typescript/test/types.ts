@@ -70,12 +70,21 @@ await client.proposeAll(["1"].map((id) => ({ machine: jobs, id, event: "cancle" 
 // @ts-expect-error: the context is required
 await client.proposeAll([{ machine: jobs }]);
 
+await client.proposeAll(new Set([{ machine: jobs, context }]));
+await client.proposeAll(new Set([{ machine: "any" }]).values());
+// @ts-expect-error: the context is required
+await client.proposeAll(new Set([{ machine: jobs }]));
+
 // Results.
+for await (const job of client.list(jobs, { context: true })) job.context.priority satisfies number;
+// @ts-expect-error: a list has no contexts by default
+for await (const job of client.list(jobs)) job.context.priority;
 (await client.get(jobs, "1")).state satisfies JobsState;
 (await client.get(jobs, "1")).context.priority satisfies number;
 (await client.count(jobs)).states.Done satisfies number;
 for await (const change of await client.watch({ machine: jobs })) {
   if (change.outcome === "committed") change.to satisfies JobsState;
+  if (change.outcome === "committed") change.id satisfies string;
   // @ts-expect-error: not every change has a target
   change.to;
 }

@@ -30,7 +30,7 @@ async function queue(count: number, timeout = "1h") {
     events: { finish: { payload: { result: { type: "int", default: 0 } } } },
     states: {
       Queued: { on: { start: "Running" } },
-      Running: { timeout, onTimeout: "Queued", on: { ...on, "note.*": "Done" } },
+      Running: { timeout, onTimeout: "Queued", on: { ...on, "note.*": "Done", step: "Running" } },
       Done: { type: "final" },
       Failed: { type: "final" },
     },
@@ -41,6 +41,11 @@ async function queue(count: number, timeout = "1h") {
     machine,
     errors,
     count: async (state: string) => (await client.count(machine)).states[state],
+    /** An `onError` for `withLease`, with which a slow host can lose a job that is still leased. */
+    requeue(error: unknown, job?: { id: string }) {
+      if (!job || !(error instanceof LeaseLostError)) return;
+      client.propose(machine, job.id, "release").catch(() => {});
+    },
     history: (id: string) => collect(client.history(machine, id)),
     worker: (options: Partial<WorkerOptions>, fetch?: ClientOptions["fetch"]) =>
       new Client({ endpoints, fetch }).worker(machine, {
@@ -110,7 +115,7 @@ test("without heartbeats, the signal is aborted when the lease runs out", async 
   });
   await slow.run();
   assert(reason instanceof LeaseLostError);
-  assert.equal(errors[0], reason);
+  assert(errors.includes(reason));
   assert(!(await history("0")).some((record) => "event" in record && record.event === "finish"));
 });
 
@@ -139,6 +144,7 @@ test("without heartbeats, a job goes on for as long as the cluster confirms its 
   t.after(() => slow.stop());
   const running = slow.run();
   await until(() => signal);
+  await client.propose(machine, "0", "step");
   for (const expected of [1, 2]) {
     let steps = 0;
     await until(() => {
@@ -147,7 +153,7 @@ test("without heartbeats, a job goes on for as long as the cluster confirms its 
     });
   }
   assert.equal(signal?.aborted, false);
-  assert.equal((await client.get(machine, "0")).revision, 2, "a check changes nothing");
+  assert.equal((await client.get(machine, "0")).revision, 3, "a check changes nothing");
   now += 31;
   open();
   await slow.stop();
@@ -156,11 +162,12 @@ test("without heartbeats, a job goes on for as long as the cluster confirms its 
 });
 
 test("without heartbeats, a lease that cannot be checked is lost", async () => {
-  const { worker } = await queue(1);
+  const { worker, requeue } = await queue(1);
   const short = withLease(1000);
   let [isCut, reason] = [false, undefined as unknown];
   const cut = worker(
     {
+      onError: requeue,
       async handler({ signal }) {
         isCut = true;
         await once(signal, "abort");
@@ -172,6 +179,25 @@ test("without heartbeats, a lease that cannot be checked is lost", async () => {
   );
   await cut.run();
   assert(reason instanceof LeaseLostError);
+});
+
+test("without heartbeats, an unchanged job is lost even if the cluster's timer is late", async () => {
+  const { worker, errors } = await queue(1);
+  const slow = worker(
+    { handler: async ({ signal }) => void (await once(signal, "abort")) },
+    withLease(50),
+  );
+  const running = slow.run();
+  await until(() => errors.some((error) => error instanceof LeaseLostError));
+  await slow.stop();
+  await running;
+});
+
+test("stop reports a job that it cancels and cannot release", async () => {
+  const { worker, errors } = await queue(1);
+  const stuck = worker({ graceMs: 0, handler: () => new Promise<void>(() => void stuck.stop()) });
+  await stuck.run();
+  assert.match(String(errors), /without `release`/);
 });
 
 test("a take that is handled late starts only the jobs that it still holds", async (t) => {
@@ -197,18 +223,15 @@ test("a take that is handled late starts only the jobs that it still holds", asy
 });
 
 test("a heartbeat event that a later version adds is used", async () => {
-  const { machine, worker, count, history } = await queue(1);
+  const { machine, worker, count, history, requeue } = await queue(1);
   const hasHeartbeat = async () =>
     (await history("new")).some((record) => "event" in record && record.event === "heartbeat");
-  const { open, opened } = gate();
   const old = worker(
     {
+      onError: requeue,
       async handler({ id, signal }) {
         if (id === "0") return;
         while (!signal.aborted && !(await hasHeartbeat())) await setTimeout(20);
-        // A slow host may lose the lease, so the job gets more attempts.
-        if (signal.aborted) await client.propose(machine, id, "release");
-        else open();
       },
     },
     withLease(1500),
@@ -219,7 +242,7 @@ test("a heartbeat event that a later version adds is used", async () => {
   const text = JSON.stringify({ ...definition, version: 2 });
   await client.apply(machine, JSON.parse(text.replace('"park":', '"heartbeat":"Running","park":')));
   await client.create(machine, { id: "new" });
-  await Promise.race([opened, until(hasHeartbeat)]).finally(() => old.stop());
+  await until(hasHeartbeat).finally(() => old.stop());
   await running;
 });
 

@@ -38,7 +38,7 @@ export interface TestServer extends AsyncDisposable {
 
 /**
  * Starts a cluster on free ports, with its data in a temporary directory, and waits for a leader.
- * Throws with the server's output if it does not start.
+ * Throws with the server's output if it does not start. It does not set `QUORATE_ENDPOINTS`.
  *
  * @example
  * const server = await startServer();

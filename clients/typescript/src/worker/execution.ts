@@ -31,6 +31,8 @@ export class Execution {
   readonly #host: Host;
   readonly #job: LeasedJob;
   readonly #leaseMs: number;
+  /** The revision after the take. */
+  readonly #revision: number;
   /** When the lease ends, on the clock of `performance.now`. */
   #deadline: number;
   #nextHeartbeat: number;
@@ -45,6 +47,7 @@ export class Execution {
   constructor(host: Host, taken: Schemas["Taken"], isFresh: boolean) {
     const now = performance.now();
     this.version = taken.version;
+    this.#revision = taken.revision;
     this.#host = host;
     this.#job = new LeasedJob(taken);
     this.#leaseMs = taken.lease_ms ?? Number.POSITIVE_INFINITY;
@@ -84,8 +87,13 @@ export class Execution {
   release(): void {
     if (this.#isDecided) return;
     const { release } = this.#host;
-    if (release === undefined) this.#settle();
-    else this.#conclude(release, undefined, (failure) => this.#settle(toError(failure)));
+    if (release === undefined) {
+      this.#settle(
+        new Error("cancelled by `stop`; without `release`, the job waits for its lease to end"),
+      );
+    } else {
+      this.#conclude(release, undefined, (failure) => this.#settle(toError(failure)));
+    }
     this.#job.abort(new DOMException("the worker has stopped", "AbortError"));
   }
 
@@ -152,8 +160,14 @@ export class Execution {
   #extendIfHeld(): void {
     this.#isChecking = true;
     this.#deadline = performance.now() + CHECK_MS;
-    this.#checkLease(this.#deadline, (isHeld) => {
-      if (!isHeld) return;
+    this.#checkLease(this.#deadline, (revision) => {
+      if (revision === undefined) return;
+      if (revision === this.#revision) {
+        // The job has not moved, so its timeout is due, and the cluster's timer is merely late.
+        this.#deadline = 0;
+        this.#holdsLease();
+        return;
+      }
       this.#isChecking = false;
       this.#deadline = performance.now() + this.#leaseMs;
       this.setTimer();
@@ -163,15 +177,15 @@ export class Execution {
   /**
    * Asks whether the lease holds, and abandons the job if it has ended. A read does not show leases,
    * so this is a proposal that is always rejected: no instance has revision 0, and the lease is
-   * checked first.
+   * checked first. `otherwise` gets the job's revision, or nothing if the check has failed.
    */
-  #checkLease(until: number, otherwise: (isHeld: boolean) => void): void {
+  #checkLease(until: number, otherwise: (revision: number | undefined) => void): void {
     const { machine, start: event, outbox } = this.#host;
     const { id, lease } = this.#job;
     outbox.submit({ machine, id, event, expect: { lease, revision: 0 } }, until, (result) => {
       if (this.#isDecided) return;
       if (isFailure(result) && isGone(result)) this.#lose(toError(result));
-      else otherwise(result.outcome === "rejected");
+      else otherwise(result.outcome === "rejected" ? (result.revision ?? undefined) : undefined);
     });
   }
 

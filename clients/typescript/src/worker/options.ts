@@ -31,7 +31,8 @@ export interface WorkerOptions<
   done: Done;
   /**
    * The event for a handler that throws, with the data `{ error: message }` if the machine accepts
-   * that. Without it, a failed job returns when its lease ends.
+   * that. The message is cut to 1,000 characters. Without this event, a failed job returns when its
+   * lease ends.
    */
   error?: EventName<T> | undefined;
   /** Does the work. A job can start more than once, so this should be idempotent. */

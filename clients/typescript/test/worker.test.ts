@@ -200,27 +200,29 @@ test("stop reports a job that it cancels and cannot release", async () => {
   assert.match(String(errors), /without `release`/);
 });
 
-test("a take that is handled late starts only the jobs that it still holds", async (t) => {
-  const { machine, worker, errors } = await queue(2);
-  const started: string[] = [];
-  const now = performance.now.bind(performance);
-  let pausedMs = 0;
-  t.mock.method(performance, "now", () => now() + pausedMs);
-  const late = worker(
-    { concurrency: 2, handler: ({ id }) => void started.push(id) },
-    withLease(30_000, async () => {
-      await client.propose(machine, "0", "park", { key: machine });
-      // As if the process had been paused for more than a third of the lease.
-      pausedMs = 11_000;
-    }),
-  );
-  const running = late.run();
-  await until(() => started.includes("1") && errors.length > 0);
-  await late.stop();
-  await running;
-  assert.deepEqual(started, ["1"]);
-  assert(errors.some((error) => error instanceof LeaseLostError));
-});
+for (const heartbeat of [false, "step"] as const) {
+  test(`a late take starts only the jobs that it still holds (heartbeat: ${heartbeat})`, async (t) => {
+    const { machine, worker, errors } = await queue(2);
+    const started: string[] = [];
+    const now = performance.now.bind(performance);
+    let pausedMs = 0;
+    t.mock.method(performance, "now", () => now() + pausedMs);
+    const late = worker(
+      { concurrency: 2, heartbeat, handler: ({ id }) => void started.push(id) },
+      withLease(30_000, async () => {
+        await client.propose(machine, "0", "park", { key: machine });
+        // As if the process had been paused for more than a third of the lease.
+        pausedMs = 11_000;
+      }),
+    );
+    const running = late.run();
+    await until(() => started.includes("1") && errors.length > 0);
+    await late.stop();
+    await running;
+    assert.deepEqual(started, ["1"]);
+    assert(errors.some((error) => error instanceof LeaseLostError));
+  });
+}
 
 test("a heartbeat event that a later version adds is used", async () => {
   const { machine, worker, count, history, requeue } = await queue(1);

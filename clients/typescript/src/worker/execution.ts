@@ -57,14 +57,15 @@ export class Execution {
 
   /** Runs the handler, but first checks the lease of a take that is overdue. */
   start(overdueMs: number): void {
+    const run = () => {
+      if (this.#holdsLease()) void this.#run();
+    };
+    const heartbeat = this.#host.heartbeatOf(this.version);
+    const isOverdue = overdueMs > this.#leaseMs / 3;
+    if (isOverdue && heartbeat) this.#sendHeartbeat(heartbeat, run);
+    else if (isOverdue) this.#checkLease(this.#deadline, run);
     this.setTimer();
-    if (overdueMs <= this.#leaseMs / 3) {
-      void this.#run();
-    } else {
-      this.#checkLease(this.#deadline, () => {
-        if (this.#holdsLease()) void this.#run();
-      });
-    }
+    if (!isOverdue) void this.#run();
   }
 
   /** Never rejects. */
@@ -189,7 +190,7 @@ export class Execution {
     });
   }
 
-  #sendHeartbeat(event: string): void {
+  #sendHeartbeat(event: string, then?: () => void): void {
     const sent = performance.now();
     this.#nextHeartbeat = sent + this.#leaseMs / 3;
     this.#heartbeat = this.#propose(event, undefined, this.#deadline, (result) => {
@@ -200,9 +201,11 @@ export class Execution {
         this.#isChecking = false;
       }
       this.setTimer();
-      if (!isFailure(result)) return;
-      if (isGone(result)) this.abandon(toError(result));
-      this.#host.report(toError(result), this.#job);
+      if (isFailure(result)) {
+        if (isGone(result)) this.abandon(toError(result));
+        this.#host.report(toError(result), this.#job);
+      }
+      then?.();
     });
   }
 

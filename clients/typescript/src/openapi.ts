@@ -1624,11 +1624,7 @@ export interface components {
         /** @enum {string} */
         DiagramFormat: "text" | "svg" | "mermaid" | "dot";
         Etag: string;
-        /**
-         * @description One event of the feed: a change of an instance or a machine.
-         *
-         *     `D` is the data of the proposal, as in a [`HistoryPage`](crate::history::HistoryPage).
-         */
+        /** @description One event of the feed: a change of an instance or a machine. */
         Event: components["schemas"]["Event_created"] | components["schemas"]["Event_committed"] | components["schemas"]["Event_timed_out"] | components["schemas"]["Event_forced"] | components["schemas"]["Event_migrated"] | components["schemas"]["Event_deleted"] | components["schemas"]["Event_defined"] | components["schemas"]["Event_rejected"];
         /** @description Selects events of the feed. An event must match all fields that are set. */
         EventFilter: {
@@ -2374,13 +2370,7 @@ export interface components {
              */
             histories: components["schemas"]["HistoryPage"][];
         };
-        /**
-         * @description One page of an instance's history, oldest record first.
-         *
-         *     `D` is the type of a proposal's data. The HTTP interface uses a parsed JSON object. The state
-         *     machine returns unparsed JSON text, because parsing there would delay the commands that wait to
-         *     be applied.
-         */
+        /** @description One page of an instance's history, oldest record first. */
         HistoryPage: {
             /** @description The instance id. */
             id: string;
@@ -4262,9 +4252,6 @@ export interface components {
         /**
          * @description The reason for a rejection, as a closed list. Codes added by a newer server deserialize as
          *     `Other`.
-         *
-         *     **To add a code**, append a variant here and a row to [`RejectionCode::TABLE`]: the log and the
-         *     snapshots store codes by number.
          * @enum {string}
          */
         RejectionCode: "machine_not_found" | "instance_not_found" | "already_exists" | "unknown_event" | "no_transition" | "guard_failed" | "payload_invalid" | "limit_reached" | "invariant_violated" | "conflict" | "forbidden" | "final" | "cost_exceeded" | "too_large" | "idempotency_conflict" | "quota_exceeded" | "lease_lost" | "other";

@@ -1200,9 +1200,6 @@ RejectionCode: TypeAlias = Literal[
 """
 The reason for a rejection, as a closed list. Codes added by a newer server deserialize as
 `Other`.
-
-**To add a code**, append a variant here and a row to [`RejectionCode::TABLE`]: the log and the
-snapshots store codes by number.
 """
 
 
@@ -4135,8 +4132,6 @@ Event: TypeAlias = (
 )
 """
 One event of the feed: a change of an instance or a machine.
-
-`D` is the data of the proposal, as in a [`HistoryPage`](crate::history::HistoryPage).
 """
 HistoryKind: TypeAlias = (
     HistoryKindCreated
@@ -4496,10 +4491,6 @@ class ClusterStatus(TypedDict):
 class HistoryPage(TypedDict):
     """
     One page of an instance's history, oldest record first.
-
-    `D` is the type of a proposal's data. The HTTP interface uses a parsed JSON object. The state
-    machine returns unparsed JSON text, because parsing there would delay the commands that wait to
-    be applied.
     """
 
     id: str

@@ -11,8 +11,7 @@ use serde_json::{Map, Value};
 use crate::history::HistoryRecord;
 
 /// One event of the feed: a change of an instance or a machine.
-///
-/// `D` is the data of the proposal, as in a [`HistoryPage`](crate::history::HistoryPage).
+// `D` is the data of the proposal, as in a `HistoryPage`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "openapi", schema(bound = ""))]

@@ -25,10 +25,9 @@ pub struct HistoryList {
 }
 
 /// One page of an instance's history, oldest record first.
-///
-/// `D` is the type of a proposal's data. The HTTP interface uses a parsed JSON object. The state
-/// machine returns unparsed JSON text, because parsing there would delay the commands that wait to
-/// be applied.
+// `D` is the type of a proposal's data. The HTTP interface uses a parsed JSON object. The state
+// machine returns unparsed JSON text, because parsing there would delay the commands that wait to
+// be applied.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "openapi", schema(bound = ""))]

@@ -238,9 +238,8 @@ impl Rejection {
 
 /// The reason for a rejection, as a closed list. Codes added by a newer server deserialize as
 /// `Other`.
-///
-/// **To add a code**, append a variant here and a row to [`RejectionCode::TABLE`]: the log and the
-/// snapshots store codes by number.
+// To add a code, append a variant here and a row to `RejectionCode::TABLE`: the log and the
+// snapshots store codes by number.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]

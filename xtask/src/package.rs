@@ -60,6 +60,11 @@ fn manifest_problems(package: &Package) -> Vec<String> {
         if is_ours && dependency.req.to_string() != exact {
             problems.push(format!("{} must have the version \"{exact}\"", dependency.name));
         }
+        // All others build responses. In the workspace, they would get the feature from each other.
+        let needs_feature = dependency.name == "quorate-api" && *package.name != "quorate-client";
+        if is_ours && needs_feature && !dependency.features.iter().any(|it| it == "exhaustive") {
+            problems.push("quorate-api must have the feature `exhaustive`".to_owned());
+        }
     }
     problems
 }

@@ -41,7 +41,7 @@ import {
   type WaitOutcome,
   type WriteOptions,
 } from "./types.js";
-import { checkDuration, randomId, refuseUnknown } from "./util.js";
+import { checkDuration, type Reviver, randomId, refuseUnknown } from "./util.js";
 import type { WorkerOptions } from "./worker/options.js";
 import { Worker } from "./worker/worker.js";
 
@@ -69,6 +69,11 @@ export interface ClientOptions {
   actor?: string | undefined;
   /** Replaces the global `fetch`, for example to use a proxy. */
   fetch?: Fetch | undefined;
+  /**
+   * Passed to `JSON.parse` for responses and watched events, for example to keep integers beyond
+   * 2^53 exact. It must leave other values as they are.
+   */
+  reviver?: Reviver | undefined;
 }
 
 /** The options of `propose` and `proposeTo`. */
@@ -169,7 +174,7 @@ export class Client {
   /** Throws `TypeError` if a setting is invalid. It does not connect yet. */
   constructor(options: ClientOptions = {}) {
     if (typeof options !== "object") throw new TypeError("expected options, such as { endpoints }");
-    const { endpoints, token, certs, timeoutMs = 30_000, actor, fetch, ...rest } = options;
+    const { endpoints, token, certs, timeoutMs = 30_000, actor, fetch, reviver, ...rest } = options;
     refuseUnknown(rest);
     if (certs !== undefined) throw new TypeError("the option `certs` needs Node");
     if (token !== undefined && !/^[!-~]+$/.test(token)) {
@@ -182,6 +187,7 @@ export class Client {
       timeoutMs: checkDuration("timeoutMs", timeoutMs),
       token,
       actor,
+      reviver,
     });
     this.#api = new Api(transport);
     this.machines = new Machines(this.#api);
@@ -501,6 +507,18 @@ export class Client {
     const { id = randomId(), ...rest } = options;
     const request = { method: "POST", path: "/v1/sessions", body: JSON.stringify({ id }) } as const;
     return (await this.#api.send<Schemas["SessionOpened"]>(request, rest)).id;
+  }
+
+  /**
+   * Reads one page of `list`. It may be short or empty even though more follow; pass its `cursor`
+   * with the same filter to read the next one.
+   */
+  async listPage(
+    machine: MachineRef,
+    { pageSize = 1000, ...rest }: ListOptions & { cursor?: string | undefined } = {},
+  ): Promise<Schemas["ListPage"]> {
+    const url = path`/v1/machines/${machine}/instances`;
+    return this.#api.get<Schemas["ListPage"]>(url, rest, { limit: pageSize });
   }
 
   #propose(machine: MachineRef, id: string, action: object, options: ProposeOptions) {

@@ -76,9 +76,9 @@ export function isObject(value: unknown): value is JsonObject {
 }
 
 /** Returns nothing unless `text` is a JSON object. */
-export function parseObject(text: string): JsonObject | undefined {
+export function parseObject(text: string, reviver?: Reviver): JsonObject | undefined {
   try {
-    const value: unknown = JSON.parse(text);
+    const value: unknown = JSON.parse(text, reviver);
     return isObject(value) ? value : undefined;
   } catch {
     return undefined;
@@ -114,3 +114,6 @@ export function checkDuration(name: string, value: number): number {
   if (typeof value === "number" && value >= 0) return value;
   throw new TypeError(`${name} must be a number of milliseconds, not ${value}`);
 }
+
+/** The second parameter of `JSON.parse`. */
+export type Reviver = (key: string, value: unknown) => unknown;

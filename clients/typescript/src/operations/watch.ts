@@ -54,7 +54,7 @@ export async function watch<T extends MachineTypes>(
           signal.throwIfAborted();
           // Other events come from a newer server.
           if (name !== "message" && name !== "position" && name !== "end") continue;
-          const value = JSON.parse(data);
+          const value = JSON.parse(data, transport.reviver);
           if (name === "end") {
             end = value;
             break;

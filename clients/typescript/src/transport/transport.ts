@@ -8,7 +8,7 @@ import {
   toError,
 } from "../errors.js";
 import type { Accepted, Schemas, WriteOptions } from "../types.js";
-import { byteLength, checkDuration, parseObject, race } from "../util.js";
+import { byteLength, checkDuration, parseObject, type Reviver, race } from "../util.js";
 import { Attempt, type Fetch, type Request } from "./attempt.js";
 import type { Endpoint, Endpoints } from "./endpoints.js";
 import { traceHeaders } from "./trace.js";
@@ -65,6 +65,7 @@ export interface TransportOptions {
   timeoutMs: number;
   token: string | undefined;
   actor: string | undefined;
+  reviver: Reviver | undefined;
 }
 
 /** Sends requests to a cluster. */
@@ -77,6 +78,10 @@ export class Transport {
 
   get timeoutMs(): number {
     return this.#options.timeoutMs;
+  }
+
+  get reviver(): Reviver | undefined {
+    return this.#options.reviver;
   }
 
   /** Starts a call, whose timeout is extended by `waitMs`. */
@@ -102,7 +107,7 @@ export class Transport {
   /** Sends a request and parses its response. Throws a rejection. */
   async json<R>(call: Call, request: Request): Promise<Accepted<R>> {
     const { text } = await this.send(call, request);
-    const value = parseObject(text);
+    const value = parseObject(text, this.reviver);
     if (!value) throw call.error(request, invalidResponse(`not JSON: ${text.slice(0, 200)}`));
     if (value.outcome !== "rejected") return value as Accepted<R>;
     const error = toError(value as Schemas["Rejected"]);

@@ -1,0 +1,109 @@
+import { Activity, LogOut, Server, Webhook, Workflow } from "lucide-react";
+import { Link, NavLink, Outlet, Route, Routes } from "react-router";
+import { useMachines } from "./api/queries";
+import { useRole, useSession } from "./api/session";
+import { useMachineName } from "./components/hooks";
+import { Empty } from "./components/Notice";
+import { formatCount } from "./format";
+import logo from "./logo.svg";
+import { routes } from "./routes";
+import { Machine } from "./views/Machine";
+
+export function App() {
+  return (
+    <div className="app">
+      <button
+        type="button"
+        className="skip"
+        onClick={() => document.querySelector("main")?.focus()}
+      >
+        Skip to content
+      </button>
+      <Sidebar />
+      <main tabIndex={-1}>
+        <Routes>
+          <Route path="machines/:machine" element={<MachineLayout />}>
+            <Route index element={<Machine />} />
+          </Route>
+          <Route path="*" element={<Empty>There is no such page.</Empty>} />
+        </Routes>
+      </main>
+    </div>
+  );
+}
+
+function Sidebar() {
+  const { access, signOut } = useSession();
+  const machines = useMachines().data ?? [];
+  const isOperator = useRole("operator");
+  return (
+    <nav className="sidebar" aria-label="Main">
+      <Link className="brand" to="/">
+        <img src={logo} alt="" width={26} height={26} />
+        <span>Quorate</span>
+      </Link>
+      <NavLink to="/machines" end>
+        <Workflow /> Machines
+      </NavLink>
+      <ul>
+        {machines.map(({ machine, instances }) => (
+          <li key={machine}>
+            <NavLink to={routes.machine(machine)} title={machine}>
+              <span>{machine}</span>
+              <small>{formatCount(instances)}</small>
+            </NavLink>
+          </li>
+        ))}
+      </ul>
+      <NavLink to={routes.feed()}>
+        <Activity /> Feed
+      </NavLink>
+      {isOperator && (
+        <NavLink to={routes.webhooks}>
+          <Webhook /> Webhooks
+        </NavLink>
+      )}
+      <NavLink to={routes.cluster}>
+        <Server /> Cluster
+      </NavLink>
+      {access.name && (
+        <div className="user">
+          <span title={access.roles.join(", ")}>{access.name}</span>
+          {signOut && (
+            <button type="button" onClick={signOut}>
+              <LogOut /> Sign out
+            </button>
+          )}
+        </div>
+      )}
+    </nav>
+  );
+}
+
+function MachineLayout() {
+  const machine = useMachineName();
+  const summary = useMachines().data?.find((one) => one.machine === machine);
+  return (
+    <>
+      <title>{`${machine} · Quorate`}</title>
+      <header className="page-header with-tabs">
+        <h1>{machine}</h1>
+        {summary && (
+          <p className="hint">
+            Version {summary.version}
+            {summary.description && ` · ${summary.description}`}
+          </p>
+        )}
+        <nav className="tabs" aria-label="Machine">
+          <NavLink to={routes.machine(machine)} end>
+            Map
+          </NavLink>
+          <NavLink to={routes.instances(machine)}>Instances</NavLink>
+          <NavLink to={routes.definition(machine)}>Definition</NavLink>
+          <NavLink to={routes.simulator(machine)}>Simulator</NavLink>
+        </nav>
+      </header>
+      <Outlet key={machine} />
+    </>
+  );
+}

@@ -1,0 +1,34 @@
+import { useEffect, useState } from "react";
+import { useParams, useSearchParams } from "react-router";
+
+/** The machine that the URL names. */
+export const useMachineName = () => useParams().machine ?? "";
+
+/** The current time in milliseconds, updated every second. */
+export function useNow(): number {
+  const [now, setNow] = useState(Date.now);
+  useEffect(() => {
+    const timer = setInterval(() => setNow(Date.now()), 1000);
+    return () => clearInterval(timer);
+  }, []);
+  return now;
+}
+
+/** The query of the URL, and a function that changes some parameters. Empty ones are removed. */
+export function useUrlState() {
+  const [search, setSearch] = useSearchParams();
+  const values: Record<string, string | undefined> = Object.fromEntries(search);
+  function update(changes: Record<string, string | undefined>, { replace = false } = {}) {
+    const next = new URLSearchParams(search);
+    for (const [name, value] of Object.entries(changes)) {
+      if (value) next.set(name, value);
+      else next.delete(name);
+    }
+    setSearch(next, { replace });
+  }
+  return [values, update] as const;
+}
+
+/** The text fields of a form, by name. */
+export const formValues = (form: HTMLFormElement) =>
+  Object.fromEntries(new FormData(form)) as Record<string, string>;

@@ -1,0 +1,25 @@
+// The addresses of the views. They are in the URL's fragment, so a node serves one page.
+
+type Parameters = Record<string, string | undefined>;
+
+function query(parameters: Parameters): string {
+  const given = Object.entries(parameters).filter((entry): entry is [string, string] => !!entry[1]);
+  return given.length ? `?${new URLSearchParams(given)}` : "";
+}
+
+const machine = (name: string) => `/machines/${encodeURIComponent(name)}`;
+
+export const routes = {
+  machine,
+  /** `filter` may have `state`, `prefix`, `older_than` and `where`. */
+  instances: (name: string, filter: Parameters = {}) =>
+    `${machine(name)}/instances${query(filter)}`,
+  // The id is a query parameter, because the router decodes `%2F` in a path twice.
+  instance: (name: string, id: string) => `${machine(name)}/instance${query({ id })}`,
+  definition: (name: string) => `${machine(name)}/definition`,
+  simulator: (name: string) => `${machine(name)}/simulator`,
+  cluster: "/cluster",
+  feed: (filter: Parameters = {}) => `/feed${query(filter)}`,
+  webhooks: "/webhooks",
+  webhook: (name: string) => `/webhooks${query({ name })}`,
+};

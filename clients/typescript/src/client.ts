@@ -14,6 +14,7 @@ import { Transport } from "./transport/transport.js";
 import {
   type Accepted,
   type CallOptions,
+  type Change,
   type Count,
   type Created,
   type CreationFields,
@@ -86,6 +87,8 @@ export interface ProposeOptions<T extends MachineTypes = MachineTypes>
 
 /** Selects instances of a machine. */
 export interface Filter<T extends MachineTypes = MachineTypes> {
+  /** The start of the id. */
+  prefix?: string | undefined;
   state?: StateName<T> | undefined;
   /** An expression, such as `ctx.amount > 100`. */
   where?: string | undefined;
@@ -131,6 +134,13 @@ export interface WatchOptions<T extends MachineTypes = MachineTypes> extends Cal
   state?: NoInfer<StateName<T>> | undefined;
   /** A position, `oldest`, or a UTC time such as `2026-01-31T08:00:00Z`. Defaults to now. */
   from?: string | undefined;
+}
+
+/** The options of `events`. */
+export interface EventsOptions<T extends MachineTypes = MachineTypes>
+  extends Omit<WatchOptions<T>, "from"> {
+  /** The most events to return: 1 to 1,000. Defaults to 100. */
+  limit?: number | undefined;
 }
 
 /** The options of `proposeAll`. The timeout applies to each request of up to 1,000 lines. */
@@ -482,6 +492,18 @@ export class Client {
     const { call, fields } = split(options);
     const filter = { ...fields, machine: options.machine && nameOf(options.machine) };
     return watch<T>(this.#api.transport, filter, call);
+  }
+
+  /**
+   * Returns the newest changes that match the options, oldest first. Only the end of the feed is
+   * searched. A watch from `position` continues the list without a gap or a repeat.
+   */
+  async events<T extends MachineTypes = MachineTypes>(
+    options: EventsOptions<T> = {},
+  ): Promise<{ events: Change<T>[]; position: string }> {
+    const machine = options.machine && nameOf(options.machine);
+    type Response = { events: Change<T>[]; position: string };
+    return this.#api.get<Response>("/v1/events", options, { machine });
   }
 
   /**

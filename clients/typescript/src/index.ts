@@ -6,6 +6,7 @@ export {
   type BulkResult,
   Client,
   type ClientOptions,
+  type EventsOptions,
   type Filter,
   type ListOptions,
   type ProposeOptions,

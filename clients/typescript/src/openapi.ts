@@ -201,6 +201,43 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/cluster/elections": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** List the recent elections */
+        get: operations["list_elections"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/cluster/findings": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * List the problems of the cluster
+         * @description Applies the rules of `quorate doctor` to the status that this node collects.
+         */
+        get: operations["list_findings"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/cluster/members": {
         parameters: {
             query?: never;
@@ -252,6 +289,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/cluster/metrics": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Get this node's metrics of the last hour */
+        get: operations["get_recent_metrics"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/cluster/transfer": {
         parameters: {
             query?: never;
@@ -278,6 +332,26 @@ export interface paths {
         };
         /** Get the settings of this node */
         get: operations["get_config"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/events": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * List the newest events
+         * @description Lists only the events of machines that the caller may read.
+         */
+        get: operations["list_events"];
         put?: never;
         post?: never;
         delete?: never;
@@ -525,6 +599,26 @@ export interface paths {
          * @description Migrates up to 1,000 instances. Repeat the request until the response has no `cursor`.
          */
         post: operations["migrate"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/machines/{machine}/simulate": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Simulate an instance
+         * @description Creates an instance in memory, sends it events and advances its clock. Nothing is stored.
+         */
+        post: operations["simulate"];
         delete?: never;
         options?: never;
         head?: never;
@@ -1112,6 +1206,8 @@ export interface components {
              *     as `1h`.
              */
             older_than?: string | null;
+            /** @description Only instances whose id starts with this text, which must not be empty. */
+            prefix?: string | null;
             /** @description Only instances in this state or its descendants. */
             state?: string | null;
             /** @description The target state to propose. */
@@ -1286,6 +1382,18 @@ export interface components {
              *     the first step bounds the sum of `scanned`.
              */
             total: number;
+        };
+        /** @description A problem that `quorate doctor` would report. */
+        ClusterFinding: {
+            /** @description The kind of the problem, such as `no_leader`. */
+            code: string;
+            /** @description What to do about it. */
+            hint?: string | null;
+            /** @description The problem in one sentence. */
+            message: string;
+            node?: components["schemas"]["NodeId"] | null;
+            /** @description How urgent the problem is. */
+            severity: components["schemas"]["FindingSeverity"];
         };
         /**
          * @description The response to `GET /v1/cluster`: the state of each member, or the reason why it did not
@@ -1623,6 +1731,29 @@ export interface components {
         };
         /** @enum {string} */
         DiagramFormat: "text" | "svg" | "mermaid" | "dot";
+        /** @description An election that a node has won. Leadership transfers count too. */
+        Election: {
+            /** @description The winner. */
+            leader: components["schemas"]["NodeId"];
+            /**
+             * Format: int64
+             * @description The Raft term.
+             */
+            term: number;
+            /**
+             * Format: int64
+             * @description When it won, by its own clock, in milliseconds since the Unix epoch.
+             */
+            time_ms: number;
+        };
+        /** @description The response to `GET /v1/cluster/elections`. */
+        ElectionList: {
+            /**
+             * @description Up to 100 elections, newest first. The nodes keep them in memory and tell each other, so
+             *     they are lost only if all nodes stop.
+             */
+            elections: components["schemas"]["Election"][];
+        };
         Etag: string;
         /** @description One event of the feed: a change of an instance or a machine. */
         Event: components["schemas"]["Event_created"] | components["schemas"]["Event_committed"] | components["schemas"]["Event_timed_out"] | components["schemas"]["Event_forced"] | components["schemas"]["Event_migrated"] | components["schemas"]["Event_deleted"] | components["schemas"]["Event_defined"] | components["schemas"]["Event_rejected"];
@@ -2258,6 +2389,16 @@ export interface components {
             /** @description `active` if deliveries fail and are retried; otherwise the reason why they have stopped. */
             state: components["schemas"]["WebhookState"];
         };
+        /** @description The response to `GET /v1/cluster/findings`. */
+        FindingList: {
+            /** @description The problems of the cluster, errors first. Empty if it is healthy. */
+            findings: components["schemas"]["ClusterFinding"][];
+        };
+        /**
+         * @description How urgent a problem is, the most urgent first.
+         * @enum {string}
+         */
+        FindingSeverity: "error" | "warning";
         /** @description The response to `/livez` and `/readyz`. */
         Health: {
             /**
@@ -3570,6 +3711,56 @@ export interface components {
             rejected?: boolean;
         };
         /**
+         * @description The figures for the interval since the previous sample.
+         *
+         *     Rates are absent unless the node was up to date at both ends of the interval, so replaying the
+         *     log or catching up never shows as traffic. Latencies are rounded up to a power of two.
+         */
+        MetricsSample: {
+            /**
+             * Format: int64
+             * @description The median commit latency of the proposals that this node received, in microseconds; absent
+             *     if there were none.
+             */
+            commit_p50_us?: number | null;
+            /**
+             * Format: int64
+             * @description The 99th percentile of that latency.
+             */
+            commit_p99_us?: number | null;
+            /**
+             * Format: int64
+             * @description The 99th percentile of this node's fsync latency, in microseconds; absent without an fsync.
+             */
+            fsync_p99_us?: number | null;
+            /**
+             * Format: int64
+             * @description The entries that this node knows to be committed but has not applied; absent without a
+             *     leader.
+             */
+            lag?: number | null;
+            /**
+             * Format: double
+             * @description Rejected commands per second in the whole cluster.
+             */
+            rejections_per_s?: number | null;
+            /**
+             * Format: int64
+             * @description The end of the interval, in milliseconds since the Unix epoch. It grows with each sample.
+             */
+            time_ms: number;
+            /**
+             * Format: double
+             * @description Creations and transitions per second in the whole cluster, including those of timers.
+             */
+            transitions_per_s?: number | null;
+            /**
+             * Format: int64
+             * @description The bytes that count against the storage quota; absent if the node was not up to date.
+             */
+            used_bytes?: number | null;
+        };
+        /**
          * @description The response to `POST /v1/machines/{machine}/migration`, which migrates a limited number of
          *     instances to the machine's newest version.
          */
@@ -4174,6 +4365,28 @@ export interface components {
              */
             to?: string | null;
         };
+        /** @description The response to `GET /v1/events`: the newest events that match a filter. */
+        RecentEvents: {
+            /**
+             * @description Oldest first. There may be fewer than the limit although the feed has more, because only its
+             *     newest 8 MiB are searched.
+             */
+            events: components["schemas"]["Event"][];
+            /** @description A watch from this position continues the list without a gap or a repeat. */
+            position: components["schemas"]["Position"];
+        };
+        /** @description The response to `GET /v1/cluster/metrics`: what one node has measured in the last hour. */
+        RecentMetrics: {
+            /**
+             * Format: int64
+             * @description The usual time between two samples, in milliseconds.
+             */
+            interval_ms: number;
+            /** @description The responding node. */
+            node: components["schemas"]["NodeId"];
+            /** @description Oldest first. There are none from before the node's last start, or from while it was paused. */
+            samples: components["schemas"]["MetricsSample"][];
+        };
         /**
          * @description The state machine has rejected the command. This is an outcome, not an error: a retry with the
          *     same idempotency key gets the same response.
@@ -4313,6 +4526,44 @@ export interface components {
             /** @description The value of the setting. Secrets are masked. */
             value: string;
         };
+        /** @description A simulation of one instance, which is created now and is alone in its machine. */
+        Simulate: {
+            /** @description Values of the context that differ from the definition's defaults. */
+            context?: {
+                [key: string]: unknown;
+            } | null;
+            /** @description What happens after the creation: at most 1,000 steps. */
+            steps?: components["schemas"]["SimulationStep"][];
+        };
+        /** @description The response to a [`Simulate`] request. */
+        Simulated: {
+            instance?: components["schemas"]["Instance"] | null;
+            /** @description Everything that happened to the instance, oldest first. */
+            records: components["schemas"]["HistoryRecord"][];
+            /** @description The rejected steps. The simulation goes on after them, but not after a rejected creation. */
+            rejections: components["schemas"]["StepRejection"][];
+            /**
+             * Format: int64
+             * @description The simulated time after the last step, in milliseconds since the Unix epoch.
+             */
+            time_ms: number;
+        };
+        /** @description One step of a simulation. It needs either `event` or `advance_ms`. */
+        SimulationStep: {
+            /** @description The value of `actor` in the expressions that the event runs. */
+            actor?: string | null;
+            /**
+             * Format: int64
+             * @description Advances the clock by this many milliseconds, and fires the timers that expire.
+             */
+            advance_ms?: number | null;
+            /** @description The data of the event. */
+            data?: {
+                [key: string]: unknown;
+            } | null;
+            /** @description The event to propose, as a caller with every role. */
+            event?: string | null;
+        };
         Start: string;
         /**
          * @description A checksum of the results of all commands up to an index. Nodes with different values at the
@@ -4378,6 +4629,18 @@ export interface components {
             leader: number;
             /** @enum {string} */
             step: "forwarded";
+        };
+        /** @description A step of a simulation that was rejected. */
+        StepRejection: {
+            /** @description The machine-readable reason. */
+            code: components["schemas"]["RejectionCode"];
+            /** @description The human-readable reason. */
+            detail: string;
+            /**
+             * Format: int64
+             * @description The index of the step, counted from 0; absent for the creation.
+             */
+            step?: number | null;
         };
         /** @description The body of `PUT /v1/storage`. An absent field keeps its value. */
         StorageChange: {
@@ -5113,6 +5376,74 @@ export interface operations {
             };
         };
     };
+    list_elections: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The elections, newest first. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ElectionList"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    list_findings: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The problems, errors first. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["FindingList"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     add_member: {
         parameters: {
             query?: {
@@ -5231,6 +5562,40 @@ export interface operations {
             };
         };
     };
+    get_recent_metrics: {
+        parameters: {
+            query?: {
+                /** @description Only samples with a greater `time_ms`. */
+                after_ms?: number;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The samples, oldest first. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RecentMetrics"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     transfer_leadership: {
         parameters: {
             query?: {
@@ -5287,6 +5652,48 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["NodeConfig"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    list_events: {
+        parameters: {
+            query?: {
+                /** @description Only events of this machine. */
+                machine?: string;
+                /** @description Only events of this instance. */
+                id?: string;
+                /** @description Only events that lead to this state or one of its descendants. */
+                state?: string;
+                /** @description The maximum number of events. */
+                limit?: number;
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The events, and the position from which to watch. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RecentEvents"];
                 };
             };
             /** @description An error. */
@@ -5790,6 +6197,8 @@ export interface operations {
     list_histories: {
         parameters: {
             query?: {
+                /** @description Only instances whose id starts with this text. */
+                prefix?: string;
                 /** @description Only instances that are in this state now. */
                 state?: string;
                 /** @description Only instances for which this expression is true now, such as `ctx.amount > 100`. */
@@ -5846,6 +6255,8 @@ export interface operations {
     list_instances: {
         parameters: {
             query?: {
+                /** @description Only instances whose id starts with this text. */
+                prefix?: string;
                 /** @description Only instances in this state or its descendants. */
                 state?: string;
                 /** @description Only instances that have been in their state for at least this long, such as `1h`. */
@@ -6426,6 +6837,62 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["MigrationBatch"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    simulate: {
+        parameters: {
+            query?: {
+                /** @description The version of the definition. Defaults to the latest. */
+                version?: number;
+                /**
+                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
+                 *     leader.
+                 */
+                consistency?: string;
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The name of the machine. */
+                machine: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["Simulate"];
+            };
+        };
+        responses: {
+            /** @description What happened. Steps may have been rejected. */
+            200: {
+                headers: {
+                    /** @description Stale reads: the last applied entry, as `term:index`. */
+                    "Quorate-Applied"?: string;
+                    /** @description Stale reads: the Unix time of that entry in milliseconds. */
+                    "Quorate-Applied-Ms"?: number;
+                    /** @description Stale reads: the milliseconds since contact with the leader. */
+                    "Quorate-Contact-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Simulated"];
                 };
             };
             /** @description An error. */

@@ -45,6 +45,11 @@ test("machines and instances", async () => {
   assert.equal((await client.get("m", "1", { consistency: "stale" })).final, true);
   assert.deepEqual((await client.count("m")).states, { A: 2, B: 0, C: 1 });
   assert.equal((await collect(client.list("m", { state: "A", pageSize: 1 }))).length, 2);
+  assert.equal((await collect(client.list("m", { prefix: "2" }))).length, 1);
+  assert.equal((await client.bulk("m", { prefix: "2", event: "go", dry_run: true })).matched, 1);
+  assert.equal((await client.events({ machine: "m", state: "A", limit: 1 })).events[0]?.id, "3");
+  const simulated = await client.machines.simulate("m", { steps: [{ event: "go" }] });
+  assert.equal(simulated.instance?.state, "B");
   assert.equal((await collect(client.history("m", "1", { from: 2 }))).length, 2);
   assert.equal((await collect(client.histories("m", { state: "C" })))[0]?.records.length, 3);
   assert.equal((await client.delete("m", "1")).state, "C");
@@ -78,6 +83,9 @@ test("webhooks", async (t) => {
 test("the cluster and the node", async () => {
   const { cluster, node } = client;
   assert.equal((await cluster.status()).leader, 1);
+  assert.equal((await cluster.elections()).elections[0]?.leader, 1);
+  assert.deepEqual((await cluster.metrics({ afterMs: Date.now() + 600_000 })).samples, []);
+  assert((await cluster.findings()).findings.every((finding) => finding.severity === "warning"));
   assert.equal((await cluster.transferLeadership({ to: 1 })).leader, 1);
   const { id } = await cluster.addMember({ peer: "127.0.0.1:1", voter: false });
   assert.equal((await cluster.removeMember(id)).id, id);

@@ -25,7 +25,7 @@ mod machines;
 mod protocol;
 mod writes;
 
-pub use admin::{access, cluster, diagnosis, log, storage, webhooks};
-pub use machines::{definition, feed, history, instance, migration, wait};
+pub use admin::{access, cluster, diagnosis, log, monitoring, storage, webhooks};
+pub use machines::{definition, feed, history, instance, migration, simulation, wait};
 pub use protocol::{header, problem, status_codes, strict, text};
 pub use writes::{batch, bulk, outcome, proposal, signed, take, token, transaction};

@@ -1,9 +1,9 @@
 //! The `quorate` binary: parses the command line, runs one command and returns its exit code.
 //!
 //! `commands` has the command tree, with one module per command. `codegen`, `dev`, `import`,
-//! `export` and `scenario` (`quorate test`) are the large commands, and `simulation` runs a machine
-//! without a cluster. `output` prints results, `error` and `hints` report errors, and `options` has
-//! the global flags. Consensus and the semantics of definitions live in other crates.
+//! `export` and `scenario` (`quorate test`) are the large commands. `output` prints results,
+//! `error` and `hints` report errors, and `options` has the global flags. Consensus and the
+//! semantics of definitions live in other crates.
 
 mod codegen;
 mod commands;
@@ -17,7 +17,6 @@ mod options;
 mod output;
 mod scenario;
 mod signals;
-mod simulation;
 mod status;
 mod target;
 mod time;

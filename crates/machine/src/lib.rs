@@ -11,6 +11,7 @@
 //! | `apply` | the effect of each command; [`fire`](fn@fire) decides a single proposal |
 //! | `store` | the state: machines, instances, indexes, the event log, principals and webhooks |
 //! | `query` | read-only queries, on a [`View`] |
+//! | [`simulation`] | one machine in memory, with a simulated clock |
 //! | `wire` | the Protocol Buffers encoding of commands and replies |
 //!
 //! The definition language is in [`quorate_definition`]. Its main items are re-exported here.
@@ -20,6 +21,7 @@ mod command;
 mod limits;
 mod query;
 mod registry;
+pub mod simulation;
 mod store;
 mod wire;
 
@@ -50,7 +52,7 @@ pub use query::QueryError;
 pub use query::count::Tally;
 pub use query::feed::{FeedEvent, FeedPage};
 pub use query::instances::{Filter, MAX_LIST_SCAN};
-pub use query::metrics::StateUsage;
+pub use query::metrics::{Activity, StateUsage};
 pub use query::take::{Changes, Offers, Scan, Waiter};
 pub use quorate_api::feed::{EventFilter, LogPosition, Position};
 pub use quorate_api::history::HistoryKind;

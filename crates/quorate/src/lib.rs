@@ -108,6 +108,8 @@ pub use crate::net::identity::NodeIdentity;
 pub use crate::node::{
     Backup, GroupCommand, NewMember, Node, Pending, PendingGroup, Proposal, Proposed, Stale,
 };
-pub use crate::status::{Latency, MemberStatus, NodeStatus, PeerStatus, StateChecksum};
+pub use crate::status::{
+    Election, Latency, MAX_ELECTIONS, MemberStatus, NodeStatus, PeerStatus, StateChecksum,
+};
 pub use crate::telemetry::metrics::Metrics;
 pub use crate::telemetry::traces::{ProposalTrace, TraceReceiver};

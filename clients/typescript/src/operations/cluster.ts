@@ -22,6 +22,30 @@ export class Cluster {
     return this.#api.send<Schemas["ClusterStatus"]>(request, options);
   }
 
+  /** Returns the recent elections, newest first. */
+  async elections(options: CallOptions = {}): Promise<Schemas["ElectionList"]> {
+    const request = { method: "GET", path: "/v1/cluster/elections", waitMs: 1000 } as const;
+    return this.#api.send<Schemas["ElectionList"]>(request, options);
+  }
+
+  /**
+   * Returns what the responding node has measured in the last hour, or only the samples after the
+   * Unix time `afterMs`. Each node has samples of its own: check `node` before you join two results.
+   */
+  async metrics(
+    options: CallOptions & { afterMs?: number | undefined } = {},
+  ): Promise<Schemas["RecentMetrics"]> {
+    const { afterMs, ...rest } = options;
+    const parameters = { after_ms: afterMs };
+    return this.#api.get<Schemas["RecentMetrics"]>("/v1/cluster/metrics", rest, parameters);
+  }
+
+  /** Returns the problems that `quorate doctor` would report, errors first. */
+  async findings(options: CallOptions = {}): Promise<Schemas["FindingList"]> {
+    const request = { method: "GET", path: "/v1/cluster/findings", waitMs: 1000 } as const;
+    return this.#api.send<Schemas["FindingList"]>(request, options);
+  }
+
   /**
    * Transfers leadership to the node `to`, or else to the voter that can take over soonest. Without
    * `to`, the call is not retried after an unknown outcome.

@@ -1,5 +1,6 @@
 import { type Api, keyed, path, query } from "../transport/api.js";
 import type { CallOptions, MachineRef, ReadOptions, Schemas, WriteOptions } from "../types.js";
+import { toJson } from "../util.js";
 
 /** The definitions of a cluster: `client.machines`. To upload one, call `client.apply`. */
 export class Machines {
@@ -30,6 +31,23 @@ export class Machines {
     options: ReadOptions & { format?: Schemas["DiagramFormat"]; version?: number } = {},
   ): Promise<string> {
     return this.#api.text(path`/v1/machines/${machine}/diagram`, options);
+  }
+
+  /**
+   * Runs one instance in the memory of a node, by default with the latest version. Nothing is
+   * stored. Rejected steps do not throw: check `rejections`.
+   *
+   * @example
+   * await client.machines.simulate("order", { steps: [{ event: "pay" }, { advance_ms: 60_000 }] });
+   */
+  async simulate(
+    machine: MachineRef,
+    body: Schemas["Simulate"],
+    options: ReadOptions & { version?: number | undefined } = {},
+  ): Promise<Schemas["Simulated"]> {
+    const url = path`/v1/machines/${machine}/simulate`;
+    const request = { method: "POST", path: url, body: toJson(body) } as const;
+    return this.#api.send<Schemas["Simulated"]>(request, options);
   }
 
   /** Deletes a machine. Throws `ConflictError` if it has instances. */

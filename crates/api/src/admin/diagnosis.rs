@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use crate::cluster::{ClusterStatus, FailingWebhook, Member, MemberFailure, NodeId};
+use crate::monitoring::FindingSeverity;
 use crate::storage::StorageUsage;
 use crate::webhooks::WebhookState;
 
@@ -61,6 +62,32 @@ impl FindingCode {
     /// Whether the cluster serves no requests because of this problem.
     pub fn stops_cluster(self) -> bool {
         matches!(self, FindingCode::NoResponse | FindingCode::NoLeader)
+    }
+
+    /// How urgent a problem of this kind is.
+    pub fn severity(self) -> FindingSeverity {
+        match self {
+            FindingCode::NoResponse
+            | FindingCode::NoLeader
+            | FindingCode::DifferentClusters
+            | FindingCode::Diverged
+            | FindingCode::DiskFull
+            | FindingCode::Rejected
+            | FindingCode::Unreachable
+            | FindingCode::Damaged => FindingSeverity::Error,
+            FindingCode::Bootstrapping
+            | FindingCode::StorageQuota
+            | FindingCode::PartialPartition
+            | FindingCode::CertificateExpiry
+            | FindingCode::EndpointFailed
+            | FindingCode::Rejoining
+            | FindingCode::Lagging
+            | FindingCode::SlowDisk
+            | FindingCode::ClockSkew
+            | FindingCode::WebhookFailing
+            | FindingCode::TwoVoters
+            | FindingCode::Removed => FindingSeverity::Warning,
+        }
     }
 }
 

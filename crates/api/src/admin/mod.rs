@@ -4,5 +4,6 @@ pub mod access;
 pub mod cluster;
 pub mod diagnosis;
 pub mod log;
+pub mod monitoring;
 pub mod storage;
 pub mod webhooks;

@@ -31,6 +31,19 @@ pub struct Event<D = Map<String, Value>> {
     pub record: HistoryRecord<D>,
 }
 
+/// The response to `GET /v1/events`: the newest events that match a filter.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct RecentEvents {
+    /// Oldest first. There may be fewer than the limit although the feed has more, because only its
+    /// newest 8 MiB are searched.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<Event>))]
+    pub events: Vec<Event>,
+    /// A watch from this position continues the list without a gap or a repeat.
+    pub position: Position,
+}
+
 /// Selects events of the feed. An event must match all fields that are set.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -5,4 +5,5 @@ pub mod feed;
 pub mod history;
 pub mod instance;
 pub mod migration;
+pub mod simulation;
 pub mod wait;

@@ -28,6 +28,9 @@ pub struct Bulk {
     /// as `1h`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub older_than: Option<String>,
+    /// Only instances whose id starts with this text, which must not be empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prefix: Option<String>,
     /// Confirms that a request without a filter is meant for every instance.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub all: bool,

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use quorate_api::outcome::{Outcome, RejectionCode};
+use quorate_machine::simulation::{Caller, Simulation};
 use quorate_machine::{Command, Definition, StorageChange};
 
 use crate::error::CliError;
@@ -14,7 +15,6 @@ use crate::import::runner::is_refused;
 use crate::import::source::Source;
 use crate::output::number;
 use crate::output::stderr::warn;
-use crate::simulation::{Caller, Simulation};
 use crate::time::now_ms;
 
 /// The logical size of the simulated instances and histories at which a dry run stops, in bytes.

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_api::status_codes::Exit;
+use quorate_machine::simulation::START_MS;
 use quorate_machine::{Definition, Diagnostic, Severity, Span};
 use serde::Serialize;
 
@@ -15,7 +16,6 @@ use crate::commands::machine::file::DefinitionFile;
 use crate::error::CliError;
 use crate::output::stderr::note;
 use crate::output::{Output, OutputFormat};
-use crate::simulation::START_MS;
 
 const SUFFIX: &str = ".test.toml";
 

@@ -4,13 +4,13 @@ use quorate_api::batch::Mutation;
 use quorate_api::history::{HistoryKind, MAX_ORIGINAL_TIME_MS};
 use quorate_api::instance::{Instance, Timer};
 use quorate_api::outcome::Outcome;
+use quorate_machine::simulation::{Caller, Simulation};
 use quorate_machine::{Definition, Filter, Kind, is_within_path};
 use serde_json::Value;
 use toml::Spanned;
 
 use super::file::{Deadline, Delay, Expect, Fault, Scenario, Step, Time};
 use crate::output::timestamp;
-use crate::simulation::{Caller, Simulation};
 
 /// The instance of a step that names none.
 const DEFAULT_ID: &str = "1";

@@ -5,6 +5,7 @@ use quorate_api::cluster::{
     NodeConfig, NodeId, Transfer,
 };
 use quorate_api::log::{LogLevel, LogLevelChanged};
+use quorate_api::monitoring::{ElectionList, FindingList, RecentMetrics};
 use serde_json::Value;
 
 use crate::client::Client;
@@ -17,6 +18,26 @@ impl Client {
     /// asks the other endpoints too and returns the most complete view.
     pub async fn cluster(&self) -> Result<ClusterStatus, ClientError> {
         self.best_status().await.map(|(_, status)| status)
+    }
+
+    /// Returns the recent elections, newest first.
+    pub async fn elections(&self) -> Result<ElectionList, ClientError> {
+        self.call(&Operation::get(&["v1", "cluster", "elections"]).without_timeout()).await
+    }
+
+    /// Returns what the responding node has measured in the last hour, or only the samples after
+    /// `after_ms`, in milliseconds since the Unix epoch.
+    pub async fn recent_metrics(
+        &self,
+        after_ms: Option<u64>,
+    ) -> Result<RecentMetrics, ClientError> {
+        let operation = Operation::get(&["v1", "cluster", "metrics"]).without_timeout();
+        self.call(&operation.query("after_ms", after_ms)).await
+    }
+
+    /// Returns the problems that `quorate doctor` would report, as the responding node sees them.
+    pub async fn findings(&self) -> Result<FindingList, ClientError> {
+        self.call(&Operation::get(&["v1", "cluster", "findings"]).without_timeout()).await
     }
 
     /// Transfers leadership to the voter that can take over soonest. Not retried after an unknown

@@ -154,6 +154,7 @@ impl Raw<'_> {
 
 pub(crate) fn list(machine: &str, query: &ListQuery) -> Operation {
     Operation::get(&["v1", "machines", machine, "instances"])
+        .query("prefix", query.prefix.as_ref())
         .query("state", query.state.as_ref())
         .query("older_than", query.older_than.map(|age| format!("{}ms", age.as_millis())))
         .query("where", query.condition.as_ref())
@@ -167,6 +168,7 @@ pub(crate) fn histories(machine: &str, query: &ListQuery) -> Result<Operation, C
         return Err(ClientError::InvalidArgument("histories cannot be selected by age".into()));
     }
     Ok(Operation::get(&["v1", "machines", machine, "histories"])
+        .query("prefix", query.prefix.as_ref())
         .query("state", query.state.as_ref())
         .query("where", query.condition.as_ref())
         .query("limit", query.limit)

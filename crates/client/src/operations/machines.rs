@@ -2,6 +2,7 @@
 
 use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList};
 use quorate_api::migration::{MigrationBatch, MigrationPlan};
+use quorate_api::simulation::{Simulate, Simulated};
 use quorate_api::take::{DeletedMachine, Deletion};
 
 use crate::client::Client;
@@ -47,6 +48,18 @@ impl Client {
         format: DiagramFormat,
     ) -> Result<String, ClientError> {
         self.call_text(&diagram(machine.name(), format).query("version", Some(version))).await
+    }
+
+    /// Runs one instance in the memory of a node, by default with the latest version. Nothing is
+    /// stored. Rejected steps are not errors: check `rejections`.
+    pub async fn simulate(
+        &self,
+        machine: impl Machine,
+        version: Option<u64>,
+        request: &Simulate,
+    ) -> Result<Simulated, ClientError> {
+        let operation = Operation::post(&["v1", "machines", machine.name(), "simulate"]);
+        self.call(&operation.query("version", version).json(request)?.idempotent()).await
     }
 
     /// Shows where [`migrate`](Self::migrate) would move the instances of older versions.

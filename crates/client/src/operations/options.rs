@@ -155,6 +155,8 @@ impl PageQuery {
 #[derive(Clone, Default, Debug)]
 #[non_exhaustive]
 pub struct ListQuery {
+    /// Only instances whose id starts with this text.
+    pub prefix: Option<String>,
     /// Only instances in this state or its descendants.
     pub state: Option<String>,
     /// Only instances that have been in their state at least this long, oldest first.

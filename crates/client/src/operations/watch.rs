@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use quorate_api::feed::{Event, EventFilter, Position, Start};
+use quorate_api::feed::{Event, EventFilter, Position, RecentEvents, Start};
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 
 use crate::client::Client;
@@ -48,6 +48,23 @@ pub struct Watch {
     has_begun: bool,
     /// A change that has arrived while connecting.
     first: Option<Event>,
+}
+
+/// The feed.
+impl Client {
+    /// Returns the newest `limit` events (1 to 1,000) that match `filter`, oldest first. Only the
+    /// end of the feed is searched. A watch from `position` continues without a gap or a repeat.
+    pub async fn events(
+        &self,
+        filter: &EventFilter,
+        limit: u32,
+    ) -> Result<RecentEvents, ClientError> {
+        let operation = Operation::get(&["v1", "events"])
+            .query("machine", filter.machine.as_ref())
+            .query("id", filter.id.as_ref())
+            .query("state", filter.state.as_ref());
+        self.call(&operation.query("limit", Some(limit))).await
+    }
 }
 
 /// The change feed.

@@ -230,6 +230,12 @@ pub struct List<M> {
 }
 
 impl<M: Machine> List<M> {
+    /// Selects the instances whose id starts with `prefix`.
+    pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
+        self.query.prefix = Some(prefix.into());
+        self
+    }
+
     /// Selects the instances within this state.
     pub fn state(mut self, state: impl Into<M::State>) -> Self {
         self.query.state = self.draft.encode("state", state.into());

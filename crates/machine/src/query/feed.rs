@@ -14,8 +14,10 @@ use crate::store::feed::{Share, Start};
 use crate::store::log::Block;
 use crate::store::machine::Machine;
 
-/// The most bytes of the event log that one call of [`View::feed_after`] looks at.
+/// The most bytes of the event log that one query looks at.
 const MAX_FEED_SCAN_BYTES: usize = 8 << 20;
+/// The most blocks that [`View::feed_tail`] looks at. Retention can leave them almost empty.
+const MAX_TAIL_BLOCKS: usize = 1_024;
 /// The memory of an event without its id, data and context.
 const EVENT_BYTES: usize = 400;
 
@@ -167,6 +169,68 @@ impl View {
         Ok(FeedPage { events, through: self.position(through) })
     }
 
+    /// Returns the newest `limit` events that match the filter and of which the machine
+    /// `is_visible`, oldest first. There may be fewer, because only the end of the feed is scanned.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn feed_tail(
+        &self,
+        filter: &EventFilter,
+        limit: usize,
+        is_visible: impl Fn(&str) -> bool,
+    ) -> Result<Vec<FeedEvent>, QueryError> {
+        let (feed, mut events) = (&self.head.feed, Vec::new());
+        let (mut scanned_bytes, mut bytes) = (0, 0);
+        reading(|| {
+            for block in self.blocks_backward(filter.machine.as_deref()).take(MAX_TAIL_BLOCKS) {
+                for event in block.events().collect::<Vec<_>>().iter().rev() {
+                    if events.len() >= limit || bytes >= PAGE_BYTES {
+                        return Ok(());
+                    }
+                    // The log keeps evicted events for as long as a history needs them.
+                    if event.matches(filter)
+                        && event.position() > feed.start_of(event.machine).position
+                        && is_visible(event.machine)
+                    {
+                        bytes += event.payload_bytes();
+                        events.push(FeedEvent::new(self.position(event.position()), event));
+                    }
+                }
+                scanned_bytes += block.len();
+                if scanned_bytes >= MAX_FEED_SCAN_BYTES {
+                    break;
+                }
+            }
+            Ok(())
+        })?;
+        events.reverse();
+        Ok(events)
+    }
+
+    /// Like `blocks`, from the newest to the oldest.
+    fn blocks_backward<'a>(&'a self, machine: Option<&'a str>) -> impl Iterator<Item = Block> + 'a {
+        let first_from = move |from: u64| match machine {
+            Some(machine) => self.segments(machine, from).next().map(|(number, _)| number),
+            None => self.block_from(from).map(|block| block.number),
+        };
+        // The store only iterates forward, so search with steps that double.
+        let previous = move |&end: &u64| {
+            let (mut low, mut high, mut step, mut found) = (0, end, 1_u64, None);
+            while low < high {
+                let middle = high.saturating_sub(step).max(low + (high - low) / 2);
+                step = step.saturating_mul(2);
+                match first_from(middle).filter(|number| *number < end) {
+                    Some(number) => (low, found) = (number + 1, Some(number)),
+                    None => high = middle,
+                }
+            }
+            found
+        };
+        let open = self.head.log.next_id().block();
+        std::iter::successors(Some(open), previous).filter_map(|number| self.block(number))
+    }
+
     /// Returns the position from which a reader with this filter gets the events at or after
     /// `time_ms` (Unix time). `None` until the first command is applied.
     ///
@@ -244,7 +308,7 @@ impl View {
     /// Passes the events after `after` to `visit` until it returns false, or a limit is reached.
     /// With `machine`, only the events of that machine are passed. Returns the position up to which
     /// all events were accepted or skipped.
-    pub(super) fn scan(
+    pub(crate) fn scan(
         &self,
         after: LogPosition,
         machine: Option<&str>,

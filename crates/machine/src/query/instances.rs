@@ -19,12 +19,16 @@ pub const MAX_LIST_SCAN: usize = 100_000;
 
 /// What it costs to read an instance that an index refers to, rather than the next one by id.
 const RANDOM_READ_COST: usize = 8;
+/// The work that a page may spend on sorting the instances with a prefix by age.
+const SORT_BUDGET: usize = 10_000;
 /// A page ends when its contexts reach this size as JSON, in bytes.
 const PAGE_CONTEXT_BYTES: usize = 1 << 20;
 
 /// Selects the instances that a list query returns.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Filter {
+    /// Only instances whose id starts with this text.
+    pub prefix: String,
     /// Only instances in this state or its descendants.
     pub state: Option<String>,
     /// Only instances that entered their leaf at or before this time, in milliseconds since the
@@ -40,6 +44,7 @@ pub struct Filter {
 
 /// A filter in parsed form, with the budget of one page.
 pub(super) struct Selection<'a> {
+    prefix: &'a str,
     state: Option<&'a str>,
     condition: Condition<'a>,
     pub(super) equalities: Vec<(&'a str, Data)>,
@@ -63,14 +68,15 @@ impl<'a> Selection<'a> {
         let (latest, parsed) = (machine.latest(), condition.parsed(machine.latest().version()));
         let equalities = parsed.map(|it| it.equalities(latest.context())).unwrap_or_default();
         let is_equality = parsed.is_some_and(Expression::is_equality);
-        Ok(Selection { state, condition, equalities, is_equality, meter })
+        Ok(Selection { prefix: &filter.prefix, state, condition, equalities, is_equality, meter })
     }
 
     /// Passes an instance to `accept` if it matches. Returns whether to go on.
     fn offer(&mut self, loaded: &Loaded<'_>, accept: impl FnOnce(&Loaded<'_>) -> bool) -> bool {
         self.meter.charge(1);
         self.meter.start_instance();
-        let is_match = self.state.is_none_or(|state| is_within_path(loaded.state_name(), state))
+        let is_match = loaded.id.starts_with(self.prefix)
+            && self.state.is_none_or(|state| is_within_path(loaded.state_name(), state))
             && self.condition.holds(loaded, self.meter);
         (!is_match || accept(loaded)) && !self.meter.is_exhausted()
     }
@@ -107,7 +113,7 @@ impl View {
     /// for the next page. A page may be shorter than `limit`, because one call scans at most
     /// [`MAX_LIST_SCAN`] instances, and fewer if they are large, the condition is expensive or the
     /// order is by age. In id order, an equality on an indexed field limits the scan to the
-    /// instances that satisfy it.
+    /// instances that satisfy it. So does a prefix, in age order only if few ids have it.
     ///
     /// # Errors
     /// If the machine or the state does not exist, the condition is not valid, or the store fails.
@@ -158,17 +164,20 @@ impl View {
         after: Option<&str>,
         mut accept: impl FnMut(&Loaded<'_>) -> bool,
     ) -> Option<String> {
-        let meter = selection.meter;
-        if let Some(mut found) =
-            self.find_equal(machine, &selection.equalities, selection.state, after)
+        let (meter, prefix) = (selection.meter, selection.prefix);
+        let start = just_before(prefix);
+        let start = after.max(start.as_deref());
+        if let Some(found) = self.find_equal(machine, &selection.equalities, selection.state, start)
         {
+            let mut found =
+                found.take_while(|(id, _)| id.as_str() < prefix || id.starts_with(prefix));
             let (last, _) = found.find(|(id, _)| {
                 meter.charge(RANDOM_READ_COST);
                 !selection.offer(&self.load_indexed(machine, id, meter), &mut accept)
             })?;
             return found.next().map(|_| last);
         }
-        let (from, to) = key::instances(machine.handle, after);
+        let (from, to) = key::instances(machine.handle, prefix, after);
         let mut all = self.range(&from, &to);
         let (last, _) = all.find(|(key, record)| {
             let loaded = machine.decode_instance(key::id_of(key), key.clone(), record, meter);
@@ -191,7 +200,10 @@ impl View {
         let after = after.and_then(|cursor| cursor.parse().ok()).map(EventId);
         // Opening the indexes does not count, or a page might end before its first instance.
         let (seeks, mut next) = (Meter::default(), None);
-        for (entered, id) in self.by_age(machine, &slots, after, &seeks) {
+        let few = self.few_by_age(machine, selection.prefix);
+        let all = few.is_none().then(|| self.by_age(machine, &slots, after, &seeks));
+        let few = few.into_iter().flatten().filter(|(entered, _)| Some(*entered) > after);
+        for (entered, id) in few.chain(all.into_iter().flatten()) {
             let loaded = self.load_indexed(machine, &id, selection.meter);
             if loaded.instance.since_ms > before_ms {
                 break;
@@ -203,6 +215,23 @@ impl View {
             next = (!selection.offer(&loaded, &mut accept)).then(|| entered.0.to_string());
         }
         None
+    }
+
+    /// Sorts the instances with a prefix by age. Returns `None` if there are too many.
+    fn few_by_age(&self, machine: &Machine, prefix: &str) -> Option<Vec<(EventId, String)>> {
+        if prefix.is_empty() {
+            return None;
+        }
+        let meter = Meter::new(SORT_BUDGET);
+        let (from, to) = key::instances(machine.handle, prefix, None);
+        let with_age = self.range(&from, &to).map(|(key, record)| {
+            meter.charge(1);
+            let loaded = machine.decode_instance(key::id_of(&key), key.clone(), &record, &meter);
+            (!meter.is_exhausted()).then(|| (loaded.instance.entered, loaded.id.to_owned()))
+        });
+        let mut found: Vec<_> = with_age.collect::<Option<_>>()?;
+        found.sort_unstable();
+        Some(found)
     }
 
     /// Returns one page of an instance's history, by default from the oldest revision. The records
@@ -287,4 +316,13 @@ impl View {
             QueryError::InstanceNotFound { machine: machine.to_owned(), id: id.to_owned() }
         })
     }
+}
+
+/// Returns a text below `prefix` such that hardly any id lies between them, because an index can
+/// only be read from after an id. `None` for the empty prefix.
+fn just_before(prefix: &str) -> Option<String> {
+    let mut text = prefix.to_owned();
+    let last = text.pop()?;
+    text.extend(('\0'..last).next_back().into_iter().flat_map(|lower| [lower, char::MAX]));
+    Some(text)
 }

@@ -28,7 +28,37 @@ pub struct StateUsage {
     pub oldest_since_ms: Option<u64>,
 }
 
+/// What a registry has applied since it was opened or restored, in all machines.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub struct Activity {
+    /// Creations and transitions, including forced ones and those of timers.
+    pub transitions: u64,
+    /// Rejected commands.
+    pub rejections: u64,
+    /// The number of events in the feed when counting began.
+    origin: u64,
+}
+
+impl Activity {
+    /// Returns what was applied after `earlier`, or `None` if a snapshot was restored in between.
+    pub fn since(self, earlier: Activity) -> Option<Activity> {
+        let transitions = self.transitions.checked_sub(earlier.transitions)?;
+        let rejections = self.rejections.checked_sub(earlier.rejections)?;
+        (self.origin == earlier.origin).then_some(Activity { transitions, rejections, ..self })
+    }
+}
+
 impl View {
+    /// Returns the totals from which rates are computed. Nodes may differ.
+    pub fn activity(&self) -> Activity {
+        let counters = &self.head.counters;
+        Activity {
+            transitions: counters.transitions,
+            rejections: counters.rejections,
+            origin: self.head.feed.len - counters.events,
+        }
+    }
+
     /// Returns what this registry has counted since it was opened or restored. Nodes may differ.
     pub fn counters(&self) -> impl Iterator<Item = (&Series, u64)> {
         self.head.counters.iter()

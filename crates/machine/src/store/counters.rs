@@ -10,6 +10,7 @@ use quorate_api::outcome::RejectionCode;
 use quorate_definition::{Definition, StateId, TimerId};
 
 use super::Head;
+use super::event::EventKind;
 use super::instance::Cause;
 use super::machine::Handle;
 use crate::apply::timers::label;
@@ -77,6 +78,10 @@ pub(crate) struct Counters {
     /// Indexed like `series`.
     values: Arc<Vec<u64>>,
     by_key: Arc<BTreeMap<Key, usize>>,
+    /// Totals of all machines, which never shrink.
+    pub(crate) events: u64,
+    pub(crate) transitions: u64,
+    pub(crate) rejections: u64,
 }
 
 /// A state from which a command takes instances.
@@ -85,6 +90,12 @@ pub(crate) struct TakeSource(Handle, StateId, Arc<Definition>);
 impl Counters {
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&Series, u64)> {
         self.series.iter().zip(self.values.iter().copied())
+    }
+
+    pub(super) fn count_event(&mut self, kind: EventKind<'_>) {
+        self.events += 1;
+        let is_migration = matches!(kind, EventKind::Migrated { .. });
+        self.transitions += u64::from(kind.target().is_some() && !is_migration);
     }
 
     pub(super) fn count_transition(
@@ -188,6 +199,7 @@ impl Head {
         // Callers choose the name, so only that of an existing machine becomes a label.
         let found = self.machines.get_key_value(machine);
         let key = Key::Rejection(found.map(|(_, machine)| machine.handle), code.number());
+        self.counters.rejections += 1;
         self.counters.add(key, 1, || {
             let name = found.map_or_else(|| OVERFLOW_LABEL.into(), |(name, _)| Arc::clone(name));
             (name, Counted::Rejections(code))

@@ -106,6 +106,7 @@ impl View {
     /// Appends an event to the log and the feed. `garbage` gets the size of the event, and returns
     /// how many bytes of the log only the feed needs from now on.
     pub(crate) fn append(&mut self, mut event: Event<'_>, garbage: impl FnOnce(u64) -> u64) {
+        self.head.counters.count_event(event.kind);
         let (feed, log) = (&mut self.head.feed, &mut self.head.log);
         event.sub = feed.next_position(event.index).sub;
         let shares = Arc::make_mut(&mut feed.shares);

@@ -64,11 +64,15 @@ pub(crate) fn instance(machine: Handle, id: &str) -> Slice {
     join(INSTANCE, &[&machine.to_be_bytes(), id.as_bytes()])
 }
 
-/// Returns the bounds of the instances whose id is greater than `after`, which may be any text.
-pub(crate) fn instances(machine: Handle, after: Option<&str>) -> (Vec<u8>, Slice) {
-    let after = after.unwrap_or_default().as_bytes();
-    let after = &after[..after.len().min(MAX_KEY_BYTES)];
-    ([&instance(machine, ""), after, &[0]].concat(), instance(machine + 1, ""))
+/// Returns the bounds of the instances whose id starts with `prefix` and is greater than `after`.
+/// Both may be any text.
+pub(crate) fn instances(machine: Handle, prefix: &str, after: Option<&str>) -> (Vec<u8>, Vec<u8>) {
+    let (base, after) = (instance(machine, ""), after.unwrap_or_default().as_bytes());
+    let from = [&base, &after[..after.len().min(MAX_KEY_BYTES)], &[0]].concat();
+    let first = [&base, prefix.as_bytes()].concat();
+    // UTF-8 has no such byte.
+    let to = [&first[..], &[0xff]].concat();
+    (from.clamp(first, to.clone()), to)
 }
 
 pub(crate) fn id_of(instance: &[u8]) -> &str {

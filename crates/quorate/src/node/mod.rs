@@ -310,7 +310,7 @@ impl<S> Node<S> {
     /// # }
     /// ```
     pub fn metrics(&self) -> Metrics {
-        self.inner.counters.snapshot()
+        self.inner.counters.snapshot(&self.inner.published.borrow().replica)
     }
 
     /// Adds the node's metrics to a `prometheus-client` registry. Their names start with

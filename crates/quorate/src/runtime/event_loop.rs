@@ -42,7 +42,9 @@ use crate::error::{ConnectionError, NodeError, StatusError};
 use crate::net::address_book::AddressBook;
 use crate::net::identity::IdentityStore;
 use crate::net::peers::{Peers, SendFailure};
-use crate::status::{Latency, NodeInfo, NodeStatus, PeerStatus, Published};
+use crate::status::{
+    Election, Latency, NodeInfo, NodeStatus, PeerStatus, Published, merge_elections,
+};
 use crate::telemetry::metrics::{Counters, SlidingWindow};
 use crate::telemetry::traces::ProposalTrace;
 
@@ -52,6 +54,8 @@ const MIN_PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_PUBLISH_INTERVAL: Duration = Duration::from_millis(100);
 /// The most status requests that may be waiting for a peer's response.
 const MAX_STATUS_REQUESTS: usize = 64;
+/// The ticket of a status that nobody has asked for. Those of requests start at 1.
+const UNREQUESTED: Ticket = Ticket(0);
 
 pub(super) struct EventLoop {
     pub(super) replica: Replica,
@@ -87,6 +91,8 @@ pub(super) struct EventLoop {
     pub(super) removed: bool,
     /// Whether a quorum of the members rejects this node's connections.
     pub(super) rejected_by_quorum: bool,
+    /// The elections that this node has won or heard of, newest first.
+    pub(super) elections: Vec<Election>,
 }
 
 impl EventLoop {
@@ -184,6 +190,7 @@ impl EventLoop {
                 self.replica.step(Input::Connected { peer, start });
                 let members = self.addresses.member_addresses(&self.replica.raft().membership());
                 self.send(peer, &PeerMessage::MemberAddresses { members });
+                self.share_elections(peer);
             }
             Event::Input(input) => self.replica.step(input),
             Event::Ignored => {}
@@ -199,9 +206,12 @@ impl EventLoop {
                 self.send(from, &PeerMessage::StatusResponse { ticket, status });
             }
             PeerMessage::StatusResponse { ticket, status } => {
+                let status = NodeStatus::decode(status).map_err(StatusError::Decode);
+                if let Ok(status) = &status {
+                    merge_elections(&mut self.elections, &status.elections);
+                }
                 if let Some(caller) = self.status_requests.take(ticket) {
-                    let _ = caller
-                        .try_send((from, NodeStatus::decode(status).map_err(StatusError::Decode)));
+                    let _ = caller.try_send((from, status));
                 }
             }
             // The first message on every new connection.
@@ -236,6 +246,22 @@ impl EventLoop {
             let ticket = self.status_requests.insert(responses.clone());
             self.status_requests.keep_newest(MAX_STATUS_REQUESTS);
             self.send(peer, &PeerMessage::StatusRequest { ticket });
+        }
+    }
+
+    fn record_election(&mut self, term: u64) {
+        let (leader, time_ms) = (self.replica.raft().node(), self.clock.now().wall_ms);
+        merge_elections(&mut self.elections, &[Election { term, leader, time_ms }]);
+        for peer in self.peers.ids() {
+            self.share_elections(peer);
+        }
+    }
+
+    /// Sends the status, which lists the elections. A node of an earlier release ignores it.
+    fn share_elections(&mut self, to: NodeId) {
+        if !self.elections.is_empty() {
+            let status = self.status().encode();
+            self.send(to, &PeerMessage::StatusResponse { ticket: UNREQUESTED, status });
         }
     }
 
@@ -321,6 +347,9 @@ impl EventLoop {
             Effect::RaftEvent(event) => {
                 if let RaftEvent::MembershipChanged { members, .. } = &event {
                     self.update_links(members);
+                }
+                if let RaftEvent::BecameLeader(term) = &event {
+                    self.record_election(term.0);
                 }
                 log_event(&self.replica.raft().status(), &event);
             }
@@ -479,6 +508,7 @@ impl EventLoop {
                 .into_iter()
                 .filter_map(|peer| self.peer_status(peer, &replica.raft))
                 .collect(),
+            elections: self.elections.clone(),
             ..NodeStatus::new(&self.info, &self.replica)
         }
     }

@@ -288,6 +288,7 @@ async fn assemble<S: StateMachine>(
         skipped_ticks: 0,
         removed: false,
         rejected_by_quorum: false,
+        elections: Vec::new(),
     };
     event_loop.update_links(&event_loop.replica.raft().membership());
     let shutdown = Shutdown {

@@ -1,5 +1,6 @@
 //! The status of a node, as plain data. [`wire`] encodes it for peers.
 
+mod elections;
 mod wire;
 
 use std::time::{Duration, SystemTime};
@@ -9,6 +10,8 @@ use quorate_raft::types::NodeId;
 use quorate_replica::replica::Replica;
 use quorate_replica::status::{Histogram, ReplicaMetrics};
 
+pub(crate) use self::elections::merge_elections;
+pub use self::elections::{Election, MAX_ELECTIONS};
 use crate::error::StatusError;
 
 /// A sole voter's lease never expires, so the status needs a cap.
@@ -99,6 +102,9 @@ pub struct NodeStatus {
     pub max_feature_level: u16,
     /// The other members, as this node sees them.
     pub peers: Vec<PeerStatus>,
+    /// Up to 100 elections that the node has won or heard of, newest first. They are kept in
+    /// memory, and a node that restarts gets them from its peers.
+    pub elections: Vec<Election>,
 }
 
 /// One node's view of a peer. Part of [`NodeStatus`].
@@ -157,8 +163,8 @@ pub struct Latency {
 }
 
 impl Latency {
-    /// Returns `None` for an empty histogram.
-    pub(crate) fn of(histogram: &Histogram) -> Option<Latency> {
+    /// Returns the percentiles of a histogram, or `None` if it is empty.
+    pub fn of(histogram: &Histogram) -> Option<Latency> {
         let percentile = |percent: u64| {
             let rank = (histogram.count() * percent).div_ceil(100).max(1);
             let mut seen = 0;
@@ -239,6 +245,7 @@ impl NodeStatus {
             feature_level: Some(status.level.machine).filter(|level| *level > 0),
             max_feature_level: info.max_feature_level,
             peers: Vec::new(),
+            elections: Vec::new(),
         }
     }
 }

@@ -10,7 +10,7 @@ use quorate_raft::status::Role;
 use quorate_raft::types::NodeId;
 use quorate_replica::state_machine::DecodeError;
 
-use super::{Latency, NodeStatus, PeerStatus, StateChecksum};
+use super::{Election, Latency, MAX_ELECTIONS, NodeStatus, PeerStatus, StateChecksum};
 use crate::error::ConnectionError;
 
 /// Longer strings are truncated when encoding, and rejected when decoding.
@@ -96,6 +96,18 @@ struct StatusMessage {
     max_feature_level: u32,
     #[prost(message, repeated, tag = "36")]
     peers: Vec<PeerStatusMessage>,
+    #[prost(message, repeated, tag = "37")]
+    elections: Vec<ElectionMessage>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ElectionMessage {
+    #[prost(uint64, tag = "1")]
+    term: u64,
+    #[prost(uint64, tag = "2")]
+    leader: u64,
+    #[prost(uint64, tag = "3")]
+    time_ms: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -187,6 +199,7 @@ impl NodeStatus {
             feature_level: self.feature_level.map(u32::from),
             max_feature_level: self.max_feature_level.into(),
             peers: self.peers.iter().map(encode_peer).collect(),
+            elections: self.elections.iter().map(encode_election).collect(),
         };
         message.encode_to_vec().into()
     }
@@ -247,6 +260,10 @@ impl NodeStatus {
             feature_level: message.feature_level.map(level).transpose()?,
             max_feature_level: level(message.max_feature_level)?,
             peers: message.peers.into_iter().map(decode_peer).collect::<Result<_, _>>()?,
+            // A later release may remember more.
+            elections: (message.elections.iter().take(MAX_ELECTIONS))
+                .map(decode_election)
+                .collect::<Result<_, _>>()?,
         })
     }
 }
@@ -279,6 +296,16 @@ fn decode_peer(peer: PeerStatusMessage) -> Result<PeerStatus, DecodeError> {
         lag_entries: peer.lag_entries,
         clock_skew_ms: peer.clock_skew_ms,
     })
+}
+
+fn encode_election(&Election { term, leader, time_ms }: &Election) -> ElectionMessage {
+    ElectionMessage { term, leader: leader.get(), time_ms }
+}
+
+fn decode_election(
+    &ElectionMessage { term, leader, time_ms }: &ElectionMessage,
+) -> Result<Election, DecodeError> {
+    Ok(Election { term, leader: node_id(leader)?, time_ms })
 }
 
 fn micros(duration: Duration) -> u64 {
@@ -357,6 +384,7 @@ mod tests {
                 sent_bytes: 11,
                 clock_skew_ms: Some(-7),
             }],
+            elections: Vec::new(),
         }
     }
 
@@ -369,6 +397,15 @@ mod tests {
             8010900201980202a2021e08011203613a3118012207726566757365642801305a380a4008480b500d";
         assert_eq!(hex::encode(sample().encode()), expected);
         assert_eq!(NodeStatus::decode(hex::decode(expected).unwrap().into()), Ok(sample()));
+    }
+
+    #[test]
+    fn elections_follow_the_fields_of_the_first_release() {
+        let elections = vec![Election { term: 7, leader: NodeId::new(2), time_ms: 9 }];
+        let status = NodeStatus { elections, ..sample() };
+        let expected = hex::encode(sample().encode()) + "aa0206080710021809";
+        assert_eq!(hex::encode(status.encode()), expected);
+        assert_eq!(NodeStatus::decode(status.encode()), Ok(status));
     }
 
     /// Nodes of different releases can read each other's status.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::counter::Counter;
 use quorate_raft::types::EntryId;
-use quorate_replica::status::Histogram;
+use quorate_replica::status::{Histogram, ReplicaMetrics};
 
 use crate::status::StateChecksum;
 
@@ -17,6 +17,8 @@ use crate::status::StateChecksum;
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Metrics {
+    /// The commit latency of each local proposal.
+    pub commit: Histogram,
     /// The duration of each fsync of the log.
     pub fsync: Histogram,
     /// How long each call to [`StateMachine::snapshot`](crate::StateMachine::snapshot) held up
@@ -51,8 +53,9 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    pub(crate) fn snapshot(&self) -> Metrics {
+    pub(crate) fn snapshot(&self, replica: &ReplicaMetrics) -> Metrics {
         Metrics {
+            commit: replica.commit_latency_us.clone(),
             fsync: self.fsync.snapshot(),
             snapshot_pause: self.snapshot_pause.snapshot(),
             checkpoint: self.checkpoint.snapshot(),
@@ -150,11 +153,7 @@ impl SlidingWindow {
 
     /// Returns the samples of `total` that fall within the window.
     pub(crate) fn recent(&self, total: &Histogram) -> Histogram {
-        let start = &self.checkpoints[0];
-        Histogram {
-            buckets: std::array::from_fn(|n| total.buckets[n] - start.buckets[n]),
-            sum_us: total.sum_us - start.sum_us,
-        }
+        total.since(&self.checkpoints[0])
     }
 }
 

@@ -33,7 +33,7 @@ impl Collector for Exporter {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let published = self.published.borrow().clone();
         let (metrics, replica, status) =
-            (self.counters.snapshot(), &published.replica, &published.status);
+            (self.counters.snapshot(&published.replica), &published.replica, &published.status);
         let out = &mut Writer(encoder);
         requests(out, &metrics, replica, status)?;
         leadership(out, replica, status)?;

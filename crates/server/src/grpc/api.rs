@@ -15,6 +15,7 @@ use quorate_api::instance::CreateInstance;
 use quorate_api::log::LogLevel;
 use quorate_api::proposal::Propose;
 use quorate_api::signed::AddKey;
+use quorate_api::simulation::Simulate;
 use quorate_api::storage::StorageChange;
 use quorate_api::take::Take;
 use quorate_api::transaction::Transaction;
@@ -23,7 +24,7 @@ use quorate_machine::Format;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
-use super::convert::{parse_expect, parse_line, parse_object};
+use super::convert::{parse_expect, parse_line, parse_object, parse_step};
 use super::proto::quorate_server::Quorate;
 use super::webhooks::{parse_secret, parse_selection};
 use super::{error_trailers, proto as pb};
@@ -146,6 +147,7 @@ impl Quorate for GrpcApi {
         let (context, message) = split(request)?;
         let context = context.with_options(message.timeout, None)?;
         let request = Bulk {
+            prefix: message.prefix,
             state: message.state,
             condition: message.r#where,
             older_than: message.older_than,
@@ -179,6 +181,7 @@ impl Quorate for GrpcApi {
         let (context, message) = split(request)?;
         let context = context.with_options(message.timeout, message.consistency)?;
         let filter = InstanceFilter {
+            prefix: message.prefix,
             state: message.state,
             older_than: message.older_than,
             condition: message.r#where,
@@ -208,8 +211,8 @@ impl Quorate for GrpcApi {
         let (context, message) = split(request)?;
         let context = context.with_options(message.timeout, message.consistency)?;
         let page = Page { limit: message.limit.map(i64::from), cursor: message.cursor };
-        let (machine, state, condition) = (message.machine, message.state, message.r#where);
-        read_reply(self.0.list_histories(&context, machine, state, condition, page).await?)
+        let pb::HistoriesRequest { machine, prefix, state, r#where, .. } = message;
+        read_reply(self.0.list_histories(&context, machine, prefix, state, r#where, page).await?)
     }
 
     type WatchStream = Stream<pb::WatchResponse>;
@@ -219,6 +222,23 @@ impl Quorate for GrpcApi {
         stream_reply(
             self.0.watch(context, EventFilter { machine, id, state }, from.as_deref()).await?,
         )
+    }
+
+    async fn list_events(&self, request: Request<pb::EventsRequest>) -> Reply<pb::RecentEvents> {
+        let (context, pb::EventsRequest { machine, id, state, limit, timeout }) = split(request)?;
+        let (context, filter) =
+            (context.with_options(timeout, None)?, EventFilter { machine, id, state });
+        reply(self.0.list_events(&context, filter, limit.map(i64::from)).await?)
+    }
+
+    async fn simulate(&self, request: Request<pb::SimulateRequest>) -> Reply<pb::Simulated> {
+        let (context, message) = split(request)?;
+        let context = context.with_options(message.timeout, message.consistency)?;
+        let request = Simulate {
+            context: parse_object("context", message.context)?,
+            steps: message.steps.into_iter().map(parse_step).collect::<Result<_>>()?,
+        };
+        read_reply(self.0.simulate(&context, message.machine, message.version, request).await?)
     }
 
     async fn define(&self, request: Request<pb::DefineRequest>) -> Reply<pb::Defined> {
@@ -297,6 +317,22 @@ impl Quorate for GrpcApi {
         // Do not pass the call's deadline: waiting that long for a dead member would make the call
         // fail.
         reply(self.0.get_cluster(&split(request)?.0, None).await?)
+    }
+
+    async fn list_elections(&self, request: Request<pb::Empty>) -> Reply<pb::ElectionList> {
+        reply(self.0.list_elections(&split(request)?.0, None).await?)
+    }
+
+    async fn get_recent_metrics(
+        &self,
+        request: Request<pb::MetricsRequest>,
+    ) -> Reply<pb::RecentMetrics> {
+        let (context, pb::MetricsRequest { after_ms }) = split(request)?;
+        reply(self.0.get_recent_metrics(&context, after_ms)?)
+    }
+
+    async fn list_findings(&self, request: Request<pb::Empty>) -> Reply<pb::FindingList> {
+        reply(self.0.list_findings(&split(request)?.0, None).await?)
     }
 
     async fn add_member(&self, request: Request<pb::AddMemberRequest>) -> Reply<pb::Member> {

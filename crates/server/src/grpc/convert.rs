@@ -14,15 +14,19 @@ use quorate_api::cluster::{
 use quorate_api::definition::{
     DefinitionApplied, DefinitionError, MachineDefinition, MachineList, MachineSummary,
 };
-use quorate_api::feed::Event;
+use quorate_api::feed::{Event, RecentEvents};
 use quorate_api::history::{HistoryKind, HistoryList, HistoryPage, HistoryRecord};
 use quorate_api::instance::{Count, Instance, InstanceSummary, ListPage, Timer};
 use quorate_api::migration::{MigrationBatch, MigrationFailure, MigrationPlan, MigrationRow};
+use quorate_api::monitoring::{
+    ClusterFinding, Election, ElectionList, FindingList, MetricsSample, RecentMetrics,
+};
 use quorate_api::outcome::{
     Committed, Created, ExplainStep, Ignored, Outcome, ProposalResponse, Rejection, StepKind,
 };
 use quorate_api::proposal::Expect;
 use quorate_api::signed::Proof;
+use quorate_api::simulation::{Simulated, SimulationStep, StepRejection};
 use quorate_api::storage::{StorageSettings, StorageUsage};
 use quorate_api::take::{Deleted, DeletedMachine, Deletion, TakeOutcome, Taken};
 use quorate_api::token::TokenError;
@@ -44,7 +48,7 @@ pub(super) fn parse_object(
 }
 
 /// The name that a unit variant has in JSON.
-pub(super) fn name_of(variant: &impl Serialize) -> String {
+pub(crate) fn name_of(variant: &impl Serialize) -> String {
     serde_json::to_value(variant)
         .ok()
         .and_then(|name| name.as_str().map(str::to_owned))
@@ -104,6 +108,11 @@ pub(super) fn parse_line(line: pb::Line) -> Result<Mutation> {
         key,
         request,
     })
+}
+
+pub(super) fn parse_step(step: pb::simulate_request::Step) -> Result<SimulationStep> {
+    let pb::simulate_request::Step { event, data, actor, advance_ms } = step;
+    Ok(SimulationStep { event, data: parse_object("data", data)?, actor, advance_ms })
 }
 
 // Outcomes
@@ -598,6 +607,12 @@ impl From<Event> for pb::Event {
     }
 }
 
+impl From<RecentEvents> for pb::RecentEvents {
+    fn from(RecentEvents { events, position }: RecentEvents) -> Self {
+        pb::RecentEvents { events: convert_all(events), position: position.to_string() }
+    }
+}
+
 impl From<WatchItem> for pb::WatchResponse {
     fn from(item: WatchItem) -> Self {
         match item {
@@ -672,6 +687,22 @@ impl From<MachineList> for pb::MachineList {
     }
 }
 
+impl From<Simulated> for pb::Simulated {
+    fn from(Simulated { instance, time_ms, records, rejections }: Simulated) -> Self {
+        let rejection = |StepRejection { step, code, detail }| pb::simulated::Rejection {
+            step,
+            code: code.as_str().to_owned(),
+            detail,
+        };
+        pb::Simulated {
+            instance: instance.map(Into::into),
+            time_ms,
+            records: convert_all(records),
+            rejections: rejections.into_iter().map(rejection).collect(),
+        }
+    }
+}
+
 impl From<MigrationPlan> for pb::MigrationPlan {
     fn from(MigrationPlan { machine, version, rows, cursor }: MigrationPlan) -> Self {
         let row = |MigrationRow { version, state, to, instances, error }| pb::migration_plan::Row {
@@ -719,6 +750,58 @@ impl From<ClusterStatus> for pb::Cluster {
             failing_webhooks: failing_webhooks.into_iter().map(webhook).collect(),
             storage: storage.map(Into::into),
         }
+    }
+}
+
+impl From<ElectionList> for pb::ElectionList {
+    fn from(ElectionList { elections }: ElectionList) -> Self {
+        let election = |Election { term, leader, time_ms }| pb::election_list::Election {
+            term,
+            leader: leader.get(),
+            time_ms,
+        };
+        pb::ElectionList { elections: elections.into_iter().map(election).collect() }
+    }
+}
+
+impl From<RecentMetrics> for pb::RecentMetrics {
+    fn from(RecentMetrics { node, interval_ms, samples }: RecentMetrics) -> Self {
+        pb::RecentMetrics { node: node.get(), interval_ms, samples: convert_all(samples) }
+    }
+}
+
+impl From<MetricsSample> for pb::recent_metrics::Sample {
+    fn from(sample: MetricsSample) -> Self {
+        let MetricsSample {
+            time_ms,
+            transitions_per_s,
+            rejections_per_s,
+            commit_p50_us,
+            commit_p99_us,
+            fsync_p99_us,
+            lag,
+            used_bytes,
+        } = sample;
+        pb::recent_metrics::Sample {
+            time_ms,
+            transitions_per_s,
+            rejections_per_s,
+            commit_p50_us,
+            commit_p99_us,
+            fsync_p99_us,
+            lag,
+            used_bytes,
+        }
+    }
+}
+
+impl From<FindingList> for pb::FindingList {
+    fn from(FindingList { findings }: FindingList) -> Self {
+        let finding = |ClusterFinding { severity, code, node, message, hint }| {
+            let (severity, node) = (name_of(&severity), node.map(NodeId::get));
+            pb::finding_list::Finding { severity, code, node, message, hint }
+        };
+        pb::FindingList { findings: findings.into_iter().map(finding).collect() }
     }
 }
 

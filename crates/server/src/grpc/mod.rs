@@ -23,6 +23,7 @@ use prost::Message;
 use prost_types::FileDescriptorSet;
 use prost_types::method_options::IdempotencyLevel;
 
+pub(crate) use self::convert::name_of;
 use self::proto::quorate_server::QuorateServer;
 pub(crate) use self::status::{error_trailers, find_api_error};
 use crate::service::Service;

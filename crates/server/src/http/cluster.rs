@@ -1,22 +1,26 @@
-//! `/v1/cluster`: status, membership and leadership.
+//! `/v1/cluster`: status, monitoring, membership and leadership.
 
 use axum::extract::State;
 use quorate_api::cluster::{
     AddMember, ClusterStatus, LeadershipTransferred, MemberAdded, MemberChanged, NodeId, Transfer,
 };
+use quorate_api::monitoring::{ElectionList, FindingList, RecentMetrics};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::extract::common::Timeout;
-use super::extract::{Json, Path};
+use super::extract::{Json, Path, Query};
 use crate::error::Result;
 use crate::service::{RequestContext, Service};
 
 pub(super) fn routes() -> OpenApiRouter<Service> {
     OpenApiRouter::default()
         .routes(routes!(get_cluster))
+        .routes(routes!(list_elections))
+        .routes(routes!(get_recent_metrics))
+        .routes(routes!(list_findings))
         .routes(routes!(transfer_leadership))
         .routes(routes!(add_member))
         .routes(routes!(promote_member))
@@ -40,6 +44,52 @@ async fn get_cluster(
     context: RequestContext,
 ) -> Result<Json<ClusterStatus>> {
     service.get_cluster(&context, context.timeout).await.map(Json)
+}
+
+/// List the recent elections
+#[utoipa::path(
+    get, path = "/v1/cluster/elections", tag = "cluster", params(Timeout),
+    responses((status = 200, description = "The elections, newest first.", body = ElectionList)),
+)]
+async fn list_elections(
+    State(service): State<Service>,
+    context: RequestContext,
+) -> Result<Json<ElectionList>> {
+    service.list_elections(&context, context.timeout).await.map(Json)
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct MetricsParams {
+    /// Only samples with a greater `time_ms`.
+    after_ms: Option<u64>,
+}
+
+/// Get this node's metrics of the last hour
+#[utoipa::path(
+    get, path = "/v1/cluster/metrics", tag = "cluster", params(MetricsParams),
+    responses((status = 200, description = "The samples, oldest first.", body = RecentMetrics)),
+)]
+async fn get_recent_metrics(
+    State(service): State<Service>,
+    context: RequestContext,
+    Query(query): Query<MetricsParams>,
+) -> Result<Json<RecentMetrics>> {
+    service.get_recent_metrics(&context, query.after_ms).map(Json)
+}
+
+/// List the problems of the cluster
+///
+/// Applies the rules of `quorate doctor` to the status that this node collects.
+#[utoipa::path(
+    get, path = "/v1/cluster/findings", tag = "cluster", params(Timeout),
+    responses((status = 200, description = "The problems, errors first.", body = FindingList)),
+)]
+async fn list_findings(
+    State(service): State<Service>,
+    context: RequestContext,
+) -> Result<Json<FindingList>> {
+    service.list_findings(&context, context.timeout).await.map(Json)
 }
 
 /// Transfer the leadership

@@ -51,6 +51,8 @@ async fn create_instance(
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct FilterParams {
+    /// Only instances whose id starts with this text.
+    prefix: Option<String>,
     /// Only instances in this state or its descendants.
     state: Option<String>,
     /// Only instances that have been in their state for at least this long, such as `1h`.
@@ -78,7 +80,8 @@ async fn list_instances(
     Query(filter): Query<FilterParams>,
     Query(page): Query<PageParams>,
 ) -> Result<Read<ListPage>> {
-    let FilterParams { state, older_than, condition, with_context, label: None } = filter else {
+    let FilterParams { prefix, state, older_than, condition, with_context, label: None } = filter
+    else {
         let detail = format!("version {} cannot filter by `label`", env!("CARGO_PKG_VERSION"));
         return Err(ApiError::new(
             ProblemCode::NotSupported,
@@ -90,7 +93,7 @@ async fn list_instances(
         .list_instances(
             &context,
             path.machine,
-            InstanceFilter { state, older_than, condition, with_context },
+            InstanceFilter { prefix, state, older_than, condition, with_context },
             page.into(),
         )
         .await
@@ -188,6 +191,8 @@ async fn get_history(
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct HistoriesParams {
+    /// Only instances whose id starts with this text.
+    prefix: Option<String>,
     /// Only instances that are in this state now.
     state: Option<String>,
     /// Only instances for which this expression is true now, such as `ctx.amount > 100`.
@@ -210,9 +215,8 @@ async fn list_histories(
     Query(filter): Query<HistoriesParams>,
     Query(page): Query<PageParams>,
 ) -> Result<Read<HistoryList>> {
-    service
-        .list_histories(&context, path.machine, filter.state, filter.condition, page.into())
-        .await
+    let HistoriesParams { prefix, state, condition } = filter;
+    service.list_histories(&context, path.machine, prefix, state, condition, page.into()).await
 }
 
 #[derive(Deserialize, IntoParams)]

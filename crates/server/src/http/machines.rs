@@ -1,10 +1,11 @@
-//! `/v1/machines`: definitions, diagrams and migrations.
+//! `/v1/machines`: definitions, diagrams, simulations and migrations.
 
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList};
 use quorate_api::migration::{MigrationBatch, MigrationPlan};
+use quorate_api::simulation::{Simulate, Simulated};
 use quorate_api::take::{DeletedMachine, Deletion};
 use quorate_machine::Format;
 use serde::Deserialize;
@@ -25,6 +26,7 @@ pub(super) fn routes() -> OpenApiRouter<Service> {
         .routes(routes!(list_machines))
         .routes(routes!(define_machine, get_machine, delete_machine))
         .routes(routes!(draw_machine))
+        .routes(routes!(simulate))
         .routes(routes!(plan_migration, migrate))
 }
 
@@ -129,6 +131,24 @@ async fn draw_machine(
     let media_type =
         if format == DiagramFormat::Svg { "image/svg+xml" } else { "text/plain; charset=utf-8" };
     Ok((read.headers, [(header::CONTENT_TYPE, media_type)], read.value).into_response())
+}
+
+/// Simulate an instance
+///
+/// Creates an instance in memory, sends it events and advances its clock. Nothing is stored.
+#[utoipa::path(
+    post, path = "/v1/machines/{machine}/simulate", tag = "machines",
+    params(MachinePath, VersionParams, ReadParams), request_body = Simulate,
+    responses((status = 200, description = "What happened. Steps may have been rejected.", body = Simulated)),
+)]
+async fn simulate(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+    Query(query): Query<VersionParams>,
+    Json(request): Json<Simulate>,
+) -> Result<Read<Simulated>> {
+    service.simulate(&context, path.machine, query.version, request).await
 }
 
 /// Preview a migration

@@ -236,6 +236,7 @@ fn remove_fallbacks(schemas: &mut Value) {
         ("HistoryKind", "oneOf", "/properties/outcome/enum/0"),
         ("StepKind", "oneOf", "/properties/step/enum/0"),
         ("WebhookState", "enum", ""),
+        ("FindingSeverity", "enum", ""),
     ] {
         if let Some(variants) = schemas[name][list].as_array_mut() {
             variants.retain(|variant| variant.pointer(tag).is_none_or(|tag| tag != "other"));

@@ -1,4 +1,4 @@
-//! `GET /v1/watch`: the change feed as server-sent events.
+//! The change feed: `/v1/watch` streams it as server-sent events, and `/v1/events` returns its end.
 
 use std::time::Duration;
 
@@ -9,14 +9,15 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use hyper::body::Frame;
-use quorate_api::feed::{Event, EventFilter};
+use quorate_api::feed::{Event, EventFilter, RecentEvents};
 use serde::Deserialize;
 use serde_json::json;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::extract::Query;
+use super::extract::common::Timeout;
+use super::extract::{Json, Query};
 use super::response;
 use crate::error::{ApiError, Result};
 use crate::middleware::{Interruptible, single_header};
@@ -26,7 +27,7 @@ use crate::service::{RequestContext, Service, WatchItem};
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) fn routes() -> OpenApiRouter<Service> {
-    OpenApiRouter::default().routes(routes!(watch))
+    OpenApiRouter::default().routes(routes!(watch)).routes(routes!(list_events))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -87,6 +88,36 @@ async fn watch(
         .extensions_mut()
         .insert(Interruptible { interrupt: subscription.interrupt, last_frame: end_event });
     Ok(response)
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct EventParams {
+    /// Only events of this machine.
+    machine: Option<String>,
+    /// Only events of this instance.
+    id: Option<String>,
+    /// Only events that lead to this state or one of its descendants.
+    state: Option<String>,
+    /// The maximum number of events.
+    #[param(minimum = 1, maximum = 1000, default = 100)]
+    limit: Option<i64>,
+}
+
+/// List the newest events
+///
+/// Lists only the events of machines that the caller may read.
+#[utoipa::path(
+    get, path = "/v1/events", tag = "feed", params(EventParams, Timeout),
+    responses((status = 200, description = "The events, and the position from which to watch.", body = RecentEvents)),
+)]
+async fn list_events(
+    State(service): State<Service>,
+    context: RequestContext,
+    Query(query): Query<EventParams>,
+) -> Result<Json<RecentEvents>> {
+    let EventParams { machine, id, state, limit } = query;
+    service.list_events(&context, EventFilter { machine, id, state }, limit).await.map(Json)
 }
 
 fn end_event(reason: ApiError) -> Result<Frame<Bytes>, axum::Error> {

@@ -6,6 +6,7 @@ use quorate_api::proposal::Propose;
 use quorate_machine::{BulkAction, BulkCommand, BulkReply, Command, ProposeCommand, Reply};
 
 use super::context::parse_duration;
+use super::instances::check_prefix;
 use super::{RequestContext, Service};
 use crate::error::{ApiError, Result};
 
@@ -43,11 +44,15 @@ impl Service {
 
 fn bulk_command(context: &RequestContext, machine: String, request: Bulk) -> Result<BulkCommand> {
     let Bulk { state, condition, older_than, all, dry_run, limit, cursor, .. } = request;
-    let Bulk { event, to, delete, force, data, .. } = request;
+    let Bulk { prefix, event, to, delete, force, data, .. } = request;
+    let condition = match prefix {
+        Some(prefix) => Some(with_prefix(prefix, condition)?),
+        None => condition,
+    };
     if all == (state.is_some() || condition.is_some() || older_than.is_some()) {
         return Err(ApiError::invalid_argument(
             "a bulk operation needs either a filter or `all`",
-            r#"send `state`, `where` or `older_than`, or else {"all": true} for every instance"#,
+            r#"send `state`, `prefix`, `where` or `older_than`, or else {"all": true} for every instance"#,
         ));
     }
     let action = if delete {
@@ -70,4 +75,18 @@ fn bulk_command(context: &RequestContext, machine: String, request: Bulk) -> Res
     let min_age_ms = u64::try_from(min_age.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
     let limit = limit.unwrap_or(MAX_BULK_STEP);
     Ok(BulkCommand { machine, state, condition, min_age_ms, action, dry_run, limit, cursor })
+}
+
+/// Adds a prefix to a condition, so that the replicated command needs no field for it.
+fn with_prefix(prefix: String, condition: Option<String>) -> Result<String> {
+    if prefix.is_empty() {
+        let hint = r#"omit it; for every instance, send {"all": true}"#;
+        return Err(ApiError::invalid_argument("`prefix` must not be empty", hint));
+    }
+    let test = format!("id.startsWith({})", serde_json::Value::from(check_prefix(prefix)?));
+    Ok(match condition {
+        // Not `test && (condition)`, which `a) || (b` would escape.
+        Some(condition) => format!("!{test} ? false : {condition}"),
+        None => test,
+    })
 }

@@ -34,7 +34,7 @@ impl Service {
         if self.node.inspect(|status| status.removed) {
             return Err(ClusterError::Removed.into());
         }
-        let timeout = timeout.unwrap_or(DEFAULT_STATUS_TIMEOUT).min(MAX_STATUS_TIMEOUT);
+        let timeout = status_timeout(timeout);
         let (reports, webhooks, usage) = tokio::join!(
             self.node.cluster_status(timeout),
             self.feed.webhooks(&context.client, timeout),
@@ -242,6 +242,11 @@ impl Service {
             .find(|member| member.id == id.get())
             .and_then(|member| member.api.clone())
     }
+}
+
+/// How long to wait for members that do not respond.
+pub(super) fn status_timeout(requested: Option<Duration>) -> Duration {
+    requested.unwrap_or(DEFAULT_STATUS_TIMEOUT).min(MAX_STATUS_TIMEOUT)
 }
 
 /// `None` if the link is up or still on its first attempt.

@@ -9,7 +9,7 @@ use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::ProblemCode;
 use quorate_api::take::Deletion;
-use quorate_machine::{Command, Filter, Hash, Reply, View};
+use quorate_machine::{Command, Filter, Hash, MAX_ID_BYTES, Reply, View};
 use serde_json::Value;
 use tokio::time::timeout;
 
@@ -22,6 +22,8 @@ use crate::query;
 
 /// Selects instances for a list. An instance must match all fields that are set.
 pub(crate) struct InstanceFilter {
+    /// The start of the id.
+    pub(crate) prefix: Option<String>,
     pub(crate) state: Option<String>,
     /// The minimum time in the current state, such as `1h`.
     pub(crate) older_than: Option<String>,
@@ -69,12 +71,13 @@ impl Service {
     ) -> Result<Read<ListPage>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
         let (limit, after) = (page_len(page.limit)?, decode_cursor(page.cursor)?);
-        let InstanceFilter { state, older_than, condition, with_context } = filter;
+        let InstanceFilter { prefix, state, older_than, condition, with_context } = filter;
+        let prefix = check_prefix(prefix.unwrap_or_default())?;
         let min_age = older_than.map(|text| parse_duration("older_than", &text)).transpose()?;
         let min_age_ms = min_age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
         let query = move |view: &View, now_ms: u64| {
             let before_ms = min_age_ms.map(|age_ms| now_ms.saturating_sub(age_ms));
-            let filter = Filter { state, before_ms, condition, now_ms, with_context };
+            let filter = Filter { prefix, state, before_ms, condition, now_ms, with_context };
             let (instances, next) = view.list(&machine, &filter, limit, after.as_deref())?;
             Ok(ListPage {
                 machine,
@@ -136,19 +139,21 @@ impl Service {
             .try_map(|page| page.try_map_records(decode_record))
     }
 
-    /// Returns the histories of some of the instances that match a state and a condition.
+    /// Returns the histories of some of the instances that match a prefix, a state and a condition.
     pub(crate) async fn list_histories(
         &self,
         context: &RequestContext,
         machine: String,
+        prefix: Option<String>,
         state: Option<String>,
         condition: Option<String>,
         page: Page,
     ) -> Result<Read<HistoryList>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
         let (limit, after) = (page_len(page.limit)?, decode_cursor(page.cursor)?);
+        let prefix = check_prefix(prefix.unwrap_or_default())?;
         let query = move |view: &View, now_ms| {
-            let filter = Filter { state, condition, now_ms, ..Filter::default() };
+            let filter = Filter { prefix, state, condition, now_ms, ..Filter::default() };
             view.histories(&machine, &filter, limit, after.as_deref())
         };
         self.scan(context, query).await?.try_map(|(pages, next)| {
@@ -205,6 +210,15 @@ impl Service {
         }
         Ok(())
     }
+}
+
+/// Refuses a prefix that no id can have.
+pub(super) fn check_prefix(prefix: String) -> Result<String> {
+    if prefix.len() > MAX_ID_BYTES || prefix.contains(char::is_control) {
+        let hint = format!("an id has at most {MAX_ID_BYTES} bytes, and no control characters");
+        return Err(ApiError::invalid_argument("no id can start with this `prefix`", hint));
+    }
+    Ok(prefix)
 }
 
 /// Generates an instance id. It is derived from the request id if there is one, because a retry

@@ -1,4 +1,6 @@
-//! Machine definitions, their diagrams, and the migration of instances between versions.
+//! Machine definitions, their diagrams and simulations, and the migration of instances between versions.
+
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_api::access::Role;
@@ -6,7 +8,9 @@ use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList}
 use quorate_api::migration::{MigrationBatch, MigrationFailure, MigrationPlan};
 use quorate_api::outcome::RejectionCode;
 use quorate_api::problem::{HintCode, ProblemCode};
+use quorate_api::simulation::{Simulate, Simulated};
 use quorate_api::take::{DeletedMachine, Deletion};
+use quorate_machine::simulation::{SimulationError, simulate};
 use quorate_machine::{
     BUILT_IN, Command, DefineOutcome, Defined, Definition, Format, MAX_STATES_IN_USE, Migrated,
     Registry, Reply, diagram,
@@ -15,6 +19,9 @@ use quorate_machine::{
 use super::read::{decode_cursor, encode_cursor, page_len};
 use super::{Page, Read, RequestContext, Service};
 use crate::error::{ApiError, Result};
+
+/// Ends a simulation of which the steps are few but expensive.
+const MAX_SIMULATION_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default, serde::Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "snake_case")]
@@ -171,6 +178,36 @@ impl Service {
                 text
             }
         }))
+    }
+
+    /// Runs one instance in a registry of its own, by default with the latest version.
+    pub(crate) async fn simulate(
+        &self,
+        context: &RequestContext,
+        machine: String,
+        version: Option<u64>,
+        request: Simulate,
+    ) -> Result<Read<Simulated>> {
+        self.authorize_machine(context, Role::Reader, &machine)?;
+        let query = move |registry: &Registry, now_ms| {
+            Ok((registry.definition(&machine, version)?, now_ms))
+        };
+        let Read { value: (definition, now_ms), headers } = self.read(context, query).await?;
+        let permit = self.acquire(context, &self.simulations).await?;
+        let run = move || {
+            let start = Instant::now();
+            simulate(&definition, now_ms, request, &|| start.elapsed() > MAX_SIMULATION_TIME)
+        };
+        let result = tokio::task::spawn_blocking(move || permit.run(run)).await;
+        let value = result.map_err(ApiError::internal)?.map_err(|error| {
+            let hint = if let SimulationError::InvalidStep(_) = error {
+                r#"send steps such as {"event": "pay", "data": {}} and {"advance_ms": 60000}"#
+            } else {
+                "send fewer steps, or advance the clock by less"
+            };
+            ApiError::invalid_argument(error.to_string(), hint)
+        })?;
+        Ok(Read { value, headers })
     }
 
     /// Shows what [`Service::migrate`] would do.

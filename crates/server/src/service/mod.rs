@@ -3,7 +3,7 @@
 //!
 //! Operations:
 //!
-//! - `machines`: definitions, diagrams and migrations
+//! - `machines`: definitions, diagrams, simulations and migrations
 //! - `instances`: create, read, list and delete instances
 //! - `proposals`: single and signed proposals, transactions and sessions
 //! - `batch`: many independent proposals in one request
@@ -13,6 +13,7 @@
 //! - `watch`, `webhooks`: the change feed
 //! - `storage`: the storage quota and the retention of the feed
 //! - `cluster`: status, membership and leadership
+//! - `monitoring`: elections, recent metrics and findings
 //! - `principals`: tokens, roles and signing keys
 //! - `admin`: backups, settings, log level and metrics
 //! - `health`: liveness and readiness
@@ -34,6 +35,7 @@ mod health;
 mod instances;
 mod interrupt;
 mod machines;
+mod monitoring;
 mod principals;
 mod proposals;
 mod read;
@@ -78,6 +80,8 @@ const MAX_CONCURRENT_LOOKUPS: usize = 64;
 const MAX_CONCURRENT_POLLS: usize = 64;
 /// Parsing a large definition occupies a core.
 const MAX_CONCURRENT_PARSES: usize = 2;
+/// So does a simulation, for seconds at worst.
+const MAX_CONCURRENT_SIMULATIONS: usize = 2;
 
 /// A handle to the operations of a server. Cloning it is cheap.
 #[derive(Clone)]
@@ -105,11 +109,13 @@ pub(crate) struct ServiceState {
     lookups: FairSemaphore,
     polls: FairSemaphore,
     parses: FairSemaphore,
+    simulations: FairSemaphore,
     /// One at a time, so that an older view never overwrites the counters of a newer one.
     scrapes: FairSemaphore,
     apply_time: Arc<ApplyTime>,
     interrupts: interrupt::Interrupts,
     pub(crate) waiters: waiters::Waiters,
+    samples: monitoring::Samples,
     members: Vec<MemberSettings>,
     /// All settings, with secrets masked.
     settings: Vec<SettingValue>,
@@ -153,15 +159,18 @@ impl Service {
             lookups: FairSemaphore::new(MAX_CONCURRENT_LOOKUPS),
             polls: FairSemaphore::new(MAX_CONCURRENT_POLLS),
             parses: FairSemaphore::new(MAX_CONCURRENT_PARSES),
+            simulations: FairSemaphore::new(MAX_CONCURRENT_SIMULATIONS),
             scrapes: FairSemaphore::new(1),
             apply_time,
             interrupts: interrupt::Interrupts::default(),
             waiters: waiters::Waiters::default(),
+            samples: monitoring::Samples::default(),
             members: config.cluster.members.clone(),
             settings: config.dump().into_iter().map(SettingValue::from).collect(),
         }));
         service.spawn(interrupt::monitor(service.clone(), principals));
         service.spawn(waiters::dispatch(service.clone()));
+        service.spawn(monitoring::sample(service.clone()));
         service
     }
 

@@ -1,12 +1,14 @@
-//! Watching the change feed.
+//! Watching the change feed, and reading its newest events.
 
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use quorate_api::access::Role;
-use quorate_api::feed::{Event, EventFilter, Position, Start};
+use quorate_api::feed::{Event, EventFilter, Position, RecentEvents, Start};
+use quorate_machine::View;
 use tokio::time::{Interval, MissedTickBehavior};
 
+use super::read::page_len;
 use super::{RequestContext, Service, Subscription};
 use crate::error::{ApiError, Result};
 use crate::feed::{Reader, decode_event};
@@ -38,10 +40,7 @@ impl Service {
         filter: EventFilter,
         from: Option<&str>,
     ) -> Result<Subscription<WatchItem>> {
-        match &filter.machine {
-            Some(machine) => self.authorize_machine(&context, Role::Reader, machine)?,
-            None => self.authorize(&context, Role::Reader)?,
-        }
+        self.authorize_feed(&context, &filter)?;
         let from = from.map(parse_start).transpose()?;
         let interrupt = self.register_interrupt(&context)?;
         let open = self.feed.open(context.client.clone(), filter.clone(), from);
@@ -63,6 +62,41 @@ impl Service {
             Ok(Some((watcher.next().await?, watcher)))
         });
         Ok(Subscription { interrupt, items: first.chain(rest).boxed() })
+    }
+
+    /// Returns the newest `limit` events that match the filter and that the caller may read.
+    pub(crate) async fn list_events(
+        &self,
+        context: &RequestContext,
+        filter: EventFilter,
+        limit: Option<i64>,
+    ) -> Result<RecentEvents> {
+        self.authorize_feed(context, &filter)?;
+        let (limit, caller) = (page_len(limit)?, context.clone());
+        let query = move |view: &View, _| {
+            let is_visible = |machine: &str| caller.has_role(Role::Reader, machine);
+            view.check_filter(&filter, is_visible)?;
+            Ok((view.feed_tail(&filter, limit, is_visible)?, view.feed_end()))
+        };
+        let mut found = self.scan(context, query.clone()).await?.value;
+        if found.1.is_none() {
+            // The feed of a new cluster has no position until it is started.
+            self.register_interrupt(context)?.guard(self.feed.current_view()).await??;
+            found = self.scan(context, query).await?.value;
+        }
+        let (events, position) = found;
+        Ok(RecentEvents {
+            events: events.iter().map(decode_event).collect::<Result<_>>()?,
+            position: position.ok_or_else(|| ApiError::internal("the feed has not started"))?,
+        })
+    }
+
+    /// Without a machine in the filter, each event must be checked too.
+    fn authorize_feed(&self, context: &RequestContext, filter: &EventFilter) -> Result<()> {
+        match &filter.machine {
+            Some(machine) => self.authorize_machine(context, Role::Reader, machine),
+            None => self.authorize(context, Role::Reader),
+        }
     }
 }
 

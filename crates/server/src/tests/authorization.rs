@@ -24,11 +24,16 @@ const OPERATIONS: &str = r#"
     reader   GET    /metrics                                        -
     reader   GET    /v1/access                                      GetAccess
     reader   GET    /v1/cluster                                     GetCluster
+    reader   GET    /v1/cluster/elections                           ListElections
+    reader   GET    /v1/cluster/metrics                             GetRecentMetrics
+    reader   GET    /v1/cluster/findings                            ListFindings
     reader   GET    /v1/storage                                     GetStorage
+    reader   GET    /v1/events                                      ListEvents
     reader   GET    /v1/watch                                       Watch
     reader   GET    /v1/machines                                    ListMachines
     reader   GET    /v1/machines/{machine}                          GetMachine
     reader   GET    /v1/machines/{machine}/diagram                  -
+    reader   POST   /v1/machines/{machine}/simulate                 Simulate           {}
     reader   GET    /v1/machines/{machine}/migration                PlanMigration
     reader   GET    /v1/machines/{machine}/count                    Count
     reader   GET    /v1/machines/{machine}/histories                ListHistories
@@ -243,6 +248,25 @@ async fn a_watch_reveals_no_state_of_a_machine_that_the_caller_may_not_read() {
     };
     assert_eq!(watch("machine=lifecycle&state=Runing").await.0, 403);
     let (status, body) = watch("state=Runing").await;
+    assert!(status == 400 && !body.contains("Running"), "{body}");
+}
+
+#[tokio::test]
+async fn recent_events_reveal_nothing_of_a_machine_that_the_caller_may_not_read() {
+    let server = TestServer::start(&["reader:door", "operator"]).await;
+    let (reader, operator) = ([("authorization", "Bearer p0")], [("authorization", "Bearer p1")]);
+    let door = r#"{"format":1,"machine":"door","version":1,"initial":"A","states":{"A":{}}}"#;
+    assert_eq!(server.send("PUT", "/v1/machines/door", &operator, door).await.0, 201);
+    for machine in ["door", "lifecycle"] {
+        let path = format!("/v1/machines/{machine}/instances");
+        assert_eq!(server.send("POST", &path, &operator, "{}").await.0, 201);
+    }
+    let events =
+        async |query: &str| server.send("GET", &format!("/v1/events?{query}"), &reader, "").await;
+    let (_, body) = events("limit=1").await;
+    assert!(body.contains(r#""machine":"door""#) && !body.contains("lifecycle"), "{body}");
+    assert_eq!(events("machine=lifecycle").await.0, 403);
+    let (status, body) = events("state=Runing").await;
     assert!(status == 400 && !body.contains("Running"), "{body}");
 }
 

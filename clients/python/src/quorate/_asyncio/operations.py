@@ -231,6 +231,7 @@ class AsyncOperations:
         self,
         machine: str | Machine[StateT, Any, Any, Any, ContextT],
         *,
+        prefix: str | None = None,
         state: NoInfer[StateT] | None = None,
         where: str | None = None,
         older_than: float | None = None,
@@ -240,12 +241,13 @@ class AsyncOperations:
 
         Args:
             machine: The machine.
+            prefix: Only instances whose id starts with this text.
             state: Only instances in this state or its descendants.
             where: Only instances for which this expression holds, such as `ctx.amount > 100`.
             older_than: Only instances that have been in their state for this many seconds.
             context: Whether to include the context of each instance.
         """
-        query = {"state": state, "where": where, "older_than": duration(older_than)}
+        query = {"prefix": prefix, "state": state, "where": where, "older_than": duration(older_than)}
         return self._pages(_machine(machine, "instances"), "instances", context=context, **query)
 
     async def count(self, machine: AnyMachine, *, where: str | None = None) -> types.Count:
@@ -271,11 +273,35 @@ class AsyncOperations:
         self,
         machine: str | Machine[StateT, Any, Any, Any, Any],
         *,
+        prefix: str | None = None,
         state: NoInfer[StateT] | None = None,
         where: str | None = None,
     ) -> AsyncIterator[types.HistoryPage]:
         """Yields the histories of many instances. If one has `next`, `history` has the rest."""
-        return self._pages(_machine(machine, "histories"), "histories", state=state, where=where)
+        query = {"prefix": prefix, "state": state, "where": where}
+        return self._pages(_machine(machine, "histories"), "histories", **query)
+
+    async def list_events(
+        self,
+        machine: AnyMachine | None = None,
+        *,
+        id: str | None = None,
+        state: str | None = None,
+        limit: int = 100,
+    ) -> types.RecentEvents:
+        """Returns the newest changes, oldest first. Only the end of the feed is searched.
+
+        A watch from the result's `position` continues the list without a gap or a repeat.
+
+        Args:
+            machine: Only changes of this machine.
+            id: Only changes of this instance.
+            state: Only changes that lead into this state or its descendants.
+            limit: The most changes to return, from 1 to 1,000.
+        """
+        name = None if machine is None else name_of(machine)
+        query = {"machine": name, "id": id, "state": state, "limit": limit}
+        return cast(types.RecentEvents, await self._json(Request("GET", path("events"), query)))
 
     async def wait(
         self,
@@ -417,6 +443,22 @@ class AsyncOperations:
         query = {"format": format, "version": version, "consistency": self._consistency}
         return await self._text(Request("GET", _machine(machine, "diagram"), query))
 
+    async def simulate(
+        self, machine: AnyMachine, simulation: types.Simulate, *, version: int | None = None
+    ) -> types.Simulated:
+        """Runs one instance in the memory of a node. Nothing is stored.
+
+        Rejected steps are listed in `rejections`, not raised.
+
+        Args:
+            machine: The machine.
+            simulation: Such as `{"steps": [{"event": "pay"}, {"advance_ms": 60_000}]}`.
+            version: The version of the definition. By default, the latest.
+        """
+        query = {"version": version, "consistency": self._consistency}
+        request = Request("POST", _machine(machine, "simulate"), query, encode(simulation), _JSON)
+        return cast(types.Simulated, await self._json(request))
+
     async def delete_machine(self, machine: AnyMachine) -> types.DeletionDeletedMachineDeleted:
         """Deletes a machine. Raises `ConflictError` if it has instances."""
         result = await self._write("DELETE", _machine(machine))
@@ -526,6 +568,21 @@ class AsyncOperations:
         """Returns the status of every member, as one node sees it."""
         # The node waits a second for members that do not respond.
         return cast(types.ClusterStatus, await self._json(Request("GET", path("cluster"), wait=1)))
+
+    async def list_elections(self) -> types.ElectionList:
+        """Returns the recent elections, newest first."""
+        request = Request("GET", path("cluster", "elections"), wait=1)
+        return cast(types.ElectionList, await self._json(request))
+
+    async def get_recent_metrics(self, *, after_ms: int | None = None) -> types.RecentMetrics:
+        """Returns what one node has measured in the last hour, or after a Unix time."""
+        request = Request("GET", path("cluster", "metrics"), {"after_ms": after_ms})
+        return cast(types.RecentMetrics, await self._json(request))
+
+    async def list_findings(self) -> types.FindingList:
+        """Returns the problems that `quorate doctor` would report, errors first."""
+        request = Request("GET", path("cluster", "findings"), wait=1)
+        return cast(types.FindingList, await self._json(request))
 
     async def transfer_leadership(self, to: int | None = None) -> types.LeadershipTransferred:
         """Makes another node the leader. Without `to`, an unknown outcome is not retried."""

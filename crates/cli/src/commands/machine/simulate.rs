@@ -4,13 +4,13 @@ use quorate_api::batch::Mutation;
 use quorate_api::outcome::Outcome;
 use quorate_api::status_codes::Exit;
 use quorate_machine::Definition;
+use quorate_machine::simulation::{Caller, START_MS, Simulation};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::error::CliError;
 use crate::options::json_object;
 use crate::output::{Output, OutputFormat};
-use crate::simulation::{Caller, START_MS, Simulation};
 
 /// The id of the temporary instance that `check --run` creates.
 const ID: &str = "simulated";

@@ -1,34 +1,46 @@
-//! One machine in a real registry in memory, with a simulated clock. `check --run`, `test` and
-//! `import --dry-run` use it instead of a cluster.
+//! One machine in a real registry in memory, with a simulated clock. The `simulate` operation and
+//! the commands `check --run`, `test` and `import --dry-run` use it instead of a cluster.
 
-use quorate::{Context, EntryId, Index, StateMachine, Term};
+mod run;
+
 use quorate_api::batch::Mutation;
 use quorate_api::instance::Instance;
 use quorate_api::outcome::{Outcome, Rejection, RejectionCode};
-use quorate_machine::{Command, Definition, ProposeCommand, Registry, Reply, Trigger};
+use quorate_raft::types::{EntryId, Index, Term};
+use quorate_replica::state_machine::{Context, StateMachine};
 use serde_json::Value;
 
+pub use self::run::{SimulationError, simulate};
+use crate::{Command, Definition, ProposeCommand, Registry, Reply, Trigger};
+
 /// The time at which a simulation starts by default: 2026-01-01T00:00:00Z.
-pub(crate) const START_MS: u64 = 1_767_225_600_000;
+pub const START_MS: u64 = 1_767_225_600_000;
 
 /// Who proposes. By default, an unnamed caller with every role.
 #[derive(Default, Debug)]
-pub(crate) struct Caller {
-    pub(crate) actor: Option<String>,
-    pub(crate) roles: Option<Vec<String>>,
+pub struct Caller {
+    /// The value of `actor` in expressions.
+    pub actor: Option<String>,
+    /// The roles for the machine. `None`: every role.
+    pub roles: Option<Vec<String>>,
 }
 
+/// A registry with one machine, and a clock that only the caller advances.
 #[derive(Debug)]
-pub(crate) struct Simulation {
-    pub(crate) registry: Registry,
-    pub(crate) machine: String,
+pub struct Simulation {
+    /// The state.
+    pub registry: Registry,
+    /// The name of the machine.
+    pub machine: String,
     /// The index of the last simulated log entry.
-    pub(crate) index: u64,
-    pub(crate) now_ms: u64,
+    pub index: u64,
+    /// The simulated time, in milliseconds since the Unix epoch.
+    pub now_ms: u64,
 }
 
 impl Simulation {
-    pub(crate) fn new(definition: &Definition, now_ms: u64) -> Simulation {
+    /// Creates a registry that has `definition`, with the clock at `now_ms`.
+    pub fn new(definition: &Definition, now_ms: u64) -> Simulation {
         let machine = definition.name().to_owned();
         let mut simulation = Simulation { registry: Registry::new(), machine, index: 0, now_ms };
         let (canonical_json, hash) = (definition.canonical_json().to_owned(), definition.hash());
@@ -36,17 +48,14 @@ impl Simulation {
         simulation
     }
 
-    pub(crate) fn apply(&mut self, command: Command, actor: Option<String>) -> Reply {
+    /// Applies a command as the next log entry.
+    pub fn apply(&mut self, command: Command, actor: Option<String>) -> Reply {
         let context = self.next_entry().with_actor(actor);
         self.registry.apply(&context, command)
     }
 
     /// Applies a creation or a proposal to the simulated machine, whichever `mutation` names.
-    pub(crate) fn mutate(
-        &mut self,
-        mutation: Mutation,
-        Caller { actor, roles }: Caller,
-    ) -> Outcome {
+    pub fn mutate(&mut self, mutation: Mutation, Caller { actor, roles }: Caller) -> Outcome {
         let Mutation { id, event, to, context, data, state, original_time_ms, .. } = mutation;
         let [context, data] = [context, data].map(|it| it.map(|it| Value::Object(it).to_string()));
         let machine = self.machine.clone();
@@ -75,7 +84,7 @@ impl Simulation {
 
     /// Advances the clock to the next timer and fires it, or to `until_ms` if none is due by then.
     /// Returns whether it has stopped at a timer.
-    pub(crate) fn advance(&mut self, until_ms: u64) -> bool {
+    pub fn advance(&mut self, until_ms: u64) -> bool {
         let due_ms = self.registry.wake_at_ms().filter(|at_ms| *at_ms <= until_ms);
         self.now_ms = self.now_ms.max(due_ms.unwrap_or(until_ms));
         if due_ms.is_some() {
@@ -85,7 +94,8 @@ impl Simulation {
         due_ms.is_some()
     }
 
-    pub(crate) fn instance(&self, id: &str) -> Option<Instance> {
+    /// Returns an instance of the simulated machine, if it exists.
+    pub fn instance(&self, id: &str) -> Option<Instance> {
         self.registry.instance(&self.machine, id).ok()
     }
 

@@ -1,0 +1,75 @@
+//! Bodies of `POST /v1/machines/{machine}/simulate`: a run of one instance that is not stored.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::history::HistoryRecord;
+use crate::instance::Instance;
+use crate::outcome::RejectionCode;
+
+/// The most steps in one simulation.
+pub const MAX_SIMULATION_STEPS: usize = 1_000;
+
+/// A simulation of one instance, which is created now and is alone in its machine.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct Simulate {
+    /// Values of the context that differ from the definition's defaults.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub context: Option<Map<String, Value>>,
+    /// What happens after the creation: at most 1,000 steps.
+    #[serde(default)]
+    pub steps: Vec<SimulationStep>,
+}
+
+/// One step of a simulation. It needs either `event` or `advance_ms`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct SimulationStep {
+    /// The event to propose, as a caller with every role.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub event: Option<String>,
+    /// The data of the event.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<Map<String, Value>>,
+    /// The value of `actor` in the expressions that the event runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub actor: Option<String>,
+    /// Advances the clock by this many milliseconds, and fires the timers that expire.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub advance_ms: Option<u64>,
+}
+
+/// The response to a [`Simulate`] request.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct Simulated {
+    /// The instance after the last step; absent if its creation was rejected, or if `retain` has
+    /// deleted it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instance: Option<Instance>,
+    /// The simulated time after the last step, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// Everything that happened to the instance, oldest first.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<HistoryRecord>))]
+    pub records: Vec<HistoryRecord>,
+    /// The rejected steps. The simulation goes on after them, but not after a rejected creation.
+    pub rejections: Vec<StepRejection>,
+}
+
+/// A step of a simulation that was rejected.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct StepRejection {
+    /// The index of the step, counted from 0; absent for the creation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step: Option<u64>,
+    /// The machine-readable reason.
+    pub code: RejectionCode,
+    /// The human-readable reason.
+    pub detail: String,
+}

@@ -1,0 +1,209 @@
+import { ReactFlowProvider } from "@xyflow/react";
+import { Clock, TriangleAlert } from "lucide-react";
+import { useMemo, useRef, useState } from "react";
+import { useLiveEvents } from "../api/live";
+import { useUrlState } from "../components/hooks";
+import { Badge } from "../components/parts";
+import { formatCount, formatTime, plural } from "../format";
+import { routes } from "../routes";
+import { Canvas, ZoomButtons } from "./Canvas";
+import { toChart } from "./chart";
+import { ArrowDetails, StateDetails } from "./Details";
+import { animate } from "./dots";
+import { NO_FIGURES, STUCK_FACTOR, type Statistics, toFigures } from "./figures";
+import { type Arrow, rareArrows, toGraph } from "./graph";
+import { useLayout } from "./layout";
+import { Tables } from "./Tables";
+
+interface Props {
+  machine: string;
+  /** In canonical form. */
+  definition: object;
+  statistics: Statistics;
+}
+
+/**
+ * The map with its controls. The URL holds `select` (a state, or `FROM>TO`), `arrows` (the percentage
+ * shown), `triggers` (`on` or `off`) and `mode` (`table`).
+ */
+export function ProcessMap({ machine, definition, statistics }: Props) {
+  const [url, update] = useUrlState();
+  const chart = useMemo(() => toChart(definition), [definition]);
+  const figures = useMemo(() => toFigures(chart, statistics), [chart, statistics]);
+  const graph = useMemo(() => {
+    const occupied = statistics.states.filter((it) => it.instances > 0).map((it) => it.state);
+    return toGraph(chart, statistics.edges, occupied);
+  }, [chart, statistics]);
+
+  const captions = url.triggers ? url.triggers === "on" : !graph.dense;
+  const { layout, error } = useLayout(graph, { figures: true, captions });
+  const drawn = url.mode === "table" ? undefined : layout;
+
+  // The URL changes too late for a slider, which would jump back in between.
+  const [dragged, setDragged] = useState<number>();
+  const percent = dragged ?? (/^\d\d?$/.test(url.arrows ?? "") ? Number(url.arrows) : 100);
+  const hidden = rareArrows(graph.arrows, percent);
+  const shown = graph.arrows.filter((it) => !hidden.has(it.id));
+
+  const dots = useRef<SVGGElement>(null);
+  const status = useLiveEvents({ machine, enabled: Boolean(drawn) }, (event) => {
+    if (dots.current && drawn) animate(dots.current, event, graph, drawn, hidden);
+  });
+
+  const select = (id: string | undefined) => id !== url.select && update({ select: id });
+  const state = graph.states.find((it) => it.path === url.select);
+  const arrow = graph.arrows.find((it) => it.id === url.select);
+  const stuck = graph.states.filter((it) => figures.get(it.path)?.stuck);
+  const total = statistics.states.reduce((sum, it) => sum + it.instances, 0);
+  const waiting = !layout && !error;
+
+  return (
+    <ReactFlowProvider>
+      <div className="map-view">
+        <div className="map-toolbar">
+          <div className="map-summary">
+            <b>{plural(total, "instance")}</b>
+            {stuck.length > 0 && (
+              <button
+                type="button"
+                className="map-stuck"
+                onClick={() =>
+                  select(stuck[(stuck.findIndex((it) => it === state) + 1) % stuck.length]?.path)
+                }
+              >
+                <TriangleAlert /> Stuck in{" "}
+                {stuck.length === 1 ? stuck[0]?.name : plural(stuck.length, "state")}
+              </button>
+            )}
+            {drawn && <Badge tone={status === "live" ? "ok" : undefined}>{status}</Badge>}
+          </div>
+          <label className="inline">
+            Arrows
+            <input
+              type="range"
+              step={5}
+              value={percent}
+              aria-valuetext={`${shown.length} of ${graph.arrows.length}`}
+              onChange={({ target: { value } }) => {
+                setDragged(Number(value));
+                update({ arrows: value === "100" ? undefined : value }, { replace: true });
+              }}
+              onBlur={() => setDragged(undefined)}
+            />
+            <span className="map-shown" aria-hidden="true">
+              {shown.length} of {graph.arrows.length}
+            </span>
+          </label>
+          {drawn && (
+            <>
+              <label className="inline">
+                <input
+                  type="checkbox"
+                  checked={captions}
+                  onChange={() => update({ triggers: captions ? "off" : "on" })}
+                />
+                Triggers
+              </label>
+              <ZoomButtons layout={drawn} />
+            </>
+          )}
+          <div className="map-modes">
+            <button
+              type="button"
+              aria-pressed={url.mode !== "table"}
+              onClick={() => update({ mode: undefined })}
+            >
+              Map
+            </button>
+            <button
+              type="button"
+              aria-pressed={url.mode === "table"}
+              onClick={() => update({ mode: "table" })}
+            >
+              Table
+            </button>
+          </div>
+        </div>
+        <div className="map-body">
+          {drawn ? (
+            <Canvas
+              {...{ graph, figures, hidden }}
+              layout={drawn}
+              label={`Process map of ${machine}`}
+              selected={state?.path ?? arrow?.id}
+              onSelect={select}
+            >
+              <g ref={dots} />
+            </Canvas>
+          ) : (
+            <Tables
+              note={
+                url.mode === "table"
+                  ? undefined
+                  : error
+                    ? `The map cannot be drawn: ${error.message}.`
+                    : "Drawing the map…"
+              }
+              states={graph.states}
+              figures={figures}
+              arrows={waiting && url.mode !== "table" ? [] : shown}
+              onSelect={select}
+            />
+          )}
+          {state && (
+            <StateDetails
+              state={state}
+              figures={figures.get(state.path) ?? NO_FIGURES}
+              arrows={graph.arrows}
+              instances={routes.instances(machine, { state: state.path })}
+              onSelect={select}
+            />
+          )}
+          {arrow && <ArrowDetails arrow={arrow} onSelect={select} />}
+        </div>
+        <Legend statistics={statistics} arrows={drawn && shown} />
+      </div>
+    </ReactFlowProvider>
+  );
+}
+
+/** Explains the marks in use, if `arrows` are drawn, and what the figures cover. */
+function Legend({
+  statistics: { since_ms, dropped },
+  arrows,
+}: {
+  statistics: Statistics;
+  arrows?: Arrow[];
+}) {
+  return (
+    <ul className="map-legend" aria-label="Legend">
+      {arrows && (
+        <>
+          <li>
+            <span className="map-key" /> count, median wait
+          </li>
+          {arrows.some((it) => it.count === 0) && (
+            <li>
+              <span className="map-key is-unused" /> not counted yet
+            </li>
+          )}
+          {arrows.some((it) => !it.declared) && (
+            <li>
+              <span className="map-key is-undeclared" /> undeclared
+            </li>
+          )}
+          <li>
+            <Clock /> oldest instance
+          </li>
+        </>
+      )}
+      <li className="map-stuck">
+        <TriangleAlert /> stuck: {STUCK_FACTOR} × the usual wait
+      </li>
+      <li className="map-since">
+        {since_ms == null ? "No transitions counted yet" : `Counted since ${formatTime(since_ms)}`}
+        {dropped > 0 && `, without ${formatCount(dropped)} beyond the limit on edges`}
+      </li>
+    </ul>
+  );
+}

@@ -1,0 +1,99 @@
+// The content of the map as tables, for screen readers, small screens and graphs too tangled to draw.
+
+import { TriangleAlert } from "lucide-react";
+import { formatCount, formatDuration } from "../format";
+import { ROOT, type State } from "./chart";
+import { arrowName, triggerItems } from "./Details";
+import { type Figures, NO_FIGURES } from "./figures";
+import { type Arrow, isStart, startOf } from "./graph";
+
+interface Props {
+  /** Why the tables stand in for the map. */
+  note?: string;
+  states: State[];
+  figures: Map<string, Figures>;
+  arrows: Arrow[];
+  onSelect: (id: string) => void;
+}
+
+/** A definition can have 16,384 transitions. */
+const MAX_ARROWS = 1000;
+
+const duration = (ms?: number) => (ms === undefined ? "–" : formatDuration(ms));
+
+export function Tables({ note, states, figures, arrows, onSelect }: Props) {
+  const link = (id: string, text: string) => (
+    <button type="button" className="map-link" onClick={() => onSelect(id)}>
+      {text}
+    </button>
+  );
+  const rows = arrows
+    .filter(({ from }) => !isStart(from) || from === startOf(ROOT))
+    .sort((a, b) => b.count - a.count);
+  return (
+    <div className="map-tables">
+      {note && (
+        <p className="map-note" role="status">
+          {note}
+        </p>
+      )}
+      <table>
+        <caption>States</caption>
+        <thead>
+          <tr>
+            <th>State</th>
+            <th className="number">Instances</th>
+            <th className="number">Oldest</th>
+          </tr>
+        </thead>
+        <tbody>
+          {states.map(({ path, final }) => {
+            const { instances, oldestMs, stuck } = figures.get(path) ?? NO_FIGURES;
+            return (
+              <tr key={path}>
+                <td>
+                  {link(path, path)} {final && <span className="map-guard">final</span>}
+                  {stuck && (
+                    <span className="map-stuck">
+                      <TriangleAlert /> stuck
+                    </span>
+                  )}
+                </td>
+                <td className="number">{formatCount(instances)}</td>
+                <td className="number">{duration(oldestMs)}</td>
+              </tr>
+            );
+          })}
+        </tbody>
+      </table>
+      {rows.length > 0 && (
+        <table>
+          <caption>
+            Transitions
+            {rows.length > MAX_ARROWS &&
+              `: the ${formatCount(MAX_ARROWS)} most frequent of ${formatCount(rows.length)}`}
+          </caption>
+          <thead>
+            <tr>
+              <th>Transition and triggers</th>
+              <th className="number">Count</th>
+              <th className="number">Median</th>
+            </tr>
+          </thead>
+          <tbody>
+            {rows.slice(0, MAX_ARROWS).map((arrow) => (
+              <tr key={arrow.id}>
+                <td>
+                  {link(arrow.id, arrowName(arrow))}
+                  <ul>{arrow.declared ? triggerItems(arrow.transitions) : <li>undeclared</li>}</ul>
+                </td>
+                <td className="number">{formatCount(arrow.count)}</td>
+                <td className="number">{duration(arrow.medianMs)}</td>
+              </tr>
+            ))}
+          </tbody>
+        </table>
+      )}
+    </div>
+  );
+}

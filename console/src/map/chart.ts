@@ -1,0 +1,138 @@
+// Reads the canonical form of a definition (docs/machines.md, "Versions") into flat lists.
+
+/** The path of the top level, whose transitions apply in every state. */
+export const ROOT = "";
+
+export interface State {
+  /** The full path, such as `Billing.PastDue`. */
+  path: string;
+  name: string;
+  parent: string;
+  leaf: boolean;
+  final: boolean;
+  /** The path of the child that is entered first. */
+  initial?: string;
+  description?: string;
+}
+
+export interface Transition {
+  /** The state that declares it, or one of those in its `from`. */
+  source: string;
+  /** Absent if the instance stays where it is. */
+  target?: string;
+  kind: "event" | "timer" | "always" | "done";
+  /** The event or wildcard, or the key of the timer. */
+  key: string;
+  /** The trigger as people read it, such as `pay` or `after 15m`. */
+  label: string;
+  guard?: string;
+  roles: string[];
+}
+
+export interface Chart {
+  initial: string;
+  /** Parents come before their children. */
+  states: State[];
+  byPath: Map<string, State>;
+  /** Alternatives are in the order in which they are tried. */
+  transitions: Transition[];
+}
+
+type Many<T> = T | T[] | undefined;
+
+interface RawTransition {
+  /** Always a full path in canonical form, in places with a leading `#`. */
+  target?: string;
+  from?: string[];
+  guard?: string;
+  roles?: string[];
+}
+
+interface RawTimer {
+  delay?: string | number;
+  at?: string;
+  transitions: Many<RawTransition>;
+}
+
+interface RawState {
+  type?: string;
+  description?: string;
+  initial?: string;
+  states?: Record<string, RawState>;
+  on?: Record<string, Many<RawTransition> | "ignore">;
+  always?: Many<RawTransition>;
+  onDone?: Many<RawTransition>;
+  after?: Record<string, Many<RawTransition> | RawTimer>;
+  timeout?: string | number;
+  onTimeout?: Many<RawTransition>;
+}
+
+/** Converts the `definition` of `GET /v1/machines/{machine}`. */
+export function toChart(definition: object): Chart {
+  const states: State[] = [];
+  const transitions: Transition[] = [];
+
+  function read(raw: RawState, path: string) {
+    const add = (all: Many<RawTransition>, kind: Transition["kind"], key: string, label = key) => {
+      for (const { target, from = [path], guard, roles = [] } of [all ?? []].flat()) {
+        const rest = { target: target?.replace(/^#/, ""), kind, key, label, guard, roles };
+        transitions.push(...from.map((source) => ({ source, ...rest })));
+      }
+    };
+    for (const [name, child] of Object.entries(raw.states ?? {})) {
+      const childPath = path === ROOT ? name : `${path}.${name}`;
+      states.push({
+        path: childPath,
+        name,
+        parent: path,
+        leaf: !child.initial,
+        final: child.type === "final",
+        initial: child.initial && `${childPath}.${child.initial}`,
+        description: child.description,
+      });
+      read(child, childPath);
+    }
+    for (const [event, handler] of Object.entries(raw.on ?? {})) {
+      if (handler !== "ignore") add(handler, "event", event);
+    }
+    for (const [key, timer] of Object.entries(raw.after ?? {})) {
+      if (timer && "transitions" in timer) {
+        const label = timer.at ? `at ${key}` : `after ${fixed(timer.delay) ?? `${key} delay`}`;
+        add(timer.transitions, "timer", key, label);
+      } else {
+        add(timer, "timer", key, `after ${fixed(key) ?? key}`);
+      }
+    }
+    add(raw.onTimeout, "timer", "timeout", `timeout ${fixed(raw.timeout) ?? ""}`.trim());
+    add(raw.always, "always", "always");
+    add(raw.onDone, "done", "done");
+  }
+
+  const root = definition as RawState;
+  read(root, ROOT);
+  const byPath = new Map(states.map((state) => [state.path, state]));
+  return { initial: root.initial ?? ROOT, states, byPath, transitions };
+}
+
+/** The text of a constant duration; nothing for an expression. */
+function fixed(duration: string | number | undefined): string | undefined {
+  const text = String(duration);
+  if (/^\d+$/.test(text)) return `${text}ms`;
+  return /^(\d+(ms|s|m|h|d))+$/.test(text) ? text : undefined;
+}
+
+/** `path` and its ancestors, innermost first, ending with the top level. */
+export function lineage(path: string): string[] {
+  const names = path === ROOT ? [] : path.split(".");
+  return [...names.map((_, index) => names.slice(0, names.length - index).join(".")), ROOT];
+}
+
+/** Whether `path` is `ancestor` or one of its descendants. */
+export function isWithin(path: string, ancestor: string): boolean {
+  return ancestor === ROOT || path === ancestor || path.startsWith(`${ancestor}.`);
+}
+
+/** Whether a key under `on`, which may be a wildcard, matches an event. */
+export function matchesEvent(key: string, event: string): boolean {
+  return key === event || key === "*" || (key.endsWith(".*") && isWithin(event, key.slice(0, -2)));
+}

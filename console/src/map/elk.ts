@@ -1,0 +1,62 @@
+// Runs ELK in a Web Worker, and remembers its results.
+
+import ELK, { type ElkNode } from "elkjs/lib/elk-api.js";
+import workerUrl from "elkjs/lib/elk-worker.min.js?url";
+
+/** Tangled graphs can take minutes. */
+const TIMEOUT_MS = 20_000;
+const STORAGE_KEY = "quorate.layouts";
+const MAX_STORED_CHARS = 1_000_000;
+
+const start = () => new ELK({ workerUrl, algorithms: ["layered"] });
+
+// The worker needs about a second to start, so it does so with the page.
+let elk = start();
+let queue: Promise<unknown> = Promise.resolve();
+
+/** Lays out a graph. Fails after the timeout, or if `signal` aborts before its turn. */
+export function runElk(graph: ElkNode, signal: AbortSignal): Promise<ElkNode> {
+  // One at a time, so that a timeout ends only the graph that caused it.
+  const result = queue.then(() => {
+    signal.throwIfAborted();
+    return new Promise<ElkNode>((resolve, reject) => {
+      const timer = setTimeout(() => {
+        elk.terminateWorker();
+        elk = start();
+        reject(new Error(`its layout takes more than ${TIMEOUT_MS / 1000} seconds`));
+      }, TIMEOUT_MS);
+      elk
+        .layout(graph)
+        .then(resolve, reject)
+        .finally(() => clearTimeout(timer));
+    });
+  });
+  queue = result.catch(() => {});
+  return result;
+}
+
+/** The latest results, newest first. */
+function stored<T>(): [key: string, value: T][] {
+  try {
+    return JSON.parse(sessionStorage.getItem(STORAGE_KEY) ?? "[]");
+  } catch {
+    return [];
+  }
+}
+
+export function recall<T>(key: string): T | undefined {
+  return stored<T>().find(([it]) => it === key)?.[1];
+}
+
+export function remember<T>(key: string, value: T) {
+  let size = 0;
+  const kept = [[key, value], ...stored<T>()].filter((entry) => {
+    size += JSON.stringify(entry).length;
+    return size <= MAX_STORED_CHARS;
+  });
+  try {
+    sessionStorage.setItem(STORAGE_KEY, JSON.stringify(kept));
+  } catch {
+    // Storage is full or disabled, which only costs time.
+  }
+}

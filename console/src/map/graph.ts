@@ -1,0 +1,193 @@
+// Joins a chart with the observed transitions into the arrows of the map.
+//
+// The server counts per pair of leaf states, while transitions are declared on any level and may be
+// followed by `always` and `onDone`. So each pair is traced along the arrows that explain it.
+
+import { type Chart, lineage, matchesEvent, ROOT, type State, type Transition } from "./chart";
+
+/** An edge of `GET /v1/machines/{machine}/statistics`. */
+export interface Pair {
+  from?: string | null;
+  to: string;
+  count: number;
+  /** Absent if unknown. */
+  triggers?: Record<string, number>;
+  median_ms?: number | null;
+  p90_ms?: number | null;
+}
+
+export interface Arrow {
+  id: string;
+  from: string;
+  to: string;
+  /** Empty for initial and undeclared arrows. */
+  transitions: Transition[];
+  /** False for what only force, an import or another version of the machine explains. */
+  declared: boolean;
+  count: number;
+  /** The pairs that add to `count`, each with its share. */
+  pairs: Map<Pair, number>;
+  /** Only if the arrow is exactly one pair: medians cannot be combined. */
+  medianMs?: number;
+}
+
+export interface Graph {
+  /** The states of the chart, and those that only other versions have. */
+  states: State[];
+  arrows: Arrow[];
+  /** Whether there are so many arrows per state that their triggers would crowd the map. */
+  dense: boolean;
+  /** The arrows that an instance followed from one leaf to another. */
+  route(from: string | null | undefined, to: string, trigger?: string): Arrow[];
+}
+
+/** The node that stands for the top level. No state has such a name. */
+export const ANY = "*";
+
+/** The node that points at the initial child of `parent`. */
+export const startOf = (parent: string) => (parent === ROOT ? "^" : `${parent}.^`);
+export const isStart = (node: string) => node.endsWith("^");
+
+/** A node as people read it. */
+export function nodeName(node: string): string {
+  if (node === ANY) return "any state";
+  return isStart(node) ? "start" : node;
+}
+
+/** With more targets, arrows from "any state" say nothing about the flow; observed ones do. */
+const MAX_ANY_TARGETS = 3;
+/** Bounds the search through `always` and `onDone` for one pair. */
+const MAX_SEARCH_STEPS = 200;
+
+/** Builds the graph. `others` are states that hold instances, which the chart may lack. */
+export function toGraph(chart: Chart, pairs: Pair[] = [], others: string[] = []): Graph {
+  const arrows = new Map<string, Arrow>();
+  const arrow = (from: string, to: string, declared = true) => {
+    const id = `${from}>${to}`;
+    const found: Arrow = arrows.get(id) ?? {
+      ...{ id, from, to, declared, count: 0 },
+      transitions: [],
+      pairs: new Map(),
+    };
+    arrows.set(id, found);
+    return found;
+  };
+  const bySource = new Map<string, Transition[]>();
+  for (const it of chart.transitions) {
+    bySource.set(it.source, [...(bySource.get(it.source) ?? []), it]);
+  }
+  const applicable = (leaf: string) => lineage(leaf).flatMap((path) => bySource.get(path) ?? []);
+  const globalTargets = new Set(bySource.get(ROOT)?.flatMap((it) => it.target ?? []));
+  const spread = globalTargets.size > MAX_ANY_TARGETS && pairs.some((pair) => pair.from);
+  const ends = (it: Transition, leaf: string): [string, string] => {
+    const from = it.source !== ROOT ? it.source : spread ? leaf : ANY;
+    return [from, it.target ?? from];
+  };
+
+  arrow(startOf(ROOT), chart.initial);
+  for (const { path, initial } of chart.states) if (initial) arrow(startOf(path), initial);
+  for (const it of chart.transitions) {
+    if (!spread || it.source !== ROOT) arrow(...ends(it, ANY)).transitions.push(it);
+  }
+
+  /** The steps that all explanations of a pair share; nothing if there is no explanation. */
+  function trace(from: string | null | undefined, to: string, trigger?: string) {
+    type Step = { ends: [string, string]; transition?: Transition };
+    const same = (a: Step, b: Step) => a.ends[0] === b.ends[0] && a.ends[1] === b.ends[1];
+    const ways: Step[][] = [];
+    let budget = MAX_SEARCH_STEPS;
+    const enter = (path: string, way: Step[]) => {
+      const state = chart.byPath.get(path);
+      if (!state || budget-- <= 0) return;
+      if (state.initial) {
+        enter(state.initial, [...way, { ends: [startOf(path), state.initial] }]);
+        return;
+      }
+      if (path === to) ways.push(way);
+      if (path === to || (state.final && state.parent === ROOT)) return;
+      for (const it of applicable(path)) {
+        const done = it.kind === "done" && state.final && it.source === state.parent;
+        if (it.target && (it.kind === "always" || done)) follow(it, path, way);
+      }
+    };
+    const follow = (transition: Transition, leaf: string, way: Step[]) => {
+      const step = { ends: ends(transition, leaf), transition };
+      if (!way.some((it) => same(it, step))) enter(transition.target ?? leaf, [...way, step]);
+    };
+    if (!from) {
+      enter(chart.initial, [{ ends: [startOf(ROOT), chart.initial] }]);
+    } else if (chart.byPath.has(from)) {
+      for (const it of applicable(from)) if (isCause(it, trigger)) follow(it, from, []);
+    }
+    const [first] = ways;
+    if (!first) return [];
+    // If the first steps differ, the innermost is the one that is tried first.
+    const rivals = ways.filter((way) => way[0] && first[0] && same(way[0], first[0]));
+    return first.filter((step) => rivals.every((way) => way.some((it) => same(it, step))));
+  }
+
+  const firstSteps = new Map<Pair, Set<Arrow>>();
+  for (const pair of pairs) {
+    const triggers = pair.triggers
+      ? Object.entries(pair.triggers)
+      : [[undefined, pair.count] as const];
+    for (const [trigger, count] of triggers) {
+      const way = trace(pair.from, pair.to, trigger).map(({ ends, transition }) => {
+        const found = arrow(...ends);
+        found.declared = true;
+        if (transition && !found.transitions.includes(transition))
+          found.transitions.push(transition);
+        return found;
+      });
+      const first = way[0] ?? arrow(pair.from ?? startOf(ROOT), pair.to, false);
+      firstSteps.set(pair, (firstSteps.get(pair) ?? new Set<Arrow>()).add(first));
+      for (const it of [first, ...way.slice(1)]) {
+        it.count += count;
+        it.pairs.set(pair, (it.pairs.get(pair) ?? 0) + count);
+      }
+    }
+  }
+  for (const [pair, [only, ...more]] of firstSteps) {
+    if (only?.pairs.size === 1 && more.length === 0) only.medianMs = pair.median_ms ?? undefined;
+  }
+
+  const mentioned = new Set([...others, ...pairs.flatMap((it) => [it.from ?? it.to, it.to])]);
+  const former = [...mentioned].filter((path) => !chart.byPath.has(path)).sort();
+  return {
+    states: [
+      ...chart.states,
+      ...former.map((path) => ({ path, name: path, parent: ROOT, leaf: true, final: false })),
+    ],
+    arrows: [...arrows.values()].sort((a, b) => (a.id < b.id ? -1 : 1)),
+    dense: arrows.size > Math.max(30, 2 * chart.states.length),
+    route(from, to, trigger) {
+      const way = trace(from, to, trigger).map((step) => step.ends);
+      const all = way.length > 0 ? way : [[from ?? startOf(ROOT), to]];
+      return all.flatMap(([from, to]) => arrows.get(`${from}>${to}`) ?? []);
+    },
+  };
+}
+
+/** Whether a trigger, as the statistics name it (docs/statistics.md), can fire a transition. */
+function isCause({ kind, key }: Transition, trigger?: string): boolean {
+  if (kind === "always" || kind === "done") return false;
+  if (trigger === undefined || trigger === "(other)") return true;
+  if (kind === "timer") return trigger === `(after ${key})` || trigger === `(${key})`;
+  return !trigger.startsWith("(") && matchesEvent(key, trigger);
+}
+
+/**
+ * The ids of the arrows outside the most frequent `percent`. As in Disco, each state keeps its
+ * busiest way in, so that the map stays connected.
+ */
+export function rareArrows(arrows: Arrow[], percent: number): Set<string> {
+  const reached = new Set<string>();
+  const optional = [...arrows]
+    .sort((a, b) => b.count - a.count)
+    .filter(({ from, to }) => {
+      const needed = from !== to && !reached.has(to);
+      if (needed) reached.add(to);
+      return !needed;
+    });
+  return new Set(optional.slice(Math.round((optional.length * percent) / 100)).map((it) => it.id));
+}

@@ -1,0 +1,3 @@
+export { type Chart, toChart } from "./chart";
+export { Diagram } from "./Diagram";
+export { ProcessMap } from "./ProcessMap";

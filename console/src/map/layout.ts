@@ -1,0 +1,330 @@
+// Places the states and routes the arrows with ELK's layered algorithm.
+
+import type { ElkExtendedEdge, ElkNode } from "elkjs/lib/elk-api.js";
+import { useEffect, useState } from "react";
+import { ROOT } from "./chart";
+import { recall, remember, runElk } from "./elk";
+import { ANY, type Arrow, type Graph, isStart, startOf } from "./graph";
+import {
+  captionOf,
+  FIGURE_FONT,
+  LABEL_FONT,
+  type Line,
+  loadFont,
+  measure,
+  NAME_FONT,
+  wrap,
+} from "./text";
+
+export interface Point {
+  x: number;
+  y: number;
+}
+
+export interface Box extends Point {
+  width: number;
+  height: number;
+}
+
+export interface Route {
+  /** SVG path data. */
+  path: string;
+  /** Where the arrow ends, and its direction there in degrees. */
+  tip: Point & { angle: number };
+  label?: Box;
+  caption: Line[];
+}
+
+/** All coordinates are absolute, in pixels at zoom 1. */
+export interface Layout {
+  direction: Direction;
+  width: number;
+  height: number;
+  nodes: (Box & { id: string; lines: string[] })[];
+  routes: Record<string, Route>;
+}
+
+export interface Options {
+  /** Leave room for counts and durations. */
+  figures: boolean;
+  /** Label arrows with their triggers. */
+  captions: boolean;
+}
+
+type Direction = "DOWN" | "RIGHT";
+
+const LINE = 15;
+const NAME_LINE = 17;
+/** How far a self-loop sticks out of its state. */
+const LOOP = 22;
+/** The gap between the end of a line and its state, which the arrowhead fills. */
+export const TIP = 7;
+/** Larger graphs are laid out in one direction only. */
+const MAX_ARROWS_FOR_BOTH = 80;
+
+/**
+ * The layout of a graph, or the previous one while it is computed. Only the shape of the graph
+ * starts a new layout, never its figures.
+ */
+export function useLayout(graph: Graph, options: Options): { layout?: Layout; error?: Error } {
+  const [result, setResult] = useState<{ layout?: Layout; error?: Error }>({});
+  const shape = JSON.stringify([
+    options,
+    graph.states.map((it) => [it.path, it.final]),
+    graph.arrows.map((it) => [it.id, it.declared, options.captions && it.transitions]),
+  ]);
+  useEffect(() => {
+    const controller = new AbortController();
+    const { signal } = controller;
+    compute(graph, options, shape, signal).then(
+      (layout) => signal.aborted || setResult({ layout }),
+      (error) => signal.aborted || setResult({ error }),
+    );
+    return () => controller.abort();
+  }, [shape]);
+  return result;
+}
+
+async function compute(graph: Graph, options: Options, shape: string, signal: AbortSignal) {
+  const wide = window.innerWidth > window.innerHeight;
+  // The address of this bundle changes with the format of a layout. Ten times the traffic may show
+  // another main flow, which the next visit picks up.
+  const traffic = String(graph.arrows.reduce((sum, it) => sum + it.count, 0)).length;
+  const key = `${import.meta.url} ${wide} ${traffic} ${shape}`;
+  const known = recall<Layout>(key);
+  if (known) return known;
+  await loadFont();
+  let best = await place(graph, options, "DOWN", signal);
+  if (wide && graph.arrows.length <= MAX_ARROWS_FOR_BOTH) {
+    const other = await place(graph, options, "RIGHT", signal);
+    // The space below the header of a wide window is about twice as wide as it is high.
+    const extent = ({ width, height }: Layout) => Math.max(width, 1.9 * height);
+    if (extent(other) < extent(best)) best = other;
+  }
+  remember(key, best);
+  return best;
+}
+
+async function place(graph: Graph, options: Options, direction: Direction, signal: AbortSignal) {
+  const down = direction === "DOWN";
+  const spacing = {
+    "elk.spacing.nodeNode": "24",
+    "elk.spacing.edgeNode": "12",
+    "elk.spacing.edgeEdge": "8",
+    "elk.spacing.edgeLabel": "0",
+    "elk.spacing.labelNode": "0",
+    "elk.spacing.nodeSelfLoop": "24",
+    "elk.layered.spacing.nodeNodeBetweenLayers": options.captions ? "24" : "14",
+    "elk.layered.spacing.edgeNodeBetweenLayers": "8",
+    "elk.layered.spacing.edgeEdgeBetweenLayers": "6",
+    "elk.layered.nodePlacement.strategy":
+      graph.arrows.length <= MAX_ARROWS_FOR_BOTH ? "NETWORK_SIMPLEX" : "BRANDES_KOEPF",
+  };
+  const root: ElkNode = {
+    id: "(root)",
+    children: [],
+    edges: [],
+    layoutOptions: {
+      ...spacing,
+      "elk.algorithm": "layered",
+      "elk.direction": direction,
+      "elk.edgeRouting": "POLYLINE",
+      "elk.layered.edgeRouting.polyline.slopedEdgeZoneWidth": "0",
+      "elk.hierarchyHandling": "INCLUDE_CHILDREN",
+      "elk.json.edgeCoords": "ROOT",
+      "elk.json.shapeCoords": "ROOT",
+      "elk.padding": "[top=4,left=4,bottom=4,right=4]",
+    },
+  };
+
+  const nodes = new Map([[ROOT, root]]);
+  const parents = new Map<string, string>();
+  const names = new Map<string, string[]>();
+  const add = (parent: string, node: ElkNode) => {
+    nodes.set(node.id, node);
+    parents.set(node.id, parent);
+    nodes.get(parent)?.children?.push(node);
+  };
+  add(ROOT, { id: startOf(ROOT), width: 14, height: 14 });
+  if (graph.arrows.some((it) => it.from === ANY)) add(ROOT, { id: ANY, width: 92, height: 32 });
+  for (const { path: id, name, parent, leaf, final } of graph.states) {
+    const lines = leaf ? wrap(name, NAME_FONT, down ? 230 : 130) : [name];
+    const width = measure(lines, NAME_FONT) + 28;
+    names.set(id, lines);
+    if (leaf) {
+      const least = !options.figures ? 72 : final ? 96 : 156;
+      const height = lines.length * NAME_LINE + (options.figures ? 33 : 20);
+      add(parent, { id, width: Math.max(width, least), height });
+    } else {
+      const least = width + (options.figures ? 70 : 0);
+      const layoutOptions = {
+        ...spacing,
+        "elk.padding": "[top=42,left=16,bottom=16,right=16]",
+        "elk.nodeSize.constraints": "MINIMUM_SIZE",
+        // ELK applies the minimum of a parent before it turns the graph downwards.
+        "elk.nodeSize.minimum": down ? `(0,${least})` : `(${least},0)`,
+      };
+      add(parent, { id, children: [], layoutOptions });
+      add(id, { id: startOf(id), width: 10, height: 10 });
+    }
+  }
+
+  const { backward, main } = orient(graph.arrows, parents);
+  const captions = new Map<string, Line[]>();
+  const loops = new Map<string, { arrow: Arrow; width: number; height: number }>();
+  for (const arrow of graph.arrows) {
+    const { id, from, to } = arrow;
+    const caption = options.captions ? captionOf(arrow) : [];
+    captions.set(id, caption);
+    const size = labelSize(arrow, caption, options);
+    const node = nodes.get(from);
+    if (from === to && node && !node.children && size) {
+      // ELK puts the label of a loop far from it, so it only reserves room beside the state.
+      loops.set(from, { arrow, ...size });
+      const placement = down ? "OUTSIDE H_RIGHT V_CENTER" : "OUTSIDE V_TOP H_CENTER";
+      const room = down ? { width: size.width + LOOP } : { height: size.height + LOOP };
+      const layoutOptions = { "elk.nodeLabels.placement": placement };
+      node.labels = [{ text: id, ...size, ...room, layoutOptions }];
+      continue;
+    }
+    root.edges?.push({
+      id,
+      sources: [backward.has(id) ? to : from],
+      targets: [backward.has(id) ? from : to],
+      labels: size
+        ? [{ text: id, ...size, layoutOptions: { "elk.edgeLabels.inline": `${from !== to}` } }]
+        : [],
+      layoutOptions: { "elk.layered.priority.straightness": main.has(id) ? "5" : "0" },
+    });
+  }
+
+  const placed = await runElk(root, signal);
+  const layout: Layout = {
+    direction,
+    width: placed.width ?? 0,
+    height: placed.height ?? 0,
+    nodes: [],
+    routes: {},
+  };
+  const collect = (node: ElkNode) => {
+    const box = boxOf(node);
+    layout.nodes.push({ id: node.id, lines: names.get(node.id) ?? [], ...box });
+    const loop = loops.get(node.id);
+    if (loop) {
+      const caption = captions.get(loop.arrow.id) ?? [];
+      layout.routes[loop.arrow.id] = { ...loopRoute(box, loop, down), caption };
+    }
+    node.children?.forEach(collect);
+  };
+  placed.children?.forEach(collect);
+  for (const edge of placed.edges ?? []) {
+    const route = edgeRoute(edge, backward.has(edge.id), down);
+    layout.routes[edge.id] = { ...route, caption: captions.get(edge.id) ?? [] };
+  }
+  return layout;
+}
+
+/** The size of a label, with room for the widest figures, so that they never move anything. */
+function labelSize({ from }: Arrow, caption: Line[], { figures, captions }: Options) {
+  const counted = figures && (!isStart(from) || from === startOf(ROOT));
+  if (!counted && caption.length === 0) return undefined;
+  const widest = !counted ? [] : captions ? ["888,888 · 8.8 min"] : ["888,888", "8.8 min"];
+  const text = caption.map((line) => line.text);
+  const width = Math.max(measure(text, LABEL_FONT), measure(widest, FIGURE_FONT));
+  return { width: width + (captions ? 12 : 4), height: (text.length + widest.length) * LINE + 4 };
+}
+
+/**
+ * Breaks cycles so that the main flow points forwards: an arrow is turned around if more frequent
+ * ones, or ones nearer to the start, already lead the other way. `main` has each node's first way in.
+ */
+function orient(arrows: Arrow[], parents: Map<string, string>) {
+  const chain = (node: string): string[] =>
+    node === ROOT ? [] : [...chain(parents.get(node) ?? ROOT), node];
+  // An arrow orders the two siblings that contain its ends.
+  const links = arrows.flatMap((arrow) => {
+    const [a, b] = [chain(arrow.from), chain(arrow.to)];
+    const level = a.findIndex((node, index) => node !== b[index]);
+    const [from, to] = [a[level], b[level]];
+    return from && to ? [{ arrow, from, to }] : [];
+  });
+  const depths = new Map(links.filter((it) => isStart(it.from)).map((it) => [it.from, 0]));
+  for (const [node, depth] of depths) {
+    for (const { from, to } of links)
+      if (from === node && !depths.has(to)) depths.set(to, depth + 1);
+  }
+  const depth = (node: string) => depths.get(node) ?? links.length;
+  links.sort((a, b) => b.arrow.count - a.arrow.count || depth(a.from) - depth(b.from));
+  // The busiest ways from the start to each node come first; they form a tree.
+  const reached = new Set(links.map((it) => it.from).filter(isStart));
+  const tree: typeof links = [];
+  for (;;) {
+    const next = links.find(({ from, to }) => reached.has(from) && !reached.has(to));
+    if (!next) break;
+    reached.add(next.to);
+    tree.push(next);
+  }
+
+  const successors = new Map<string, string[]>();
+  const backward = new Set<string>();
+  for (const { arrow, from, to } of new Set([...tree, ...links])) {
+    const ahead = new Set([to]);
+    for (const node of ahead) for (const next of successors.get(node) ?? []) ahead.add(next);
+    if (ahead.has(from)) backward.add(arrow.id);
+    else successors.set(from, [...(successors.get(from) ?? []), to]);
+  }
+  return { backward, main: new Set(tree.map((it) => it.arrow.id)) };
+}
+
+function boxOf({ x = 0, y = 0, width = 0, height = 0 }: Partial<Box>): Box {
+  return { x, y, width, height };
+}
+
+const at = ({ x, y }: Point) => `${x.toFixed(1)} ${y.toFixed(1)}`;
+
+/** A smooth line through ELK's points, which passes each of them in the direction of the layout. */
+function edgeRoute(edge: ElkExtendedEdge, backward: boolean, down: boolean) {
+  const points = (edge.sections ?? []).flatMap((it) => [
+    it.startPoint,
+    ...(it.bendPoints ?? []),
+    it.endPoint,
+  ]);
+  if (backward) points.reverse();
+  const [first, end] = [points[0], points.pop()];
+  if (!first || !end) throw new Error(`ELK did not route ${edge.id}`);
+  const [along, across] = down ? (["y", "x"] as const) : (["x", "y"] as const);
+  // The last stretch is left to the arrowhead.
+  const near = (point: Point) => Math.hypot(point.x - end.x, point.y - end.y) <= TIP;
+  while (points.length > 1 && near(points.at(-1) ?? first)) points.pop();
+  const before = points.at(-1) ?? first;
+  const axis = Math.abs(end[along] - before[along]) > 0.5 ? along : across;
+  const sign = Math.sign(end[axis] - before[axis]);
+  points.push({ ...end, [axis]: end[axis] - sign * TIP });
+
+  const curves = points.slice(1).map((to, index) => {
+    const from = points[index] ?? first;
+    const middle = (from[along] + to[along]) / 2;
+    return `C${at({ ...from, [along]: middle })} ${at({ ...to, [along]: middle })} ${at(to)}`;
+  });
+  const angle = axis === "y" ? 90 * sign : 90 - 90 * sign;
+  const [label] = edge.labels ?? [];
+  return {
+    path: `M${at(first)}${curves.join("")}`,
+    tip: { x: end.x, y: end.y, angle },
+    label: label && boxOf(label),
+  };
+}
+
+/** A loop on the right of a state, or on its top, with the label just beyond it. */
+function loopRoute(box: Box, { width, height }: { width: number; height: number }, down: boolean) {
+  const point = (out: number, side: number): Point =>
+    down
+      ? { x: box.x + box.width + out, y: box.y + box.height / 2 + side }
+      : { x: box.x + box.width / 2 + side, y: box.y - out };
+  const corner = down ? point(LOOP, -height / 2) : point(LOOP + height, -width / 2);
+  return {
+    path: `M${at(point(0, -9))}C${at(point(24, -16))} ${at(point(26, 9))} ${at(point(TIP, 9))}`,
+    tip: { ...point(0, 9), angle: down ? 180 : 90 },
+    label: { ...corner, width, height },
+  };
+}

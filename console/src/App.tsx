@@ -1,5 +1,5 @@
 import { Activity, LogOut, Server, Webhook, Workflow } from "lucide-react";
-import { Link, NavLink, Outlet, Route, Routes } from "react-router";
+import { Link, NavLink, Outlet, Route, Routes, useMatch } from "react-router";
 import { useMachines } from "./api/queries";
 import { useRole, useSession } from "./api/session";
 import { useMachineName } from "./components/hooks";
@@ -7,7 +7,16 @@ import { Empty } from "./components/Notice";
 import { formatCount } from "./format";
 import logo from "./logo.svg";
 import { routes } from "./routes";
+import { Cluster } from "./views/cluster/Cluster";
+import { Definition } from "./views/definition/Definition";
+import { Feed } from "./views/Feed";
+import { Home } from "./views/Home";
+import { Instance } from "./views/instance/Instance";
+import { Instances } from "./views/instances/Instances";
 import { Machine } from "./views/Machine";
+import { Machines } from "./views/Machines";
+import { Simulator } from "./views/Simulator";
+import { Webhooks } from "./views/Webhooks";
 
 export function App() {
   return (
@@ -22,9 +31,18 @@ export function App() {
       <Sidebar />
       <main tabIndex={-1}>
         <Routes>
+          <Route index element={<Home />} />
+          <Route path="machines" element={<Machines />} />
           <Route path="machines/:machine" element={<MachineLayout />}>
             <Route index element={<Machine />} />
+            <Route path="instances" element={<Instances />} />
+            <Route path="instance" element={<Instance />} />
+            <Route path="definition" element={<Definition />} />
+            <Route path="simulator" element={<Simulator />} />
           </Route>
+          <Route path="feed" element={<Feed />} />
+          <Route path="webhooks" element={<Webhooks />} />
+          <Route path="cluster" element={<Cluster />} />
           <Route path="*" element={<Empty>There is no such page.</Empty>} />
         </Routes>
       </main>
@@ -42,7 +60,7 @@ function Sidebar() {
         <img src={logo} alt="" width={26} height={26} />
         <span>Quorate</span>
       </Link>
-      <NavLink to="/machines" end>
+      <NavLink to={routes.machines} end>
         <Workflow /> Machines
       </NavLink>
       <ul>
@@ -82,6 +100,7 @@ function Sidebar() {
 
 function MachineLayout() {
   const machine = useMachineName();
+  const isInstance = useMatch("/machines/:machine/instance");
   const summary = useMachines().data?.find((one) => one.machine === machine);
   return (
     <>
@@ -98,7 +117,9 @@ function MachineLayout() {
           <NavLink to={routes.machine(machine)} end>
             Map
           </NavLink>
-          <NavLink to={routes.instances(machine)}>Instances</NavLink>
+          <NavLink to={routes.instances(machine)} className={isInstance ? "active" : undefined}>
+            Instances
+          </NavLink>
           <NavLink to={routes.definition(machine)}>Definition</NavLink>
           <NavLink to={routes.simulator(machine)}>Simulator</NavLink>
         </nav>

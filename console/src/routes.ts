@@ -10,6 +10,7 @@ function query(parameters: Parameters): string {
 const machine = (name: string) => `/machines/${encodeURIComponent(name)}`;
 
 export const routes = {
+  machines: "/machines",
   machine,
   /** `filter` may have `state`, `prefix`, `older_than` and `where`. */
   instances: (name: string, filter: Parameters = {}) =>

@@ -532,6 +532,18 @@ export class Client {
   }
 
   /**
+   * Runs one step of `bulk`. With `limit: 0` it only returns a cursor, from which both a dry run and
+   * the operation can start, so that they cover the same instances.
+   */
+  async bulkStep(
+    machine: MachineRef,
+    options: WriteOptions & Schemas["Bulk"],
+  ): Promise<Schemas["BulkStep"]> {
+    const url = path`/v1/machines/${machine}/bulk`;
+    return this.#api.write<Schemas["BulkOutcome"]>("POST", url, options);
+  }
+
+  /**
    * Reads one page of `list`. It may be short or empty even though more follow; pass its `cursor`
    * with the same filter to read the next one.
    */

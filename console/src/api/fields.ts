@@ -1,0 +1,61 @@
+// The typed fields of contexts and payloads: "Fields" in docs/machines.md.
+
+import type { JsonObject } from "quorate";
+import { parseJson } from "./json";
+
+export interface Field {
+  type: string;
+  values?: string[];
+  description?: string;
+  optional?: boolean;
+  default?: unknown;
+  defaultExpr?: string;
+}
+
+export type Fields = Record<string, Field>;
+
+export const contextFields = (definition: JsonObject) => (definition.context ?? {}) as Fields;
+
+/** The fields of an event's data, from its declaration or the longest wildcard that matches. */
+export function payloadFields(definition: JsonObject, event: string): Fields {
+  const events = new Map(Object.entries((definition.events ?? {}) as Record<string, JsonObject>));
+  const parts = event.split(".");
+  const wildcards = [...parts.keys(), parts.length].map((n) => [...parts.slice(0, n), "*"]);
+  const names = [event, ...wildcards.reverse().map((name) => name.join("."))];
+  return (names.map((name) => events.get(name)).find(Boolean)?.payload ?? {}) as Fields;
+}
+
+/** The events that the transitions of a definition name, in alphabetical order. */
+export function eventNames(definition: JsonObject): string[] {
+  const within = (state: JsonObject): string[] => [
+    ...Object.keys(state.on ?? {}),
+    ...Object.values((state.states ?? {}) as Record<string, JsonObject>).flatMap(within),
+  ];
+  return [...new Set(within(definition))].sort();
+}
+
+export const isRequired = (field: Field) =>
+  !field.optional && field.default === undefined && field.defaultExpr === undefined;
+
+/** Whether values of a type are strings in JSON. */
+export const isText = ({ type }: Field) =>
+  ["string", "enum", "timestamp", "duration"].includes(type);
+
+/**
+ * Converts the texts of a form to data. An empty text leaves its field out, unless that is a
+ * required string.
+ *
+ * @throws If the text of a field is not valid JSON.
+ */
+export function toData(fields: Fields, texts: Record<string, string>, prefix: string): JsonObject {
+  const entries = Object.entries(fields).flatMap(([name, field]) => {
+    const text = texts[prefix + name] ?? "";
+    if (text === "" && !(field.type === "string" && isRequired(field))) return [];
+    try {
+      return [[name, isText(field) ? text : parseJson(text)]];
+    } catch {
+      throw new Error(`${name} is not a valid ${field.type}`);
+    }
+  });
+  return Object.fromEntries(entries);
+}

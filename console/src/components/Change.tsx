@@ -1,0 +1,57 @@
+import type { HistoryRecord } from "quorate";
+import { Badge } from "./parts";
+
+/** What a record of a history or an event of the feed says, in one line. */
+export function Change({ record }: { record: HistoryRecord }) {
+  const move = "from" in record && "to" in record && ` ${record.from} → ${record.to}`;
+  switch (record.outcome) {
+    case "created":
+      return (
+        <>
+          <Badge tone="ok">created</Badge> in {record.to}
+        </>
+      );
+    case "committed":
+      return (
+        <>
+          <Badge tone="accent">{record.event}</Badge>
+          {move}
+        </>
+      );
+    case "timed_out":
+      return (
+        <>
+          <Badge tone="warn">timer {record.timer}</Badge>
+          {move}
+        </>
+      );
+    case "forced":
+      return (
+        <>
+          <Badge tone="danger">forced</Badge>
+          {move}
+        </>
+      );
+    case "migrated":
+      return (
+        <>
+          <Badge>migrated</Badge> to version {record.version}, in {record.to}
+        </>
+      );
+    case "rejected":
+      return (
+        <>
+          <Badge tone="danger">rejected</Badge> {record.event ?? record.to} in {record.state}:{" "}
+          <code>{record.code}</code>
+        </>
+      );
+    case "defined":
+      return (
+        <>
+          <Badge>defined</Badge> version {record.version}
+        </>
+      );
+    default:
+      return <Badge>{record.outcome}</Badge>;
+  }
+}

@@ -1,0 +1,136 @@
+import { useMutation } from "@tanstack/react-query";
+import type { JsonObject, Schemas } from "quorate";
+import { useState } from "react";
+import { contextFields } from "../api/fields";
+import { useDefinition } from "../api/queries";
+import { useClient } from "../api/session";
+import { EventForm, FieldInputs, Form, readFields, SubmitButton } from "../components/forms";
+import { useMachineName, useUrlState } from "../components/hooks";
+import { ErrorNotice, Loaded, Notice } from "../components/Notice";
+import { Badge, Card } from "../components/parts";
+import { Values } from "../components/Values";
+import { formatDuration } from "../format";
+import { Diagram } from "../map";
+import { pathOf, Timeline } from "./instance/Timeline";
+
+type Script = { context: JsonObject; steps: NonNullable<Schemas["Simulate"]["steps"]> };
+
+/** Steps through a machine. The node runs all steps again each time, and writes nothing. */
+export function Simulator() {
+  const [{ version }] = useUrlState();
+  return (
+    <div className="page">
+      <Loaded query={useDefinition(useMachineName(), Number(version) || undefined)}>
+        {(loaded) => <Simulation key={loaded.hash} {...loaded} />}
+      </Loaded>
+    </div>
+  );
+}
+
+function Simulation({ machine, version, definition }: Schemas["MachineDefinition"]) {
+  const client = useClient();
+  const [run, setRun] = useState<{ script: Script; result: Schemas["Simulation"] }>();
+  const simulate = useMutation({
+    mutationFn: (script: Script) => client.machines.simulate(machine, script, { version }),
+    onSuccess: (result, script) => setRun({ script, result }),
+  });
+  const fields = contextFields(definition);
+  const instance = run?.result.instance;
+  const steps = run?.script.steps ?? [];
+  const replay = (steps: Script["steps"]) => run && simulate.mutate({ ...run.script, steps });
+  const rejection = run?.result.rejections.find(({ step }) => (step ?? -1) === steps.length - 1);
+  const deadlines = (instance?.timers ?? []).map(({ deadline_ms }) => deadline_ms);
+  const untilTimer = Math.max(0, Math.min(...deadlines) - (run?.result.time_ms ?? 0));
+
+  return (
+    <div className="columns">
+      <div className="stack">
+        <Card
+          title={`Step through version ${version}`}
+          actions={
+            run && (
+              <>
+                <button
+                  type="button"
+                  disabled={steps.length === 0}
+                  onClick={() => replay(steps.slice(0, -1))}
+                >
+                  Undo
+                </button>
+                <button type="button" onClick={() => setRun(undefined)}>
+                  Start over
+                </button>
+              </>
+            )
+          }
+        >
+          <p className="hint">The instance is simulated. Nothing is written to the cluster.</p>
+          {instance ? (
+            <>
+              <p role="status">
+                State{" "}
+                <span data-testid="state">
+                  <Badge tone={instance.final ? undefined : "accent"}>{instance.state}</Badge>
+                </span>
+              </p>
+              <EventForm
+                definition={definition}
+                allowed={instance.allowed}
+                verb="Send"
+                isPending={simulate.isPending}
+                onSubmit={(proposal) => replay([...steps, proposal])}
+              />
+            </>
+          ) : (
+            steps.length === 0 && (
+              <Form
+                label="Start"
+                onSubmit={(values) =>
+                  simulate.mutate({ context: readFields(fields, values), steps: [] })
+                }
+              >
+                <FieldInputs fields={fields} />
+                <div className="row">
+                  <SubmitButton isPending={simulate.isPending}>Start</SubmitButton>
+                </div>
+              </Form>
+            )
+          )}
+          {deadlines.length > 0 && (
+            <div className="row">
+              <button type="button" onClick={() => replay([...steps, { advance_ms: untilTimer }])}>
+                Skip {formatDuration(untilTimer)} to the next timer
+              </button>
+            </div>
+          )}
+          {rejection && (
+            <Notice tone="danger">
+              {rejection.detail} ({rejection.code})
+            </Notice>
+          )}
+          <ErrorNotice error={simulate.error} />
+        </Card>
+        {run && instance && (
+          <Card title="Timeline">
+            <Timeline instance={instance} records={run.result.records} now={run.result.time_ms} />
+          </Card>
+        )}
+      </div>
+      <div className="stack">
+        <div className="diagram-frame">
+          <Diagram
+            definition={definition}
+            active={instance?.state}
+            path={pathOf(run?.result.records ?? [])}
+            label="Simulated state and path"
+          />
+        </div>
+        {instance && Object.keys(instance.context).length > 0 && (
+          <Card title="Context">
+            <Values values={instance.context} />
+          </Card>
+        )}
+      </div>
+    </div>
+  );
+}

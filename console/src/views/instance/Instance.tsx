@@ -1,0 +1,206 @@
+import { keepPreviousData, useQuery } from "@tanstack/react-query";
+import { CompactedError, type JsonObject, NotFoundError, type Schemas } from "quorate";
+import { useState } from "react";
+import { useNavigate } from "react-router";
+import { collect, useDefinition } from "../../api/queries";
+import { useClient, useRole } from "../../api/session";
+import { useWrite } from "../../api/writes";
+import {
+  DialogButtons,
+  EventForm,
+  Form,
+  type Proposal,
+  SubmitButton,
+} from "../../components/forms";
+import { useMachineName, useNow, useUrlState } from "../../components/hooks";
+import { ErrorNotice, Loaded, Notice } from "../../components/Notice";
+import { Age, Badge, Card, Dialog, Time } from "../../components/parts";
+import { Values } from "../../components/Values";
+import { Diagram } from "../../map";
+import { routes } from "../../routes";
+import { Explanation } from "./Explanation";
+import { pathOf, Timeline } from "./Timeline";
+
+type Current = Schemas["Instance"];
+
+/** The number of revisions that the timeline shows at first. */
+const REVISIONS = 100;
+const POLL_MS = 1500;
+
+export function Instance() {
+  const [machine, [{ id = "" }]] = [useMachineName(), useUrlState()];
+  return <InstanceView key={id} machine={machine} id={id} />;
+}
+
+function InstanceView({ machine, id }: { machine: string; id: string }) {
+  const client = useClient();
+  const [revisions, setRevisions] = useState(REVISIONS);
+  const query = useQuery({
+    queryKey: ["instance", machine, id, revisions],
+    async queryFn({ signal }) {
+      const instance = await client.get(machine, id, { signal });
+      const read = (from?: number) => collect(client.history(machine, id, { from, signal }));
+      const from = instance.revision > revisions ? instance.revision - revisions + 1 : undefined;
+      let hasEarlier = from !== undefined;
+      const records = await read(from).catch((error) => {
+        if (!(error instanceof CompactedError)) throw error;
+        hasEarlier = false;
+        return read();
+      });
+      // The instance may have moved on between the two reads.
+      const shown = records.filter(({ revision }) => revision <= instance.revision);
+      return { instance, records: shown, hasEarlier };
+    },
+    refetchInterval: (POLL_MS * revisions) / REVISIONS,
+    placeholderData: keepPreviousData,
+  });
+  const definition = useDefinition(machine, query.data?.instance.version).data?.definition;
+  const mayWrite = useRole("proposer", machine);
+  const [toDelete, setToDelete] = useState<Current>();
+  const now = useNow();
+  // Do not go on showing an instance that has been deleted.
+  const data = query.error instanceof NotFoundError ? undefined : query.data;
+
+  return (
+    <div className="page">
+      <Loaded query={{ ...query, data }}>
+        {({ instance, records, hasEarlier }) => (
+          <>
+            <header className="row spread">
+              <div>
+                <div className="row">
+                  <h2 className="title">{id}</h2>
+                  <span data-testid="state">
+                    <Badge tone={instance.final ? undefined : "accent"}>{instance.state}</Badge>
+                  </span>
+                </div>
+                <p className="hint">
+                  <Age ms={instance.since_ms ?? instance.changed_ms} /> in this state · created{" "}
+                  <Time ms={instance.created_ms} /> · revision {instance.revision} · version{" "}
+                  {instance.version}
+                </p>
+              </div>
+              {mayWrite && (
+                <button type="button" onClick={() => setToDelete(instance)}>
+                  Delete…
+                </button>
+              )}
+            </header>
+            <div className="columns">
+              <div className="stack">
+                <Card title="Events">
+                  {definition && <Events {...{ instance, definition, mayWrite }} />}
+                </Card>
+                <Card title="Timeline">
+                  <Timeline {...{ instance, records, now }} />
+                  {hasEarlier && (
+                    <button type="button" onClick={() => setRevisions(4 * revisions)}>
+                      Show earlier changes
+                    </button>
+                  )}
+                  {!hasEarlier && records[0]?.outcome !== "created" && (
+                    <p className="hint">Earlier changes are no longer kept.</p>
+                  )}
+                </Card>
+              </div>
+              <div className="stack">
+                <div className="diagram-frame">
+                  {definition && (
+                    <Diagram
+                      definition={definition}
+                      active={instance.state}
+                      path={pathOf(records)}
+                      label="Current state and path taken"
+                    />
+                  )}
+                </div>
+                {Object.keys(instance.context).length > 0 && (
+                  <Card title="Context">
+                    <Values values={instance.context} />
+                  </Card>
+                )}
+              </div>
+            </div>
+          </>
+        )}
+      </Loaded>
+      {toDelete && <DeleteDialog instance={toDelete} onClose={() => setToDelete(undefined)} />}
+    </div>
+  );
+}
+
+function Events(props: { instance: Current; definition: JsonObject; mayWrite: boolean }) {
+  const { machine, id, state, allowed, final } = props.instance;
+  const client = useClient();
+  // The state that the user saw when a proposal was first sent. A retry must have the same body.
+  const [seen] = useState(() => new Map<string, string>());
+  const propose = useWrite(["propose", machine, id], ({ event, data }: Proposal, identity) => {
+    const expect = { state: seen.get(identity.key) ?? state };
+    seen.set(identity.key, expect.state);
+    return client.propose(machine, id, event, { data, expect, explain: true, ...identity });
+  });
+  const result = propose.data;
+  return (
+    <>
+      {allowed.length === 0 ? (
+        <p className="hint">{final ? "This state is final." : "This state allows no event."}</p>
+      ) : props.mayWrite ? (
+        <EventForm
+          definition={props.definition}
+          allowed={allowed}
+          verb="Propose"
+          isPending={propose.isPending}
+          onSubmit={(proposal) => propose.mutate(proposal)}
+        />
+      ) : (
+        <p className="hint">Allowed: {allowed.join(", ")}. Proposing needs the role proposer.</p>
+      )}
+      <ErrorNotice error={propose.error} />
+      {result && (
+        <Notice tone="ok">
+          {result.outcome === "committed"
+            ? `Committed ${result.event}: ${result.from} → ${result.to}.`
+            : `${result.event} is ignored in ${result.state}.`}
+        </Notice>
+      )}
+      {result?.explain && <Explanation steps={result.explain} />}
+    </>
+  );
+}
+
+/** `instance` is as the user saw it. If it has changed since, the deletion is rejected. */
+function DeleteDialog({ instance, onClose }: { instance: Current; onClose: () => void }) {
+  const { machine, id, etag, state, final } = instance;
+  const [client, navigate] = [useClient(), useNavigate()];
+  const isOperator = useRole("operator", machine);
+  const remove = useWrite(["delete", machine, id, etag], (force: string | undefined, identity) =>
+    client.delete(machine, id, { force, etag, ...identity }),
+  );
+  const onSuccess = () => navigate(routes.instances(machine));
+  return (
+    <Dialog title={`Delete ${id}?`} onClose={onClose}>
+      <Form label="Delete" onSubmit={({ reason }) => remove.mutate(reason, { onSuccess })}>
+        <p>The instance and its history are deleted. This cannot be undone.</p>
+        {!final && (
+          <Notice tone="warn">
+            {state} is not a final state, so only an operator can delete it, with a reason.
+          </Notice>
+        )}
+        {!final && isOperator && (
+          <label>
+            Reason
+            <input name="reason" required autoComplete="off" />
+          </label>
+        )}
+        <ErrorNotice error={remove.error} />
+        <DialogButtons onClose={onClose}>
+          {(final || isOperator) && (
+            <SubmitButton isPending={remove.isPending} className="destructive">
+              Delete
+            </SubmitButton>
+          )}
+        </DialogButtons>
+      </Form>
+    </Dialog>
+  );
+}

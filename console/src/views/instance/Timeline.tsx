@@ -1,0 +1,150 @@
+import type { HistoryRecord, JsonObject, Schemas } from "quorate";
+import { Change } from "../../components/Change";
+import { Badge, Time } from "../../components/parts";
+import { Values } from "../../components/Values";
+import { formatDuration, formatValue } from "../../format";
+
+type Move = Extract<HistoryRecord, { to: string }>;
+
+const isMove = (record: HistoryRecord): record is Move =>
+  record.outcome !== "rejected" && "to" in record;
+
+/** The transitions of a history, for the diagram. */
+export const pathOf = (records: HistoryRecord[]) =>
+  records
+    .filter(isMove)
+    .filter(({ outcome }) => outcome !== "migrated")
+    .map((record) => ({ from: "from" in record ? record.from : undefined, to: record.to }));
+
+/** When a record happened, which for an imported one is before it was written. */
+const timeOf = (record: HistoryRecord) => record.original_time_ms ?? record.time_ms;
+
+/** The time from one transition to the next. */
+interface Stay {
+  move: Move;
+  start: number;
+  ms: number;
+  isOpen: boolean;
+}
+
+/** Leaves out the stay in a final state, which never ends. */
+function staysOf(records: HistoryRecord[], now: number, isFinal: boolean): Stay[] {
+  const moves = records.filter(isMove);
+  return moves.slice(0, isFinal ? -1 : undefined).map((move, index) => {
+    const [start, next] = [timeOf(move), moves[index + 1]];
+    return { move, start, ms: Math.max(0, (next ? timeOf(next) : now) - start), isOpen: !next };
+  });
+}
+
+/** One lane for each state, with a bar for each stay in it. */
+function Lanes({ stays }: { stays: Stay[] }) {
+  const start = Math.min(...stays.map((stay) => stay.start));
+  const span = Math.max(1, ...stays.map((stay) => stay.start + stay.ms - start));
+  const percent = (ms: number) => `${(100 * ms) / span}%`;
+  return (
+    <ul className="lanes" aria-label="Time in each state">
+      {[...Map.groupBy(stays, ({ move }) => move.to)].map(([state, own]) => (
+        <li key={state}>
+          <span className="break">{state}</span>
+          <span className="bar">
+            {own.map((stay) => (
+              <span
+                key={stay.move.revision}
+                className={stay.isOpen ? "open" : undefined}
+                style={{ left: percent(stay.start - start), width: percent(stay.ms) }}
+              />
+            ))}
+          </span>
+          <span className="number">{formatDuration(own.reduce((sum, { ms }) => sum + ms, 0))}</span>
+        </li>
+      ))}
+    </ul>
+  );
+}
+
+function ContextChanges({ before, after }: { before: JsonObject; after: JsonObject }) {
+  const [old, current] = [new Map(Object.entries(before)), new Map(Object.entries(after))];
+  const changed = [...new Set([...old.keys(), ...current.keys()])].filter(
+    (name) => JSON.stringify(old.get(name)) !== JSON.stringify(current.get(name)),
+  );
+  return (
+    <dl className="values">
+      {changed.map((name) => (
+        <div key={name}>
+          <dt>ctx.{name}</dt>
+          <dd>
+            {old.has(name) && <del>{formatValue(old.get(name))}</del>}{" "}
+            {current.has(name) && <ins>{formatValue(current.get(name))}</ins>}
+          </dd>
+        </div>
+      ))}
+    </dl>
+  );
+}
+
+/** A history, newest first, below the timers that are pending at `now`. */
+export function Timeline(props: {
+  instance: Pick<Schemas["Instance"], "final" | "timers">;
+  records: HistoryRecord[];
+  now: number;
+}) {
+  const { instance, records, now } = props;
+  const stays = staysOf(records, now, instance.final);
+  const stayAfter = new Map<HistoryRecord, Stay>(stays.map((stay) => [stay.move, stay]));
+  const timers = (instance.timers ?? []).toSorted((a, b) => b.deadline_ms - a.deadline_ms);
+
+  // Unknown before the first record, unless that is the creation.
+  let context: JsonObject | undefined = records[0]?.outcome === "created" ? {} : undefined;
+  const items = records.map((record, index) => {
+    const [before, stay] = [context, stayAfter.get(record)];
+    context = record.context ?? context;
+    return (
+      // biome-ignore lint/suspicious/noArrayIndexKey: rejections in one entry differ in nothing else
+      <li key={index} className={record.outcome}>
+        <div className="row spread">
+          <span className="break">
+            <Change record={record} />
+          </span>
+          <span className="hint">
+            <Time ms={timeOf(record)} />
+          </span>
+        </div>
+        <p className="hint">
+          {[
+            record.actor && `by ${record.actor}`,
+            record.signed && "signed",
+            record.original_time_ms != null && "imported",
+            record.outcome !== "rejected" && `revision ${record.revision}`,
+            stay && `${formatDuration(stay.ms)} in ${stay.move.to}${stay.isOpen ? " so far" : ""}`,
+          ]
+            .filter(Boolean)
+            .join(" · ")}
+        </p>
+        {record.data && <Values values={record.data} />}
+        {before && record.context && <ContextChanges before={before} after={record.context} />}
+      </li>
+    );
+  });
+
+  return (
+    <>
+      {stays.length > 0 && <Lanes stays={stays} />}
+      <ol className="timeline" aria-label="History">
+        {timers.map(({ name, state, deadline_ms }) => (
+          <li key={`${state} ${name}`} className="pending">
+            <div className="row spread">
+              <span className="break">
+                <Badge tone="warn">timer {name}</Badge>{" "}
+                {deadline_ms > now ? `fires in ${formatDuration(deadline_ms - now)}` : "is due"}
+              </span>
+              <span className="hint">
+                <Time ms={deadline_ms} />
+              </span>
+            </div>
+          </li>
+        ))}
+        {items.reverse()}
+      </ol>
+    </>
+  );
+}

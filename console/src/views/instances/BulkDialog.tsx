@@ -1,0 +1,209 @@
+import { useMutation } from "@tanstack/react-query";
+import type { JsonObject, Schemas } from "quorate";
+import { useEffect, useRef, useState } from "react";
+import { Link } from "react-router";
+import { eventNames } from "../../api/fields";
+import { useClient, useRole } from "../../api/session";
+import { DialogButtons, EventInputs, Form, readEvent, SubmitButton } from "../../components/forms";
+import { ErrorNotice, Notice } from "../../components/Notice";
+import { Dialog } from "../../components/parts";
+import { formatCount, plural } from "../../format";
+import { toChart } from "../../map";
+import { routes } from "../../routes";
+import { describeFilter, type Filter } from "./filter";
+
+const MAX_REJECTIONS = 10;
+/** These cannot be event names. */
+const [FORCE, DELETE] = [":force", ":delete"];
+
+/** A dry run or a run, as far as it has come. */
+interface Run {
+  request: Schemas["Bulk"];
+  /**
+   * The cursor from before the dry run. The run starts there too, so it leaves out instances that
+   * were created or changed after the user's preview began.
+   */
+  start?: string;
+  isDry: boolean;
+  isDone: boolean;
+  counts: Schemas["BulkCounts"];
+  rejections: Schemas["BulkRejection"][];
+}
+
+/** Applies one action to all instances that match a filter, after a dry run and a confirmation. */
+export function BulkDialog(props: {
+  machine: string;
+  definition: JsonObject;
+  filter: Filter;
+  onClose: () => void;
+}) {
+  const { machine, filter, onClose } = props;
+  const client = useClient();
+  const [run, setRun] = useState<Run>();
+  const stop = useRef(false);
+  useEffect(() => {
+    stop.current = false;
+    return () => void (stop.current = true);
+  }, []);
+
+  const steps = useMutation({
+    async mutationFn({ request, start, isDry }: Pick<Run, "request" | "start" | "isDry">) {
+      stop.current = false;
+      if (isDry) {
+        const first = await client.bulkStep(machine, { ...request, dry_run: true, limit: 0 });
+        start = first.cursor ?? undefined;
+      }
+      const counts = { scanned: 0, matched: 0, committed: 0, ignored: 0, rejected: 0 };
+      let rejections: Run["rejections"] = [];
+      for (let cursor = start; ; ) {
+        setRun({ request, start, isDry, isDone: !cursor, counts: { ...counts }, rejections });
+        if (!cursor || stop.current) return;
+        const step = await client.bulkStep(machine, { ...request, dry_run: isDry, cursor });
+        for (const name of Object.keys(counts) as (keyof typeof counts)[]) {
+          counts[name] += step[name];
+        }
+        rejections = [...rejections, ...step.rejections].slice(0, MAX_REJECTIONS);
+        cursor = step.cursor ?? undefined;
+      }
+    },
+  });
+
+  const scope = describeFilter(filter);
+  const isConfirming = run?.isDry && run.isDone && run.counts.committed > 0;
+  return (
+    <Dialog title="Bulk action" onClose={onClose}>
+      <p className="break">
+        Applies to <b>all</b> instances of {machine} {scope}, also those that are not shown.
+      </p>
+      <div hidden={run !== undefined}>
+        <ActionForm
+          {...props}
+          isPending={steps.isPending}
+          onSubmit={(action) =>
+            steps.mutate({ request: { ...filter, ...action, all: !scope }, isDry: true })
+          }
+        />
+      </div>
+      {run && <Progress machine={machine} run={run} isRunning={steps.isPending} />}
+      <ErrorNotice error={steps.error} />
+      {run && (
+        <Form
+          label="Confirm"
+          className="row end"
+          onSubmit={() => steps.isPending || steps.mutate({ ...run, isDry: false })}
+        >
+          <button
+            type="button"
+            // biome-ignore lint/a11y/noAutofocus: the focused form has just been hidden
+            autoFocus
+            onClick={() => {
+              if (steps.isPending) stop.current = true;
+              else if (run.isDry) setRun(undefined);
+              else onClose();
+            }}
+          >
+            {steps.isPending ? "Stop" : run.isDry ? "Back" : "Close"}
+          </button>
+          {isConfirming && (
+            <SubmitButton isPending={steps.isPending} className="destructive">
+              {run.request.delete ? "Delete" : "Change"} {plural(run.counts.committed, "instance")}
+            </SubmitButton>
+          )}
+        </Form>
+      )}
+    </Dialog>
+  );
+}
+
+function ActionForm(props: {
+  machine: string;
+  definition: JsonObject;
+  isPending: boolean;
+  onSubmit: (action: Schemas["Bulk"]) => void;
+  onClose: () => void;
+}) {
+  const { definition } = props;
+  const isOperator = useRole("operator", props.machine);
+  const [action, setAction] = useState("");
+  function read(values: Record<string, string>): Schemas["Bulk"] {
+    const force = values.reason || undefined;
+    if (action === DELETE) return { delete: true, force };
+    return action === FORCE ? { to: values.to, force } : readEvent(definition, values);
+  }
+  return (
+    <Form label="Action" onSubmit={(values) => props.onSubmit(read(values))}>
+      <label>
+        Action
+        <select required value={action} onChange={(event) => setAction(event.target.value)}>
+          <option value="" />
+          {eventNames(definition).map((event) => (
+            <option key={event} value={event}>
+              Propose {event}
+            </option>
+          ))}
+          {isOperator && <option value={FORCE}>Force a state</option>}
+          <option value={DELETE}>Delete</option>
+        </select>
+      </label>
+      {action && !action.startsWith(":") && (
+        <EventInputs key={action} definition={definition} event={action} />
+      )}
+      {action === FORCE && (
+        <label>
+          Target state
+          <select name="to">
+            {toChart(definition).states.map(({ path }) => (
+              <option key={path}>{path}</option>
+            ))}
+          </select>
+        </label>
+      )}
+      {isOperator && action.startsWith(":") && (
+        <label>
+          Reason{action === DELETE && " (only to delete instances that are not in a final state)"}
+          <input name="reason" required={action === FORCE} autoComplete="off" />
+        </label>
+      )}
+      <DialogButtons onClose={props.onClose}>
+        <SubmitButton isPending={props.isPending}>Dry run</SubmitButton>
+      </DialogButtons>
+    </Form>
+  );
+}
+
+function Progress({ machine, run, isRunning }: { machine: string; run: Run; isRunning: boolean }) {
+  const { request, isDry, isDone, counts } = run;
+  const action = request.delete ? "delete" : request.to ? `force ${request.to}` : request.event;
+  const stage = isDone ? "finished" : isRunning ? "running" : "stopped before the end";
+  const be = isDry ? "would be " : "";
+  return (
+    <>
+      <Notice tone={isDry ? "accent" : isDone ? "ok" : "warn"}>
+        <b>
+          {isDry ? "Dry run" : "Run"} of “{action}” {stage}.
+        </b>{" "}
+        {formatCount(counts.matched)} matched: {formatCount(counts.committed)} {be}
+        {request.delete ? "deleted" : "changed"}, {formatCount(counts.ignored)} {be}ignored,{" "}
+        {formatCount(counts.rejected)} {be}rejected.
+        {!isDone && ` ${formatCount(counts.scanned)} examined.`}
+      </Notice>
+      {run.rejections.length > 0 && (
+        <>
+          <h3>{counts.rejected > run.rejections.length ? "Some rejections" : "Rejections"}</h3>
+          <ul className="plain">
+            {run.rejections.map(({ id, detail }) => (
+              <li key={id}>
+                <Link to={routes.instance(machine, id)}>{id}</Link>: {detail}
+              </li>
+            ))}
+          </ul>
+        </>
+      )}
+      {isDry && isDone && counts.committed > 0 && (
+        <p className="hint">
+          This cannot be undone. Instances that have changed since the dry run are left out.
+        </p>
+      )}
+    </>
+  );
+}

@@ -1,0 +1,45 @@
+import type { JsonObject } from "quorate";
+import { useNavigate } from "react-router";
+import { contextFields } from "../../api/fields";
+import { useClient } from "../../api/session";
+import { useWrite } from "../../api/writes";
+import { DialogButtons, FieldInputs, Form, readFields, SubmitButton } from "../../components/forms";
+import { ErrorNotice } from "../../components/Notice";
+import { Dialog } from "../../components/parts";
+import { routes } from "../../routes";
+
+export function CreateDialog(props: {
+  machine: string;
+  definition: JsonObject;
+  onClose: () => void;
+}) {
+  const { machine, onClose } = props;
+  const [client, navigate] = [useClient(), useNavigate()];
+  const fields = contextFields(props.definition);
+  const create = useWrite(["create", machine], (input: JsonObject, identity) =>
+    client.create(machine, { ...input, ...identity }),
+  );
+  return (
+    <Dialog title={`Create an instance of ${machine}`} onClose={onClose}>
+      <Form
+        label="Create"
+        onSubmit={(values) =>
+          create.mutate(
+            { id: values.id || undefined, context: readFields(fields, values) },
+            { onSuccess: ({ id }) => navigate(routes.instance(machine, id)) },
+          )
+        }
+      >
+        <label>
+          Id
+          <input name="id" placeholder="generated if empty" autoComplete="off" />
+        </label>
+        <FieldInputs fields={fields} />
+        <ErrorNotice error={create.error} />
+        <DialogButtons onClose={onClose}>
+          <SubmitButton isPending={create.isPending}>Create</SubmitButton>
+        </DialogButtons>
+      </Form>
+    </Dialog>
+  );
+}

@@ -1,0 +1,261 @@
+import { useInfiniteQuery } from "@tanstack/react-query";
+import { Plus, RefreshCw, Search } from "lucide-react";
+import type { Client, JsonObject, Schemas } from "quorate";
+import { useState } from "react";
+import { Link } from "react-router";
+import { contextFields } from "../../api/fields";
+import { useDefinition } from "../../api/queries";
+import { useClient, useRole } from "../../api/session";
+import { Form } from "../../components/forms";
+import { useMachineName, useUrlState } from "../../components/hooks";
+import { Empty, ErrorNotice, Loaded } from "../../components/Notice";
+import { Age, Badge, Card, Table, Time } from "../../components/parts";
+import { formatCount, formatValue, plural } from "../../format";
+import { toChart } from "../../map";
+import { routes } from "../../routes";
+import { BulkDialog } from "./BulkDialog";
+import { CreateDialog } from "./CreateDialog";
+import { FILTERS, type Filter, readFilter } from "./filter";
+
+const PAGE_SIZE = 50;
+const DEFAULT_COLUMNS = 4;
+/** How long one search follows empty pages before it asks the user whether to go on. */
+const SCAN_MS = 2000;
+
+export function Instances() {
+  return (
+    <div className="page">
+      <Loaded query={useDefinition(useMachineName())}>
+        {({ machine, definition }) => <InstanceSearch machine={machine} definition={definition} />}
+      </Loaded>
+    </div>
+  );
+}
+
+/** Reads pages until one has instances. The server ends a page after a bounded scan. */
+async function nextMatches(
+  client: Client,
+  machine: string,
+  options: Filter & { cursor?: string; signal: AbortSignal },
+) {
+  const deadline = performance.now() + SCAN_MS;
+  for (let { cursor } = options; ; ) {
+    const request = { ...options, cursor, context: true, pageSize: PAGE_SIZE };
+    const page = await client.listPage(machine, request);
+    if (page.instances.length || !page.cursor || performance.now() > deadline) return page;
+    cursor = page.cursor;
+  }
+}
+
+function InstanceSearch({ machine, definition }: { machine: string; definition: JsonObject }) {
+  const client = useClient();
+  const [url, update] = useUrlState();
+  const filter = readFilter(url);
+  const mayWrite = useRole("proposer", machine);
+  const [dialog, setDialog] = useState<"bulk" | "create">();
+  const query = useInfiniteQuery({
+    queryKey: ["instances", machine, filter],
+    queryFn: ({ pageParam: cursor, signal }) =>
+      nextMatches(client, machine, { ...filter, cursor, signal }),
+    initialPageParam: undefined as string | undefined,
+    getNextPageParam: (page) => page.cursor ?? undefined,
+    refetchOnWindowFocus: false,
+    gcTime: 0,
+  });
+  const instances = query.data?.pages.flatMap((page) => page.instances) ?? [];
+  const fields = Object.keys(contextFields(definition));
+  // A lone comma stands for no columns, because an empty parameter means the default.
+  const chosen = url.columns?.split(",") ?? fields.slice(0, DEFAULT_COLUMNS);
+  const columns = fields.filter((field) => chosen.includes(field));
+  const toggle = (field: string) => {
+    const next = fields.filter((one) => columns.includes(one) !== (one === field));
+    update({ columns: next.join(",") || "," }, { replace: true });
+  };
+  const found = query.hasNextPage
+    ? `First ${formatCount(instances.length)} matches`
+    : plural(instances.length, "instance");
+
+  return (
+    <>
+      <FilterForm
+        key={JSON.stringify(filter)}
+        definition={definition}
+        filter={filter}
+        onSubmit={(values) =>
+          FILTERS.every((name) => (values[name] || undefined) === filter[name])
+            ? void query.refetch()
+            : update(values)
+        }
+      />
+      <Card
+        title={query.data ? found : "Instances"}
+        actions={
+          <>
+            <button type="button" onClick={() => query.refetch()}>
+              <RefreshCw /> Refresh
+            </button>
+            {mayWrite && (
+              <>
+                <button type="button" disabled={!query.data} onClick={() => setDialog("bulk")}>
+                  Bulk action…
+                </button>
+                <button type="button" onClick={() => setDialog("create")}>
+                  <Plus /> Create…
+                </button>
+              </>
+            )}
+          </>
+        }
+      >
+        {fields.length > 0 && (
+          <details>
+            <summary>Columns</summary>
+            <div className="row">
+              {fields.map((field) => (
+                <label key={field} className="inline">
+                  <input
+                    type="checkbox"
+                    checked={columns.includes(field)}
+                    onChange={() => toggle(field)}
+                  />
+                  {field}
+                </label>
+              ))}
+            </div>
+          </details>
+        )}
+        <ErrorNotice error={query.error} />
+        {query.isPending && <p className="empty loading">Searching…</p>}
+        {instances.length > 0 && <Results {...{ machine, definition, instances, columns }} />}
+        {query.data && instances.length === 0 && (
+          <Empty>{query.hasNextPage ? "No match so far." : "No instance matches."}</Empty>
+        )}
+        {query.hasNextPage && (
+          <button type="button" onClick={() => query.isFetching || query.fetchNextPage()}>
+            {query.isFetching ? "Searching…" : instances.length ? "Show more" : "Search further"}
+          </button>
+        )}
+      </Card>
+      {dialog === "bulk" && (
+        <BulkDialog
+          key={JSON.stringify(filter)}
+          {...{ machine, definition, filter }}
+          onClose={() => {
+            setDialog(undefined);
+            void query.refetch();
+          }}
+        />
+      )}
+      {dialog === "create" && (
+        <CreateDialog {...{ machine, definition }} onClose={() => setDialog(undefined)} />
+      )}
+    </>
+  );
+}
+
+/** The control that submitted the form. It gets the focus again in the form of the new filter. */
+let hadFocus: string | undefined;
+
+function FilterForm(props: {
+  definition: JsonObject;
+  filter: Filter;
+  onSubmit: (values: Record<string, string>) => void;
+}) {
+  const { filter } = props;
+  const states = new Set(toChart(props.definition).states.map(({ path }) => path));
+  // A state of an older version.
+  if (filter.state) states.add(filter.state);
+  const named = (name: (typeof FILTERS)[number] | "search") => ({
+    name: name === "search" ? undefined : name,
+    id: `filter-${name}`,
+    ref(element: HTMLElement | null) {
+      if (!element || element.id !== hadFocus) return;
+      element.focus();
+      hadFocus = undefined;
+    },
+  });
+  return (
+    <Form
+      label="Search"
+      className="row fields"
+      onSubmit={(values) => {
+        hadFocus = document.activeElement?.id;
+        props.onSubmit(values);
+      }}
+    >
+      <label>
+        Id starts with
+        <input {...named("prefix")} defaultValue={filter.prefix} autoComplete="off" />
+      </label>
+      <label>
+        State
+        <select
+          {...named("state")}
+          defaultValue={filter.state}
+          onChange={(event) => event.target.form?.requestSubmit()}
+        >
+          <option value="">Any</option>
+          {[...states].map((state) => (
+            <option key={state}>{state}</option>
+          ))}
+        </select>
+      </label>
+      <label>
+        In that state for at least
+        <input
+          {...named("older_than")}
+          defaultValue={filter.older_than}
+          placeholder="15m, 2h, 3d"
+        />
+      </label>
+      <label className="wide">
+        Where
+        <input
+          {...named("where")}
+          className="mono"
+          defaultValue={filter.where}
+          placeholder='ctx.field == "value"'
+          spellCheck={false}
+        />
+      </label>
+      <button {...named("search")} type="submit" className="primary">
+        <Search /> Search
+      </button>
+    </Form>
+  );
+}
+
+function Results(props: {
+  machine: string;
+  definition: JsonObject;
+  instances: Schemas["InstanceSummary"][];
+  columns: string[];
+}) {
+  const finals = new Set(toChart(props.definition).states.flatMap((s) => (s.final ? s.path : [])));
+  const columns = ["Id", "State", "#Time in state", ...props.columns, "Last change"];
+  return (
+    <Table label="Instances" columns={columns}>
+      {props.instances.map(({ id, etag, state, since_ms, changed_ms, context }) => (
+        <tr key={id + etag}>
+          <td className="clip" title={id}>
+            <Link to={routes.instance(props.machine, id)}>{id}</Link>
+          </td>
+          <td>
+            <Badge tone={finals.has(state) ? undefined : "accent"}>{state}</Badge>
+          </td>
+          <td className="number">
+            <Age ms={since_ms ?? changed_ms} />
+          </td>
+          {props.columns.map((field) => (
+            <td key={field} className="clip">
+              {context && Object.hasOwn(context, field) && formatValue(context[field])}
+            </td>
+          ))}
+          <td className="hint">
+            <Time ms={changed_ms} />
+          </td>
+        </tr>
+      ))}
+    </Table>
+  );
+}

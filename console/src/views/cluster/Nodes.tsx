@@ -54,7 +54,6 @@ export function Nodes({ status }: { status?: Schemas["ClusterStatus"] }) {
                     <div className="row">
                       {ACTIONS[state]?.map((action, index) => (
                         <button
-                          // biome-ignore lint/suspicious/noArrayIndexKey: Start takes the focus of Kill
                           key={index}
                           type="button"
                           aria-label={`${LABELS[action]} node ${id}`}

@@ -79,7 +79,6 @@ function highlight(source: string) {
   return source.split(/(^\[.+\]$|"(?:[^"\\\n]|\\.)*")/m).map((part, index) => {
     if (index % 2 === 0) return part;
     return (
-      // biome-ignore lint/suspicious/noArrayIndexKey: the parts have no other identity
       <span key={index} className={part.startsWith("[") ? "table" : "string"}>
         {part}
       </span>
@@ -103,7 +102,6 @@ function Diff(props: { shown: Schemas["MachineDefinition"]; against: number; syn
                   lines.splice(CONTEXT_LINES, lines.length - 2 * CONTEXT_LINES, "⋯");
                 }
                 const Tag = added ? "ins" : removed ? "del" : "span";
-                // biome-ignore lint/suspicious/noArrayIndexKey: the parts have no other identity
                 return <Tag key={index}>{lines.map((line) => `${sign} ${line}\n`).join("")}</Tag>;
               })}
             </pre>

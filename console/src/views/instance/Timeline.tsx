@@ -99,7 +99,6 @@ export function Timeline(props: {
     const [before, stay] = [context, stayAfter.get(record)];
     context = record.context ?? context;
     return (
-      // biome-ignore lint/suspicious/noArrayIndexKey: rejections in one entry differ in nothing else
       <li key={index} className={record.outcome}>
         <div className="row spread">
           <span className="break">

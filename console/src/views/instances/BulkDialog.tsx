@@ -43,7 +43,9 @@ export function BulkDialog(props: {
   const stop = useRef(false);
   useEffect(() => {
     stop.current = false;
-    return () => void (stop.current = true);
+    return () => {
+      stop.current = true;
+    };
   }, []);
 
   const steps = useMutation({

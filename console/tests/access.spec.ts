@@ -1,0 +1,47 @@
+import { join } from "node:path";
+import { routes } from "../src/routes";
+import { expect, expectAccessible, ROOT, startCluster, test } from "./support";
+
+test("a read-only token shows its machines, and no way to change them", async ({ page }) => {
+  const cluster = await startCluster(1, "--tls");
+  try {
+    await cluster.run("token", "create", "dev", "--role=operator", "--certificate");
+    const created = await cluster.run("token", "create", "ann", "--role=reader:life", "-o", "json");
+    const { token } = JSON.parse(created);
+    await cluster.run("apply", join(ROOT, "clients/typescript/examples/jobs.toml"));
+    await cluster.run("create", "lifecycle/1");
+
+    const signIn = async (token: string) => {
+      await page.getByLabel("Token").fill(token);
+      await page.keyboard.press("Enter");
+    };
+    await page.goto(cluster.url(routes.instance("lifecycle", "1")));
+    await signIn("not-a-token");
+    await expect(page.getByRole("alert")).toContainText("unauthenticated");
+    await expectAccessible(page);
+    await signIn(token);
+    await expect(page.getByText("Proposing needs the role proposer.")).toBeVisible();
+    await expect(page.getByRole("button", { name: /^(start|Delete…)$/ })).toHaveCount(0);
+    const navigation = page.getByRole("navigation", { name: "Main" }).getByRole("link");
+    await expect(navigation).toHaveText(["Quorate", "Machines", /^lifecycle/, "Feed", "Cluster"]);
+
+    await page.getByRole("link", { name: "Instances" }).click();
+    await expect(page.getByRole("heading", { name: "1 instance" })).toBeVisible();
+    await expect(page.getByRole("button", { name: /Bulk|Create/ })).toHaveCount(0);
+    await page.getByRole("link", { name: "Feed" }).click();
+    await expect(page.locator("td a").first()).toHaveText("lifecycle/1");
+    await expect(page.getByRole("table")).not.toContainText("jobs");
+    for (const route of [routes.instances("jobs"), routes.webhooks]) {
+      await page.goto(cluster.url(route));
+      await expect(page.getByRole("alert")).toContainText("forbidden");
+    }
+    await page.goto(cluster.url(routes.cluster));
+    await expect(page.getByText("1 of 1")).toBeVisible();
+    await expect(page.getByRole("button", { name: /Kill|write load/ })).toHaveCount(0);
+
+    await cluster.run("token", "revoke", "ann");
+    await expect(page.getByRole("heading", { name: "Sign in to Quorate" })).toBeVisible();
+  } finally {
+    await cluster.stop();
+  }
+});

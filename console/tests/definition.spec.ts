@@ -1,0 +1,40 @@
+import { routes } from "../src/routes";
+import { expect, test } from "./support";
+import { orderDefinition, orders } from "./support/order";
+
+test("two versions are compared, and the instances are migrated", async ({ page, cluster }) => {
+  const machine = await orders(cluster, "a", "b");
+  await cluster.client.apply(machine, orderDefinition(machine, 2));
+  await page.goto(cluster.url(routes.definition(machine)));
+
+  // The source that is shown is the same definition for the server.
+  const source = await page.getByRole("region", { name: "Text of the definition" }).textContent();
+  expect(source).toContain("[states.New]");
+  expect((await cluster.client.apply(machine, source ?? "")).created).toBe(false);
+
+  await page.getByLabel("Changes since").selectOption("1");
+  await expect(page.locator("del")).toHaveText(["- version = 1", '- timeout = "2h"']);
+  await expect(page.locator("ins")).toHaveText(["+ version = 2", '+ timeout = "3h"']);
+
+  await expect(page.getByText("0 of 2 instances have version 2.")).toBeVisible();
+  await page.getByRole("button", { name: "Migrate to version 2…" }).click();
+  await page.getByRole("button", { name: "Migrate", exact: true }).click();
+  await expect(page.getByText("All instances have version 2.")).toBeVisible();
+  expect((await cluster.client.get(machine, "b")).version).toBe(2);
+});
+
+test("the simulator runs guards and timers, and writes nothing", async ({ page, cluster }) => {
+  const machine = await orders(cluster);
+  const click = (name: string) => page.getByRole("button", { name, exact: true }).click();
+  await page.goto(cluster.url(routes.simulator(machine)));
+  await click("Start");
+  await click("pay");
+  await page.getByLabel("cents").fill("2");
+  await click("Send pay");
+  await expect(page.getByRole("alert")).toContainText("guard_failed");
+  await click("Skip 2 h to the next timer");
+  await expect(page.getByTestId("state")).toHaveText("Cancelled");
+  await click("Undo");
+  await expect(page.getByTestId("state")).toHaveText("New");
+  expect((await cluster.client.count(machine)).total).toBe(0);
+});

@@ -1,0 +1,210 @@
+import type { Locator, Page } from "@playwright/test";
+import { routes } from "../src/routes";
+import { expect, expectAccessible, test } from "./support";
+import { numbered, orders } from "./support/order";
+
+const ids = (page: Page) => page.getByRole("region", { name: "Instances" }).locator("td a");
+const button = (page: Page, name: string) => page.getByRole("button", { name, exact: true });
+
+test("a search is kept in the URL, and an instance opens by URL", async ({ page, cluster }) => {
+  const machine = await orders(cluster, ...numbered("a", 60), ...numbered("b", 6));
+  await cluster.client.propose(machine, "b000", "cancel");
+  await page.goto(cluster.url(routes.instances(machine)));
+  await expect(ids(page)).toHaveCount(50);
+  await button(page, "Show more").click();
+  await expect(ids(page)).toHaveCount(66);
+
+  await page.getByLabel("Id starts with").fill("b");
+  await page.getByLabel("Where").fill('ctx.customer == "c0"');
+  await page.keyboard.press("Enter");
+  await expect(ids(page)).toHaveText(["b000", "b003"]);
+  await page.getByRole("combobox", { name: "State" }).selectOption("New");
+  await page.getByText("Columns").click();
+  await page.getByRole("checkbox", { name: "cents" }).click();
+  await expect(page).toHaveURL(/columns=/);
+  await page.reload();
+  await expect(ids(page)).toHaveText(["b003"]);
+  await expect(page.getByRole("columnheader", { name: "customer" })).toBeVisible();
+  await expect(page.getByRole("columnheader", { name: "cents" })).toBeHidden();
+
+  await page.getByLabel("for at least").fill("1h");
+  await page.keyboard.press("Enter");
+  await expect(page.getByText("No instance matches.")).toBeVisible();
+  await page.goBack();
+  await expect(page.getByLabel("for at least")).toHaveValue("");
+  await ids(page).click();
+  await page.reload();
+  await expect(page.getByRole("heading", { name: "b003" })).toBeVisible();
+
+  await page.goto(cluster.url(routes.instances(machine, { where: "ctx.nope == 1" })));
+  await expect(page.getByRole("alert")).toContainText("nope");
+});
+
+test("proposals show their outcome, their steps and the timeline", async ({ page, cluster }) => {
+  const machine = await orders(cluster, "7");
+  await page.goto(cluster.url(routes.instance(machine, "7")));
+  const history = page.getByRole("list", { name: "History" }).getByRole("listitem");
+  await expect(history.first()).toContainText("fires in 2 h");
+
+  await button(page, "pay").click();
+  await page.getByLabel("cents").fill("1");
+  await button(page, "Propose pay").click();
+  await expect(page.getByRole("alert")).toContainText("guard_failed");
+  await page.getByLabel("cents").fill("500");
+  await button(page, "Propose pay").click();
+  await expect(page.getByTestId("state")).toHaveText("Paid");
+  await expect(page.getByRole("list", { name: "Steps of the proposal" })).toContainText(
+    /Node 1 appended entry \d+:\d+[\d.,]+ ms/,
+  );
+
+  await cluster.client.propose(machine, "7", "ship", { data: { tracking: "T9" }, actor: "ann" });
+  await expect(history).toHaveText([
+    /ship Paid → Shipped.*by ann.*ctx\.tracking T9/,
+    /pay New → Paid.* in Paid.*cents500/,
+    /rejected pay in New: guard_failed/,
+    /created in New.*ctx\.customer c0/,
+  ]);
+});
+
+test("the timeline of an imported instance uses the original times", async ({ page, cluster }) => {
+  const [machine, start, { client }] = [await orders(cluster), Date.UTC(2020, 0, 1), cluster];
+  await client.create(machine, { id: "old", context: { customer: "c" }, original_time_ms: start });
+  await client.propose(machine, "old", "cancel", { original_time_ms: start + 3 * 86_400_000 });
+  await page.goto(cluster.url(routes.instance(machine, "old")));
+  await expect(page.getByRole("list", { name: "Time in each state" })).toHaveText("New3 d");
+});
+
+test("a proposal whose response was lost is applied once", async ({ page, cluster }) => {
+  const definition = { format: 1, machine: "counter", version: 1, initial: "On" };
+  await cluster.client.apply("counter", { ...definition, states: { On: { on: { add: "On" } } } });
+  await cluster.client.create("counter", { id: "1" });
+  await page.goto(cluster.url(routes.instance("counter", "1")));
+  await page.route("**/proposals*", async (route) => {
+    await route.fetch();
+    await route.abort();
+  });
+  await button(page, "add").click();
+  await button(page, "Propose add").click();
+  await expect(page.getByRole("alert")).toContainText("may have been applied");
+  await page.unrouteAll({ behavior: "wait" });
+  await button(page, "Propose add").dblclick();
+  await expect(page.getByText("Committed add")).toBeVisible();
+  expect((await cluster.client.get("counter", "1")).revision).toBe(2);
+});
+
+test("a bulk action changes only what its dry run has counted", async ({ page, cluster }) => {
+  const [machine, { client }] = [
+    await orders(cluster, ...numbered("a", 20), ...numbered("b", 5)),
+    cluster,
+  ];
+  await client.propose(machine, "a001", "pay", { data: { cents: 500 } });
+  await page.goto(cluster.url(routes.instances(machine, { prefix: "a" })));
+  await button(page, "Bulk action…").click();
+  await page.getByRole("combobox", { name: "Action" }).selectOption("cancel");
+  await button(page, "Dry run").click();
+  const dialog = page.getByRole("dialog");
+  await expect(dialog).toContainText(
+    "19 would be changed, 0 would be ignored, 1 would be rejected",
+  );
+  await expect(dialog.getByRole("link")).toHaveText("a001");
+  await expectAccessible(page);
+  expect((await client.count(machine)).states.New).toBe(24);
+
+  await client.create(machine, { id: "a999", context: { customer: "late" } });
+  await button(page, "Change 19 instances").click();
+  await expect(dialog).toContainText("Run of “cancel” finished. 20 matched: 19 changed");
+  expect((await client.count(machine)).states).toMatchObject({ New: 6, Paid: 1, Cancelled: 19 });
+});
+
+test("a deletion is refused if the instance changes meanwhile", async ({ page, cluster }) => {
+  const machine = await orders(cluster, "1");
+  await page.goto(cluster.url(routes.instance(machine, "1")));
+  const remove = async (meanwhile?: () => Promise<unknown>) => {
+    await button(page, "Delete…").click();
+    await page.getByLabel("Reason").fill("a duplicate");
+    await meanwhile?.();
+    await button(page, "Delete").click();
+  };
+  await remove(() => cluster.client.propose(machine, "1", "pay", { data: { cents: 500 } }));
+  await expect(page.getByRole("alert")).toContainText("conflict");
+  await page.keyboard.press("Escape");
+  await expect(page.getByTestId("state")).toHaveText("Paid");
+  await remove();
+  await expect(page.getByText("No instance matches.")).toBeVisible();
+});
+
+test("markup and URL syntax in ids and contexts are only text", async ({ page, cluster }) => {
+  const markup = "<img src=x onerror=alert(1)><b id=injected>";
+  const hostile = [markup, "a/b?c#d&e=%2F+%", '"); --', "__proto__", "w".repeat(200)].sort();
+  const machine = await orders(cluster);
+  for (const id of hostile) {
+    await cluster.client.create(machine, { id, context: { customer: markup }, actor: markup });
+  }
+  const expectHarmless = async () => {
+    await expect(page.getByText(markup).first()).toBeVisible();
+    await expect(page.locator("main img, #injected")).toHaveCount(0);
+    expect(await page.locator("main").evaluate((e) => e.scrollWidth - e.clientWidth)).toBe(0);
+  };
+  await page.goto(cluster.url(routes.instances(machine)));
+  await expect(ids(page)).toHaveText(hostile);
+  await expectHarmless();
+  for (const [index, id] of hostile.entries()) {
+    await ids(page).nth(index).click();
+    await expect(page.getByRole("heading", { name: id })).toBeVisible();
+    await expectHarmless();
+    await page.goBack();
+  }
+  await page.goto(cluster.url(routes.feed({ machine })));
+  await expectHarmless();
+});
+
+test("an instance is created with a 64-bit integer, which stays exact", async ({
+  page,
+  cluster,
+}) => {
+  const machine = await orders(cluster);
+  await page.goto(cluster.url(routes.instances(machine)));
+  await button(page, "Create…").click();
+  await page.getByRole("textbox", { name: "cents" }).fill("9007199254740993");
+  await button(page, "Create").click();
+  await expect(page.getByRole("region", { name: "Context" })).toContainText("9007199254740993");
+});
+
+test("searching, proposing and a bulk action need only the keyboard", async ({ page, cluster }) => {
+  const machine = await orders(cluster, "a", "b", "c");
+  const { keyboard } = page;
+  async function tabTo(target: Locator) {
+    await expect(target).toBeEnabled();
+    for (let presses = 0; presses < 80; presses++) {
+      if (await target.evaluate((element) => element === document.activeElement)) return;
+      await keyboard.press("Tab");
+    }
+    throw new Error(`Tab does not reach ${target}`);
+  }
+  async function activate(target: Locator) {
+    await tabTo(target);
+    await keyboard.press("Enter");
+  }
+  await page.goto(cluster.url(routes.instances(machine)));
+  await activate(button(page, "Skip to content"));
+  await tabTo(page.getByLabel("Id starts with"));
+  await keyboard.type("b\n");
+  await expect(ids(page)).toHaveText(["b"]);
+  await expect(page.getByLabel("Id starts with")).toBeFocused();
+  await activate(ids(page));
+  await activate(button(page, "pay"));
+  await tabTo(page.getByLabel("cents"));
+  await keyboard.type("500\n");
+  await expect(page.getByTestId("state")).toHaveText("Paid");
+
+  await activate(page.getByRole("link", { name: "Instances", exact: true }));
+  await expect(ids(page)).toHaveCount(3);
+  await activate(button(page, "Bulk action…"));
+  await tabTo(page.getByRole("combobox", { name: "Action" }));
+  await keyboard.press("ArrowDown");
+  await activate(button(page, "Dry run"));
+  await activate(button(page, "Change 2 instances"));
+  await expect(page.getByRole("dialog")).toContainText("2 changed");
+  await keyboard.press("Escape");
+  await expect(button(page, "Bulk action…")).toBeFocused();
+});

@@ -532,8 +532,8 @@ export class Client {
   }
 
   /**
-   * Runs one step of `bulk`. With `limit: 0` it only returns a cursor, from which both a dry run and
-   * the operation can start, so that they cover the same instances.
+   * Runs one step of `bulk`. With `limit: 0` it changes nothing and returns a cursor; an operation
+   * that starts there later leaves out the instances that have changed in between.
    */
   async bulkStep(
     machine: MachineRef,

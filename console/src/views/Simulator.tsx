@@ -29,7 +29,7 @@ export function Simulator() {
 
 function Simulation({ machine, version, definition }: Schemas["MachineDefinition"]) {
   const client = useClient();
-  const [run, setRun] = useState<{ script: Script; result: Schemas["Simulation"] }>();
+  const [run, setRun] = useState<{ script: Script; result: Schemas["Simulated"] }>();
   const simulate = useMutation({
     mutationFn: (script: Script) => client.machines.simulate(machine, script, { version }),
     onSuccess: (result, script) => setRun({ script, result }),

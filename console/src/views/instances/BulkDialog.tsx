@@ -20,8 +20,8 @@ const [FORCE, DELETE] = [":force", ":delete"];
 interface Run {
   request: Schemas["Bulk"];
   /**
-   * The cursor from before the dry run. The run starts there too, so it leaves out instances that
-   * were created or changed after the user's preview began.
+   * The cursor at which the run starts. It is taken before the dry run, so the run leaves out
+   * instances that were created or changed after that began.
    */
   start?: string;
   isDry: boolean;
@@ -51,13 +51,12 @@ export function BulkDialog(props: {
   const steps = useMutation({
     async mutationFn({ request, start, isDry }: Pick<Run, "request" | "start" | "isDry">) {
       stop.current = false;
-      if (isDry) {
-        const first = await client.bulkStep(machine, { ...request, dry_run: true, limit: 0 });
-        start = first.cursor ?? undefined;
-      }
+      const begin = async (dry_run: boolean) =>
+        (await client.bulkStep(machine, { ...request, dry_run, limit: 0 })).cursor ?? undefined;
+      if (isDry) start = await begin(false);
       const counts = { scanned: 0, matched: 0, committed: 0, ignored: 0, rejected: 0 };
       let rejections: Run["rejections"] = [];
-      for (let cursor = start; ; ) {
+      for (let cursor = isDry ? await begin(true) : start; ; ) {
         setRun({ request, start, isDry, isDone: !cursor, counts: { ...counts }, rejections });
         if (!cursor || stop.current) return;
         const step = await client.bulkStep(machine, { ...request, dry_run: isDry, cursor });

@@ -83,7 +83,13 @@ def use_machines(client: Client) -> None:
     assert client.apply("q", {**client.get_machine("q")["definition"], "version": 2})["created"]
     assert client.get_machine("q", version=1)["version"] == 1
     assert [row["instances"] for row in client.plan_migration("q")] == [2]
-    assert client.migrate("q")["moved"] == 2
+    with pytest.raises(quorate.QuorateError, match="not to the latest version"):
+        client.migrate("q", version=1)
+    stale = next(client.list("q"))
+    assert client.migrate("q", version=2)["moved"] == 2
+    with pytest.raises(quorate.ConflictError, match="etag"):
+        client.delete("q", stale["id"], force="a test", etag=stale["etag"])
+    assert "(create)" in client.get_statistics("q")["edges"][0]["triggers"]
     assert "digraph" in client.draw_machine("q", format="dot")
     client.bulk("q", {"all": True, "delete": True, "force": "a test"})
     client.delete_machine("q")

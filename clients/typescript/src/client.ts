@@ -349,9 +349,14 @@ export class Client {
 
   /**
    * Deletes an instance in a final state, with its history. With `force`, which is a reason, an
-   * operator can delete one in any state.
+   * operator can delete one in any state. With `etag`, it throws `ConflictError` if the instance
+   * has changed since it had that etag.
    */
-  async delete(machine: MachineRef, id: string, options: WriteOptions & { force?: string } = {}) {
+  async delete(
+    machine: MachineRef,
+    id: string,
+    options: WriteOptions & { force?: string; etag?: string } = {},
+  ) {
     const { force, ...rest } = options;
     const forced = force === undefined ? {} : { force: true, reason: force };
     const url = path`/v1/machines/${machine}/instances/${id}`;

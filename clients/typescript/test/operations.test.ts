@@ -58,7 +58,14 @@ test("machines and instances", async () => {
   await client.apply("m", { ...definition, version: 2 });
   assert.equal((await client.machines.get("m", { version: 1 })).version, 1);
   assert.equal((await collect(client.machines.planMigration("m")))[0]?.instances, 1);
-  assert.equal((await client.machines.migrate("m")).moved, 1);
+  await assert.rejects(client.machines.migrate("m", { version: 1 }), { code: "version_conflict" });
+  const [stale] = await collect(client.list("m"));
+  assert.ok(stale);
+  assert.equal((await client.machines.migrate("m", { version: 2 })).moved, 1);
+  const forced = client.delete("m", stale.id, { force: "test", etag: stale.etag });
+  await assert.rejects(forced, { code: "conflict" });
+  const { edges } = await client.machines.statistics("m");
+  assert.deepEqual(edges[0]?.triggers, { "(create)": edges[0]?.count });
   assert.equal((await client.bulk("m", { all: true, delete: true, force: "test" })).committed, 1);
   assert.equal((await client.machines.delete("m")).outcome, "deleted");
 });

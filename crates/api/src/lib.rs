@@ -26,6 +26,6 @@ mod protocol;
 mod writes;
 
 pub use admin::{access, cluster, diagnosis, log, monitoring, storage, webhooks};
-pub use machines::{definition, feed, history, instance, migration, simulation, wait};
+pub use machines::{definition, feed, history, instance, migration, simulation, statistics, wait};
 pub use protocol::{header, problem, status_codes, strict, text};
 pub use writes::{batch, bulk, outcome, proposal, signed, take, token, transaction};

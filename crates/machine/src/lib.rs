@@ -78,4 +78,5 @@ pub use store::parked::{MAX_PARKED_BYTES, MAX_PARKED_EVENTS, Parked, ParkedEvent
 pub use store::principals::{
     AccessChange, MAX_GRANTS, Principal, Principals, PublicKey, Requester, principal_of,
 };
+pub use store::statistics::MAX_TRIGGERS_PER_EDGE;
 pub use store::webhooks::{MAX_WEBHOOKS, Retry, Webhook, Webhooks};

@@ -25,6 +25,11 @@ pub struct Limits {
     pub event_block_bytes: usize,
     /// The maximum number of instances that one log entry adds to a new index. At least 1.
     pub max_instances_per_build_step: usize,
+    /// The maximum number of edges in the statistics of a machine. Transitions along further edges
+    /// are counted as dropped.
+    pub max_edges_per_machine: usize,
+    /// The maximum number of edges in the statistics of all machines. They stay in memory.
+    pub max_edges: usize,
 }
 
 impl Default for Limits {
@@ -37,6 +42,8 @@ impl Default for Limits {
             max_rejection_bytes_per_instance: 1 << 20,
             event_block_bytes: 16 << 10,
             max_instances_per_build_step: 1_000,
+            max_edges_per_machine: 1_000,
+            max_edges: 20_000,
         }
     }
 }

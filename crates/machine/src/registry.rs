@@ -23,7 +23,10 @@ use crate::store::{Head, View, checkpoint, key};
 ///
 /// A release that adds a command or changes the effect of one must raise it, and must keep the old
 /// behavior while the cluster's level is lower.
-pub const MAX_FEATURE_LEVEL: u16 = 1;
+pub const MAX_FEATURE_LEVEL: u16 = FEATURE_LEVEL_2;
+
+/// Adds statistics, the `etag` of a deletion and the `version` of a migration.
+pub(crate) const FEATURE_LEVEL_2: u16 = 2;
 
 /// The replicated state: all machines and their instances, the change feed, principals and
 /// webhooks.

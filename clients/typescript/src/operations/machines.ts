@@ -50,6 +50,11 @@ export class Machines {
     return this.#api.send<Schemas["Simulated"]>(request, options);
   }
 
+  /** Returns the instances in each state, and the counts and durations of the transitions. */
+  async statistics(machine: MachineRef, options: ReadOptions = {}): Promise<Schemas["Statistics"]> {
+    return this.#api.get<Schemas["Statistics"]>(path`/v1/machines/${machine}/statistics`, options);
+  }
+
   /** Deletes a machine. Throws `ConflictError` if it has instances. */
   async delete(machine: MachineRef, options: WriteOptions = {}) {
     return this.#api.delete<Schemas["Deletion_DeletedMachine"]>(
@@ -71,15 +76,20 @@ export class Machines {
 
   /**
    * Migrates all instances to the latest version, in batches of 1,000. Instances that cannot be
-   * migrated stay as they are: check `failed`. The timeout applies to each batch.
+   * migrated stay as they are: check `failed`. The timeout applies to each batch. With `version`,
+   * it fails with the code `version_conflict` as soon as that is not the latest version.
    */
-  async migrate(machine: MachineRef, options: CallOptions = {}): Promise<Migrated> {
+  async migrate(
+    machine: MachineRef,
+    options: CallOptions & { version?: number } = {},
+  ): Promise<Migrated> {
+    const { version, ...rest } = options;
     const total: Migrated = { version: 0, moved: 0, failed: 0 };
     for (let cursor: string | null | undefined; ; ) {
-      const url = path`/v1/machines/${machine}/migration` + query({ cursor });
+      const url = path`/v1/machines/${machine}/migration` + query({ cursor, version });
       const batch = await this.#api.send<Schemas["MigrationBatch"]>(
         { method: "POST", path: url },
-        keyed(options),
+        keyed(rest),
       );
       total.version = batch.version;
       total.moved += batch.moved;

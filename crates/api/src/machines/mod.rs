@@ -6,4 +6,5 @@ pub mod history;
 pub mod instance;
 pub mod migration;
 pub mod simulation;
+pub mod statistics;
 pub mod wait;

@@ -138,6 +138,8 @@ pub(crate) enum Command {
     List(instance::list::ListArgs),
     /// Count the instances of a machine by state
     Count(instance::count::CountArgs),
+    /// Show how often each transition of a machine was taken, and after how long
+    Statistics(machine::statistics::StatisticsArgs),
     /// Show the transitions and rejections of an instance
     History(instance::history::HistoryArgs),
     /// Stream changes as they happen
@@ -209,6 +211,7 @@ pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, C
         Command::Wait(args) => instance::wait::run(&mut context()?, args).await,
         Command::Get(args) => instance::get::run(&mut context()?, args).await,
         Command::List(args) => instance::list::run(&mut context()?, args).await,
+        Command::Statistics(args) => machine::statistics::run(&mut context()?, args).await,
         Command::Count(args) => instance::count::run(&mut context()?, args).await,
         Command::History(args) => instance::history::run(&mut context()?, args).await,
         Command::Watch(args) => watch::run(&mut context()?, args).await,

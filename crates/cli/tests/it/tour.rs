@@ -50,6 +50,7 @@ fn the_tour() {
     run(&["list", "lifecycle"]).check(0, &["out:job-1", "out:Stopped"]);
     run(&["list", "lifecycle", "--state", "Stoped"]).check(2, &["err:Stopped"]);
     run(&["count", "lifecycle"]).check(0, &["out:Init", "out:Stopped", "out:(all)"]);
+    run(&["statistics", "lifecycle"]).check(0, &["out:(create)", "out:Stopped", "out:MEDIAN"]);
     let count = run(&["count", "lifecycle", "-o", "json"]);
     assert_eq!(
         count.json()["states"],

@@ -7,6 +7,7 @@ use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
 use quorate_api::outcome::{Outcome, ProposalResponse};
 use quorate_api::proposal::Propose;
 use quorate_api::take::Deletion;
+use quorate_api::token::Etag;
 use quorate_api::transaction::{Transaction, TransactionOutcome};
 
 use crate::auth::signing::SignedProposal;
@@ -102,7 +103,7 @@ impl Raw<'_> {
         id: &str,
         options: &WriteOptions,
     ) -> Result<Deletion, ClientError> {
-        self.0.call(&deletion(machine, id, &self.0.with_key(options))?).await
+        self.delete_with(machine, id, None, None, options).await
     }
 
     /// Deletes an instance in any state. Requires the operator role; the node logs `reason`.
@@ -113,8 +114,22 @@ impl Raw<'_> {
         reason: &str,
         options: &WriteOptions,
     ) -> Result<Deletion, ClientError> {
-        let operation = deletion(machine, id, &self.0.with_key(options))?;
-        self.0.call(&operation.query("force", Some(true)).query("reason", Some(reason))).await
+        self.delete_with(machine, id, Some(reason), None, options).await
+    }
+
+    pub(crate) async fn delete_with(
+        self,
+        machine: &str,
+        id: &str,
+        force_reason: Option<&str>,
+        etag: Option<Etag>,
+        options: &WriteOptions,
+    ) -> Result<Deletion, ClientError> {
+        let operation = deletion(machine, id, &self.0.with_key(options))?
+            .query("force", force_reason.map(|_| true))
+            .query("reason", force_reason)
+            .query("etag", etag);
+        self.0.call(&operation).await
     }
 
     /// Reads an instance.

@@ -3,6 +3,7 @@
 use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList};
 use quorate_api::migration::{MigrationBatch, MigrationPlan};
 use quorate_api::simulation::{Simulate, Simulated};
+use quorate_api::statistics::Statistics;
 use quorate_api::take::{DeletedMachine, Deletion};
 
 use crate::client::Client;
@@ -62,6 +63,12 @@ impl Client {
         self.call(&operation.query("version", version).json(request)?.idempotent()).await
     }
 
+    /// Returns the instances in each state, and how often and after how long each transition was
+    /// taken.
+    pub async fn statistics(&self, machine: impl Machine) -> Result<Statistics, ClientError> {
+        self.call(&Operation::get(&["v1", "machines", machine.name(), "statistics"])).await
+    }
+
     /// Shows where [`migrate`](Self::migrate) would move the instances of older versions.
     /// Fetches all pages of the plan.
     pub async fn migration(&self, machine: impl Machine) -> Result<MigrationPlan, ClientError> {
@@ -88,6 +95,22 @@ impl Client {
         cursor: &str,
     ) -> Result<MigrationBatch, ClientError> {
         self.call(&migrate(machine.name()).query("cursor", Some(cursor))).await
+    }
+
+    /// Migrates the first batch of instances, or the one after `cursor`, to `version`.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::Refused`] with `version_conflict` if `version` is not the latest, and with
+    /// `not_supported` below feature level 2.
+    pub async fn migrate_to(
+        &self,
+        machine: impl Machine,
+        version: u64,
+        cursor: Option<&str>,
+    ) -> Result<MigrationBatch, ClientError> {
+        let operation = migrate(machine.name()).query("version", Some(version));
+        self.call(&operation.query("cursor", cursor)).await
     }
 }
 

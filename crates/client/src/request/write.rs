@@ -139,7 +139,12 @@ impl Client {
 
     /// Deletes an instance that is in a final state, and its history.
     pub fn delete(&self, machine: impl Machine, id: &str) -> Delete {
-        Delete { draft: Draft::new(self, machine.name()), id: id.to_owned(), reason: None }
+        Delete {
+            draft: Draft::new(self, machine.name()),
+            id: id.to_owned(),
+            reason: None,
+            etag: None,
+        }
     }
 
     /// Deletes a machine that has no instances.
@@ -284,9 +289,17 @@ pub struct Delete {
     draft: Draft,
     id: String,
     reason: Option<String>,
+    etag: Option<Etag>,
 }
 
 impl Delete {
+    /// Deletes the instance only if it has not changed since it had this etag. Otherwise the
+    /// deletion is rejected with `conflict`. Needs feature level 2.
+    pub fn etag(mut self, etag: Etag) -> Self {
+        self.etag = Some(etag);
+        self
+    }
+
     /// Deletes the instance in any state. Requires the operator role; the node logs `reason`.
     pub fn force(mut self, reason: impl Into<String>) -> Self {
         self.reason = Some(reason.into());
@@ -301,12 +314,11 @@ impl IntoFuture for Delete {
     type IntoFuture = ResponseFuture<Deleted>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Delete { draft: Draft { client, machine, options, .. }, id, reason } = self;
+        let Delete { draft: Draft { client, machine, options, .. }, id, reason, etag } = self;
         Box::pin(async move {
-            deleted(match reason {
-                Some(reason) => client.raw().force_delete(&machine, &id, &reason, &options).await?,
-                None => client.raw().delete(&machine, &id, &options).await?,
-            })
+            deleted(
+                client.raw().delete_with(&machine, &id, reason.as_deref(), etag, &options).await?,
+            )
         })
     }
 }

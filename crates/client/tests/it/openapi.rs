@@ -49,6 +49,7 @@ async fn call_everything(client: &Client) {
         client.machine("m"),
         client.diagram("m", DiagramFormat::Text),
         client.delete_machine("m"),
+        client.statistics("m"),
         client.migration("m"),
         client.migrate("m"),
         client.create("m", ()),

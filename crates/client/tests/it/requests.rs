@@ -69,6 +69,8 @@ async fn rejections_are_errors_with_a_kind() {
     assert_eq!(ship().await.unwrap().state, "Done");
     assert_eq!(kind(ship().await), ErrorKind::LeaseLost);
     assert_eq!(kind(client.delete_machine("order").await), ErrorKind::Conflict);
+    let stale = client.delete("order", "1").etag(ignored.etag).await;
+    assert_eq!(kind(stale), ErrorKind::Conflict);
     assert_eq!(client.delete("order", "1").await.unwrap().state, "Done");
 }
 

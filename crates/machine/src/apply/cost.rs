@@ -128,8 +128,8 @@ mod tests {
             propose("stop"),
             Command::Transact(vec![propose("go"); 2]),
             Command::Take(take),
-            Command::Migrate { machine: "m".into(), after: None },
-            Command::Delete { machine: "m".into(), id: "1".into(), force: true },
+            Command::Migrate { machine: "m".into(), after: None, version: None },
+            Command::Delete { machine: "m".into(), id: "1".into(), force: true, etag: None },
         ]
         .map(|command| apply(registry, command).1);
         assert_eq!(costs, [55, 107, 40, 214, 240, 157, 222]);

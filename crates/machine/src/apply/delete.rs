@@ -1,6 +1,7 @@
 //! `Delete` and `Drop`: delete an instance or a machine.
 
 use quorate_api::take::Deleted;
+use quorate_api::token::Etag;
 use quorate_definition::meter::Meter;
 use quorate_replica::state_machine::Context;
 
@@ -15,9 +16,9 @@ impl Registry {
     pub(crate) fn delete(
         &mut self,
         context: &Context,
-        machine: String,
-        id: String,
+        (machine, id): (String, String),
         force: bool,
+        etag: Option<Etag>,
         meter: &Meter,
     ) -> Reply {
         if !self.head.machines.contains_key(machine.as_str()) {
@@ -26,6 +27,9 @@ impl Registry {
         let Some(loaded) = self.load_current(context, &machine, &id, meter) else {
             return instance_not_found(context, &machine, id);
         };
+        if etag.is_some_and(|etag| etag != self.etag(&loaded.instance)) {
+            return reject(context, &machine, Reason::EtagChanged, Some(state_of(&loaded)));
+        }
         let (state, revision) = (loaded.state_name().to_owned(), loaded.instance.revision);
         if !loaded.definition.is_final(loaded.instance.state) && !force {
             return reject(context, &machine, Reason::NotFinal { state }, Some(state_of(&loaded)));

@@ -18,7 +18,7 @@ use crate::apply::cost::{LOOKUP_COST, VERSION_COST};
 use crate::apply::fields::{migrated_context, predecessor};
 use crate::apply::fire::EvalContext;
 use crate::apply::timers::{self, Migrating};
-use crate::apply::{machine_not_found, state_of};
+use crate::apply::{machine_not_found, reject, state_of};
 use crate::command::reason::Reason;
 use crate::command::reply::{InstanceState, Migrated, Rejected, Reply};
 use crate::query::{QueryError, reading};
@@ -179,18 +179,23 @@ impl View {
 impl Registry {
     /// Migrates one batch of instances to the newest version: version by version, and within a
     /// version in the order in which the instances entered their states. `after` is the cursor that
-    /// the previous batch returned.
+    /// the previous batch returned, and `target` the version that the caller takes for the newest.
     pub(crate) fn migrate(
         &mut self,
         context: &Context,
         name: &str,
         after: Option<&str>,
+        target: Option<u64>,
         meter: &Meter,
     ) -> Reply {
         let Some(machine) = self.head.machines.get(name) else {
             return machine_not_found(context, name);
         };
-        let (latest, shortcuts) = (machine.latest().version(), machine.shortcuts());
+        let latest = machine.latest().version();
+        if target.is_some_and(|target| target != latest) {
+            return reject(context, name, Reason::NotLatestVersion { latest }, None);
+        }
+        let shortcuts = machine.shortcuts();
         meter.charge(VERSION_COST * machine.versions.len());
         let (index, term) = (context.entry.index.0, context.entry.term.0);
         let mut reply = Migrated {

@@ -60,6 +60,9 @@ impl Registry {
         {
             return reject_invalid(context, &command, &error);
         }
+        if command.required_level() > Some(context.level) {
+            return reject(context, "", Reason::Malformed, None);
+        }
         match command {
             Command::Define { canonical_json, hash } => self.define(context, &canonical_json, hash),
             Command::Create { machine, id, context: given } => {
@@ -84,13 +87,13 @@ impl Registry {
             Command::Signed(signed) => self.propose_signed(context, &signed, meter),
             Command::Take(take) => self.take(context, &take, meter),
             Command::Transact(steps) => self.transact(context, steps, meter),
-            Command::Delete { machine, id, force } => {
-                self.delete(context, machine, id, force, meter)
+            Command::Delete { machine, id, force, etag } => {
+                self.delete(context, (machine, id), force, etag, meter)
             }
             Command::Bulk(bulk) => self.bulk(context, &bulk, meter),
             Command::Drop { machine } => self.drop_machine(context, &machine),
-            Command::Migrate { machine, after } => {
-                self.migrate(context, &machine, after.as_deref(), meter)
+            Command::Migrate { machine, after, version } => {
+                self.migrate(context, &machine, after.as_deref(), version, meter)
             }
             Command::Access(change) => table_reply(context, self.change_access(change)),
             Command::AccessBy { change, requester } => {

@@ -16,6 +16,7 @@ pub(crate) mod webhook;
 
 use quorate_api::proposal::{Expect, Propose};
 use quorate_api::storage::StorageChange;
+use quorate_api::token::Etag;
 use quorate_definition::expr::MAX_EXPRESSION_BYTES;
 use quorate_definition::object::check_object;
 use quorate_definition::{BUILT_IN, Hash, check_event, check_id, check_name, check_path};
@@ -26,6 +27,7 @@ use crate::command::error::{CheckError, at_most, malformed};
 use crate::command::import::ImportCommand;
 use crate::command::signed::SignedProposal;
 use crate::command::webhook::WebhookChange;
+use crate::registry::FEATURE_LEVEL_2;
 use crate::store::principals::{AccessChange, Requester};
 
 /// The maximum size of the data of a proposal, in bytes.
@@ -81,6 +83,8 @@ pub enum Command {
         id: String,
         /// Whether to delete the instance even if its state is not final.
         force: bool,
+        /// Rejects the command unless the instance has this etag. Needs feature level 2.
+        etag: Option<Etag>,
     },
     /// Proposes an event to, or deletes, some of the instances that match a filter.
     Bulk(BulkCommand),
@@ -96,6 +100,8 @@ pub enum Command {
         /// The cursor at which the previous `Migrate` command stopped; see
         /// [`Migrated::next`](crate::Migrated::next).
         after: Option<String>,
+        /// Rejects the command unless this is the newest version. Needs feature level 2.
+        version: Option<u64>,
     },
     /// Changes the principals without an authorization check, for applications that embed the
     /// registry.
@@ -188,6 +194,16 @@ pub enum Trigger {
 }
 
 impl Command {
+    /// The feature level that the cluster must have before this command is proposed, because a
+    /// node of an older release cannot decode it. `None` if every release can.
+    pub fn required_level(&self) -> Option<u16> {
+        let is_conditional = matches!(
+            self,
+            Command::Delete { etag: Some(_), .. } | Command::Migrate { version: Some(_), .. }
+        );
+        is_conditional.then_some(FEATURE_LEVEL_2)
+    }
+
     /// Validates names, ids, sizes and JSON, without looking at any state. Call this before
     /// proposing, to keep invalid commands out of the log; `apply` repeats it.
     ///
@@ -212,7 +228,7 @@ impl Command {
                 detail: format!("cannot delete the built-in machine {BUILT_IN:?}"),
             }),
             Command::Drop { machine } => check_machine(machine),
-            Command::Migrate { machine, after } => {
+            Command::Migrate { machine, after, .. } => {
                 check_machine(machine)?;
                 at_most("cursor", after.as_ref().map_or(0, String::len), MAX_CURSOR_BYTES)
             }

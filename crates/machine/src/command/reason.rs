@@ -155,6 +155,11 @@ pub enum Reason {
     LeaseLost,
     /// The instance does not have the expected etag.
     EtagChanged,
+    /// The version that a migration names is not the newest one.
+    NotLatestVersion {
+        /// The newest version of the machine.
+        latest: u64,
+    },
 }
 
 /// Where an invalid field value came from.
@@ -216,6 +221,7 @@ impl Reason {
             Reason::LeaseLost => RejectionCode::LeaseLost,
             Reason::Conflict { .. }
             | Reason::EtagChanged
+            | Reason::NotLatestVersion { .. }
             | Reason::UnknownCursor
             | Reason::NotFinal { .. }
             | Reason::InUse { .. } => RejectionCode::Conflict,
@@ -304,6 +310,9 @@ impl std::fmt::Display for Reason {
             ),
             Reason::LeaseLost => f.write_str("the lease has ended; stop working on this instance"),
             Reason::EtagChanged => f.write_str("the instance has changed since it had this etag"),
+            Reason::NotLatestVersion { latest } => {
+                write!(f, "the migration is not to the latest version, which is {latest}")
+            }
             Reason::UnknownCursor => {
                 f.write_str("the cursor is not from the history of this cluster; start the operation again")
             }

@@ -12,7 +12,7 @@ use crate::store::counters::{MAX_SERIES, MAX_SERIES_PER_MACHINE, OVERFLOW_LABEL,
 use crate::store::machine::{Machine, Slot};
 
 /// The budget for finding the oldest instances. A state needs one seek for each version in use.
-const AGE_BUDGET: usize = 4 * MAX_SERIES * SEEK_COST;
+pub(super) const AGE_BUDGET: usize = 4 * MAX_SERIES * SEEK_COST;
 
 /// The instances in one leaf state of a machine, in all versions.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -107,7 +107,12 @@ impl View {
         })
     }
 
-    fn oldest_since_ms(&self, machine: &Machine, slots: &[Slot], meter: &Meter) -> Option<u64> {
+    pub(super) fn oldest_since_ms(
+        &self,
+        machine: &Machine,
+        slots: &[Slot],
+        meter: &Meter,
+    ) -> Option<u64> {
         let (_, id) = self.by_age(machine, slots, None, meter).next()?;
         Some(self.load_indexed(machine, &id, meter).instance.since_ms)
     }
@@ -115,7 +120,7 @@ impl View {
 
 /// The leaves of the newest version and the occupied ones of older versions: whether each is final
 /// in the newest of those, and its occupied slots.
-fn states_in_use(machine: &Machine) -> BTreeMap<Arc<str>, (bool, Vec<Slot>)> {
+pub(super) fn states_in_use(machine: &Machine) -> BTreeMap<Arc<str>, (bool, Vec<Slot>)> {
     let mut states = BTreeMap::<_, (bool, Vec<Slot>)>::new();
     for (version, state) in machine.all_occupied() {
         let definition = machine.definition(version);

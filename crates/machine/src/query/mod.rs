@@ -9,6 +9,7 @@ pub(crate) mod feed;
 pub(crate) mod histories;
 pub(crate) mod instances;
 pub(crate) mod metrics;
+pub(crate) mod statistics;
 pub(crate) mod take;
 
 use std::collections::BTreeMap;

@@ -70,6 +70,7 @@ impl View {
     pub(crate) fn remove_machine(&mut self, name: &str) -> Vec<Arc<Definition>> {
         self.head.counters.forget(name);
         let machine = Arc::make_mut(&mut self.head.machines).remove(name);
+        machine.iter().for_each(|machine| self.remove_statistics(machine));
         let versions = machine.iter().flat_map(|machine| machine.versions.values());
         let remove = |Version { definition, handle, .. }: &Version| {
             self.table.delete(key::definition(*handle));
@@ -80,6 +81,7 @@ impl View {
     }
 
     pub(crate) fn save_head(&mut self) {
+        self.save_statistics();
         let head = self.head.clone();
         let machines = head.machines.iter().map(|(name, machine)| {
             (
@@ -170,6 +172,7 @@ pub(crate) fn load_head(table: &Table) -> io::Result<Head> {
             return Err(invalid("the counts of a machine do not match its definitions"));
         }
     }
+    head.load_statistics(table)?;
     let (principals, webhooks) = tables::decode_tables(&record.tables).map_err(invalid)?;
     Ok(Head {
         machines: head.machines,
@@ -182,6 +185,7 @@ pub(crate) fn load_head(table: &Table) -> io::Result<Head> {
         index_work: record.index_work,
         settings: record.settings,
         totals: record.totals,
+        edges: head.edges,
         counters: head.counters,
         next_handle: record.next_handle,
         signatures_expire_ms: record.signatures_expire_ms,

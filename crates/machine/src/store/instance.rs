@@ -272,6 +272,7 @@ impl Registry {
             has_indexes,
             key,
         };
+        self.view.count_creation(context, &loaded);
         let kind = EventKind::Created { to: definition.state_name(change.to) };
         let details = Details { original_time_ms, ..Details::of(context, None) };
         self.record(context, &mut loaded, kind, details, meter);
@@ -304,6 +305,7 @@ impl Registry {
         };
         let (counters, version) = (&mut self.view.head.counters, (loaded.version, &*definition));
         counters.count_transition(version, loaded.instance.state, cause, change.to);
+        self.view.count_transition(context, loaded, (cause, change.to), details.original_time_ms);
         let (event, now_ms) = (self.head.log.next_id(), context.timestamp_ms);
         let lease = loaded.instance.lease.filter(|claim| match cause {
             Cause::Take(_) => true,
@@ -351,6 +353,7 @@ impl Registry {
         let machine = &self.head.machines[loaded.definition.name()];
         let latest = Arc::clone(machine.latest());
         let handle = machine.versions[&latest.version()].handle;
+        self.view.keep_start(context, loaded);
         let kind = EventKind::Migrated { to: latest.state_name(state) };
         self.change(context, loaded, (kind, Details::default()), meter, |loaded| {
             (loaded.definition, loaded.version) = (Arc::clone(&latest), handle);
@@ -442,6 +445,7 @@ impl Registry {
         meter: &Meter,
     ) {
         meter.charge(WRITE_COST + loaded.index_cost());
+        self.view.take_start(&loaded);
         let Loaded { id, instance, definition, .. } = &loaded;
         self.reindex(id, Some(&loaded.index_entries()), None, meter);
         self.view.head.resize(definition.name(), loaded.size(), 0);

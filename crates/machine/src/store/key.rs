@@ -15,6 +15,8 @@
 //! | `SIGNATURE` expiry time, hash | nothing |
 //! | `INDEX` generation, … | an entry of a [declared index](super::index::keys) |
 //! | `PARKED` webhook, position | a copy of an event that the webhook has [parked](super::parked) |
+//! | `STATISTICS` machine | its [`Statistics`](super::statistics::Statistics); from feature level 2 |
+//! | `START` instance | the time from which its next [duration](super::statistics) counts; from feature level 2 |
 //!
 //! Machines and versions are given by their [`Handle`], and an instance by the event that created
 //! it, which tells it from earlier instances with the same id.
@@ -41,6 +43,8 @@ const REJECTION: u8 = 10;
 const SIGNATURE: u8 = 11;
 pub(super) const INDEX: u8 = 16;
 const PARKED: u8 = 20;
+const STATISTICS: u8 = 21;
+const START: u8 = 22;
 
 /// Fits the longest key, that of an instance.
 const MAX_KEY_BYTES: usize = 16 + quorate_definition::MAX_ID_BYTES;
@@ -118,6 +122,14 @@ pub(crate) fn signature(until_ms: u64, text: Hash) -> Slice {
 /// A webhook is given by the log index at which it was created.
 pub(crate) fn parked(webhook: u64, LogPosition { index, sub }: LogPosition) -> Slice {
     join(PARKED, &[&webhook.to_be_bytes(), &index.to_be_bytes(), &sub.to_be_bytes()])
+}
+
+pub(crate) fn statistics(machine: Handle) -> Slice {
+    join(STATISTICS, &[&machine.to_be_bytes()])
+}
+
+pub(crate) fn start(instance: EventId) -> Slice {
+    join(START, &[&instance.0.to_be_bytes()])
 }
 
 /// The first key after all signatures.

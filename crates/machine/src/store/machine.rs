@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::index::build::Indexes;
 use super::log::EventId;
+use super::statistics::Statistics;
 
 /// A number that stands for a version in keys. A machine has the handle of its first version.
 pub(crate) type Handle = u32;
@@ -31,6 +32,8 @@ pub(crate) struct Machine {
     /// The logical size of the instances, with their histories and index entries.
     pub(crate) bytes: u64,
     pub(crate) indexes: Indexes,
+    /// `None` until an instance changes at feature level 2.
+    pub(crate) statistics: Option<Arc<Statistics>>,
 }
 
 #[derive(Clone, Debug)]
@@ -61,8 +64,17 @@ pub(crate) struct Occupants {
 impl Machine {
     /// Creates a machine, to which the caller must add a version.
     pub(super) fn new(handle: Handle) -> Machine {
-        let (versions, populations, totals, indexes) = Default::default();
-        Machine { handle, versions, populations, totals, instances: 0, bytes: 0, indexes }
+        let (versions, populations, totals, indexes, statistics) = Default::default();
+        Machine {
+            handle,
+            versions,
+            populations,
+            totals,
+            instances: 0,
+            bytes: 0,
+            indexes,
+            statistics,
+        }
     }
 
     /// Adds a version that is newer than all others.

@@ -5,8 +5,9 @@
 //! which serves as both its [`history`] and the [`feed`], and updates each [`index`].
 //! [`retention`] removes the events that neither needs any more.
 //!
-//! The rest is small, and stays in memory as the [`Head`]: each [`machine`], [`principals`],
-//! [`webhooks`], [`epochs`] and the [`quota`]. [`checkpoint`] stores it in the table too.
+//! The rest is small, and stays in memory as the [`Head`]: each [`machine`] with its
+//! [`statistics`], [`principals`], [`webhooks`], [`epochs`] and the [`quota`]. [`checkpoint`] stores
+//! it in the table too.
 //!
 //! Instances are decoded on every access, whether their record comes from memory or from disk, so
 //! what a node has cached cannot influence a result or a metered cost.
@@ -19,6 +20,7 @@ pub(crate) mod counters;
 pub(crate) mod epochs;
 pub(crate) mod event;
 pub(crate) mod feed;
+mod histogram;
 pub(crate) mod history;
 pub(crate) mod index;
 pub(crate) mod instance;
@@ -32,6 +34,7 @@ pub(crate) mod queue;
 pub(crate) mod quota;
 pub(crate) mod retention;
 pub(crate) mod signatures;
+pub(crate) mod statistics;
 pub(crate) mod timers;
 mod values;
 pub(crate) mod webhooks;
@@ -90,6 +93,8 @@ pub(crate) struct Head {
     pub(crate) index_work: Arc<IndexWork>,
     pub(crate) settings: StorageSettings,
     pub(crate) totals: Totals,
+    /// The number of edges in the statistics of all machines.
+    pub(crate) edges: usize,
     /// Local to this node.
     pub(crate) counters: Counters,
     /// The handle of the next definition. Handles are never reused.

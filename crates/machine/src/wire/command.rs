@@ -201,6 +201,8 @@ struct DeleteProto {
     id: String,
     #[prost(bool, tag = "3")]
     force: bool,
+    #[prost(message, optional, tag = "4")]
+    etag: Option<TokenProto>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -209,6 +211,8 @@ struct MigrateProto {
     machine: String,
     #[prost(string, optional, tag = "2")]
     after: Option<String>,
+    #[prost(uint64, optional, tag = "3")]
+    version: Option<u64>,
 }
 
 impl Codec for Command {
@@ -273,10 +277,11 @@ impl From<&Command> for CommandProto {
                     steps.iter().map(|step| CommandProto::from(step).encode_to_vec()).collect();
                 CommandKind::Transact(TransactProto { steps })
             }
-            Command::Delete { machine, id, force } => CommandKind::Delete(DeleteProto {
+            Command::Delete { machine, id, force, etag } => CommandKind::Delete(DeleteProto {
                 machine: machine.clone(),
                 id: id.clone(),
                 force: *force,
+                etag: etag.map(|etag| TokenProto::new(etag.0, 0)),
             }),
             &Command::Configure(StorageChange { quota_bytes, feed_max_age_ms, feed_max_bytes }) => {
                 CommandKind::Configure(ConfigureProto {
@@ -287,9 +292,10 @@ impl From<&Command> for CommandProto {
             }
             Command::Bulk(bulk) => CommandKind::Bulk(bulk.clone().into()),
             Command::Drop { machine } => CommandKind::Drop(machine.clone()),
-            Command::Migrate { machine, after } => CommandKind::Migrate(MigrateProto {
+            Command::Migrate { machine, after, version } => CommandKind::Migrate(MigrateProto {
                 machine: machine.clone(),
                 after: after.clone(),
+                version: *version,
             }),
             Command::Access(change) => CommandKind::Access(AccessProto::new(change, None)),
             Command::AccessBy { change, requester } => {
@@ -361,8 +367,8 @@ impl TryFrom<CommandProto> for Command {
                     steps.into_iter().map(Command::try_from).collect::<Result<_, _>>()?,
                 )
             }
-            CommandKind::Delete(DeleteProto { machine, id, force }) => {
-                Command::Delete { machine, id, force }
+            CommandKind::Delete(DeleteProto { machine, id, force, etag }) => {
+                Command::Delete { machine, id, force, etag: etag.map(|token| Etag(token.at(0))) }
             }
             CommandKind::Configure(ConfigureProto {
                 quota_bytes,
@@ -373,8 +379,8 @@ impl TryFrom<CommandProto> for Command {
             }
             CommandKind::Bulk(bulk) => Command::Bulk(bulk.try_into()?),
             CommandKind::Drop(machine) => Command::Drop { machine },
-            CommandKind::Migrate(MigrateProto { machine, after }) => {
-                Command::Migrate { machine, after }
+            CommandKind::Migrate(MigrateProto { machine, after, version }) => {
+                Command::Migrate { machine, after, version }
             }
             CommandKind::Access(access) => match access.into_parts()? {
                 (change, None) => Command::Access(change),

@@ -13,7 +13,7 @@ use crate::command::signed::SignatureError;
 pub(super) struct ReasonProto {
     #[prost(
         oneof = "ReasonKind",
-        tags = "1, 2, 3, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27"
+        tags = "1, 2, 3, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28"
     )]
     kind: Option<ReasonKind>,
 }
@@ -72,6 +72,8 @@ enum ReasonKind {
     UnknownCursor(()),
     #[prost(string, tag = "27")]
     Unsettled(String),
+    #[prost(uint64, tag = "28")]
+    NotLatestVersion(u64),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -278,6 +280,7 @@ impl From<Reason> for ReasonProto {
             Reason::OverBudget => ReasonKind::OverBudget(()),
             Reason::LeaseLost => ReasonKind::LeaseLost(()),
             Reason::EtagChanged => ReasonKind::EtagChanged(()),
+            Reason::NotLatestVersion { latest } => ReasonKind::NotLatestVersion(latest),
             Reason::Signature(error) => ReasonKind::Signature(error as u32),
             Reason::InvalidField { source, error } => {
                 ReasonKind::InvalidField(InvalidFieldProto::new(source, error))
@@ -337,6 +340,7 @@ impl TryFrom<ReasonProto> for Reason {
             ReasonKind::OverBudget(()) => Reason::OverBudget,
             ReasonKind::LeaseLost(()) => Reason::LeaseLost,
             ReasonKind::EtagChanged(()) => Reason::EtagChanged,
+            ReasonKind::NotLatestVersion(latest) => Reason::NotLatestVersion { latest },
             ReasonKind::Signature(number) => {
                 Reason::Signature(variant(&SIGNATURE_ERRORS, number, "signature error")?)
             }

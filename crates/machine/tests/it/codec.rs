@@ -109,7 +109,7 @@ fn commands() -> Vec<Command> {
             id: "1".into(),
             context: Some("{}".into()),
         }]),
-        Command::Delete { machine: "job".into(), id: "1".into(), force: true },
+        Command::Delete { machine: "job".into(), id: "1".into(), force: true, etag: None },
         Command::Configure(quorate_machine::StorageChange {
             quota_bytes: Some(0),
             feed_max_age_ms: None,
@@ -126,7 +126,7 @@ fn commands() -> Vec<Command> {
             roles: Some(vec!["a".into()]),
         }),
         Command::Drop { machine: "job".into() },
-        Command::Migrate { machine: "job".into(), after: Some("1 2 a".into()) },
+        Command::Migrate { machine: "job".into(), after: Some("1 2 a".into()), version: None },
         Command::AccessBy {
             change: AccessChange::Revoke { name: "bob".into() },
             requester: Requester {
@@ -163,6 +163,13 @@ fn commands() -> Vec<Command> {
         Command::proposal(proposal(Trigger::Event("start".into())), Some(7)),
         redelivered(FailureKind::Failed),
         redelivered(FailureKind::Unavailable),
+        Command::Delete {
+            machine: "job".into(),
+            id: "1".into(),
+            force: false,
+            etag: Some(Etag(position)),
+        },
+        Command::Migrate { machine: "job".into(), after: None, version: Some(2) },
     ]
 }
 
@@ -400,6 +407,7 @@ fn replies() -> Vec<Reply> {
         term,
     }));
     replies.push(rejected(Reason::AlreadyExists { id: text("7") }, None));
+    replies.push(rejected(Reason::NotLatestVersion { latest: 3 }, None));
     replies
 }
 

@@ -226,6 +226,24 @@ impl Raft {
         Some(level.pointwise_max(lowest)).filter(|higher| *higher != level)
     }
 
+    /// Whether this node is the first leader of a new cluster, and has appended nothing since its
+    /// no-op entry, which follows the initial membership.
+    pub fn leads_new_cluster(&self) -> bool {
+        let RoleState::Leader(leader) = &self.role else { return false };
+        leader.term_start_index.0 == 2 && self.log.last.index == leader.term_start_index
+    }
+
+    /// Whether this node leads, and a member has not reported its feature level yet, but has been
+    /// silent for less than an election timeout.
+    pub fn awaits_feature_levels(&self) -> bool {
+        let RoleState::Leader(leader) = &self.role else { return false };
+        // A member reports its health and its level in the same message.
+        let is_awaited = |peer: &Progress| {
+            peer.health.is_none() && peer.silent_ticks < self.config.election_timeout_ticks
+        };
+        self.config.features != Level::FIRST && leader.peers.values().any(is_awaited)
+    }
+
     /// Advances the timers of learners that are catching up, and of removed nodes to which the
     /// leader still sends.
     pub(crate) fn on_membership_tick(&mut self, elapsed: u64) {

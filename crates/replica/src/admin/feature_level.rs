@@ -9,13 +9,24 @@ use crate::replica::Replica;
 use crate::request::CommandKind;
 
 impl Replica {
+    /// Lets a new cluster apply even its first command at the highest level, by raising the level
+    /// before it. Returns false while proposals must wait for the members to report their levels.
+    pub(crate) fn raise_first_level(&mut self) -> bool {
+        if !self.raft.leads_new_cluster() {
+            return true;
+        }
+        self.raise_level();
+        !self.raft.awaits_feature_levels()
+    }
+
     /// On the leader, proposes the highest level that all members support. The proposal is repeated
     /// until it is applied; duplicates are harmless.
     pub(crate) fn raise_level(&mut self) {
-        if self.level == Level::default() || self.tick < self.level_not_before {
+        let current = if self.raft.leads_new_cluster() { Level::FIRST } else { self.level };
+        if current == Level::default() || self.tick < self.level_not_before {
             return;
         }
-        if let Some(level) = self.raft.next_feature_level(self.level) {
+        if let Some(level) = self.raft.next_feature_level(current) {
             self.propose_internal(
                 CommandKind::RaiseLevel,
                 Bytes::copy_from_slice(&level.to_bytes()),

@@ -145,6 +145,9 @@ impl Replica {
         let Some(leader) = self.raft.leader() else {
             return self.reject_unsent();
         };
+        if !self.raise_first_level() {
+            return;
+        }
         let (now_us, timestamp_ms) = (self.now.monotonic_us, self.now.wall_ms);
         let mut batch = Vec::new();
         let mut bytes = 0;

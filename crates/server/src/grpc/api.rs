@@ -24,7 +24,7 @@ use quorate_machine::Format;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
-use super::convert::{parse_expect, parse_line, parse_object, parse_step};
+use super::convert::{parse_expect, parse_line, parse_object, parse_step, parse_token};
 use super::proto::quorate_server::Quorate;
 use super::webhooks::{parse_secret, parse_selection};
 use super::{error_trailers, proto as pb};
@@ -137,10 +137,13 @@ impl Quorate for GrpcApi {
     }
 
     async fn delete(&self, request: Request<pb::DeleteRequest>) -> Reply<pb::Outcome> {
-        let (context, pb::DeleteRequest { machine, id, force, reason, timeout }) = split(request)?;
+        let (context, pb::DeleteRequest { machine, id, force, reason, timeout, etag }) =
+            split(request)?;
         let context = context.with_options(timeout, None)?;
         let force_reason = force.unwrap_or_default().then(|| reason.unwrap_or_default());
-        reply(self.0.delete_instance(&context, machine, id, force_reason).await?)
+        reply(
+            self.0.delete_instance(&context, machine, id, force_reason, parse_token(etag)?).await?,
+        )
     }
 
     async fn bulk(&self, request: Request<pb::BulkRequest>) -> Reply<pb::BulkOutcome> {
@@ -279,6 +282,12 @@ impl Quorate for GrpcApi {
         )
     }
 
+    async fn get_statistics(&self, request: Request<pb::MachineRequest>) -> Reply<pb::Statistics> {
+        let (context, message) = split(request)?;
+        let context = context.with_options(message.timeout, message.consistency)?;
+        read_reply(self.0.get_statistics(&context, message.machine).await?)
+    }
+
     async fn plan_migration(
         &self,
         request: Request<pb::MachineRequest>,
@@ -296,6 +305,7 @@ impl Quorate for GrpcApi {
                     &context.with_options(message.timeout, None)?,
                     message.machine,
                     message.cursor,
+                    message.version,
                 )
                 .await?,
         )

@@ -3,6 +3,8 @@
 //! Results are destructured without `..`, so that a field added to the HTTP interface does not
 //! compile until it is in `quorate.proto` too.
 
+use std::str::FromStr;
+
 use bytes::Bytes;
 use quorate_api::access::{PrincipalChanged, PrincipalList, PrincipalRow};
 use quorate_api::batch::{LineResponse, LineResult, Mutation};
@@ -27,6 +29,7 @@ use quorate_api::outcome::{
 use quorate_api::proposal::Expect;
 use quorate_api::signed::Proof;
 use quorate_api::simulation::{Simulated, SimulationStep, StepRejection};
+use quorate_api::statistics::{EdgeStatistics, StateStatistics, Statistics};
 use quorate_api::storage::{StorageSettings, StorageUsage};
 use quorate_api::take::{Deleted, DeletedMachine, Deletion, TakeOutcome, Taken};
 use quorate_api::token::TokenError;
@@ -67,15 +70,17 @@ fn convert_all<T: Into<U>, U>(items: Vec<T>) -> Vec<U> {
 
 pub(super) fn parse_expect(expect: Option<pb::Expect>) -> Result<Option<Expect>> {
     let Some(pb::Expect { revision, state, lease, etag }) = expect else { return Ok(None) };
-    let invalid = |error: TokenError| {
+    Ok(Some(Expect { revision, state, lease: parse_token(lease)?, etag: parse_token(etag)? }))
+}
+
+/// Parses a lease or an etag.
+pub(super) fn parse_token<T: FromStr<Err = TokenError>>(text: Option<String>) -> Result<Option<T>> {
+    text.map(|text| text.parse()).transpose().map_err(|error: TokenError| {
         ApiError::invalid_argument(
             error.to_string(),
             "tokens are opaque: do not build or edit them",
         )
-    };
-    let lease = lease.map(|text| text.parse()).transpose().map_err(invalid)?;
-    let etag = etag.map(|text| text.parse()).transpose().map_err(invalid)?;
-    Ok(Some(Expect { revision, state, lease, etag }))
+    })
 }
 
 pub(super) fn parse_line(line: pb::Line) -> Result<Mutation> {
@@ -699,6 +704,30 @@ impl From<Simulated> for pb::Simulated {
             time_ms,
             records: convert_all(records),
             rejections: rejections.into_iter().map(rejection).collect(),
+        }
+    }
+}
+
+impl From<Statistics> for pb::Statistics {
+    fn from(statistics: Statistics) -> Self {
+        let Statistics { machine, time_ms, since_ms, position, states, edges, dropped } =
+            statistics;
+        let state = |StateStatistics { state, instances, oldest_since_ms }| pb::statistics::State {
+            state,
+            instances,
+            oldest_since_ms,
+        };
+        let edge = |EdgeStatistics { from, to, count, triggers, median_ms, p90_ms }| {
+            pb::statistics::Edge { from, to, count, triggers, median_ms, p90_ms }
+        };
+        pb::Statistics {
+            machine,
+            time_ms,
+            since_ms,
+            position: position.map(|position| position.to_string()),
+            states: states.into_iter().map(state).collect(),
+            edges: edges.into_iter().map(edge).collect(),
+            dropped,
         }
     }
 }

@@ -8,6 +8,7 @@ use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::ProblemCode;
 use quorate_api::take::{Deleted, Deletion};
+use quorate_api::token::Etag;
 use quorate_api::wait::WaitOutcome;
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -144,6 +145,9 @@ struct DeleteParams {
     force: bool,
     /// Why the deletion is forced. It is recorded in the audit log.
     reason: Option<String>,
+    /// Reject the deletion with `conflict` unless the instance still has this etag.
+    #[param(value_type = Option<String>)]
+    etag: Option<Etag>,
 }
 
 /// Delete an instance and its history
@@ -159,7 +163,8 @@ async fn delete_instance(
     Query(query): Query<DeleteParams>,
 ) -> Result<Response> {
     let force_reason = query.force.then(|| query.reason.unwrap_or_default());
-    let deletion = service.delete_instance(&context, path.machine, path.id, force_reason).await?;
+    let deletion =
+        service.delete_instance(&context, path.machine, path.id, force_reason, query.etag).await?;
     Ok(response::outcome(deletion.status_codes(), &deletion))
 }
 

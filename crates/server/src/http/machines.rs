@@ -6,6 +6,7 @@ use axum::response::{IntoResponse, Response};
 use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList};
 use quorate_api::migration::{MigrationBatch, MigrationPlan};
 use quorate_api::simulation::{Simulate, Simulated};
+use quorate_api::statistics::Statistics;
 use quorate_api::take::{DeletedMachine, Deletion};
 use quorate_machine::Format;
 use serde::Deserialize;
@@ -27,6 +28,7 @@ pub(super) fn routes() -> OpenApiRouter<Service> {
         .routes(routes!(define_machine, get_machine, delete_machine))
         .routes(routes!(draw_machine))
         .routes(routes!(simulate))
+        .routes(routes!(get_statistics))
         .routes(routes!(plan_migration, migrate))
 }
 
@@ -151,6 +153,21 @@ async fn simulate(
     service.simulate(&context, path.machine, query.version, request).await
 }
 
+/// Get the statistics of a machine
+///
+/// Returns the instances in each state, and how often and after how long each transition was taken.
+#[utoipa::path(
+    get, path = "/v1/machines/{machine}/statistics", tag = "machines", params(MachinePath, ReadParams),
+    responses((status = 200, description = "The statistics.", body = Statistics)),
+)]
+async fn get_statistics(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+) -> Result<Read<Statistics>> {
+    service.get_statistics(&context, path.machine).await
+}
+
 /// Preview a migration
 ///
 /// Shows the states to which the instances of older versions would migrate. Repeat the request
@@ -176,12 +193,19 @@ struct MigrateParams {
     cursor: Option<String>,
 }
 
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct TargetParams {
+    /// Fail with `version_conflict` unless this is the latest version.
+    version: Option<u64>,
+}
+
 /// Migrate instances to the latest version
 ///
 /// Migrates up to 1,000 instances. Repeat the request until the response has no `cursor`.
 #[utoipa::path(
     post, path = "/v1/machines/{machine}/migration", tag = "machines",
-    params(MachinePath, MigrateParams, Timeout, WriteHeaders),
+    params(MachinePath, MigrateParams, TargetParams, Timeout, WriteHeaders),
     responses((status = 200, description = "The result of this batch.", body = MigrationBatch)),
 )]
 async fn migrate(
@@ -189,6 +213,7 @@ async fn migrate(
     context: RequestContext,
     Path(path): Path<MachinePath>,
     Query(query): Query<MigrateParams>,
+    Query(target): Query<TargetParams>,
 ) -> Result<Json<MigrationBatch>> {
-    service.migrate(&context, path.machine, query.cursor).await.map(Json)
+    service.migrate(&context, path.machine, query.cursor, target.version).await.map(Json)
 }

@@ -9,6 +9,7 @@ use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::ProblemCode;
 use quorate_api::take::Deletion;
+use quorate_api::token::Etag;
 use quorate_machine::{Command, Filter, Hash, MAX_ID_BYTES, Reply, View};
 use serde_json::Value;
 use tokio::time::timeout;
@@ -173,12 +174,13 @@ impl Service {
         machine: String,
         id: String,
         force_reason: Option<String>,
+        etag: Option<Etag>,
     ) -> Result<Deletion> {
         self.authorize_machine(context, Role::Proposer, &machine)?;
         if let Some(reason) = &force_reason {
             self.authorize_force(context, &machine, reason)?;
         }
-        let command = Command::Delete { machine, id, force: force_reason.is_some() };
+        let command = Command::Delete { machine, id, force: force_reason.is_some(), etag };
         let deleted = match self
             .execute(context.write_options()?, command)
             .await?

@@ -9,6 +9,7 @@ use quorate_api::migration::{MigrationBatch, MigrationFailure, MigrationPlan};
 use quorate_api::outcome::RejectionCode;
 use quorate_api::problem::{HintCode, ProblemCode};
 use quorate_api::simulation::{Simulate, Simulated};
+use quorate_api::statistics::Statistics;
 use quorate_api::take::{DeletedMachine, Deletion};
 use quorate_machine::simulation::{SimulationError, simulate};
 use quorate_machine::{
@@ -210,6 +211,16 @@ impl Service {
         Ok(Read { value, headers })
     }
 
+    /// Returns the instances in each state, and the counts and durations of the transitions.
+    pub(crate) async fn get_statistics(
+        &self,
+        context: &RequestContext,
+        machine: String,
+    ) -> Result<Read<Statistics>> {
+        self.authorize_machine(context, Role::Reader, &machine)?;
+        self.scan(context, move |view, now_ms| view.statistics(&machine, now_ms)).await
+    }
+
     /// Shows what [`Service::migrate`] would do.
     pub(crate) async fn plan_migration(
         &self,
@@ -224,19 +235,24 @@ impl Service {
         Ok(read.await?.map(|plan| MigrationPlan { cursor: encode_cursor(plan.cursor), ..plan }))
     }
 
-    /// Migrates one batch of instances to the latest version.
+    /// Migrates one batch of instances to the latest version, which must be `version` if given.
     pub(crate) async fn migrate(
         &self,
         context: &RequestContext,
         machine: String,
         cursor: Option<String>,
+        version: Option<u64>,
     ) -> Result<MigrationBatch> {
         self.authorize_machine(context, Role::Definer, &machine)?;
-        let command = Command::Migrate { machine, after: decode_cursor(cursor)? };
+        let command = Command::Migrate { machine, after: decode_cursor(cursor)?, version };
         let reply = self.execute_admin(context, command).await?;
         // A `MigrationBatch` has no outcome that could report a rejection.
         if let Reply::Rejected(rejected) = reply {
             let rejection = self.describe(rejected).await;
+            if rejection.code == RejectionCode::Conflict {
+                let hint = "preview the migration again, and repeat it with the latest version";
+                return Err(ApiError::new(ProblemCode::VersionConflict, rejection.detail, hint));
+            }
             if rejection.code != RejectionCode::MachineNotFound {
                 return Err(ApiError::refused(
                     rejection.detail,

@@ -34,6 +34,7 @@ const OPERATIONS: &str = r#"
     reader   GET    /v1/machines/{machine}                          GetMachine
     reader   GET    /v1/machines/{machine}/diagram                  -
     reader   POST   /v1/machines/{machine}/simulate                 Simulate           {}
+    reader   GET    /v1/machines/{machine}/statistics               GetStatistics
     reader   GET    /v1/machines/{machine}/migration                PlanMigration
     reader   GET    /v1/machines/{machine}/count                    Count
     reader   GET    /v1/machines/{machine}/histories                ListHistories
@@ -360,6 +361,7 @@ async fn only_scans_wait_for_scans_and_only_when_all_permits_are_taken() {
         scan("/v1/machines/lifecycle/histories"),
         scan("/v1/machines/lifecycle/count"),
         scan("/v1/machines/lifecycle/diagram"),
+        scan("/v1/machines/lifecycle/statistics"),
         scan("/v1/machines/lifecycle/migration"),
         scan("/v1/machines/lifecycle/instances/a/history"),
         others

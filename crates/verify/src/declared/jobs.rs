@@ -646,8 +646,8 @@ pub(super) fn next_command(rng: &mut Rng, model: &Jobs) -> Command {
             candidates: rng.chance(200).then(|| (0..3).map(|_| next_id(rng)).collect()),
             nonce: 0,
         }),
-        60..70 => Command::Delete { machine, id: next_id(rng), force: rng.chance(300) },
-        70..75 => Command::Migrate { machine, after: None },
+        60..70 => Command::Delete { machine, id: next_id(rng), force: rng.chance(300), etag: None },
+        70..75 => Command::Migrate { machine, after: None, version: None },
         75..85 => model.next_bulk(rng),
         _ => {
             let steps = rng.between(1, 3);

@@ -72,7 +72,7 @@ impl ExtensionMachine for ObservedRegistry {
     }
 
     fn wake(&mut self, context: &Context) -> Vec<u64> {
-        self.registry.wake(context);
+        self.registry.wake(&context.clone().with_level(self.registry.max_feature_level()));
         self.observe(context, None);
         let states = self.registry.count(VERSIONED).into_iter().flat_map(|count| count.states);
         let next_ms = self.registry.wake_at_ms().unwrap_or(0);

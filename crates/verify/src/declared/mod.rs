@@ -1,7 +1,7 @@
 //! The simulator workload for declared machines. Every append of a client also carries a command
 //! for one of three machines:
 //!
-//! - `lifecycle`, whose history is checked for linearizability;
+//! - `lifecycle`, whose history is checked for linearizability, and whose statistics are checked;
 //! - `jobs`, which uses most features of the definition language and is compared with a reference
 //!   model. In every third run it is a nested chart, with a model of its own;
 //! - `versioned`, which is redefined again and again.
@@ -11,6 +11,7 @@ mod jobs;
 mod leases;
 mod lifecycle;
 mod machine;
+mod statistics;
 mod versions;
 
 use std::any::Any;
@@ -206,6 +207,7 @@ impl Extension for DeclaredMachines {
         len: u64,
         machine: &dyn ExtensionMachine,
     ) -> Result<(), Violation> {
+        statistics::check(&downcast(machine).registry)?;
         let instance = downcast(machine).registry.instance(LIFECYCLE, &client.to_string());
         let revision = instance.map_or(0, |instance| instance.revision);
         if !self.clients[&client].has_lifecycle || revision == len {

@@ -53,9 +53,19 @@ async fn a_rolling_upgrade_and_a_rollback_lose_nothing() {
     block_in_place(|| apis[2].replay(&observed));
     check_cli(&cluster, new, 2);
 
+    // Feature level 2 begins only when the last node is upgraded.
+    let statistics =
+        |node: usize| apis[node].send(Request::new("GET /v1/machines/before/statistics"));
+    let pinned = || apis[0].send(Request::new("POST /v1/machines/lifecycle/migration?version=1"));
+    assert_eq!(block_in_place(|| statistics(0)).response["edges"], json!([]));
+    assert_eq!(block_in_place(pinned).response["code"], "not_supported");
     replace(&mut cluster, &load, 2, new).await;
+    block_in_place(|| wait_until("the level has risen", || pinned().status == 200)).unwrap();
     check_cli(&cluster, old, 0);
     block_in_place(|| before.proceed(&receipts));
+    let edges = block_in_place(|| [0, 1, 2].map(|node| statistics(node).response["edges"].take()));
+    assert!(edges[0][0]["median_ms"].is_u64(), "{edges:?}");
+    assert!(edges.iter().all(|of_node| *of_node == edges[0]), "{edges:?}");
     assert_no_divergence(&cluster, &load).await;
     load.stop().await.verify(&cluster).await;
 }
@@ -136,6 +146,7 @@ fn check_cli(cluster: &Cluster, program: &Path, node: usize) {
         history NAME/1
         list before
         count before
+        migrate NAME
         machine list
         export before
         delete NAME/1

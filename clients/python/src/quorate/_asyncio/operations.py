@@ -209,15 +209,22 @@ class AsyncOperations:
         return cast(types.TransactionOutcomeCommitted, result)
 
     async def delete(
-        self, machine: AnyMachine, id: str, *, force: str | None = None, key: str | None = None
+        self,
+        machine: AnyMachine,
+        id: str,
+        *,
+        force: str | None = None,
+        etag: str | None = None,
+        key: str | None = None,
     ) -> types.DeletionDeletedDeleted:
         """Deletes an instance and its history.
 
         Raises:
             ConflictError: Its state is not final, and `force` does not give an operator's reason.
+                Or it has changed since it had `etag`.
         """
         route, forced = _machine(machine, "instances", id), None if force is None else True
-        result = await self._write("DELETE", route, None, key, force=forced, reason=force)
+        result = await self._write("DELETE", route, None, key, force=forced, reason=force, etag=etag)
         return cast(types.DeletionDeletedDeleted, result)
 
     async def get(
@@ -469,15 +476,20 @@ class AsyncOperations:
         route = _machine(machine, "migration")
         return Pager(lambda cursor: self._read(route, cursor=cursor), "rows")
 
-    async def migrate(self, machine: AnyMachine) -> types.MigrationBatch:
+    async def get_statistics(self, machine: AnyMachine) -> types.Statistics:
+        """Returns the instances in each state, and the counts and durations of the transitions."""
+        return cast(types.Statistics, await self._read(_machine(machine, "statistics")))
+
+    async def migrate(self, machine: AnyMachine, *, version: int | None = None) -> types.MigrationBatch:
         """Migrates all instances to the latest version. Returns the sum of all batches.
 
         Instances that cannot be migrated are counted in `failed`, and `failure` has the first.
+        With `version`, it fails with `version_conflict` as soon as that is not the latest version.
         """
         route = _machine(machine, "migration")
-        total: types.MigrationBatch = await self._write("POST", route)
+        total: types.MigrationBatch = await self._write("POST", route, version=version)
         while cursor := total.get("cursor"):
-            step: types.MigrationBatch = await self._write("POST", route, cursor=cursor)
+            step: types.MigrationBatch = await self._write("POST", route, cursor=cursor, version=version)
             step["moved"] += total["moved"]
             step["failed"] += total["failed"]
             if failure := total.get("failure"):

@@ -10,6 +10,7 @@ pub(crate) mod init;
 mod lost_fields;
 pub(crate) mod migrate;
 mod simulate;
+pub(crate) mod statistics;
 
 use quorate_api::definition::MachineSummary;
 use quorate_api::status_codes::Exit;

@@ -46,7 +46,11 @@ fn take_all(driver: &mut Driver) -> String {
 }
 
 fn migrate(driver: &mut Driver) -> String {
-    summary(&driver.apply(&Command::Migrate { machine: "m".to_owned(), after: None }))
+    summary(&driver.apply(&Command::Migrate {
+        machine: "m".to_owned(),
+        after: None,
+        version: None,
+    }))
 }
 
 #[test]

@@ -112,7 +112,7 @@ fn a_migration_into_a_final_state_starts_its_retention_and_keeps_the_age() {
     driver.clock_offset_ms += MINUTE_MS;
     let machine = "plan".to_owned();
     assert_eq!(
-        summary(&driver.apply(&Command::Migrate { machine, after: None })),
+        summary(&driver.apply(&Command::Migrate { machine, after: None, version: None })),
         "1 in version 2, 0 not"
     );
     let now = driver.registry.instance("plan", "1").unwrap();
@@ -199,8 +199,13 @@ fn migration_rules_apply_only_to_their_from_version() {
     driver.define(&version(2, rules));
     driver.line("create bill/2");
     driver.define(&version(3, rules));
-    let mut migrate =
-        || summary(&driver.apply(&Command::Migrate { machine: "bill".to_owned(), after: None }));
+    let mut migrate = || {
+        summary(&driver.apply(&Command::Migrate {
+            machine: "bill".to_owned(),
+            after: None,
+            version: None,
+        }))
+    };
     assert_eq!(migrate(), "2 in version 3, 0 not");
     let n = |driver: &Driver, id: &str| {
         driver.registry.instance("bill", id).unwrap().context["n"].clone()

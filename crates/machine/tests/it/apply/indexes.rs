@@ -121,7 +121,12 @@ fn assert_cheap(
     // The first search after many deletions learns where their tombstones are.
     behind.add("x", 1, |_| context.clone());
     behind.cost_of_x0(condition);
-    behind.driver.apply(&Command::Delete { machine: "m".into(), id: "x0".into(), force: true });
+    behind.driver.apply(&Command::Delete {
+        machine: "m".into(),
+        id: "x0".into(),
+        force: true,
+        etag: None,
+    });
     let [(base, _), (cost, entries)] = [&mut alone, &mut behind].map(|queue| {
         queue.add("x", 1, |_| context.clone());
         queue.cost_of_x0(condition)
@@ -255,7 +260,7 @@ fn a_sequence_holds_across_renamed_states() {
     queue.add("new", 1, |_| json!({}));
     let take = Command::Take(TakeCommand::new("m", "Waiting", "start"));
     assert_eq!(summary(&queue.driver.apply(&take)), "nothing");
-    queue.driver.apply(&Command::Migrate { machine: "m".into(), after: None });
+    queue.driver.apply(&Command::Migrate { machine: "m".into(), after: None, version: None });
     assert!(summary(&queue.driver.apply(&take)).starts_with("took old0"));
     assert_eq!(summary(&queue.driver.apply(&take)), "nothing");
 }

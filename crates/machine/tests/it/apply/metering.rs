@@ -52,7 +52,7 @@ fn take(condition: Option<&str>, data: Option<String>) -> Command {
 }
 
 fn migrate(driver: &mut Driver, after: Option<String>) -> Migrated {
-    match driver.apply(&Command::Migrate { machine: "m".to_owned(), after }) {
+    match driver.apply(&Command::Migrate { machine: "m".to_owned(), after, version: None }) {
         Reply::Migrated(migrated) => migrated,
         other => panic!("{other:?}"),
     }

@@ -38,7 +38,11 @@ assign.cents = "ctx.amount * 100"
 "#;
 
 fn migrate(driver: &mut Driver) -> String {
-    summary(&driver.apply(&Command::Migrate { machine: "order".to_owned(), after: None }))
+    summary(&driver.apply(&Command::Migrate {
+        machine: "order".to_owned(),
+        after: None,
+        version: None,
+    }))
 }
 
 #[test]
@@ -168,8 +172,11 @@ fn the_new_version_decides_how_long_a_running_timer_lasts() {
             timed(&mut driver, version, state);
             // The definition and the migration take one second each.
             driver.clock_offset_ms += 10 * MINUTE_MS - 2_000;
-            let reply =
-                summary(&driver.apply(&Command::Migrate { machine: "t".to_owned(), after: None }));
+            let reply = summary(&driver.apply(&Command::Migrate {
+                machine: "t".to_owned(),
+                after: None,
+                version: None,
+            }));
             assert_eq!(reply, format!("1 in version {version}, 0 not"));
             let bytes = snapshot_bytes(&driver.registry);
             driver.registry.restore(&mut &bytes[..]).unwrap();
@@ -201,7 +208,7 @@ fn a_timer_that_a_migration_starts_expires_at_once_if_it_fails_to_evaluate() {
     driver.line("create t/1");
     driver.line("propose t/1 go");
     timed(&mut driver, 2, "timeout = \"1 / (ctx.minutes - 30)\"\nonTimeout = \"N\"");
-    driver.apply(&Command::Migrate { machine: "t".to_owned(), after: None });
+    driver.apply(&Command::Migrate { machine: "t".to_owned(), after: None, version: None });
     assert_eq!(driver.registry.instance("t", "1").unwrap().deadline_ms, Some(driver.now_ms() + 1));
 }
 
@@ -219,10 +226,12 @@ fn the_next_batch_continues_after_the_instances_that_failed() {
     driver.line(&format!("propose t/{} go", id(1_000)));
     let without_n = "format = 1\nmachine = \"t\"\nversion = 2\ninitial = \"A\"\n[states.A]";
     assert_eq!(driver.define(without_n), "t 2: new");
-    let mut migrate = |after| match driver.apply(&Command::Migrate { machine: "t".into(), after }) {
-        Reply::Migrated(migrated) => migrated,
-        other => panic!("{other:?}"),
-    };
+    let mut migrate =
+        |after| match driver.apply(&Command::Migrate { machine: "t".into(), after, version: None })
+        {
+            Reply::Migrated(migrated) => migrated,
+            other => panic!("{other:?}"),
+        };
     let first = migrate(None);
     assert_eq!((first.moved, first.failed), (0, 1_000));
     let second = migrate(first.next);

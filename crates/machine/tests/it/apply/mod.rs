@@ -13,6 +13,7 @@ mod json_features;
 mod metering;
 mod migration;
 mod paths;
+mod preconditions;
 mod registry;
 mod rejections;
 mod retries;

@@ -104,7 +104,11 @@ impl Jobs {
     fn migrate(&mut self, parts: &[&str], states: &str) -> String {
         let rules = format!("migrate = {{ from = {}, states = {{ {states} }} }}", self.version);
         self.define(&[parts, &[&rules]].concat());
-        let reply = self.driver.apply(&Command::Migrate { machine: "job".into(), after: None });
+        let reply = self.driver.apply(&Command::Migrate {
+            machine: "job".into(),
+            after: None,
+            version: None,
+        });
         self.restore();
         summary(&reply)
     }

@@ -247,7 +247,7 @@ fn a_lease_survives_heartbeats_migrations_and_snapshots() {
     driver.epoch += 1;
     let next = JOB.replace("version = 1", "version = 2").replace("Running", "Busy");
     driver.define(&format!("{next}[migrate]\nfrom = 1\nstates.Running = \"Busy\""));
-    let migrate = Command::Migrate { machine: "job".into(), after: None };
+    let migrate = Command::Migrate { machine: "job".into(), after: None, version: None };
     assert_eq!(summary(&driver.apply(&migrate)), "1 in version 2, 0 not");
     let bytes = snapshot_bytes(&driver.registry);
     driver.registry.restore(&mut &bytes[..]).unwrap();
@@ -260,7 +260,7 @@ fn a_lease_ends_when_a_migration_returns_the_job_to_the_queue() {
     let lease = taken(&mut driver, &queued("start", 1))[0].lease;
     let next = JOB.replace("version = 1", "version = 2");
     driver.define(&format!("{next}[migrate]\nfrom = 1\nstates.Running = \"Queued\""));
-    let migrate = Command::Migrate { machine: "job".into(), after: None };
+    let migrate = Command::Migrate { machine: "job".into(), after: None, version: None };
     assert_eq!(summary(&driver.apply(&migrate)), "1 in version 2, 0 not");
     assert_eq!(fenced(&mut driver, "start", lease), "lease_lost");
 }
@@ -268,7 +268,12 @@ fn a_lease_ends_when_a_migration_returns_the_job_to_the_queue() {
 #[test]
 fn a_lease_ends_when_the_worker_loses_the_instance() {
     fn delete(driver: &mut Driver) {
-        driver.apply(&Command::Delete { machine: "job".into(), id: "0".into(), force: true });
+        driver.apply(&Command::Delete {
+            machine: "job".into(),
+            id: "0".into(),
+            force: true,
+            etag: None,
+        });
     }
     type Loss = fn(&mut Driver);
     let losses: [(&str, Loss); 8] = [
@@ -328,7 +333,12 @@ fn every_read_and_write_gives_the_etag_of_the_last_change() {
     assert_ne!(first.etag, second.etag);
     assert_eq!([second.etag, ignored.etag], [current(&driver); 2]);
 
-    driver.apply(&Command::Delete { machine: "job".into(), id: "0".into(), force: true });
+    driver.apply(&Command::Delete {
+        machine: "job".into(),
+        id: "0".into(),
+        force: true,
+        etag: None,
+    });
     create(&mut driver, 0, &json!({}));
     assert!(driver.line(&format!("propose job/0 start etag={created}")).starts_with("conflict"));
 }
@@ -380,7 +390,12 @@ fn the_context_of_a_take_is_never_that_of_a_later_change_or_instance() {
     };
     driver.line("propose job/0 touch");
     assert_eq!(kind(&driver), Some(json!("a")));
-    driver.apply(&Command::Delete { machine: "job".into(), id: "0".into(), force: true });
+    driver.apply(&Command::Delete {
+        machine: "job".into(),
+        id: "0".into(),
+        force: true,
+        etag: None,
+    });
     assert_eq!(kind(&driver), None);
     create(&mut driver, 0, &json!({ "kind": "b" }));
     assert_eq!(kind(&driver), None);

@@ -1,13 +1,14 @@
 //! Runs random commands on a registry in memory and on one in a store, which crashes and replays
-//! its log. Both must agree, and their feeds and histories must match a plain list of all events,
-//! however much retention has removed.
+//! its log. Both must agree, and their feeds, histories and statistics must match a plain list of
+//! all events, however much retention has removed.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use proptest::prelude::*;
 use quorate_machine::{
-    Command, EventFilter, FeedEvent, Filter, HistoryKind, Limits, LogPosition, QueryError,
-    Registry, StorageChange, TakeCommand,
+    Command, EventFilter, FeedEvent, Filter, HistoryKind, Limits, LogPosition, MAX_FEATURE_LEVEL,
+    QueryError, Registry, StorageChange, TakeCommand,
 };
 use quorate_raft::types::EntryId;
 use quorate_replica::state_machine::{Context, OnDisk, StateMachine};
@@ -47,6 +48,10 @@ fn define(machine: &str, version: u64) -> Command {
 
 fn command(kind: u8, machine: &str, id: u8) -> Command {
     let event = |event: &str| propose(&format!("{machine}/{id} {event}"));
+    let import = |name: &str| {
+        let Command::Propose(proposal) = event(name) else { unreachable!() };
+        Command::proposal(proposal, Some(u64::from(kind) * 3_000 + u64::from(id)))
+    };
     let (machine, id) = (machine.to_owned(), id.to_string());
     match kind {
         0..3 => Command::Create { machine, id, context: None },
@@ -56,7 +61,7 @@ fn command(kind: u8, machine: &str, id: u8) -> Command {
         // Enough revisions for a landmark.
         8 => Command::Transact(vec![event("touch"); 20]),
         9 => Command::Transact(vec![event("go"), event("touch"), event("touch"), event("go")]),
-        10..12 => Command::Delete { machine, id, force: true },
+        10..12 => Command::Delete { machine, id, force: true, etag: None },
         12 => Command::Take(TakeCommand {
             machine,
             state: "Idle".into(),
@@ -69,7 +74,9 @@ fn command(kind: u8, machine: &str, id: u8) -> Command {
             nonce: 0,
         }),
         13 => Command::Drop { machine },
-        14 => Command::Migrate { machine, after: None },
+        14 => Command::Migrate { machine, after: None, version: None },
+        16 | 18 => import("touch create={}"),
+        17 => Command::Transact(vec![import("touch"), import("go"), import("go")]),
         _ => define(&machine, if id == "0" { 2 } else { 1 }),
     }
 }
@@ -91,6 +98,7 @@ fn limits() -> Limits {
 fn apply(registry: &mut Registry, index: usize, entry: Option<Command>) -> String {
     let index = index as u64;
     let context = Context::new(EntryId::new(1, index), index * 1_000).with_epoch(index / 10);
+    let context = context.with_level(MAX_FEATURE_LEVEL);
     match entry {
         Some(command) => format!("{:?}", registry.apply(&context, command)),
         None => format!("{:?}", registry.wake(&context)),
@@ -169,6 +177,46 @@ impl Pair {
         assert!(read_feed(registry, from.log, filter).iter().eq(later));
     }
 
+    /// Recounts the statistics from all events.
+    fn check_statistics(&self, machine: &str) {
+        let Ok(statistics) = self.disk.statistics(machine, 0) else { return };
+        let mut edges = BTreeMap::<_, (BTreeMap<String, u64>, Vec<u64>)>::new();
+        let mut previous_ms = BTreeMap::new();
+        for event in self.events.iter().filter(|event| *event.machine == *machine) {
+            let record = event.record();
+            let (from, to, trigger) = match record.kind {
+                HistoryKind::Created { to } => (None, to, "(create)".to_owned()),
+                HistoryKind::Committed { event, from, to } => (Some(from), to, event),
+                HistoryKind::TimedOut { timer, from, to } => (Some(from), to, format!("({timer})")),
+                HistoryKind::Deleted { .. } if event.id.is_empty() => {
+                    edges.clear();
+                    continue;
+                }
+                _ => continue,
+            };
+            let time_ms = record.original_time_ms.unwrap_or(record.time_ms);
+            let start_ms = previous_ms.insert(&event.id, time_ms).filter(|_| from.is_some());
+            let (triggers, durations) = edges.entry((from, to)).or_default();
+            *triggers.entry(trigger).or_default() += 1;
+            durations.extend(start_ms.and_then(|start_ms| time_ms.checked_sub(start_ms)));
+        }
+        assert_eq!((statistics.edges.len(), statistics.dropped), (edges.len(), 0));
+        for (edge, (ends, (triggers, mut durations))) in statistics.edges.into_iter().zip(edges) {
+            assert_eq!(edge.count, triggers.values().sum::<u64>());
+            assert_eq!(((edge.from, edge.to), edge.triggers), (ends, triggers));
+            durations.sort_unstable();
+            for (found, percent) in [(edge.median_ms, 50), (edge.p90_ms, 90)] {
+                let rank = (durations.len() * percent).div_ceil(100);
+                let exact = rank.checked_sub(1).map(|index| durations[index]);
+                let is_close = |(found, exact): (u64, u64)| found.abs_diff(exact) <= exact / 64;
+                assert!(
+                    found == exact || found.zip(exact).is_some_and(is_close),
+                    "{found:?} of {durations:?}"
+                );
+            }
+        }
+    }
+
     fn check_histories(&self, machine: &str) {
         let by_age = Filter { before_ms: Some(u64::MAX), ..Filter::default() };
         let Ok((rows, _)) = self.disk.list(machine, &by_age, 9, None) else { return };
@@ -192,7 +240,7 @@ proptest! {
     fn retention_keeps_exactly_what_feeds_and_histories_need(
         feed_max_bytes in 4_000..8_000u64,
         feed_max_age_ms in 5_000..100_000u64,
-        steps in prop::collection::vec((0..16u8, 0..2usize, 0..3u8, 0..12u8), 50..200),
+        steps in prop::collection::vec((0..19u8, 0..2usize, 0..3u8, 0..12u8), 50..200),
     ) {
         let mut pair = Pair::new(feed_max_bytes, feed_max_age_ms);
         let empty = pair.disk.storage().used_bytes;
@@ -207,10 +255,12 @@ proptest! {
                 5 => pair.check_feed(&EventFilter::default()),
                 6 => pair.check_feed(&EventFilter { machine: Some(machine.into()), ..EventFilter::default() }),
                 7 => pair.check_feed(&EventFilter { state: Some("Done".into()), ..EventFilter::default() }),
+                8 | 9 => pair.check_statistics(machine),
                 _ => {}
             }
         }
         MACHINES.into_iter().for_each(|machine| pair.check_histories(machine));
+        MACHINES.into_iter().for_each(|machine| pair.check_statistics(machine));
         prop_assert!(snapshot_bytes(&pair.memory) == snapshot_bytes(&pair.disk));
 
         // Once everything is deleted and has left the feed, nothing may remain.

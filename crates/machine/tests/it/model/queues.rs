@@ -319,7 +319,12 @@ impl World {
     }
 
     fn delete(&mut self, id: &str) {
-        self.driver.apply(&Command::Delete { machine: "m".into(), id: id.into(), force: true });
+        self.driver.apply(&Command::Delete {
+            machine: "m".into(),
+            id: id.into(),
+            force: true,
+            etag: None,
+        });
         self.observe(id, false);
     }
 
@@ -345,7 +350,11 @@ fn queues_lists_and_counts_match_a_brute_force_model() {
             match world.rng.u8(..100) {
                 0..2 => world.define(),
                 2 => {
-                    world.driver.apply(&Command::Migrate { machine: "m".into(), after: None });
+                    world.driver.apply(&Command::Migrate {
+                        machine: "m".into(),
+                        after: None,
+                        version: None,
+                    });
                     (0..IDS).for_each(|id| world.observe(&id.to_string(), true));
                 }
                 3 => {

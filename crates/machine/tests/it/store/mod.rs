@@ -6,4 +6,5 @@ mod metrics;
 mod principals;
 mod quota;
 pub(crate) mod snapshot;
+mod statistics;
 mod webhooks;

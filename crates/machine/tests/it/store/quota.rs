@@ -72,7 +72,12 @@ fn a_small_machine_can_use_the_reserve_when_another_has_filled_the_cluster() {
     fill(&mut driver);
     let created = |id: &u32| driver.line(&format!("create lifecycle/{id}")).starts_with("created");
     assert_eq!((0..100).take_while(created).count(), 3, "until it has a thousandth of the quota");
-    driver.apply(&Command::Delete { machine: "lifecycle".into(), id: "0".into(), force: true });
+    driver.apply(&Command::Delete {
+        machine: "lifecycle".into(),
+        id: "0".into(),
+        force: true,
+        etag: None,
+    });
     driver.set_quota(400_000);
     assert!(driver.line("create lifecycle/0").starts_with("quota_exceeded"));
 }

@@ -55,6 +55,7 @@ fn everything(registry: &Registry) -> String {
     let mut summary = format!("{:?}\n{:?}\n", registry.machines(), registry.storage());
     for machine in registry.machines() {
         summary += &format!("{:?}\n", registry.count(&machine.machine));
+        summary += &format!("{:?}\n", registry.statistics(&machine.machine, 0));
         for version in machine.versions {
             summary += &format!("{:?}\n", registry.definition(&machine.machine, Some(version)));
         }

@@ -110,7 +110,7 @@ fn a_parked_event_outlives_the_feed_its_instance_and_a_change_of_settings() {
     let read = |driver: &Driver| driver.registry.feed_after(before, &EventFilter::default(), 1);
     let event = read(&driver).unwrap().events.remove(0);
     let (machine, id) = ("lifecycle".into(), event.id.to_string());
-    driver.apply(&Command::Delete { machine, id, force: true });
+    driver.apply(&Command::Delete { machine, id, force: true, etag: None });
     driver.clock_offset_ms += 30 * 24 * 3_600_000;
     set(&mut driver, 5);
     driver.fire_timeouts();

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod failover;
+mod first_level;
 mod overload;
 mod retries;
 mod traces;

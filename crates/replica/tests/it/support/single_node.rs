@@ -72,7 +72,7 @@ impl SingleNode {
         SingleNode::with_raft(Raft::new(Config::new(ME), stored), change)
     }
 
-    fn with_raft(raft: Raft, change: impl FnOnce(&mut ReplicaConfig)) -> SingleNode {
+    pub(crate) fn with_raft(raft: Raft, change: impl FnOnce(&mut ReplicaConfig)) -> SingleNode {
         let mut config = ReplicaConfig::new(77, 1);
         config.proposal_timeout_ticks = 1_000;
         config.read_timeout_ticks = 1_000;

@@ -251,6 +251,10 @@ async fn instance_lifecycle() {
 
     let delete =
         pb::DeleteRequest { machine: "bill".into(), id: "a/1".into(), ..Default::default() };
+    let statistics = stub.get_statistics(machine("bill")).await.unwrap().into_inner();
+    assert_eq!(statistics.edges.last().unwrap().triggers["pay"], 1);
+    let invalid = pb::DeleteRequest { etag: Some("x".into()), ..delete.clone() };
+    assert_eq!(stub.delete(invalid).await.unwrap_err().code(), tonic::Code::InvalidArgument);
     assert_eq!(stub.delete(delete).await.unwrap().into_inner().outcome(), "deleted");
     assert_eq!(
         stub.delete_machine(machine("bill")).await.unwrap().into_inner().outcome(),
@@ -352,6 +356,7 @@ async fn transactions_takes_and_migrations() {
         .map(|row| row.instances)
         .sum();
     assert!(planned > 0);
+    stub.migrate(pb::MachineRequest { version: Some(1), ..machine("bill") }).await.unwrap_err();
     assert_eq!(stub.migrate(machine("bill")).await.unwrap().into_inner().moved, planned);
 }
 

@@ -278,7 +278,7 @@ async fn a_node_of_an_older_feature_level_is_refused_before_it_is_added() {
     // The feature level rises when the leader has heard from all nodes.
     let begin = Instant::now();
     let metrics = || send(cluster.servers[0].api_address(), get("/metrics"));
-    while !String::from_utf8_lossy(&metrics().await.body).contains("\nquorate_feature_level 1\n") {
+    while !String::from_utf8_lossy(&metrics().await.body).contains("\nquorate_feature_level 2\n") {
         assert!(begin.elapsed() < DEADLINE, "the level never rises");
     }
     let ask = post("/v1/cluster/members", r#"{"peer":"127.0.0.1:9","max_feature_level":0}"#);

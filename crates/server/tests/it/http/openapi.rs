@@ -231,6 +231,7 @@ async fn each_response_matches_the_schema_of_its_status() {
         ("define_machine", 201, put_toml(&job(""), &JOB.replace("version = 1", "version = 2"))),
         ("get_machine", 200, get(&job("?version=1"))),
         ("list_machines", 200, get("/v1/machines")),
+        ("get_statistics", 200, get(&job("/statistics"))),
         ("plan_migration", 200, get(&job("/migration"))),
         ("migrate", 200, get(&job("/migration")).method("POST")),
         ("open_session", 200, post("/v1/sessions", r#"{"id":"00112233445566778899aabbccddeeff"}"#)),

@@ -237,6 +237,42 @@ async fn instances_can_be_forced_and_deleted() {
 }
 
 #[tokio::test]
+async fn a_new_cluster_counts_its_first_writes() {
+    let cluster = three().await;
+    create(&cluster, "1").await;
+    cluster.check(take("k", "")).await;
+    let (status, statistics) = cluster.get("/v1/machines/job/statistics").await;
+    let created = json!({ "to": "Queued", "count": 1, "triggers": { "(create)": 1 } });
+    assert_eq!((status, &statistics["edges"][0]), (200, &created), "{statistics}");
+    assert_eq!(statistics["edges"][1]["triggers"], json!({ "start": 1 }));
+    let since_ms = &cluster.get("/v1/machines/job/instances/1").await.1["since_ms"];
+    let running = json!({ "state": "Running", "instances": 1, "oldest_since_ms": since_ms });
+    assert_eq!(statistics["states"][2], running);
+    assert_eq!(cluster.get("/v1/machines/jobs/statistics").await.0, 404);
+}
+
+#[tokio::test]
+async fn deletions_and_migrations_have_preconditions() {
+    let cluster = Cluster::one().await;
+    cluster.check(put_toml("/v1/machines/job", JOB)).await;
+    create(&cluster, "1").await;
+    let instance = "/v1/machines/job/instances/1";
+    let etag = async || cluster.get(instance).await.1["etag"].as_str().unwrap().to_owned();
+    let stale = etag().await;
+    cluster.check(put_toml("/v1/machines/job", &JOB.replace("version = 1", "version = 2"))).await;
+
+    let (status, response) = cluster.post("/v1/machines/job/migration?version=1", "").await;
+    assert_eq!((status, &response["code"]), (409, &json!("version_conflict")), "{response}");
+    assert_eq!(cluster.post("/v1/machines/job/migration?version=2", "").await.1["moved"], 1);
+
+    for (etag, expected) in [("x".to_owned(), 400), (stale, 409), (etag().await, 200)] {
+        let path = format!("{instance}?force=true&reason=test&etag={etag}");
+        let (status, response) = cluster.check(post(&path, "").method("DELETE")).await;
+        assert_eq!(status, expected, "{response}");
+    }
+}
+
+#[tokio::test]
 async fn a_transaction_names_the_rejected_step() {
     let cluster = Cluster::one().await;
     cluster.check(put_toml("/v1/machines/job", JOB)).await;

@@ -28,8 +28,13 @@ impl Charts {
                 Command::Take(TakeCommand { max, ..TakeCommand::new(machine, "Queued", "start") })
             }
             72..77 => Command::Take(TakeCommand::new(machine, running(rng.below(2)), "next")),
-            77..82 => Command::Delete { machine, id: (*pick(rng, &IDS)).to_owned(), force: true },
-            82..90 => Command::Migrate { machine, after: None },
+            77..82 => Command::Delete {
+                machine,
+                id: (*pick(rng, &IDS)).to_owned(),
+                force: true,
+                etag: None,
+            },
+            82..90 => Command::Migrate { machine, after: None, version: None },
             _ => Command::Transact((0..rng.between(1, 3)).map(|_| self.next_step(rng)).collect()),
         }
     }

@@ -1,0 +1,172 @@
+//! The statistics of machines. `model::event_log` compares them with a recount.
+
+use quorate_machine::{Command, Limits, MAX_TRIGGERS_PER_EDGE, Registry};
+use quorate_replica::state_machine::StateMachine;
+
+use crate::store::snapshot::{contents, snapshot_bytes};
+use crate::support::{Driver, propose, summary};
+
+fn door(name: &str, version: u64) -> String {
+    format!(
+        r#"
+        format = 1
+        machine = "{name}"
+        version = {version}
+        initial = "Shut"
+        [states.Shut]
+        on.open = "Open"
+        on."knock.*" = "Shut"
+        on.remove = "Gone"
+        [states.Open]
+        after.1h = "Shut"
+        [states.Gone]
+        type = "final"
+        "#
+    )
+}
+
+fn driver(limits: Limits) -> Driver {
+    let mut driver = Driver::new(limits);
+    driver.define(&door("door", 1));
+    driver
+}
+
+/// Each edge with its triggers, and its median in whole seconds.
+fn edges(registry: &Registry) -> Vec<String> {
+    let edges = registry.statistics("door", 0).unwrap().edges.into_iter().map(|edge| {
+        let median = edge.median_ms.map(|ms| format!(" {}s", (ms + 500) / 1_000));
+        let (from, median) = (edge.from.unwrap_or_default(), median.unwrap_or_default());
+        format!("{from}>{} {:?}{median}", edge.to, edge.triggers)
+    });
+    edges.collect()
+}
+
+fn import(driver: &mut Driver, line: &str, time_s: u64) {
+    let Command::Propose(proposal) = propose(line) else { unreachable!() };
+    driver.apply(&Command::proposal(proposal, Some(time_s * 1_000)));
+}
+
+fn delete(driver: &mut Driver, machine: &str, id: &str) {
+    driver.apply(&Command::Delete {
+        machine: machine.into(),
+        id: id.into(),
+        force: true,
+        etag: None,
+    });
+}
+
+#[test]
+fn edges_name_their_triggers_and_states_their_oldest_instance() {
+    let mut driver = driver(Limits::default());
+    let lines = ["create door/a", "create door/b", "create door/c", "propose door/a knock.twice"];
+    lines.into_iter().for_each(|line| drop(driver.line(line)));
+    driver.line("propose door/a open");
+    driver.line("propose door/c !Gone");
+    driver.clock_offset_ms = 3_598_000;
+    driver.wake();
+    assert_eq!(
+        edges(&driver.registry),
+        [
+            r#">Shut {"(create)": 3}"#,
+            r#"Open>Shut {"(after 1h)": 1} 3572s"#,
+            r#"Shut>Gone {"(force)": 1} 3s"#,
+            r#"Shut>Open {"open": 1} 1s"#,
+            r#"Shut>Shut {"knock.*": 1} 3s"#,
+        ]
+    );
+    let statistics = driver.registry.statistics("door", 9).unwrap();
+    let states = statistics.states.iter().map(|it| (&*it.state, it.instances, it.oldest_since_ms));
+    assert!(states.eq([("Gone", 1, None), ("Open", 0, None), ("Shut", 2, Some(3_000))]));
+    assert_eq!((statistics.time_ms, statistics.since_ms), (9, Some(2_000)));
+}
+
+#[test]
+fn an_import_that_goes_back_in_time_is_counted_without_a_duration() {
+    let mut driver = driver(Limits::default());
+    import(&mut driver, "door/a knock.once create={}", 100);
+    import(&mut driver, "door/a open", 90);
+    import(&mut driver, "door/a !Gone", 95);
+    let expected = [r#"Open>Gone {"(force)": 1} 5s"#, r#"Shut>Open {"open": 1}"#];
+    assert_eq!(edges(&driver.registry)[1..3], expected);
+}
+
+#[test]
+fn nothing_is_counted_or_stored_below_feature_level_2() {
+    let mut driver = Driver::new(Limits::default());
+    driver.level = 1;
+    driver.define(&door("door", 1));
+    import(&mut driver, "door/a knock.once create={}", 0);
+    driver.define(&door("door", 2));
+    driver.apply(&Command::Migrate { machine: "door".into(), after: None, version: None });
+    driver.line("propose door/a knock.once");
+    let statistics = driver.registry.statistics("door", 0).unwrap();
+    assert_eq!((statistics.since_ms, statistics.edges.len()), (None, 0));
+    assert_eq!(statistics.states[2].instances, 1);
+
+    // The duration covers the time before the level rose.
+    (driver.level, driver.clock_offset_ms) = (2, 9_000);
+    driver.line("propose door/a open");
+    assert_eq!(edges(&driver.registry), [r#"Shut>Open {"open": 1} 10s"#]);
+    assert_eq!(driver.registry.statistics("door", 0).unwrap().since_ms, Some(driver.now_ms()));
+}
+
+#[test]
+fn edges_are_limited_per_machine_and_in_all_even_after_a_restore() {
+    let limits = Limits { max_edges_per_machine: 2, max_edges: 3, ..Limits::default() };
+    let mut driver = driver(limits.clone());
+    driver.define(&door("gate", 1));
+    let mut walk = |machine: &str, id: &str| {
+        let snapshot = snapshot_bytes(&driver.registry);
+        driver.registry = Registry::with_limits(limits.clone());
+        driver.registry.restore(&mut &snapshot[..]).unwrap();
+        driver.line(&format!("create {machine}/{id}"));
+        driver.line(&format!("propose {machine}/{id} open"));
+        driver.line(&format!("propose {machine}/{id} !Gone"));
+        let statistics = driver.registry.statistics(machine, 0).unwrap();
+        (statistics.edges.iter().map(|edge| edge.count).collect::<Vec<_>>(), statistics.dropped)
+    };
+    assert_eq!(walk("door", "a"), (vec![1, 1], 1));
+    assert_eq!(walk("gate", "a"), (vec![1], 2));
+    assert_eq!(walk("gate", "b"), (vec![2], 4));
+
+    delete(&mut driver, "door", "a");
+    assert_eq!(summary(&driver.apply(&Command::Drop { machine: "door".into() })), "dropped");
+    driver.line("propose gate/a !Shut");
+    assert_eq!(driver.registry.statistics("gate", 0).unwrap().edges.len(), 2);
+    driver.define(&door("door", 1));
+    assert_eq!(driver.registry.statistics("door", 0).unwrap().since_ms, None);
+}
+
+#[test]
+fn triggers_beyond_the_limit_are_summed_up() {
+    let mut driver = Driver::new(Limits::default());
+    let events: String = (0..20).map(|number| format!("on.e{number} = 'A'\n")).collect();
+    driver.define(&format!(
+        "format = 1\nmachine = 'm'\nversion = 1\ninitial = 'A'\n[states.A]\n{events}"
+    ));
+    driver.line("create m/1");
+    (0..20).chain([0]).for_each(|number| drop(driver.line(&format!("propose m/1 e{number}"))));
+    let edge = &driver.registry.statistics("m", 0).unwrap().edges[1];
+    assert_eq!((edge.count, edge.triggers.len()), (21, MAX_TRIGGERS_PER_EDGE + 1));
+    assert_eq!((edge.triggers["e0"], edge.triggers["(other)"]), (2, 4));
+}
+
+/// This also shows that level 2 changes no record of level 1, and not the quota.
+#[test]
+fn deleted_machines_and_instances_leave_no_statistics_behind() {
+    let [old, new] = [1, 2].map(|level| {
+        let mut driver = Driver::new(Limits::default());
+        driver.level = level;
+        driver.define(&door("door", 1));
+        import(&mut driver, "door/a knock.once create={}", 1);
+        import(&mut driver, "door/a open", 2);
+        driver.line("create door/b");
+        driver.define(&door("door", 2));
+        driver.apply(&Command::Migrate { machine: "door".into(), after: None, version: None });
+        let used_bytes = driver.registry.storage().used_bytes;
+        ["a", "b"].into_iter().for_each(|id| delete(&mut driver, "door", id));
+        assert_eq!(summary(&driver.apply(&Command::Drop { machine: "door".into() })), "dropped");
+        (used_bytes, contents(&driver.registry))
+    });
+    assert!(old == new);
+}

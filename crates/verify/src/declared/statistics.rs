@@ -1,0 +1,27 @@
+//! Checks the statistics of a node against its instances.
+
+use quorate_machine::{Filter, Registry};
+use quorate_sim::check::Violation;
+
+use super::lifecycle::LIFECYCLE;
+
+/// No `lifecycle` instance is deleted or migrated, so each revision is one counted edge, and each
+/// state has the instances that entered it and have not left. That must survive crashes, snapshots
+/// and retries.
+pub(super) fn check(registry: &Registry) -> Result<(), Violation> {
+    let statistics = registry.statistics(LIFECYCLE, 0).expect("the machine is built in");
+    let all = registry.list(LIFECYCLE, &Filter::default(), usize::MAX, None);
+    let revisions: u64 = all.expect("the machine is built in").0.iter().map(|it| it.revision).sum();
+    let edges = || statistics.edges.iter();
+    let is_balanced = statistics.states.iter().all(|it| {
+        let entered = edges().filter(|edge| edge.to == it.state);
+        let left = edges().filter(|edge| edge.from.as_ref() == Some(&it.state));
+        entered.map(|edge| edge.count).sum::<u64>()
+            == left.map(|edge| edge.count).sum::<u64>() + it.instances
+    });
+    if is_balanced && edges().map(|edge| edge.count).sum::<u64>() == revisions {
+        return Ok(());
+    }
+    let what = format!("the instances have {revisions} revisions, but {statistics:?}");
+    Err(Violation::safety("statistics count each transition once", what))
+}

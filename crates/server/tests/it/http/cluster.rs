@@ -284,7 +284,7 @@ async fn a_node_of_an_older_feature_level_is_refused_before_it_is_added() {
     let ask = post("/v1/cluster/members", r#"{"peer":"127.0.0.1:9","max_feature_level":0}"#);
     let (status, problem) = cluster.check_on(0, ask).await;
     assert_eq!((status, &problem["code"]), (409, &json!("refused")), "{problem}");
-    assert!(problem["detail"].as_str().unwrap().contains("feature level 1"), "{problem}");
+    assert!(problem["detail"].as_str().unwrap().contains("feature level 2"), "{problem}");
     assert!(problem["hint"].as_str().unwrap().contains("version"), "{problem}");
 }
 

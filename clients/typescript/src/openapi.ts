@@ -625,6 +625,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/machines/{machine}/statistics": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Get the statistics of a machine
+         * @description Returns the instances in each state, and how often and after how long each transition was taken.
+         */
+        get: operations["get_statistics"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/machines/{machine}/take": {
         parameters: {
             query?: never;
@@ -1731,6 +1751,41 @@ export interface components {
         };
         /** @enum {string} */
         DiagramFormat: "text" | "svg" | "mermaid" | "dot";
+        /**
+         * @description The transitions from one leaf state to another, or to the same one.
+         *
+         *     The duration of a transition is the time since the previous transition of its instance, or
+         *     since its creation. Imported changes count with their original time.
+         */
+        EdgeStatistics: {
+            /**
+             * Format: int64
+             * @description The number of transitions, including those of instances that were deleted since.
+             */
+            count: number;
+            /** @description The path of the leaf before the transition. Absent for creations. */
+            from?: string | null;
+            /**
+             * Format: int64
+             * @description The median duration in milliseconds, within 1.6 %. Absent if no duration is known, as for
+             *     creations.
+             */
+            median_ms?: number | null;
+            /**
+             * Format: int64
+             * @description The 90th percentile of the durations, like `median_ms`.
+             */
+            p90_ms?: number | null;
+            /** @description The path of the leaf in which the instance came to rest. */
+            to: string;
+            /**
+             * @description `count` by trigger: an event or the wildcard that matched it, `(create)`, `(force)`,
+             *     `(timeout)` or `(after NAME)`. Triggers after the first 16 are summed up as `(other)`.
+             */
+            triggers: {
+                [key: string]: number;
+            };
+        };
         /** @description An election that a node has won. Leadership transfers count too. */
         Election: {
             /** @description The winner. */
@@ -4578,6 +4633,55 @@ export interface components {
             /** @description The checksum: 16 hex digits. */
             value: string;
         };
+        /** @description The instances that are in one leaf state now. */
+        StateStatistics: {
+            /**
+             * Format: int64
+             * @description The number of instances.
+             */
+            instances: number;
+            /**
+             * Format: int64
+             * @description When the instance that has waited the longest entered the state, in milliseconds since the
+             *     Unix epoch. Absent if the state is empty or final.
+             */
+            oldest_since_ms?: number | null;
+            /** @description The path of the leaf. */
+            state: string;
+        };
+        /** @description The response to `GET /v1/machines/{machine}/statistics`. It covers all versions of the machine. */
+        Statistics: {
+            /**
+             * Format: int64
+             * @description The creations and transitions that are not in `edges`, because the limit on edges was
+             *     reached.
+             */
+            dropped: number;
+            /**
+             * @description One edge for each pair of leaves between which an instance has moved, sorted by `from` and
+             *     `to`.
+             */
+            edges: components["schemas"]["EdgeStatistics"][];
+            /** @description The machine name. */
+            machine: string;
+            position?: components["schemas"]["Position"] | null;
+            /**
+             * Format: int64
+             * @description When counting began, in milliseconds since the Unix epoch: the first change to an instance
+             *     of the machine at feature level 2 or higher. Absent if there has been none.
+             */
+            since_ms?: number | null;
+            /**
+             * @description Every leaf of the newest version, and the leaves of older versions that have instances,
+             *     sorted by path.
+             */
+            states: components["schemas"]["StateStatistics"][];
+            /**
+             * Format: int64
+             * @description The server's time, in milliseconds since the Unix epoch.
+             */
+            time_ms: number;
+        };
         /** @description The stages that a proposal passes on its way through the cluster, as `explain` reports them. */
         StepKind: components["schemas"]["StepKind_accepted"] | components["schemas"]["StepKind_forwarded"] | components["schemas"]["StepKind_appended"] | components["schemas"]["StepKind_acknowledged"] | components["schemas"]["StepKind_committed"] | components["schemas"]["StepKind_applied"];
         /** @description A node received the proposal from a client. */
@@ -6468,6 +6572,8 @@ export interface operations {
                 force?: boolean;
                 /** @description Why the deletion is forced. It is recorded in the audit log. */
                 reason?: string;
+                /** @description Reject the deletion with `conflict` unless the instance still has this etag. */
+                etag?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
                 timeout?: string;
             };
@@ -6807,6 +6913,8 @@ export interface operations {
             query?: {
                 /** @description The `cursor` of the previous response. */
                 cursor?: string;
+                /** @description Fail with `version_conflict` unless this is the latest version. */
+                version?: number;
                 /** @description How long to wait, such as `2s` or `500ms`. */
                 timeout?: string;
             };
@@ -6893,6 +7001,54 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Simulated"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_statistics: {
+        parameters: {
+            query?: {
+                /**
+                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
+                 *     leader.
+                 */
+                consistency?: string;
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The name of the machine. */
+                machine: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The statistics. */
+            200: {
+                headers: {
+                    /** @description Stale reads: the last applied entry, as `term:index`. */
+                    "Quorate-Applied"?: string;
+                    /** @description Stale reads: the Unix time of that entry in milliseconds. */
+                    "Quorate-Applied-Ms"?: number;
+                    /** @description Stale reads: the milliseconds since contact with the leader. */
+                    "Quorate-Contact-Ms"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Statistics"];
                 };
             };
             /** @description An error. */

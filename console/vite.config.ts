@@ -15,6 +15,8 @@ export default defineConfig({
     assetsInlineLimit: 0,
     // One script: loading views on demand made each first visit slower.
     chunkSizeWarningLimit: 2000,
+    // "use client" in React libraries is only meant for server-side frameworks.
+    rolldownOptions: { checks: { moduleLevelDirective: false } },
     license: { fileName: "assets/licenses.txt" },
   },
   server: { proxy: { "/v1": cluster, "/dev": cluster }, fs: { allow: [".."] } },

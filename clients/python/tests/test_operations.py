@@ -75,6 +75,9 @@ def use_instances(client: Client) -> None:
     assert client.propose("q", "d", to="Running", create=True, revision=0).get("created")
     assert client.delete("q", "d", force="a test")["state"] == "Running"
     assert [row["id"] for row in client.list("q", state="Queued", older_than=0)] == ["b", "c"]
+    assert [row["id"] for row in client.list("q", prefix="c")] == ["c"]
+    assert [row["id"] for row in client.list_histories("q", prefix="c")] == ["c"]
+    assert [event["outcome"] for event in client.list_events("q", limit=1)["events"]] == ["deleted"]
     assert client.bulk("q", {"state": "Queued", "event": "start", "limit": 1})["committed"] == 2
     assert client.count("q", where="ctx.text == ''")["states"]["Running"] == 2
 
@@ -90,6 +93,8 @@ def use_machines(client: Client) -> None:
     with pytest.raises(quorate.ConflictError, match="etag"):
         client.delete("q", stale["id"], force="a test", etag=stale["etag"])
     assert "(create)" in client.get_statistics("q")["edges"][0]["triggers"]
+    simulated = client.simulate("q", {"steps": [{"event": "start"}]}, version=1)
+    assert [record["version"] for record in simulated["records"]] == [1, 1]
     assert "digraph" in client.draw_machine("q", format="dot")
     client.bulk("q", {"all": True, "delete": True, "force": "a test"})
     client.delete_machine("q")
@@ -145,6 +150,9 @@ def use_cluster(client: Client) -> None:
     client.set_storage({"feed_max_age_ms": 86_400_000})
     assert client.get_storage()["settings"]["feed_max_age_ms"] == 86_400_000
     assert client.get_cluster()["leader"] == 1
+    assert client.list_elections()["elections"][0]["leader"] == 1
+    assert client.get_recent_metrics(after_ms=2**60)["samples"] == []
+    assert all(finding["severity"] == "warning" for finding in client.list_findings()["findings"])
     with pytest.raises(quorate.QuorateError, match="refused"):
         client.transfer_leadership(9)
     with unused_address() as peer:

@@ -172,3 +172,30 @@ impl Run<'_> {
         if (self.is_out_of_time)() { Err(SimulationError::OutOfTime) } else { Ok(()) }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::{SimulationError, simulate};
+    use crate::{Format, parse};
+
+    #[test]
+    fn records_bytes_and_time_are_bounded() {
+        let text = "format = 1\nmachine = 'm'\nversion = 1\ninitial = 'A'\n\
+                    context.text = { type = 'string', default = '' }\n\
+                    states.A.after.1s = 'B'\nstates.B.after.1s = 'A'";
+        let definition = parse(text, Format::Toml).definition.unwrap();
+        let run = |text_bytes, seconds: u64, is_late: bool| {
+            let context = json!({ "text": "x".repeat(text_bytes) });
+            let request =
+                json!({ "context": context, "steps": [{ "advance_ms": seconds * 1_000 }] });
+            simulate(&definition, 1, serde_json::from_value(request).unwrap(), &|| is_late)
+                .map(|result| result.records.len())
+        };
+        assert_eq!(run(0, 4_999, false), Ok(5_000));
+        assert_eq!(run(0, 1 << 30, false), Err(SimulationError::TooLong));
+        assert_eq!(run(4_000, 1_100, false), Err(SimulationError::TooLong));
+        assert_eq!(run(0, 1, true), Err(SimulationError::OutOfTime));
+    }
+}

@@ -315,6 +315,31 @@ fn lists_and_counts_read_only_the_instances_with_an_indexed_value() {
 }
 
 #[test]
+fn a_list_reads_only_the_instances_with_its_prefix() {
+    let mut queue = Queue::new(&[BY_TOPIC]);
+    queue.add("j", 1_000, |_| json!({ "topic": "t" }));
+    queue.save();
+    let all = Filter { prefix: "j57".into(), ..Filter::default() };
+    let indexed = Filter { condition: Some("ctx.topic == 't'".into()), ..all.clone() };
+    for filter in [Filter { before_ms: Some(u64::MAX), ..all.clone() }, indexed, all] {
+        let before = queue.store.entries_read();
+        let (rows, next) = queue.driver.registry.list("m", &filter, 99, None).unwrap();
+        assert_eq!((rows.len(), next), (11, None), "{filter:?}");
+        assert!(queue.store.entries_read() - before < 40, "{filter:?}");
+    }
+}
+
+#[test]
+fn a_prefix_of_too_many_instances_to_sort_is_listed_from_the_age_index() {
+    let mut queue = Queue::new(&[]);
+    queue.add("a", 5, |_| json!({}));
+    queue.add("j", 700, |_| json!({ "topic": "x".repeat(4_000) }));
+    let filter = Filter { prefix: "j".into(), before_ms: Some(u64::MAX), ..Filter::default() };
+    let (rows, next) = queue.driver.registry.list("m", &filter, 3, None).unwrap();
+    assert!(rows.iter().map(|row| &row.id).eq(["j0", "j1", "j2"]) && next.is_some());
+}
+
+#[test]
 fn a_count_takes_several_steps_and_a_page_of_contexts_is_bounded() {
     let mut queue = Queue::new(&[]);
     queue.add("j", 300, |_| json!({ "topic": "x".repeat(4_000) }));

@@ -142,6 +142,26 @@ fn mixed() -> Jobs {
 }
 
 #[test]
+fn a_prefix_combines_with_a_parent_an_age_and_an_index() {
+    let mut jobs = mixed();
+    for id in ["b2", "b\u{10ffff}", "a\u{10ffff}z", "b1"] {
+        jobs.add(id, &json!({ "tenant": "b" }), &[]);
+    }
+    assert_eq!(jobs.send("b1", "start"), "ok");
+    let all = Filter { prefix: "b".into(), ..Filter::default() };
+    let indexed = Filter { condition: Some("ctx.tenant == 'b'".into()), ..all.clone() };
+    for filter in [all, indexed] {
+        assert_eq!(jobs.list(&filter), "b b1 b2 b\u{10ffff}");
+        let by_age = Filter { before_ms: Some(u64::MAX), ..filter.clone() };
+        assert_eq!(jobs.list(&by_age), "b b2 b\u{10ffff} b1");
+        assert_eq!(jobs.list(&Filter { before_ms: Some(0), ..filter.clone() }), "");
+        assert_eq!(jobs.list(&Filter { state: Some("Running".into()), ..by_age }), "b b1");
+        let beyond = jobs.driver.registry.list("job", &filter, 9, Some("z"));
+        assert_eq!(beyond, Ok((Vec::new(), None)));
+    }
+}
+
+#[test]
 fn a_list_of_a_parent_has_its_descendants_in_all_versions() {
     let jobs = mixed();
     let within = |state: &str| Filter { state: Some(state.into()), ..Filter::default() };

@@ -160,6 +160,16 @@ impl Pair {
         let (evicted, kept): (Vec<_>, Vec<_>) =
             matching.cloned().partition(|event| event.position.log <= start);
         assert_eq!(read_feed(registry, start, filter), kept);
+        // Each machine may have events from before the start that is common to all.
+        let is_retained = |event: &&FeedEvent| {
+            let own = EventFilter { machine: Some(event.machine.to_string()), ..filter.clone() };
+            event.matches(filter) && event.position.log > registry.feed_start(&own).unwrap().log
+        };
+        let retained: Vec<_> = self.events.iter().filter(is_retained).cloned().collect();
+        for limit in [1, 7, usize::MAX] {
+            let newest = &retained[retained.len().saturating_sub(limit)..];
+            assert_eq!(registry.feed_tail(filter, limit, |_| true).unwrap(), newest);
+        }
         if let Some(event) = evicted.last() {
             let at = registry.feed_position_at(event.record().time_ms, filter);
             assert_eq!(at, Err(QueryError::Gone));

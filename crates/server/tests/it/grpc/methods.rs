@@ -671,3 +671,33 @@ async fn create_if_missing_bulk_and_wait() {
     let deleted = stub.wait(pb::WaitRequest { from: pending.position, ..wait("3") }).await.unwrap();
     assert_eq!((&*deleted.get_ref().outcome, deleted.get_ref().state()), ("deleted", "New"));
 }
+
+#[tokio::test]
+async fn prefixes_events_simulations_and_monitoring() {
+    let (cluster, mut stub) = start().await;
+    for id in ["a", "b"] {
+        stub.create(create("lifecycle", id)).await.unwrap();
+    }
+    let (machine, prefix) = ("lifecycle".to_owned(), text("b"));
+    let list = pb::ListRequest { machine: machine.clone(), prefix, ..Default::default() };
+    assert_eq!(stub.list(list).await.unwrap().into_inner().instances[0].id, "b");
+
+    let newest = pb::EventsRequest { limit: Some(1), ..Default::default() };
+    let pb::RecentEvents { events, position } =
+        stub.list_events(newest).await.unwrap().into_inner();
+    assert_eq!((events.len(), events[0].id(), &events[0].position), (1, "b", &position));
+
+    let step = |event| pb::simulate_request::Step { event: text(event), ..Default::default() };
+    let steps = vec![step("start"), step("start")];
+    let request = pb::SimulateRequest { machine, steps, ..Default::default() };
+    let simulated = stub.simulate(request).await.unwrap().into_inner();
+    assert_eq!((&*simulated.instance.unwrap().state, simulated.records.len()), ("Running", 3));
+    assert_eq!(simulated.rejections[0].step, Some(1));
+
+    assert_eq!(stub.list_elections(Empty {}).await.unwrap().into_inner().elections[0].leader, 1);
+    let findings = stub.list_findings(Empty {}).await.unwrap().into_inner().findings;
+    assert!(findings.iter().all(|finding| finding.code == "slow_disk"), "{findings:?}");
+    let http = cluster.get_until("/v1/cluster/metrics", |_, it| it["samples"][0].is_object()).await;
+    let metrics = stub.get_recent_metrics(pb::MetricsRequest::default()).await.unwrap();
+    assert_eq!(metrics.into_inner().samples[0].time_ms, http["samples"][0]["time_ms"]);
+}

@@ -65,3 +65,28 @@ async fn proposals_and_batch_lines_create_missing_instances() {
     let created: Vec<_> = committed.map(|line| line.contains(r#""created":true"#)).collect();
     assert_eq!(created, [false, true], "{text}");
 }
+
+#[tokio::test]
+async fn a_prefix_selects_the_same_instances_in_lists_and_operations() {
+    let cluster = Cluster::one().await;
+    let step = |id| json!({ "machine": "lifecycle", "id": id });
+    let steps = json!({ "steps": (["a", r#"a"\'é"#, r#"a"\'é2"#, "b"].map(step)) });
+    assert_eq!(cluster.post("/v1/transactions", &steps.to_string()).await.0, 200);
+    for list in ["instances", "histories"] {
+        let path = format!("/v1/machines/lifecycle/{list}?prefix=a%22%5C%27%C3%A9");
+        assert_eq!(cluster.get(&path).await.1[list].as_array().unwrap().len(), 2);
+        assert_eq!(cluster.get(&format!("{path}{}", "x".repeat(256))).await.0, 400);
+    }
+    for (prefix, condition, status, matched) in [
+        (r#"a"\'é"#, None, 200, Some(2)),
+        ("a", Some("id == 'b' || id == 'a' // a comment"), 200, Some(1)),
+        ("a", Some("id == 'a' ? false : true"), 200, Some(2)),
+        ("a", Some("true) || (true"), 409, None),
+        ("", None, 400, None),
+    ] {
+        let body =
+            json!({ "prefix": prefix, "where": condition, "event": "start", "dry_run": true });
+        let (actual, step) = cluster.post(BULK, &body.to_string()).await;
+        assert_eq!((actual, step["matched"].as_u64()), (status, matched), "{body}: {step}");
+    }
+}

@@ -14,8 +14,6 @@ pub struct Dev {
     child: Child,
     /// The API addresses of the nodes, separated by commas.
     pub endpoints: String,
-    /// The URL of the web console.
-    pub console: String,
 }
 
 impl Dev {
@@ -31,11 +29,8 @@ impl Dev {
         let mut line = String::new();
         BufReader::new(child.stdout.take().context("no stdout")?).read_line(&mut line)?;
         let nodes: Vec<Value> = serde_json::from_str(&line).context("quorate dev did not start")?;
-        let text = |node: &Value, name: &str| node[name].as_str().map(str::to_owned);
-        let endpoints =
-            nodes.iter().filter_map(|node| text(node, "api")).collect::<Vec<_>>().join(",");
-        let console = nodes.first().and_then(|node| text(node, "console")).context("no console")?;
-        Ok(Dev { child, endpoints, console })
+        let endpoints = nodes.iter().filter_map(|node| node["api"].as_str());
+        Ok(Dev { child, endpoints: endpoints.collect::<Vec<_>>().join(",") })
     }
 }
 

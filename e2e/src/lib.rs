@@ -6,7 +6,6 @@
 #![allow(missing_debug_implementations, reason = "this crate is not published")]
 
 mod binary;
-pub mod browser;
 mod cluster;
 pub mod dev;
 pub mod fault;

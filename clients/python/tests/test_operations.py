@@ -23,7 +23,7 @@ from quorate._transport.retry import Call, Transport
 from quorate.testing import Server, find_binary
 
 #: The web console is for browsers.
-CONSOLE = {"redirect_to_console", "get_console", "get_console_file"}
+CONSOLE = {"redirect_to_console", "get_console", "get_console_file", "get_console_asset"}
 
 
 def test_every_operation_has_a_method_that_the_server_understands(

@@ -55,6 +55,6 @@ pub use config::{
     TlsSettings, TraceSettings, WebhookSettings,
 };
 pub use grpc::proto;
-pub use http::console_file;
+pub use http::{CONSOLE_DIR_VARIABLE, console_file};
 pub use server::{Listeners, RunningServer, Server, StartError};
 pub use telemetry::{TelemetryError, TelemetryGuard, init_telemetry};

@@ -6,7 +6,6 @@
 mod attacker;
 mod clients;
 mod compat;
-mod console;
 mod faults;
 mod features;
 mod harness;

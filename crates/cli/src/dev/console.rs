@@ -39,8 +39,9 @@ struct NodeProcess {
 pub(super) async fn serve(listener: TcpListener, nodes: Nodes) -> std::io::Result<()> {
     let router = Router::new()
         .route("/", get(async || Redirect::to(HOME)))
+        .route("/ui", get(async || Redirect::to(HOME)))
         .route("/ui/", get(index))
-        .route("/ui/{file}", get(async |Path(file): Path<String>| console_file(&file)))
+        .route("/ui/{*name}", get(file))
         .route("/dev/nodes", get(list))
         .route("/dev/nodes/{id}/{action}", post(control))
         .method_not_allowed_fallback(unknown_route)
@@ -66,11 +67,16 @@ async fn check_host(request: Request, next: Next) -> Response {
     ))
 }
 
-async fn index(RawQuery(query): RawQuery) -> Response {
-    match query {
-        Some(_) => console_file("index.html"),
-        None => Redirect::to(HOME).into_response(),
+/// A browser keeps the fragment, which names the view, when it follows the redirect.
+async fn index(RawQuery(query): RawQuery, headers: HeaderMap) -> Response {
+    if query.is_some_and(|query| query.split(['&', '=']).any(|part| part == "dev")) {
+        return console_file("index.html", &headers).await;
     }
+    Redirect::to(HOME).into_response()
+}
+
+async fn file(Path(name): Path<String>, headers: HeaderMap) -> Response {
+    console_file(&name, &headers).await
 }
 
 async fn unknown_route(method: Method, uri: Uri) -> Response {
@@ -126,8 +132,9 @@ async fn control(
     }
 }
 
-/// Forwards a request to the first running node. Each request has its own connection, which is
-/// closed if the node is killed or paused, so that the browser retries instead of hanging.
+/// Forwards a request to the node that has been running longest, because a node keeps its recent
+/// metrics only in memory. Each request has its own connection, which is closed if the node is
+/// killed or paused, so that the browser retries instead of hanging.
 async fn proxy(State(nodes): State<Nodes>, mut request: Request) -> Response {
     if request.uri().path().starts_with("/dev/") {
         return unknown_route(request.method().clone(), request.uri().clone()).await;
@@ -135,11 +142,12 @@ async fn proxy(State(nodes): State<Nodes>, mut request: Request) -> Response {
     *request.version_mut() = Version::HTTP_11;
     let path = request.uri().path_and_query().map_or("/", PathAndQuery::as_str);
     *request.uri_mut() = path.parse().unwrap_or_default();
-    for (index, node) in nodes.iter().enumerate() {
-        // A paused node still accepts connections.
-        if !matches!(node.state(), ProcessState::Running { .. }) {
-            continue;
-        }
+    // A paused node still accepts connections.
+    let running = nodes.iter().enumerate();
+    let running = running.filter_map(|(index, node)| Some((node.running_since()?, index, node)));
+    let mut running = running.collect::<Vec<_>>();
+    running.sort_by_key(|(since, ..)| *since);
+    for (_, index, node) in running {
         let Ok(stream) = TcpStream::connect(&node.api).await else { continue };
         let Ok((mut sender, connection)) = http1::handshake(TokioIo::new(stream)).await else {
             continue;

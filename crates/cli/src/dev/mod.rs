@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use quorate_api::status_codes::Exit;
 use quorate_client::{ClientConfig, ClientTls, Endpoint};
-use quorate_server::ServerConfig;
+use quorate_server::{CONSOLE_DIR_VARIABLE, ServerConfig};
 use quorate_tls::Holder;
 use quorate_tls::issue::CertificateAuthority;
 use quorate_wal::{DataDir, LogError, RealDisk};
@@ -116,9 +116,12 @@ pub(crate) async fn run(output: &mut Output, args: &DevArgs) -> Result<Exit, Cli
     result.map(|()| Exit::Ok)
 }
 
-/// Nodes inherit only the logging and tracing settings from the environment.
+/// Nodes inherit only the logging and tracing settings and the console's directory from the
+/// environment.
 fn is_inherited(name: &str) -> bool {
-    name.starts_with("QUORATE_LOG__") || name.starts_with("QUORATE_TRACES__")
+    name.starts_with("QUORATE_LOG__")
+        || name.starts_with("QUORATE_TRACES__")
+        || name == CONSOLE_DIR_VARIABLE
 }
 
 /// Waits for a leader, shows the cluster, and serves the console.
@@ -423,7 +426,7 @@ fn print_summary(
     let rows = nodes.iter().map(|node| {
         let role = if node.leader { "leader" } else { "follower" };
         let process = match node.state {
-            ProcessState::Running { pid } | ProcessState::Paused { pid } => pid.to_string(),
+            ProcessState::Running { pid, .. } | ProcessState::Paused { pid } => pid.to_string(),
             ProcessState::Ended => "exited".to_owned(),
         };
         let data = node.data_dir.display().to_string();

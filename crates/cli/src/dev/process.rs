@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
+use std::time::Instant;
 
 use quorate_api::status_codes::Exit;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
@@ -18,7 +19,12 @@ use crate::error::CliError;
 #[serde(tag = "state", rename_all = "snake_case")]
 pub(crate) enum ProcessState {
     /// The process is running.
-    Running { pid: u32 },
+    Running {
+        pid: u32,
+        /// When it was started or resumed.
+        #[serde(skip)]
+        since: Instant,
+    },
     /// The process received SIGSTOP, and does nothing until it receives SIGCONT.
     Paused { pid: u32 },
     /// The node's process has exited, or was not started yet.
@@ -69,6 +75,14 @@ impl DevNode {
 
     pub(crate) fn state(&self) -> ProcessState {
         *self.state.borrow()
+    }
+
+    /// When the process was started or resumed. `None` if it is paused or has ended.
+    pub(crate) fn running_since(&self) -> Option<Instant> {
+        match self.state() {
+            ProcessState::Running { since, .. } => Some(since),
+            ProcessState::Paused { .. } | ProcessState::Ended => None,
+        }
     }
 
     /// Returns when the process has ended.
@@ -170,7 +184,7 @@ impl Supervisor {
             }
             Action::Resume => {
                 kill_process(running.pid, Signal::CONT).map_err(|error| failed(error.into()))?;
-                ProcessState::Running { pid }
+                ProcessState::Running { pid, since: Instant::now() }
             }
             Action::Kill => {
                 running.child.kill().await.map_err(failed)?;
@@ -199,8 +213,8 @@ impl Supervisor {
             .args(["server", "--attached", "--config"])
             .arg(&self.settings)
             .stdin(Stdio::piped());
-        // Remove Quorate's variables from the environment of the node, except the settings for
-        // logging and tracing.
+        // Remove Quorate's variables from the environment of the node, except those that it
+        // inherits.
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
             if text.starts_with("QUORATE_") && !is_inherited(&text) {
@@ -218,8 +232,8 @@ impl Supervisor {
             return Err(format!("node {} exited immediately after starting", self.id));
         };
         self.running = Some(Running { child, stdin, pid });
-        self.state
-            .send_replace(ProcessState::Running { pid: pid.as_raw_nonzero().get().unsigned_abs() });
+        let pid = pid.as_raw_nonzero().get().unsigned_abs();
+        self.state.send_replace(ProcessState::Running { pid, since: Instant::now() });
         Ok(())
     }
 }

@@ -62,13 +62,41 @@ fn the_console_controls_nodes_and_proxies_requests() {
     assert!(status == 503 && body.contains("no node is running"), "{status} {body}");
     let (status, body) = request(&page, "GET", "/ui/?dev", &host);
     assert!(
-        status == 200 && body.contains("console.js"),
+        status == 200 && body.contains("<html"),
         "the page opens without a node: {status} {body}"
     );
-    for node in 1..=3 {
+    for node in [2, 3, 1] {
         assert_eq!(order(&format!("/dev/nodes/{node}/start")).0, 200);
     }
     dev.run(&["--timeout", "1m", "propose", "lifecycle/a", "start"]).check(0, &["out:Running"]);
+    dev.settle();
+    let (_, status) = request(&page, "GET", "/v1/cluster", &host);
+    let status: Value = serde_json::from_str(&status).expect("a status");
+    assert_eq!(status["node"], 2, "the node that has run longest responds: {status}");
+}
+
+#[test]
+fn the_console_can_be_served_from_a_directory() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let bundle = dir.path().join("bundle");
+    std::fs::create_dir_all(bundle.join("assets")).expect("a directory");
+    // As large as the real scripts, which must fit the memory budget of a connection.
+    let script = "1;".repeat(1 << 20);
+    for (name, text) in [("index.html", "page"), ("assets/a.js", &script), ("../secret", "")] {
+        std::fs::write(bundle.join(name), text).expect("a file");
+    }
+    let dev =
+        Dev::spawn(Dev::cluster(1, &dir.path().join("data")).env("QUORATE_CONSOLE_DIR", bundle));
+    for url in [&dev.console, &dev.endpoints] {
+        let address = url.strip_prefix("http://").expect("an address");
+        let get = |path| request(address, "GET", path, &format!("Host: {address}\r\n"));
+        assert_eq!(get("/ui/?dev"), (200, "page".to_owned()));
+        assert!(get("/ui/assets/a.js") == (200, script.clone()));
+        for path in ["/ui/..%2Fsecret", "/ui/assets/..%2F..%2Fsecret", "/ui/../secret"] {
+            assert_eq!(get(path).0, 404, "{path}");
+        }
+        assert_eq!(get("/ui/").0, if *url == dev.console { 303 } else { 200 });
+    }
 }
 
 /// Regression test: the system could give the port of a node that was starting or down to another

@@ -30,7 +30,7 @@ use axum::response::Response;
 use quorate_api::problem::{HintCode, ProblemCode};
 use utoipa_axum::router::OpenApiRouter;
 
-pub use self::console::console_file;
+pub use self::console::{CONSOLE_DIR_VARIABLE, console_file};
 use crate::error::{ApiError, Result};
 use crate::service::Service;
 

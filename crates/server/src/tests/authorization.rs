@@ -19,6 +19,7 @@ const OPERATIONS: &str = r#"
     -        GET    /ui                                             -
     -        GET    /ui/                                            -
     -        GET    /ui/{file}                                      -
+    -        GET    /ui/assets/{file}                               -
     reader   GET    /                                               -
     reader   GET    /openapi.json                                   -
     reader   GET    /metrics                                        -

@@ -30,23 +30,19 @@ impl Dev {
 
     /// Starts `quorate dev` with the additional flags `more`, and waits until the cluster is ready.
     pub(crate) fn start_with(nodes: u64, data_dir: &Path, more: &[&str]) -> Dev {
-        let nodes = nodes.to_string();
-        let data_dir = data_dir.to_string_lossy();
-        let arguments = [
-            "dev",
-            "--nodes",
-            &nodes,
-            "--api-port",
-            "0",
-            "--data-dir",
-            &data_dir,
-            "--output",
-            "jsonl",
-        ];
-        let mut child = binary(&[&arguments[..], more].concat())
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("the binary runs");
+        Dev::spawn(Dev::cluster(nodes, data_dir).args(more))
+    }
+
+    /// The command for [`Dev::spawn`].
+    pub(crate) fn cluster(nodes: u64, data_dir: &Path) -> Command {
+        let mut command = binary(&["dev", "--api-port", "0", "--output", "jsonl"]);
+        command.args(["--nodes", &nodes.to_string(), "--data-dir"]).arg(data_dir);
+        command
+    }
+
+    /// Starts the command, and waits until the cluster is ready.
+    pub(crate) fn spawn(command: &mut Command) -> Dev {
+        let mut child = command.stdout(Stdio::piped()).spawn().expect("the binary runs");
         let stdout = child.stdout.take().expect("stdout is piped");
         let mut line = String::new();
         BufReader::new(stdout).read_line(&mut line).expect("dev writes UTF-8");

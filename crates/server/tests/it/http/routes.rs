@@ -8,14 +8,13 @@ async fn the_index_lists_exactly_the_existing_routes() {
     let (status, index) = cluster.get("/").await;
     assert_eq!((status, index["name"].as_str()), (200, Some("quorate")));
     let routes = index["routes"].as_array().unwrap();
-    assert_eq!(routes.len(), 53);
+    assert_eq!(routes.len(), 54);
     for route in routes {
         let path = path_of(route);
         let method = route["method"].as_str().unwrap().to_owned().leak();
         let response = send(cluster.address(), get(&path).method(method)).await;
         assert!(![405, 501].contains(&response.status), "{route}");
-        let code = String::from_utf8_lossy(&response.body).contains(r#""code":"unknown_route""#);
-        assert!(!code, "{route}");
+        assert!(!String::from_utf8_lossy(&response.body).contains("there is no route"), "{route}");
     }
 }
 
@@ -79,7 +78,7 @@ async fn every_route_rejects_an_unknown_host() {
 /// stream forever.
 fn path_of(route: &serde_json::Value) -> String {
     let path =
-        route["path"].as_str().unwrap().replace("{file}", "console.js").replace(['{', '}'], "");
+        route["path"].as_str().unwrap().replace("{file}", "index.html").replace(['{', '}'], "");
     if path == "/v1/watch" { path + "?from=x" } else { path }
 }
 
@@ -113,6 +112,7 @@ async fn an_unknown_route_suggests_the_nearest_one() {
     let cluster = Cluster::one().await;
     let (status, problem) = cluster.get("/v1/machine").await;
     assert_eq!((status, problem["code"].as_str()), (404, Some("unknown_route")));
+    assert!(problem["detail"].as_str().unwrap().contains("there is no route"), "{problem}");
     assert!(problem["hint"].as_str().unwrap().contains("/v1/machines"), "{problem}");
     assert_eq!(cluster.get("/v1/machines/").await.0, 404);
     assert_eq!(cluster.get("//").await.0, 404);

@@ -1,7 +1,9 @@
 //! `quorate dev`: a local cluster for development. Each node is a separate `process` with real TCP
-//! and fsync, and keeps its data between runs. `console` serves the web console.
+//! and fsync, and keeps its data between runs. `console` serves the web console, and `demo` adds
+//! example traffic.
 
 mod console;
+mod demo;
 mod process;
 
 use std::fmt::Write as _;
@@ -42,6 +44,9 @@ pub(crate) struct DevArgs {
     /// PORT+2, and each further node adds 10
     #[arg(long, default_value_t = 7480, value_name = "PORT")]
     api_port: u16,
+    /// Add example machines, and simulate traffic on them
+    #[arg(long)]
+    demo: bool,
     /// Issue certificates and use TLS
     #[arg(long)]
     tls: bool,
@@ -124,7 +129,7 @@ fn is_inherited(name: &str) -> bool {
         || name == CONSOLE_DIR_VARIABLE
 }
 
-/// Waits for a leader, shows the cluster, and serves the console.
+/// Waits for a leader, shows the cluster, and serves the console and the demo.
 async fn serve(
     output: &mut Output,
     args: &DevArgs,
@@ -140,6 +145,14 @@ async fn serve(
             .hint("set QUORATE_LOG__LEVEL=info for details; the host or its disk may be overloaded")
         })?;
     print_summary(output, args, cluster, leader?, started.elapsed())?;
+    tokio::select! {
+        result = demo::run(cluster.client.clone()), if args.demo => result,
+        result = serve_console(cluster) => result,
+    }
+}
+
+/// Returns only with an error.
+async fn serve_console(cluster: &mut Cluster) -> Result<(), CliError> {
     if let Some(listener) = cluster.console_listener.take() {
         let served = console::serve(listener, Arc::clone(&cluster.nodes)).await;
         return served
@@ -465,14 +478,15 @@ fn next_steps(args: &DevArgs, console: &str, endpoints: &str, count: usize) -> S
              {binary_name} token create ann --role proposer                 # a token for the console"
         );
     }
-    for command in [
+    let demo = ["machine show shop_order", "list shop_order --state Fulfillment.Backordered"];
+    for command in demo.into_iter().filter(|_| args.demo).chain([
         "create lifecycle/job-1",
         "propose lifecycle/job-1 start --explain",
         "propose lifecycle/job-1 reset           # rejected: not allowed in Running",
         "get lifecycle/job-1",
         "history lifecycle/job-1",
         "top",
-    ] {
+    ]) {
         let _ = write!(text, "\n  {binary_name} {command}");
     }
     text

@@ -4,7 +4,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
@@ -97,6 +97,53 @@ fn the_console_can_be_served_from_a_directory() {
         }
         assert_eq!(get("/ui/").0, if *url == dev.console { 303 } else { 200 });
     }
+}
+
+#[test]
+fn the_demo_has_a_past_and_its_traffic_survives_kills_and_restarts() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let get = |dev: &Dev, path: &str| -> Value {
+        let page = dev.console.strip_prefix("http://").expect("an address");
+        let (_, body) = request(page, "GET", path, &format!("Host: {page}\r\n"));
+        serde_json::from_str(&body).expect("JSON")
+    };
+    let wait_until = |what: &str, condition: &dyn Fn() -> bool| {
+        let begin = Instant::now();
+        while !condition() {
+            assert!(begin.elapsed() < DEADLINE, "timed out waiting until {what}");
+            std::thread::sleep(Duration::from_millis(250));
+        }
+    };
+    let orders = |dev: &Dev| get(dev, "/v1/machines/shop_order/count")["total"].as_u64();
+    let wait_for_a_new_order = |dev: &Dev| {
+        wait_until("the cluster responds", &|| orders(dev).is_some());
+        let before = orders(dev).expect("a count");
+        wait_until("an order arrives", &|| orders(dev) > Some(before));
+    };
+
+    let dev = Dev::start_with(3, dir.path(), &["--demo"]);
+    wait_until("all is applied", &|| get(&dev, "/v1/machines/support_ticket")["version"] == 2);
+    wait_until("an event is parked", &|| {
+        get(&dev, "/v1/webhooks")["webhooks"][0]["parked"].as_u64() > Some(0)
+    });
+    let delivered = get(&dev, "/v1/machines/shop_order/instances?state=Delivered&limit=1000");
+    let delivered = delivered["instances"].as_array().expect("a list");
+    assert!(delivered.len() > 200, "{}", delivered.len());
+    let time = |name: &str| delivered[0][name].as_u64().expect("a time");
+    assert!(time("changed_ms") - time("created_ms") > 60_000, "it has an original time");
+    let open = get(&dev, "/v1/machines/support_ticket/instances?state=Open");
+    assert!(open["instances"].as_array().expect("a list").iter().any(|it| it["version"] == 1));
+
+    let page = dev.console.strip_prefix("http://").expect("an address");
+    let kill = format!("/dev/nodes/{}/kill", get(&dev, "/v1/cluster")["leader"]);
+    assert_eq!(request(page, "POST", &kill, &format!("Host: {page}\r\n{JSON}")).0, 200);
+    wait_for_a_new_order(&dev);
+    let before = orders(&dev).expect("a count");
+    assert_eq!(dev.end("-INT"), Some(0));
+
+    let dev = Dev::start_with(3, dir.path(), &["--demo"]);
+    wait_for_a_new_order(&dev);
+    assert!(orders(&dev) < Some(before + 200), "the past is imported only once");
 }
 
 /// Regression test: the system could give the port of a node that was starting or down to another

@@ -1,0 +1,98 @@
+//! `quorate dev --demo`: example machines with simulated traffic, through the public API.
+//!
+//! `model` says how the simulated users behave, `traffic` acts for them, and `webhook` receives
+//! some of the events.
+
+mod model;
+mod traffic;
+mod webhook;
+
+use std::time::Duration;
+
+use quorate_client::{Client, ClientConfig, ClientError};
+use quorate_machine::MAX_FEATURE_LEVEL;
+use tokio::time::{MissedTickBehavior, interval, sleep};
+
+use self::model::{MODELS, Model};
+use self::traffic::{TICK_MS, Traffic};
+use crate::error::CliError;
+use crate::output::stderr::note;
+
+/// How often the instances are read again, to notice what timers and people have changed.
+const TICKS_PER_REFRESH: u32 = 15_000 / TICK_MS;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Runs the demo until it is dropped. It waits while the cluster is unavailable.
+pub(super) async fn run(config: ClientConfig) -> Result<(), CliError> {
+    let client = Client::new(config)?;
+    let url = webhook::start_receiver().await.map_err(|error| super::socket_error(&error))?;
+    let mut has_reported = false;
+    loop {
+        let result = match prepare(&client, &url).await {
+            Ok(()) => simulate(&client, &mut has_reported).await,
+            Err(error) => Err(error),
+        };
+        if let Err(error) = result
+            && !std::mem::replace(&mut has_reported, true)
+        {
+            note(&format!("the demo's traffic is interrupted, and will be retried: {error}"));
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Adds whatever the cluster lacks of the demo.
+async fn prepare(client: &Client, receiver_url: &str) -> Result<(), ClientError> {
+    // A new cluster starts at the lowest feature level, which keeps no statistics of transitions.
+    while !has_newest_level(client).await? {
+        sleep(POLL_INTERVAL).await;
+    }
+    webhook::register(client, receiver_url).await?;
+    let existing = client.machines().all().await?;
+    for model in MODELS {
+        let machine = existing.iter().find(|machine| machine.machine == model.machine);
+        install(client, model, machine.map_or(0, |machine| machine.version)).await?;
+    }
+    Ok(())
+}
+
+async fn has_newest_level(client: &Client) -> Result<bool, ClientError> {
+    let members = client.cluster().await?.members;
+    Ok(members.iter().any(|member| member.feature_level == Some(MAX_FEATURE_LEVEL)))
+}
+
+/// Applies the versions after `installed`. A new machine also gets a past.
+async fn install(
+    client: &Client,
+    model: &'static Model,
+    installed: u64,
+) -> Result<(), ClientError> {
+    for (version, definition) in (1..).zip(model.versions).filter(|(it, _)| *it > installed) {
+        client.apply(model.machine, definition).await?;
+        if version == 1 {
+            Traffic::new(model).import_past(client).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns only with an error. Clears `has_reported` once the traffic flows.
+async fn simulate(client: &Client, has_reported: &mut bool) -> Result<(), ClientError> {
+    let mut machines: Vec<_> = MODELS.iter().map(Traffic::new).collect();
+    let mut ticks = interval(Duration::from_millis(TICK_MS.into()));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        for traffic in &mut machines {
+            traffic.refresh(client).await?;
+        }
+        webhook::discard_oldest_parked(client).await?;
+        for _ in 0..TICKS_PER_REFRESH {
+            ticks.tick().await;
+            for traffic in &mut machines {
+                traffic.tick(client).await?;
+            }
+        }
+        *has_reported = false;
+    }
+}

@@ -1,8 +1,17 @@
 # syntax=docker/dockerfile:1
 # Build from the repository root: docker build -f deploy/Dockerfile -t quorate .
+FROM node:22-bookworm-slim AS console
+WORKDIR /src/console
+COPY console/package.json console/package-lock.json ./
+RUN npm ci --ignore-scripts --no-audit --no-fund
+COPY clients/typescript ../clients/typescript
+COPY console .
+RUN npm run build
+
 FROM rust:1-slim-bookworm AS build
 WORKDIR /src
 COPY . .
+COPY --from=console /src/console/dist crates/server/console/dist
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
     cargo build --locked --profile dist && cp target/dist/quorate /quorate
 

@@ -27,6 +27,9 @@ jobs:
       - name: Check that the tag names the version
         if: github.ref_type == 'tag'
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
       - run: cargo xtask package
 
   packages:
@@ -59,6 +62,7 @@ jobs:
         env:
           IMAGE: quay.io/pypa/${{ matrix.manylinux }}
         run: |
+          cargo xtask console
           docker run --rm --user "$(id -u):$(id -g)" --workdir /src --volume "$PWD:/src" \
             --volume "$(rustc --print sysroot):/rust:ro" --env CARGO_HOME=/tmp/cargo "$IMAGE" \
             bash -c 'PATH=/rust/bin:$PATH cargo build --locked --profile dist'

@@ -1,12 +1,14 @@
 //! `cargo xtask`: the repository checks that no standard tool provides, and developer commands.
 
 mod compat;
+mod console;
 mod crate_graph;
 mod dist;
 mod package;
 mod references;
 mod site;
 
+use std::ffi::OsString;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -19,6 +21,14 @@ use clap::Parser;
 enum Task {
     /// Check the dependencies between crates and the code that the documentation refers to
     Tidy,
+    /// Build the web console, which the next build of the server embeds; needs Node.js
+    Console,
+    /// Build the web console if Node.js is installed, and run `quorate dev --demo`
+    Demo {
+        /// More arguments for `quorate dev`
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<OsString>,
+    },
     /// Build the documentation site in target/site and check all links; needs mdbook and lychee
     Docs,
     /// The preprocessor of book.toml
@@ -53,6 +63,8 @@ fn main() -> Result<()> {
         Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask has no parent directory")?;
     match Task::parse() {
         Task::Tidy => tidy(root),
+        Task::Console => console::build(root),
+        Task::Demo { arguments } => console::demo(root, &arguments),
         Task::Dist(args) => dist::build(root, args),
         Task::Compat(task) => task.run(root),
         Task::Package { quick } => package::check(root, quick),
@@ -92,6 +104,19 @@ fn tidy(root: &Path) -> Result<()> {
     }
     ensure!(problems.is_empty(), "{} problems", problems.len());
     Ok(())
+}
+
+fn cargo(directory: &Path) -> Command {
+    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    // `cargo run` has set these. The build script of `ring` watches them, and would run again.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            cargo.env_remove(name);
+        }
+    }
+    cargo.current_dir(directory);
+    cargo
 }
 
 fn run(command: &mut Command) -> Result<()> {

@@ -7,10 +7,11 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use cargo_metadata::{DependencyKind, MetadataCommand, Package};
 
-use crate::run;
+use crate::{console, run};
 
 /// Runs `cargo package`, which compiles each crate from its package unless `quick` is set.
 pub(crate) fn check(root: &Path, quick: bool) -> Result<()> {
+    console::build(root)?;
     let metadata = MetadataCommand::new().current_dir(root).no_deps().exec()?;
     let published: Vec<_> =
         metadata.packages.iter().filter(|package| package.publish.is_none()).collect();
@@ -35,6 +36,10 @@ pub(crate) fn check(root: &Path, quick: bool) -> Result<()> {
         run(Command::new("tar").current_dir(&unpacked).arg("-xzf").arg(file))?;
         let found = [manifest_problems(package), missing_files(&unpacked.path().join(&name))?];
         problems.extend(found.concat().iter().map(|problem| format!("{name}: {problem}")));
+        let page = unpacked.path().join(&name).join("console/dist/index.html");
+        if *package.name == "quorate-server" && !page.is_file() {
+            problems.push(format!("{name}: the web console is not in the package"));
+        }
     }
     ensure!(problems.is_empty(), "{}", problems.join("\n"));
     println!("packaged {} crates", published.len());

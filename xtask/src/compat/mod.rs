@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use cargo_metadata::semver::{Version, VersionReq};
 
 use self::release::Release;
-use crate::run;
+use crate::{cargo, run};
 
 const OPENAPI: &str = "crates/server/openapi.json";
 const PROTO: &str = "crates/server/proto/quorate.proto";
@@ -102,19 +102,6 @@ fn proto_changes(old: &str, new: &Path) -> Result<Vec<String>> {
 /// The version of the workspace.
 fn version() -> Result<Version> {
     Ok(env!("CARGO_PKG_VERSION").parse()?)
-}
-
-fn cargo(directory: &Path) -> Command {
-    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    // `cargo run` has set these. The build script of `ring` watches them, and would run again.
-    for (name, _) in std::env::vars_os() {
-        let text = name.to_string_lossy();
-        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
-            cargo.env_remove(name);
-        }
-    }
-    cargo.current_dir(directory);
-    cargo
 }
 
 fn target_directory(root: &Path) -> Result<PathBuf> {

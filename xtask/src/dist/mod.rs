@@ -20,7 +20,7 @@ use cargo_metadata::{Message, MetadataCommand, Package};
 use clap::{Args, ValueEnum};
 use sha2::{Digest, Sha256};
 
-use crate::{output, run};
+use crate::{cargo, console, output, run};
 
 /// The crate of the `quorate` binary.
 const CLI: &str = "quorate-cli";
@@ -29,7 +29,8 @@ const CLI: &str = "quorate-cli";
 pub(crate) struct DistArgs {
     /// The packages to build [default: all that this platform has]
     kinds: Vec<Kind>,
-    /// Package this binary instead of building one; it must run on this host
+    /// Package this binary instead of building one; it must run on this host, and must have been
+    /// built after `cargo xtask console`
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
     /// The Cargo profile of the binary
@@ -81,6 +82,7 @@ pub(crate) fn build(root: &Path, args: DistArgs) -> Result<()> {
         kinds.retain(|kind| *kind != Kind::Deb || Path::new("/etc/debian_version").exists());
     }
 
+    console::build(root)?;
     let work = tempfile::tempdir()?;
     let binary = work.path().join("quorate");
     let built = args.binary.map_or_else(|| compile(root, &args.profile), Ok)?;
@@ -94,7 +96,12 @@ pub(crate) fn build(root: &Path, args: DistArgs) -> Result<()> {
         version.trim(),
         cli.version
     );
-    let notices = licenses::notices(&metadata, &cli.id)?;
+    let notices = format!(
+        "{}\n{}\nIn the web console:\n\n{}",
+        licenses::notices(&metadata, &cli.id)?,
+        "=".repeat(80),
+        console::notices(root)?
+    );
     let release = Release { root: root.to_owned(), cli, target, binary, notices };
 
     for kind in kinds {
@@ -116,7 +123,7 @@ pub(crate) fn build(root: &Path, args: DistArgs) -> Result<()> {
 
 /// Builds the binary and returns its path.
 fn compile(root: &Path, profile: &str) -> Result<PathBuf> {
-    let messages = output(Command::new(env!("CARGO")).current_dir(root).args([
+    let messages = output(cargo(root).args([
         "build",
         "--locked",
         "--message-format=json-render-diagnostics",

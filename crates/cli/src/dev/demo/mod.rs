@@ -10,7 +10,6 @@ mod webhook;
 use std::time::Duration;
 
 use quorate_client::{Client, ClientConfig, ClientError};
-use quorate_machine::MAX_FEATURE_LEVEL;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use self::model::{MODELS, Model};
@@ -21,7 +20,6 @@ use crate::output::stderr::note;
 /// How often the instances are read again, to notice what timers and people have changed.
 const TICKS_PER_REFRESH: u32 = 15_000 / TICK_MS;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs the demo until it is dropped. It waits while the cluster is unavailable.
 pub(super) async fn run(config: ClientConfig) -> Result<(), CliError> {
@@ -44,10 +42,6 @@ pub(super) async fn run(config: ClientConfig) -> Result<(), CliError> {
 
 /// Adds whatever the cluster lacks of the demo.
 async fn prepare(client: &Client, receiver_url: &str) -> Result<(), ClientError> {
-    // A new cluster starts at the lowest feature level, which keeps no statistics of transitions.
-    while !has_newest_level(client).await? {
-        sleep(POLL_INTERVAL).await;
-    }
     webhook::register(client, receiver_url).await?;
     let existing = client.machines().all().await?;
     for model in MODELS {
@@ -55,11 +49,6 @@ async fn prepare(client: &Client, receiver_url: &str) -> Result<(), ClientError>
         install(client, model, machine.map_or(0, |machine| machine.version)).await?;
     }
     Ok(())
-}
-
-async fn has_newest_level(client: &Client) -> Result<bool, ClientError> {
-    let members = client.cluster().await?.members;
-    Ok(members.iter().any(|member| member.feature_level == Some(MAX_FEATURE_LEVEL)))
 }
 
 /// Applies the versions after `installed`. A new machine also gets a past.

@@ -117,7 +117,6 @@ export function Canvas(props: Props) {
       <ReactFlow
         nodes={nodes}
         nodeTypes={nodeTypes}
-        style={{ position: "absolute" }}
         nodesDraggable={false}
         nodesConnectable={false}
         nodesFocusable={false}

@@ -4,6 +4,7 @@ import type { ElkExtendedEdge, ElkNode } from "elkjs/lib/elk-api.js";
 import { useEffect, useState } from "react";
 import { ROOT } from "./chart";
 import { recall, remember, runElk } from "./elk";
+import { packLabels, type Size } from "./labels";
 import { ANY, type Arrow, type Graph, isStart, startOf } from "./graph";
 import {
   captionOf,
@@ -32,6 +33,8 @@ export interface Route {
   /** Where the arrow ends, and its direction there in degrees. */
   tip: Point & { angle: number };
   label?: Box;
+  /** Whether the label is to the right of a loop, and so keeps to the left of its box. */
+  labelAfter?: boolean;
   caption: Line[];
 }
 
@@ -59,8 +62,8 @@ const NAME_LINE = 17;
 const LOOP = 22;
 /** The gap between the end of a line and its state, which the arrowhead fills. */
 export const TIP = 7;
-/** Larger graphs are laid out in one direction only. */
-const MAX_ARROWS_FOR_BOTH = 80;
+/** Larger graphs get only the quickest layout. */
+const MAX_SMALL_ARROWS = 80;
 
 /**
  * The layout of a graph, or the previous one while it is computed. Only the shape of the graph
@@ -94,31 +97,44 @@ async function compute(graph: Graph, options: Options, shape: string, signal: Ab
   const known = recall<Layout>(key);
   if (known) return known;
   await loadFont();
-  let best = await place(graph, options, "DOWN", signal);
-  if (wide && graph.arrows.length <= MAX_ARROWS_FOR_BOTH) {
-    const other = await place(graph, options, "RIGHT", signal);
-    // The space below the header of a wide window is about twice as wide as it is high.
-    const extent = ({ width, height }: Layout) => Math.max(width, 1.9 * height);
-    if (extent(other) < extent(best)) best = other;
+  const small = graph.arrows.length <= MAX_SMALL_ARROWS;
+  const flat = graph.states.every((state) => state.leaf);
+  const packable = small && flat && options.figures && !options.captions;
+  let best = packable ? await place(graph, options, "PACKED", signal) : undefined;
+  const directions: Direction[] = best ? [] : wide && small ? ["DOWN", "RIGHT"] : ["DOWN"];
+  // The space below the header of a wide window is wider than it is high.
+  const extent = ({ width, height }: Layout) => Math.max(width, 1.65 * height);
+  for (const direction of directions) {
+    const other = await place(graph, options, direction, signal);
+    if (!best || (other && extent(other) < extent(best))) best = other;
   }
   remember(key, best);
   return best;
 }
 
-async function place(graph: Graph, options: Options, direction: Direction, signal: AbortSignal) {
+/**
+ * ELK gives labels layers of their own, which doubles the length of a layout. The style `PACKED`
+ * runs downwards without them, and puts the labels where there is room; nothing if there is none.
+ */
+async function place(graph: Graph, options: Options, style: Direction | "PACKED", signal: AbortSignal) {
+  const packed = style === "PACKED";
+  const direction = packed ? "DOWN" : style;
   const down = direction === "DOWN";
+  // Parents do not inherit these.
   const spacing = {
+    "elk.edgeRouting": "POLYLINE",
+    "elk.layered.edgeRouting.polyline.slopedEdgeZoneWidth": "0",
     "elk.spacing.nodeNode": "24",
-    "elk.spacing.edgeNode": "12",
-    "elk.spacing.edgeEdge": "8",
+    "elk.spacing.edgeNode": packed ? "26" : "12",
+    "elk.spacing.edgeEdge": packed ? "34" : "8",
     "elk.spacing.edgeLabel": "0",
     "elk.spacing.labelNode": "0",
     "elk.spacing.nodeSelfLoop": "24",
-    "elk.layered.spacing.nodeNodeBetweenLayers": options.captions ? "24" : "14",
+    "elk.layered.spacing.nodeNodeBetweenLayers": packed ? "66" : "22",
     "elk.layered.spacing.edgeNodeBetweenLayers": "8",
-    "elk.layered.spacing.edgeEdgeBetweenLayers": "6",
+    "elk.layered.spacing.edgeEdgeBetweenLayers": packed ? "0" : "3",
     "elk.layered.nodePlacement.strategy":
-      graph.arrows.length <= MAX_ARROWS_FOR_BOTH ? "NETWORK_SIMPLEX" : "BRANDES_KOEPF",
+      graph.arrows.length <= MAX_SMALL_ARROWS ? "NETWORK_SIMPLEX" : "BRANDES_KOEPF",
   };
   const root: ElkNode = {
     id: "(root)",
@@ -128,8 +144,6 @@ async function place(graph: Graph, options: Options, direction: Direction, signa
       ...spacing,
       "elk.algorithm": "layered",
       "elk.direction": direction,
-      "elk.edgeRouting": "POLYLINE",
-      "elk.layered.edgeRouting.polyline.slopedEdgeZoneWidth": "0",
       "elk.hierarchyHandling": "INCLUDE_CHILDREN",
       "elk.json.edgeCoords": "ROOT",
       "elk.json.shapeCoords": "ROOT",
@@ -153,8 +167,11 @@ async function place(graph: Graph, options: Options, direction: Direction, signa
     names.set(id, lines);
     if (leaf) {
       const least = !options.figures ? 72 : final ? 96 : 156;
-      const height = lines.length * NAME_LINE + (options.figures ? 33 : 20);
-      add(parent, { id, width: Math.max(width, least), height });
+      const height = lines.length * NAME_LINE + (!options.figures ? 20 : packed ? 27 : 33);
+      // A busy state is wider, so that its arrows stay apart.
+      const degree = graph.arrows.filter(({ from, to }) => (from === id) !== (to === id)).length;
+      const ports = packed ? degree * 36 : 0;
+      add(parent, { id, width: Math.max(width, least, ports), height });
     } else {
       const least = width + (options.figures ? 70 : 0);
       const layoutOptions = {
@@ -171,6 +188,7 @@ async function place(graph: Graph, options: Options, direction: Direction, signa
 
   const { backward, main } = orient(graph.arrows, parents);
   const captions = new Map<string, Line[]>();
+  const unplaced = new Map<string, Size>();
   const loops = new Map<string, { arrow: Arrow; width: number; height: number }>();
   for (const arrow of graph.arrows) {
     const { id, from, to } = arrow;
@@ -187,11 +205,12 @@ async function place(graph: Graph, options: Options, direction: Direction, signa
       node.labels = [{ text: id, ...size, ...room, layoutOptions }];
       continue;
     }
+    if (size && packed) unplaced.set(id, size);
     root.edges?.push({
       id,
       sources: [backward.has(id) ? to : from],
       targets: [backward.has(id) ? from : to],
-      labels: size
+      labels: size && !packed
         ? [{ text: id, ...size, layoutOptions: { "elk.edgeLabels.inline": `${from !== to}` } }]
         : [],
       layoutOptions: { "elk.layered.priority.straightness": main.has(id) ? "5" : "0" },
@@ -217,11 +236,13 @@ async function place(graph: Graph, options: Options, direction: Direction, signa
     node.children?.forEach(collect);
   };
   placed.children?.forEach(collect);
+  const lines = new Map<string, Point[]>();
   for (const edge of placed.edges ?? []) {
-    const route = edgeRoute(edge, backward.has(edge.id), down);
+    const { points, ...route } = edgeRoute(edge, backward.has(edge.id), down);
+    lines.set(edge.id, points);
     layout.routes[edge.id] = { ...route, caption: captions.get(edge.id) ?? [] };
   }
-  return layout;
+  return packLabels(layout, lines, unplaced) ? layout : undefined;
 }
 
 /** The size of a label, with room for the widest figures, so that they never move anything. */
@@ -309,6 +330,7 @@ function edgeRoute(edge: ElkExtendedEdge, backward: boolean, down: boolean) {
   const angle = axis === "y" ? 90 * sign : 90 - 90 * sign;
   const [label] = edge.labels ?? [];
   return {
+    points,
     path: `M${at(first)}${curves.join("")}`,
     tip: { x: end.x, y: end.y, angle },
     label: label && boxOf(label),
@@ -326,5 +348,6 @@ function loopRoute(box: Box, { width, height }: { width: number; height: number 
     path: `M${at(point(0, -9))}C${at(point(24, -16))} ${at(point(26, 9))} ${at(point(TIP, 9))}`,
     tip: { ...point(0, 9), angle: down ? 180 : 90 },
     label: { ...corner, width, height },
+    labelAfter: down,
   };
 }

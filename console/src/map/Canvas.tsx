@@ -197,6 +197,7 @@ function useCamera(layout: Layout, focus: string | undefined) {
     if (dx || dy) flow.setViewport({ x: x + dx, y: y + dy, zoom });
   };
 
+  // biome-ignore lint/correctness/useExhaustiveDependencies: the functions only depend on these.
   useEffect(() => {
     if (!flow.viewportInitialized || !size.width || !size.height) return;
     const now = flow.getViewport();

@@ -33,6 +33,7 @@ function Panel({
   const panel = useRef<HTMLElement>(null);
   const opener = useRef<Element>(null);
   // The focus moves here with each selection, and back when the panel closes.
+  // biome-ignore lint/correctness/useExhaustiveDependencies: the title stands for the selection.
   useEffect(() => {
     const { activeElement } = document;
     if (activeElement !== document.body && !panel.current?.contains(activeElement)) {

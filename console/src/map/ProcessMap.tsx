@@ -68,7 +68,10 @@ export function ProcessMap({ machine, definition, statistics }: Props) {
                 type="button"
                 className="map-stuck"
                 onClick={() =>
-                  select(stuck[(stuck.findIndex((it) => it.path === url.select) + 1) % stuck.length]?.path)
+                  select(
+                    stuck[(stuck.findIndex((it) => it.path === url.select) + 1) % stuck.length]
+                      ?.path,
+                  )
                 }
               >
                 <TriangleAlert /> Stuck in{" "}

@@ -30,7 +30,11 @@ const overlap = (a: Box, b: Box) =>
  * Gives each arrow in `sizes` a label that covers no state and no other label, and as little as
  * possible of other arrows. Returns false if one finds no place.
  */
-export function packLabels(layout: Layout, lines: Map<string, Point[]>, sizes: Map<string, Size>): boolean {
+export function packLabels(
+  layout: Layout,
+  lines: Map<string, Point[]>,
+  sizes: Map<string, Size>,
+): boolean {
   if (sizes.size === 0) return true;
   const curves = [...lines].map(([id, corners]) => ({ id, points: sample(corners) }));
   const fixed = [...layout.nodes, ...Object.values(layout.routes).flatMap((it) => it.label ?? [])];
@@ -41,7 +45,9 @@ export function packLabels(layout: Layout, lines: Map<string, Point[]>, sizes: M
     const places = points.flatMap(({ x, y }, index) => {
       const box = { x: x - size.width / 2, y: y - size.height / 2, ...size };
       if (fixed.some((other) => overlap(box, other))) return [];
-      const covered = others.filter((it) => Math.abs(it.x - x) < size.width / 2 && Math.abs(it.y - y) < size.height / 2);
+      const covered = others.filter(
+        (it) => Math.abs(it.x - x) < size.width / 2 && Math.abs(it.y - y) < size.height / 2,
+      );
       return [{ box, cost: covered.length + Math.abs(index / points.length - 0.5) }];
     });
     return [{ route, boxes: places.sort((a, b) => a.cost - b.cost).map((it) => it.box) }];

@@ -4,8 +4,8 @@ import type { ElkExtendedEdge, ElkNode } from "elkjs/lib/elk-api.js";
 import { useEffect, useState } from "react";
 import { ROOT } from "./chart";
 import { recall, remember, runElk } from "./elk";
-import { packLabels, type Size } from "./labels";
 import { ANY, type Arrow, type Graph, isStart, startOf } from "./graph";
+import { packLabels, type Size } from "./labels";
 import {
   captionOf,
   FIGURE_FONT,
@@ -76,6 +76,7 @@ export function useLayout(graph: Graph, options: Options): { layout?: Layout; er
     graph.states.map((it) => [it.path, it.final]),
     graph.arrows.map((it) => [it.id, it.declared, options.captions && it.transitions]),
   ]);
+  // biome-ignore lint/correctness/useExhaustiveDependencies: the shape stands for the graph.
   useEffect(() => {
     const controller = new AbortController();
     const { signal } = controller;
@@ -116,7 +117,12 @@ async function compute(graph: Graph, options: Options, shape: string, signal: Ab
  * ELK gives labels layers of their own, which doubles the length of a layout. The style `PACKED`
  * runs downwards without them, and puts the labels where there is room; nothing if there is none.
  */
-async function place(graph: Graph, options: Options, style: Direction | "PACKED", signal: AbortSignal) {
+async function place(
+  graph: Graph,
+  options: Options,
+  style: Direction | "PACKED",
+  signal: AbortSignal,
+) {
   const packed = style === "PACKED";
   const direction = packed ? "DOWN" : style;
   const down = direction === "DOWN";
@@ -210,9 +216,10 @@ async function place(graph: Graph, options: Options, style: Direction | "PACKED"
       id,
       sources: [backward.has(id) ? to : from],
       targets: [backward.has(id) ? from : to],
-      labels: size && !packed
-        ? [{ text: id, ...size, layoutOptions: { "elk.edgeLabels.inline": `${from !== to}` } }]
-        : [],
+      labels:
+        size && !packed
+          ? [{ text: id, ...size, layoutOptions: { "elk.edgeLabels.inline": `${from !== to}` } }]
+          : [],
       layoutOptions: { "elk.layered.priority.straightness": main.has(id) ? "5" : "0" },
     });
   }

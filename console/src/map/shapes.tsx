@@ -160,7 +160,10 @@ export function ArrowLabel(props: ArrowProps & { selected: boolean }) {
   const captioned = route.caption.length > 0;
   const counted = weight !== undefined && (arrow.count > 0 || !captioned);
   return (
-    <div className={classes("map-slot", { after: route.labelAfter })} style={{ left: x, top: y, width, height }}>
+    <div
+      className={classes("map-slot", { after: route.labelAfter })}
+      style={{ left: x, top: y, width, height }}
+    >
       <Tag
         className={classes("map-label nopan", {
           [tone ?? "plain"]: tone,

@@ -12,7 +12,7 @@ use std::time::Duration;
 use quorate_client::{Client, ClientConfig, ClientError};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-use self::model::{MODELS, Model};
+use self::model::{MODELS, ORDERS};
 use self::traffic::{TICK_MS, Traffic};
 use crate::error::CliError;
 use crate::output::stderr::note;
@@ -42,25 +42,21 @@ pub(super) async fn run(config: ClientConfig) -> Result<(), CliError> {
 
 /// Adds whatever the cluster lacks of the demo.
 async fn prepare(client: &Client, receiver_url: &str) -> Result<(), ClientError> {
-    webhook::register(client, receiver_url).await?;
     let existing = client.machines().all().await?;
     for model in MODELS {
         let machine = existing.iter().find(|machine| machine.machine == model.machine);
-        install(client, model, machine.map_or(0, |machine| machine.version)).await?;
-    }
-    Ok(())
-}
-
-/// Applies the versions after `installed`. A new machine also gets a past.
-async fn install(
-    client: &Client,
-    model: &'static Model,
-    installed: u64,
-) -> Result<(), ClientError> {
-    for (version, definition) in (1..).zip(model.versions).filter(|(it, _)| *it > installed) {
-        client.apply(model.machine, definition).await?;
-        if version == 1 {
-            Traffic::new(model).import_past(client).await?;
+        let installed = machine.map_or(0, |machine| machine.version);
+        for (version, definition) in (1..).zip(model.versions) {
+            if version > installed {
+                client.apply(model.machine, definition).await?;
+            }
+            // The webhook needs its machine, and should receive the past too.
+            if model.machine == ORDERS {
+                webhook::register(client, receiver_url).await?;
+            }
+            if version == 1 && installed == 0 {
+                Traffic::new(model).import_past(client).await?;
+            }
         }
     }
     Ok(())

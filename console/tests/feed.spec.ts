@@ -33,8 +33,8 @@ test("a parked event is redelivered", async ({ page, cluster }) => {
   let isUp = false;
   const delivered: string[] = [];
   const receiver = createServer(async (request, response) => {
-    const { id } = (await json(request)) as { id: string };
-    if (isUp) delivered.push(id);
+    const { data } = (await json(request)) as { data: { id: string } };
+    if (isUp) delivered.push(data.id);
     response.writeHead(isUp ? 204 : 500).end();
   });
   await once(receiver.listen(0, "127.0.0.1").unref(), "listening");

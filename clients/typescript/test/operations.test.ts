@@ -47,6 +47,11 @@ test("machines and instances", async () => {
   assert.equal((await collect(client.list("m", { state: "A", pageSize: 1 }))).length, 2);
   assert.equal((await collect(client.list("m", { prefix: "2" }))).length, 1);
   assert.equal((await client.bulk("m", { prefix: "2", event: "go", dry_run: true })).matched, 1);
+  const { cursor } = await client.listPage("m", { pageSize: 2 });
+  assert.equal((await client.listPage("m", { cursor: cursor ?? "" })).instances[0]?.id, "3");
+  assert.equal((await client.bulkStep("m", { all: true, event: "go", limit: 0 })).matched, 0);
+  const reviver = (key: string, value: unknown) => (key === "state" ? "revived" : value);
+  assert.equal((await new Client({ endpoints, certs, reviver }).get("m", "2")).state, "revived");
   assert.equal((await client.events({ machine: "m", state: "A", limit: 1 })).events[0]?.id, "3");
   const simulated = await client.machines.simulate("m", { steps: [{ event: "go" }] });
   assert.equal(simulated.instance?.state, "B");

@@ -1,0 +1,60 @@
+// Opens every view on the demo's data. `SCREENSHOTS=DIR` adds the other two combinations of width
+// and color scheme, and saves a picture of each view.
+
+import { join } from "node:path";
+import { collect } from "../src/api/queries";
+import { routes } from "../src/routes";
+import { type Cluster, expect, expectAccessible, startCluster, test } from "./support";
+
+const { SCREENSHOTS } = process.env;
+const SCREENS = [
+  [1440, "light"],
+  [390, "dark"],
+  [1440, "dark"],
+  [390, "light"],
+] as const;
+
+let cluster: Cluster;
+/** The route of each view, and a selector for its content. */
+let views: Record<string, [string, string]>;
+
+test.beforeAll(async () => {
+  cluster = await startCluster(3, "--demo");
+  const { client } = cluster;
+  // The demo applies this version last.
+  await expect(() => client.machines.get("support_ticket", { version: 2 })).toPass();
+  const machine = "shop_order";
+  const [order] = await collect(client.list(machine, { state: "OutForDelivery" }), 1);
+  views = {
+    machines: [routes.machines, ".bars a"],
+    map: [routes.machine(machine), ".react-flow__edge"],
+    instances: [routes.instances(machine), "td a"],
+    instance: [routes.instance(machine, order?.id ?? ""), ".react-flow__edge"],
+    definition: [routes.definition("support_ticket"), "pre"],
+    simulator: [routes.simulator(machine), ".react-flow__edge"],
+    feed: [routes.feed(), "td a"],
+    webhooks: [routes.webhooks, "td"],
+    cluster: [routes.cluster, "canvas"],
+  };
+});
+test.afterAll(() => cluster.stop());
+
+for (const [width, colorScheme] of SCREENS.slice(0, SCREENSHOTS ? 4 : 2)) {
+  test(`every view is accessible and fits ${width} pixels, ${colorScheme}`, async ({ page }) => {
+    await page.emulateMedia({ colorScheme });
+    for (const [name, [route, content]] of Object.entries(views)) {
+      await page.setViewportSize({ width, height: 900 });
+      await page.goto(cluster.url(route));
+      await expect(page.locator(content).first()).toBeAttached();
+      await expect(page.locator(".loading")).toHaveCount(0);
+      await expectAccessible(page);
+      const overflow = (element: Element) => element.scrollWidth - element.clientWidth;
+      expect.soft(await page.locator("main").evaluate(overflow), name).toBe(0);
+      expect.soft(await page.locator("html").evaluate(overflow), name).toBe(0);
+      if (SCREENSHOTS) {
+        const path = join(SCREENSHOTS, `${name}-${width}-${colorScheme}.png`);
+        await page.screenshot({ path, fullPage: true });
+      }
+    }
+  });
+}

@@ -163,7 +163,8 @@ function fit(
 ) {
   const [width, height] = [size.width - 2 * MARGIN, size.height - 2 * MARGIN];
   const whole = Math.min(width / layout.width, height / layout.height, MAX_FIT_ZOOM);
-  const zoom = Math.max(whole, minZoom);
+  // Slightly smaller text is better than a map without its last row.
+  const zoom = whole >= 0.8 * minZoom ? whole : minZoom;
   const offset = (room: number, extent: number, centre: number) => {
     const spare = room - extent * zoom;
     return (

@@ -1,0 +1,128 @@
+import { writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import type { Page } from "@playwright/test";
+import { routes } from "../src/routes";
+import { type Cluster, expect, expectAccessible, ROOT, test } from "./support";
+import { numbered, orders } from "./support/order";
+
+const shape = (page: Page, id: string) => page.locator(`[data-shape="${id}"]`);
+
+/** Defines a machine in which state `i` leads to the states `targets(i)` that exist. */
+async function define(
+  { client }: Cluster,
+  machine: string,
+  names: string[],
+  targets: (index: number) => number[],
+) {
+  const states = names.map((name, index) => {
+    const events = targets(index).flatMap((to) => (names[to] ? [[`to${to}`, names[to]]] : []));
+    return [name, { on: Object.fromEntries(events) }];
+  });
+  const header = { format: 1, machine, version: 1, initial: names[0] ?? "" };
+  await client.apply(machine, { ...header, states: Object.fromEntries(states) });
+}
+
+/** Checks that all states and labels are in view, apart from each other, and hold their text. */
+async function expectReadable(page: Page, leaves: number, labels: number) {
+  await expect(page.locator(".map-state")).toHaveCount(leaves);
+  await expect(page.locator(".map-label")).toHaveCount(labels);
+  await page.getByRole("button", { name: "Show everything" }).click();
+  const defects = (canvas: Element) => {
+    const frame = canvas.getBoundingClientRect();
+    const shapes = canvas.querySelectorAll<HTMLElement>(".map-face, .map-label");
+    const boxes = [...shapes].map((it) => ({ it, box: it.getBoundingClientRect() }));
+    const holds = (a: DOMRect, b: DOMRect) =>
+      Math.min(b.left - a.left, a.right - b.right, b.top - a.top, a.bottom - b.bottom) > -0.5;
+    const overlap = (a: DOMRect, b: DOMRect) =>
+      Math.min(a.right - b.left, b.right - a.left, a.bottom - b.top, b.bottom - a.top) > 0.1;
+    return boxes.flatMap(({ it, box }, index) => {
+      const texts = [...it.querySelectorAll("span, b")].map((text) => text.getBoundingClientRect());
+      const isWhole = holds(frame, box) && texts.every((text) => holds(box, text));
+      const covered = boxes.slice(index + 1).filter((other) => overlap(box, other.box));
+      return [
+        ...(isWhole ? [] : [`${it.dataset.shape} is cut off`]),
+        ...covered.map((other) => `${it.dataset.shape} overlaps ${other.it.dataset.shape}`),
+      ];
+    });
+  };
+  await expect.poll(() => page.locator(".map-canvas").evaluate(defects)).toEqual([]);
+}
+
+test("a dense map shows the figures of an imported log", async ({ page, cluster }, info) => {
+  const names = numbered("Accepted_Wait_", 14);
+  await define(cluster, "dense", names, (i) => [i + 1, 1, i + 3, i % 2 ? i : i - 2]);
+  // Instance n waits n minutes in the second state. Every fifth then takes the shortcut.
+  const rows = numbered("i", 25).flatMap((id, n) => [
+    `${id},${names[1]},2020-01-01T00:00:00Z`,
+    `${id},${names[n % 5 === 2 ? 4 : 2]},2020-01-01T00:${String(n).padStart(2, "0")}:00Z`,
+  ]);
+  const file = info.outputPath("log.csv");
+  await writeFile(file, ["id,to,time", ...rows].join("\n"));
+  await cluster.run("import", file, "--machine=dense");
+
+  await page.goto(cluster.url(routes.machine("dense")));
+  const [main, shortcut] = [`${names[1]}>${names[2]}`, `${names[1]}>${names[4]}`];
+  await expect(shape(page, shortcut)).toHaveAccessibleName(/count: 5, median: 12 min$/);
+  await expect(shape(page, shortcut).locator("b, span span")).toHaveText(["5", "12 min"]);
+  await expect(shape(page, main).locator("b")).toHaveText("20");
+  await expect(shape(page, `${names[2]}`)).toHaveAccessibleName(/instances: 20, oldest: \d/);
+  const width = async (id: string) =>
+    Number(await page.locator(`[data-arrow="${id}"] .map-line`).getAttribute("stroke-width"));
+  expect(await width(main)).toBeGreaterThan(await width(shortcut));
+  await expectReadable(page, 14, 50);
+  await expectAccessible(page);
+
+  // Each state keeps its busiest way in.
+  await page.getByRole("slider").press("Home");
+  await expect(page.locator(".map-arrow")).toHaveCount(14);
+  await expect(shape(page, shortcut)).toBeVisible();
+  await expect(page).toHaveURL(/arrows=0/);
+});
+
+test("a nested machine shows its guards and timers", async ({ page, cluster }) => {
+  await cluster.run("apply", join(ROOT, "examples/machines/subscription.toml"));
+  await page.goto(cluster.url(routes.machine("subscription")));
+  await expect(shape(page, "Billing.PastDue>Unpaid")).toContainText("[ctx.failures >= 4]");
+  await expect(shape(page, "Trial>Billing")).toContainText("at expiry");
+  await expectReadable(page, 7, 12);
+  await page.emulateMedia({ colorScheme: "dark" });
+  await expectAccessible(page);
+});
+
+test("a machine with 100 states is readable", async ({ page, cluster }) => {
+  const targets = (i: number) => (i % 5 === 4 ? [i + 1, i - 3] : [i + 1]);
+  await define(cluster, "hundred", numbered("Step", 100), targets);
+  await page.goto(cluster.url(routes.machine("hundred")));
+  await expectReadable(page, 100, 120);
+});
+
+test("transitions animate, and the map works by keyboard", async ({ page, cluster }) => {
+  const machine = await orders(cluster, "a", "b");
+  await page.goto(cluster.url(routes.machine(machine)));
+  await expect(page.getByText("live", { exact: true })).toBeVisible();
+  // Slow enough for a busy host to see the dot.
+  const session = await page.context().newCDPSession(page);
+  await session.send("Animation.setPlaybackRate", { playbackRate: 0.01 });
+  await cluster.client.propose(machine, "a", "cancel");
+  await expect(page.locator(".map-dot")).toHaveCount(1);
+  await session.send("Animation.setPlaybackRate", { playbackRate: 1 });
+  await expect(page.locator(".map-dot")).toHaveCount(0);
+  await expect(shape(page, "New>Cancelled").locator("b")).toHaveText("1");
+
+  const viewport = page.locator(".react-flow__viewport");
+  for (const key of ["+", "-", "ArrowDown"]) {
+    const before = await viewport.getAttribute("style");
+    await page.locator(".map-canvas").press(key);
+    await expect(viewport).not.toHaveAttribute("style", before ?? "");
+  }
+  await page.keyboard.press("Tab");
+  await expect(shape(page, "New")).toBeFocused();
+  await page.keyboard.press("Enter");
+  const details = page.getByRole("region", { name: "Details" });
+  await expect(details).toBeFocused();
+  await expect(details.getByRole("link")).toHaveAttribute("href", /instances\?state=New$/);
+  await expectAccessible(page);
+  await page.keyboard.press("Escape");
+  await expect(details).toBeHidden();
+  await expect(shape(page, "New")).toBeFocused();
+});

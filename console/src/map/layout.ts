@@ -177,10 +177,7 @@ async function place(
       // A busy state is wider, so that its arrows stay apart.
       const degree = graph.arrows.filter(({ from, to }) => (from === id) !== (to === id)).length;
       const ports = packed ? degree * 36 : 0;
-      // A state without arrows would otherwise stand beside the start.
-      const constraint = degree === 0 && parent === ROOT ? "LAST" : "NONE";
-      const layoutOptions = { "elk.layered.layering.layerConstraint": constraint };
-      add(parent, { id, width: Math.max(width, least, ports), height, layoutOptions });
+      add(parent, { id, width: Math.max(width, least, ports), height });
     } else {
       const least = width + (options.figures ? 70 : 0);
       const layoutOptions = {

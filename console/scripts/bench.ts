@@ -29,6 +29,8 @@ type View = [string, string];
 
 const VIEWS = {
   machines: [routes.machines, ".bars a"],
+  // The map shows its figures as a table until the layout is ready.
+  "map, figures": [routes.machine(machine), "main td, .react-flow__node"],
   map: [routes.machine(machine), ".react-flow__node"],
   instances: search({}),
   "by state and age": search({ state: "Paid", older_than: "1s" }),

@@ -56,7 +56,7 @@ function Sidebar() {
   const isOperator = useRole("operator");
   return (
     <nav className="sidebar" aria-label="Main">
-      <Link className="brand" to="/">
+      <Link className="brand" to="/" aria-label="Quorate">
         <img src={logo} alt="" width={26} height={26} />
         <span>Quorate</span>
       </Link>

@@ -52,5 +52,7 @@ test("a parked event is redelivered", async ({ page, cluster }) => {
   await parked.getByRole("button", { name: "Discard…" }).click();
   await page.getByRole("button", { name: "Discard", exact: true }).click();
   await expect(page.getByText("No parked events.")).toBeVisible();
+  // Past failures are not a failing webhook.
+  await expect(page.getByRole("row", { name: /billing/ })).toContainText("active");
   expect(delivered).toEqual(["b"]);
 });

@@ -27,11 +27,11 @@ test.beforeAll(async () => {
   const [order] = await collect(client.list(machine, { state: "OutForDelivery" }), 1);
   views = {
     machines: [routes.machines, ".bars a"],
-    map: [routes.machine(machine), ".react-flow__edge"],
+    map: [routes.machine(machine), ".map-label"],
     instances: [routes.instances(machine), "td a"],
-    instance: [routes.instance(machine, order?.id ?? ""), ".react-flow__edge"],
+    instance: [routes.instance(machine, order?.id ?? ""), ".map-label"],
     definition: [routes.definition("support_ticket"), "pre"],
-    simulator: [routes.simulator(machine), ".react-flow__edge"],
+    simulator: [routes.simulator(machine), ".map-label"],
     feed: [routes.feed(), "td a"],
     webhooks: [routes.webhooks, "td"],
     cluster: [routes.cluster, "canvas"],
@@ -53,7 +53,10 @@ for (const [width, colorScheme] of SCREENS.slice(0, SCREENSHOTS ? 4 : 2)) {
       expect.soft(await page.locator("html").evaluate(overflow), name).toBe(0);
       if (SCREENSHOTS) {
         const path = join(SCREENSHOTS, `${name}-${width}-${colorScheme}.png`);
-        await page.screenshot({ path, fullPage: true });
+        // The page itself never scrolls.
+        const hidden = await page.locator("main").evaluate((e) => e.scrollHeight - e.clientHeight);
+        await page.setViewportSize({ width, height: 900 + Math.min(hidden, 900) });
+        await page.screenshot({ path });
       }
     }
   });

@@ -37,6 +37,10 @@ export function eventNames(definition: JsonObject): string[] {
 export const isRequired = (field: Field) =>
   !field.optional && field.default === undefined && field.defaultExpr === undefined;
 
+/** The fields, with the required ones first. Definitions list them alphabetically. */
+export const byImportance = (fields: Fields) =>
+  Object.entries(fields).sort(([, a], [, b]) => Number(isRequired(b)) - Number(isRequired(a)));
+
 /** Whether values of a type are strings in JSON. */
 export const isText = ({ type }: Field) =>
   ["string", "enum", "timestamp", "duration"].includes(type);

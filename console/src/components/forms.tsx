@@ -1,6 +1,14 @@
 import type { JsonObject } from "quorate";
 import { type ReactNode, useState } from "react";
-import { type Field, type Fields, isRequired, isText, payloadFields, toData } from "../api/fields";
+import {
+  byImportance,
+  type Field,
+  type Fields,
+  isRequired,
+  isText,
+  payloadFields,
+  toData,
+} from "../api/fields";
 import { formatValue } from "../format";
 import { formValues } from "./hooks";
 import { ErrorNotice } from "./Notice";
@@ -49,7 +57,7 @@ const EXAMPLES: Record<string, string> = {
 
 /** One input for each field. */
 export function FieldInputs({ fields }: { fields: Fields }) {
-  return Object.entries(fields).map(([name, field]) => (
+  return byImportance(fields).map(([name, field]) => (
     <FieldInput key={name} name={name} field={field} />
   ));
 }

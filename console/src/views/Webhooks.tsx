@@ -66,7 +66,7 @@ export function Webhooks() {
 function WebhookRow({ webhook }: { webhook: Webhook }) {
   const { name, state, error, url } = webhook;
   const filter = Object.entries(webhook.filter ?? {}).map((pair) => pair.join(" "));
-  const isFailing = state === "active" && webhook.failures > 0;
+  const isFailing = state === "active" && error != null;
   const tone = isFailing || state === "paused" ? "warn" : state === "active" ? "ok" : "danger";
   return (
     <tr>

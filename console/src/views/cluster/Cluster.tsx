@@ -54,7 +54,7 @@ export function Cluster() {
             </span>
           </Stat>
           <Stat label="Commit p99" hint={metrics.data && `on node ${metrics.data.node}`}>
-            {last?.commit_p99_us == null ? "—" : formatMicros(last.commit_p99_us)}
+            {last?.commit_p99_us == null ? "—" : `≤ ${formatMicros(last.commit_p99_us)}`}
           </Stat>
           <Stat
             label="Storage"

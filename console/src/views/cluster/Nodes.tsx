@@ -99,7 +99,9 @@ function Figures({ member }: { member: Schemas["Member"] }) {
       <td className="number">{known(member.commit)}</td>
       <td className="number">{known(member.applied)}</td>
       <td className="number">{known(member.lag)}</td>
-      <td className="number">{member.fsync_p99_us ? formatMicros(member.fsync_p99_us) : "—"}</td>
+      <td className="number">
+        {member.fsync_p99_us ? `≤ ${formatMicros(member.fsync_p99_us)}` : "—"}
+      </td>
       <td className="mono">{member.api}</td>
       <td>{member.version}</td>
     </>

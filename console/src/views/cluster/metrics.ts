@@ -51,7 +51,7 @@ export const CHARTS: ChartSpec<Sample>[] = [
     ],
   },
   {
-    title: "Latency",
+    title: "Latency, upper bounds",
     format: formatMicros,
     lines: [
       { label: "commit p50", color: "--accent", value: (s) => s.commit_p50_us },

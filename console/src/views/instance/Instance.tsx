@@ -75,7 +75,8 @@ function InstanceView({ machine, id }: { machine: string; id: string }) {
                   </span>
                 </div>
                 <p className="hint">
-                  <Age ms={instance.since_ms ?? instance.changed_ms} /> in this state · created{" "}
+                  <Age ms={instance.since_ms ?? instance.changed_ms} /> in this state
+                  {records.at(-1)?.original_time_ms != null && " since its import"} · created{" "}
                   <Time ms={instance.created_ms} /> · revision {instance.revision} · version{" "}
                   {instance.version}
                 </p>

@@ -3,7 +3,7 @@ import { Plus, RefreshCw, Search } from "lucide-react";
 import type { Client, JsonObject, Schemas } from "quorate";
 import { useState } from "react";
 import { Link } from "react-router";
-import { contextFields } from "../../api/fields";
+import { byImportance, contextFields } from "../../api/fields";
 import { useDefinition } from "../../api/queries";
 import { useClient, useRole } from "../../api/session";
 import { Form } from "../../components/forms";
@@ -63,7 +63,7 @@ function InstanceSearch({ machine, definition }: { machine: string; definition: 
     gcTime: 0,
   });
   const instances = query.data?.pages.flatMap((page) => page.instances) ?? [];
-  const fields = Object.keys(contextFields(definition));
+  const fields = byImportance(contextFields(definition)).map(([name]) => name);
   // A lone comma stands for no columns, because an empty parameter means the default.
   const chosen = url.columns?.split(",") ?? fields.slice(0, DEFAULT_COLUMNS);
   const columns = fields.filter((field) => chosen.includes(field));

@@ -167,7 +167,7 @@ fn commands() -> Vec<Command> {
             machine: "job".into(),
             id: "1".into(),
             force: false,
-            etag: Some(Etag(position)),
+            etag: Some(Etag(Position { epoch: 9, log: position })),
         },
         Command::Migrate { machine: "job".into(), after: None, version: Some(2) },
     ]

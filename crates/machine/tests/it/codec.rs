@@ -561,7 +561,7 @@ fn outcomes_have_the_json_that_every_interface_shows() {
             r#"{"outcome":"rejected","code":"machine_not_found","detail":"machine \"jop\" not found","state":"Init","allowed":["start"],"revision":300,"version":2,"index":1099511627776,"term":3}"#,
         ),
         (
-            at - 1,
+            at - 2,
             r#"{"outcome":"rejected","code":"already_exists","detail":"instance \"7\" already exists","index":1099511627776,"term":3}"#,
         ),
     ] {

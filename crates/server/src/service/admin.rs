@@ -84,7 +84,8 @@ impl Service {
         })
     }
 
-    /// Returns the metrics in the OpenMetrics text format.
+    /// Returns the metrics in the OpenMetrics text format, without the series of machines that the
+    /// caller may not read.
     pub(crate) async fn metrics(&self, context: &RequestContext) -> Result<String> {
         self.authorize_diagnosis(context)?;
         let (_, usage, webhooks) = tokio::join!(
@@ -98,7 +99,9 @@ impl Service {
         if let Some((instances, storage)) = usage {
             self.telemetry.set_usage(instances, &storage);
         }
-        self.telemetry.page().map_err(ApiError::internal)
+        let is_visible =
+            |machine: &str| context.has_unknown_roles() || context.has_role(Role::Reader, machine);
+        self.telemetry.page(is_visible).map_err(ApiError::internal)
     }
 
     /// If the scrape stops waiting for the disk, the next one gets the result.

@@ -92,6 +92,11 @@ impl RequestContext {
         self.caller.as_ref().is_none_or(|caller| caller.has_role(role, Some(machine)))
     }
 
+    /// Whether the caller has a valid certificate, but the node cannot look up its roles.
+    pub(super) fn has_unknown_roles(&self) -> bool {
+        self.caller.as_ref().is_some_and(|caller| caller.lookup_error.is_some())
+    }
+
     /// The caller's roles for `machine`, against which the definition's transitions are checked.
     pub(super) fn roles_for(&self, machine: &str) -> Option<Vec<String>> {
         self.caller.as_ref().map(|caller| roles_for(&caller.grants, machine))
@@ -126,10 +131,7 @@ impl Service {
     /// Requires the reader role, but admits any valid certificate while roles cannot be looked up,
     /// so that operators can diagnose a cluster without a leader.
     pub(super) fn authorize_diagnosis(&self, context: &RequestContext) -> Result<()> {
-        match &context.caller {
-            Some(caller) if caller.lookup_error.is_some() => Ok(()),
-            _ => self.authorize(context, Role::Reader),
-        }
+        if context.has_unknown_roles() { Ok(()) } else { self.authorize(context, Role::Reader) }
     }
 
     fn check_role(

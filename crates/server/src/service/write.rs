@@ -285,7 +285,7 @@ mod tests {
             (ProposeError::TimedOut, "unknown"),
         ] {
             assert!(server.service.interpret(Err(error)).await.is_err());
-            let page = server.service.telemetry.page().unwrap();
+            let page = server.service.telemetry.page(|_| true).unwrap();
             let line = format!("quorate_outcomes_total{{outcome=\"{outcome}\"}} 1\n");
             assert!(page.contains(&line), "{page}");
         }

@@ -10,12 +10,12 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
-use prometheus_client::registry::Unit;
+use prometheus_client::registry::{Registry, Unit};
 use quorate_machine::{Counted, QueryError, Series, StateUsage, View};
 
 use crate::service::now_ms;
 
-/// Label values are the names in definitions, which need no escaping.
+/// The newest values of all machines.
 #[derive(Debug, Default)]
 pub(crate) struct MachineMetrics {
     states: Mutex<Vec<StateUsage>>,
@@ -32,11 +32,30 @@ impl MachineMetrics {
         Ok(())
     }
 
+    /// Returns a registry with the series of each machine that `is_visible`.
+    pub(super) fn registry(&self, is_visible: impl Fn(&str) -> bool) -> Registry {
+        let mut states = self.states.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        states.retain(|usage| is_visible(&usage.machine));
+        let mut counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        counters.retain(|(series, _)| is_visible(&series.machine));
+        let mut registry = Registry::default();
+        registry.register_collector(Box::new(Scrape { states, counters }));
+        registry
+    }
+}
+
+/// The values for one caller. Labels are the names in definitions, which need no escaping.
+#[derive(Debug)]
+struct Scrape {
+    states: Vec<StateUsage>,
+    counters: Vec<(Series, u64)>,
+}
+
+impl Scrape {
     fn encode_states(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
         let (name, help) = ("quorate_state_instances", "Instances, by machine and state");
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        for StateUsage { machine, state, instances, .. } in &*states {
+        for StateUsage { machine, state, instances, .. } in &self.states {
             let labels = [("machine", &**machine), ("state", &**state)];
             let gauge = ConstGauge::new(i64::try_from(*instances).unwrap_or(i64::MAX));
             gauge.encode(family.encode_family(&labels)?)?;
@@ -47,7 +66,7 @@ impl MachineMetrics {
             Some(&Unit::Seconds),
             MetricType::Gauge,
         )?;
-        for StateUsage { machine, state, oldest_since_ms, .. } in &*states {
+        for StateUsage { machine, state, oldest_since_ms, .. } in &self.states {
             let Some(since_ms) = oldest_since_ms else { continue };
             let age = Duration::from_millis(now_ms().saturating_sub(*since_ms));
             let labels = [("machine", &**machine), ("state", &**state)];
@@ -77,10 +96,9 @@ fn describe(Series { machine, counted }: &Series) -> (&'static str, Vec<(&str, &
     }
 }
 
-impl Collector for MachineMetrics {
+impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         self.encode_states(&mut encoder)?;
-        let counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
         for (name, help) in [
             (TRANSITIONS, "Transitions applied, by machine, from, event and to"),
             (TAKEN, "Instances given out by `take`, by machine and state"),
@@ -91,7 +109,7 @@ impl Collector for MachineMetrics {
             (REJECTIONS, "Commands that the state machine rejected, by machine and code"),
         ] {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-            for (series, value) in &*counters {
+            for (series, value) in &self.counters {
                 let (metric, labels) = describe(series);
                 if metric == name {
                     ConstCounter::new(*value).encode(family.encode_family(&labels)?)?;

@@ -69,8 +69,6 @@ impl Telemetry {
         node.register_metrics(&mut root);
         let webhooks = Arc::<WebhookMetrics>::default();
         root.register_collector(Box::new(Arc::clone(&webhooks)));
-        let machines = Arc::<MachineMetrics>::default();
-        root.register_collector(Box::new(Arc::clone(&machines)));
 
         let registry = root.sub_registry_with_prefix("quorate");
         let durations: Family<RouteLabels, Histogram, fn() -> Histogram> =
@@ -132,7 +130,7 @@ impl Telemetry {
             feed,
             feed_max,
             webhooks,
-            machines,
+            machines: Arc::default(),
             registry: root,
         }
     }
@@ -171,10 +169,12 @@ impl Telemetry {
         self.outcomes.get_or_create(&OutcomeLabels { outcome }).inc();
     }
 
-    /// Encodes all metrics in the OpenMetrics text format.
-    pub(crate) fn page(&self) -> Result<String, fmt::Error> {
+    /// Encodes the metrics in the OpenMetrics text format, without the series of machines that are
+    /// not visible.
+    pub(crate) fn page(&self, is_visible: impl Fn(&str) -> bool) -> Result<String, fmt::Error> {
         let mut page = String::new();
-        text::encode(&mut page, &self.registry)?;
+        text::encode_registry(&mut page, &self.registry)?;
+        text::encode(&mut page, &self.machines.registry(is_visible))?;
         Ok(page)
     }
 }

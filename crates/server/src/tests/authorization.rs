@@ -254,7 +254,7 @@ async fn a_watch_reveals_no_state_of_a_machine_that_the_caller_may_not_read() {
 }
 
 #[tokio::test]
-async fn recent_events_reveal_nothing_of_a_machine_that_the_caller_may_not_read() {
+async fn recent_events_and_metrics_reveal_nothing_of_a_machine_that_the_caller_may_not_read() {
     let server = TestServer::start(&["reader:door", "operator"]).await;
     let (reader, operator) = ([("authorization", "Bearer p0")], [("authorization", "Bearer p1")]);
     let door = r#"{"format":1,"machine":"door","version":1,"initial":"A","states":{"A":{}}}"#;
@@ -270,6 +270,18 @@ async fn recent_events_reveal_nothing_of_a_machine_that_the_caller_may_not_read(
     assert_eq!(events("machine=lifecycle").await.0, 403);
     let (status, body) = events("state=Runing").await;
     assert!(status == 400 && !body.contains("Running"), "{body}");
+
+    let start = r#"{"event":"start"}"#;
+    let path = "/v1/machines/lifecycle/instances";
+    assert_eq!(server.send("POST", path, &operator, r#"{"id":"a"}"#).await.0, 201);
+    assert_eq!(server.send("POST", &format!("{path}/a/proposals"), &operator, start).await.0, 200);
+    // A scrape of a busy node may have the values of the previous one.
+    let counter = r#"quorate_transitions_total{machine="lifecycle""#;
+    let scraped =
+        async { while !server.send("GET", "/metrics", &operator, "").await.1.contains(counter) {} };
+    tokio::time::timeout(std::time::Duration::from_secs(60), scraped).await.unwrap();
+    let (_, page) = server.send("GET", "/metrics", &reader, "").await;
+    assert!(page.contains(r#"machine="door""#) && !page.contains("lifecycle"), "{page}");
 }
 
 /// Regression test: in a cluster without an operator, this failed with "would lock you out".

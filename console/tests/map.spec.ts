@@ -3,7 +3,7 @@ import { join } from "node:path";
 import type { Page } from "@playwright/test";
 import { routes } from "../src/routes";
 import { type Cluster, expect, expectAccessible, ROOT, test } from "./support";
-import { numbered, orders } from "./support/order";
+import { numbered, orderDefinition, orders } from "./support/order";
 
 const shape = (page: Page, id: string) => page.locator(`[data-shape="${id}"]`);
 
@@ -87,6 +87,29 @@ test("a nested machine shows its guards and timers", async ({ page, cluster }) =
   await expectReadable(page, 7, 12);
   await page.emulateMedia({ colorScheme: "dark" });
   await expectAccessible(page);
+});
+
+test("instances of an older version can be seen and found", async ({ page, cluster }) => {
+  const machine = await orders(cluster, "a", "b");
+  await cluster.client.propose(machine, "a", "pay", { data: { cents: 500 } });
+  const definition = orderDefinition(machine, 2);
+  const states = { New: { on: { cancel: "Cancelled" } }, Cancelled: { type: "final" } };
+  await cluster.client.apply(machine, { ...definition, events: {}, states });
+
+  // The statistics of an hour later.
+  await page.route("**/statistics*", async (route) => {
+    const json = await (await route.fetch()).json();
+    await route.fulfill({ json: { ...json, time_ms: json.time_ms + 3_600_000 } });
+  });
+  await page.goto(cluster.url(routes.machine(machine)));
+  await expect(shape(page, "New>Paid")).toHaveAccessibleName(/^New to Paid, pay, count: 1/);
+  await expect(shape(page, "Paid")).toHaveAccessibleName(/instances: 1, oldest: .*, stuck$/);
+  await expect(page.getByRole("list", { name: "Legend" })).toContainText("not in the newest");
+  await page.unrouteAll({ behavior: "wait" });
+
+  await page.goto(cluster.url(routes.instances(machine)));
+  await page.getByRole("combobox", { name: "State" }).selectOption("Paid");
+  await expect(page.getByRole("heading", { name: "1 instance" })).toBeVisible();
 });
 
 test("a machine with 100 states is readable", async ({ page, cluster }) => {

@@ -4,7 +4,7 @@ import { useMemo, useRef, useState } from "react";
 import { useLiveEvents } from "../api/live";
 import { useUrlState } from "../components/hooks";
 import { Badge } from "../components/parts";
-import { formatCount, formatTime, plural } from "../format";
+import { formatTime, plural } from "../format";
 import { routes } from "../routes";
 import { Canvas, ZoomButtons } from "./Canvas";
 import { toChart } from "./chart";
@@ -77,6 +77,11 @@ export function ProcessMap({ machine, definition, statistics }: Props) {
                 <TriangleAlert /> Stuck in{" "}
                 {stuck.length === 1 ? stuck[0]?.name : plural(stuck.length, "state")}
               </button>
+            )}
+            {statistics.dropped > 0 && (
+              <Badge tone="warn">
+                {plural(statistics.dropped, "transition")} not counted: too many edges
+              </Badge>
             )}
             {drawn && <Badge tone={status === "live" ? "ok" : undefined}>{status}</Badge>}
           </div>
@@ -172,7 +177,7 @@ export function ProcessMap({ machine, definition, statistics }: Props) {
 
 /** Explains the marks in use, if `arrows` are drawn, and what the figures cover. */
 function Legend({
-  statistics: { since_ms, dropped },
+  statistics: { since_ms },
   arrows,
 }: {
   statistics: Statistics;
@@ -192,7 +197,7 @@ function Legend({
           )}
           {arrows.some((it) => !it.declared) && (
             <li>
-              <span className="map-key is-undeclared" /> undeclared
+              <span className="map-key is-undeclared" /> not in the newest version
             </li>
           )}
           <li>
@@ -201,11 +206,10 @@ function Legend({
         </>
       )}
       <li className="map-stuck">
-        <TriangleAlert /> stuck: {STUCK_FACTOR} × the usual wait
+        <TriangleAlert /> stuck: over {STUCK_FACTOR} × the wait of nine in ten
       </li>
       <li className="map-since">
         {since_ms == null ? "No transitions counted yet" : `Counted since ${formatTime(since_ms)}`}
-        {dropped > 0 && `, without ${formatCount(dropped)} beyond the limit on edges`}
       </li>
     </ul>
   );

@@ -85,9 +85,18 @@ export function Tables({ note, states, figures, arrows, onSelect }: Props) {
               <tr key={arrow.id}>
                 <td>
                   {link(arrow.id, arrowName(arrow))}
-                  <ul>{arrow.declared ? triggerItems(arrow.transitions) : <li>undeclared</li>}</ul>
+                  <ul>
+                    {arrow.declared ? (
+                      triggerItems(arrow.transitions)
+                    ) : (
+                      <li>
+                        {arrow.causes.join(", ")}{" "}
+                        <span className="map-guard">not in the newest version</span>
+                      </li>
+                    )}
+                  </ul>
                 </td>
-                <td className="number">{formatCount(arrow.count)}</td>
+                <td className="number">{arrow.count > 0 ? formatCount(arrow.count) : "–"}</td>
                 <td className="number">{duration(arrow.medianMs)}</td>
               </tr>
             ))}

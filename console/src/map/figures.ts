@@ -27,8 +27,12 @@ export function toFigures(chart: Chart, { time_ms, states, edges }: Statistics) 
     if (from && from !== to && p90_ms != null)
       usual.set(from, Math.max(usual.get(from) ?? 0, p90_ms));
   }
+  const timed = new Set(
+    edges.flatMap(({ from, triggers }) => (Object.keys(triggers).some(isTimer) ? from : [])),
+  );
   const slowest = usual.size > 0 ? Math.max(...usual.values()) : Number.POSITIVE_INFINITY;
-  const waiting = states.filter(({ state }) => !chart.byPath.get(state)?.final);
+  // Final states have no oldest instance, which also tells those of other versions.
+  const waiting = states.filter((it) => it.oldest_since_ms != null);
   const fullest = Math.max(1, ...waiting.map((it) => it.instances));
 
   const figures = new Map<string, Figures>();
@@ -37,8 +41,10 @@ export function toFigures(chart: Chart, { time_ms, states, edges }: Statistics) 
     const usualMs = usual.get(state);
     // If nothing has left the state yet, the slowest step of the machine is the measure.
     const late = (oldestMs ?? 0) > Math.max(MIN_STUCK_MS, STUCK_FACTOR * (usualMs ?? slowest));
-    const stuck = late && waitsForEvent(chart, state);
-    const load = chart.byPath.get(state)?.final ? 0 : instances / fullest;
+    // For a state of another version, only the statistics tell whether it has a timer.
+    const stuck =
+      late && (chart.byPath.has(state) ? waitsForEvent(chart, state) : !timed.has(state));
+    const load = oldestMs === undefined ? 0 : instances / fullest;
     figures.set(state, { instances, oldestMs, usualMs, stuck, load });
     for (const parent of lineage(state).slice(1, -1)) {
       const sum = figures.get(parent) ?? { instances: 0, stuck: false, load: 0 };
@@ -51,6 +57,8 @@ export function toFigures(chart: Chart, { time_ms, states, edges }: Statistics) 
 }
 
 export const NO_FIGURES: Figures = { instances: 0, stuck: false, load: 0 };
+
+const isTimer = (trigger: string) => /^\((after |timeout)/.test(trigger);
 
 /** Whether an instance can leave the leaf, but no timer is sure to move it on. */
 function waitsForEvent(chart: Chart, leaf: string): boolean {

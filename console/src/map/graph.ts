@@ -24,6 +24,8 @@ export interface Arrow {
   transitions: Transition[];
   /** False for what only force, an import or another version of the machine explains. */
   declared: boolean;
+  /** What the statistics give as the causes of an undeclared arrow, such as `(force)`. */
+  causes: string[];
   count: number;
   /** The pairs that add to `count`, each with its share. */
   pairs: Map<Pair, number>;
@@ -67,6 +69,7 @@ export function toGraph(chart: Chart, pairs: Pair[] = [], others: string[] = [])
     const found: Arrow = arrows.get(id) ?? {
       ...{ id, from, to, declared, count: 0 },
       transitions: [],
+      causes: [],
       pairs: new Map(),
     };
     arrows.set(id, found);
@@ -140,6 +143,7 @@ export function toGraph(chart: Chart, pairs: Pair[] = [], others: string[] = [])
         return found;
       });
       const first = way[0] ?? arrow(pair.from ?? startOf(ROOT), pair.to, false);
+      if (way.length === 0 && trigger) first.causes.push(trigger);
       firstSteps.set(pair, (firstSteps.get(pair) ?? new Set<Arrow>()).add(first));
       for (const it of [first, ...way.slice(1)]) {
         it.count += count;

@@ -74,7 +74,7 @@ export function useLayout(graph: Graph, options: Options): { layout?: Layout; er
   const shape = JSON.stringify([
     options,
     graph.states.map((it) => [it.path, it.final]),
-    graph.arrows.map((it) => [it.id, it.declared, options.captions && it.transitions]),
+    graph.arrows.map((it) => [it.id, it.declared, options.captions && [it.transitions, it.causes]]),
   ]);
   // biome-ignore lint/correctness/useExhaustiveDependencies: the shape stands for the graph.
   useEffect(() => {

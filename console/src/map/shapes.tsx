@@ -153,7 +153,7 @@ export function ArrowLabel(props: ArrowProps & { selected: boolean }) {
   const name = [
     `${nodeName(arrow.from)} to ${nodeName(arrow.to)}`,
     ...route.caption.map((line) => line.text),
-    `count: ${formatCount(arrow.count)}`,
+    arrow.count > 0 ? `count: ${formatCount(arrow.count)}` : "not counted yet",
     median && `median: ${median}`,
   ];
   const Tag = props.onSelect ? "button" : "div";
@@ -181,7 +181,7 @@ export function ArrowLabel(props: ArrowProps & { selected: boolean }) {
         ))}
         {counted && (
           <span className="map-flow">
-            <b>{shortCount(arrow.count)}</b>
+            <b>{arrow.count > 0 ? shortCount(arrow.count) : "–"}</b>
             {median && <span>{median}</span>}
           </span>
         )}

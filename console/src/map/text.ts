@@ -1,5 +1,6 @@
 // Measures and wraps text before the layout. The sizes match those in map.css.
 
+import type { Transition } from "./chart";
 import type { Arrow } from "./graph";
 
 export const NAME_FONT = "600 14px";
@@ -40,8 +41,10 @@ export interface Line {
 }
 
 /** The triggers and guards of an arrow. What does not fit is counted, and left to the details. */
-export function captionOf({ transitions, declared }: Arrow): Line[] {
-  if (!declared) return [{ text: "undeclared", kind: "automatic" }];
+export function captionOf(arrow: Arrow): Line[] {
+  const transitions: Pick<Transition, "label" | "kind" | "guard">[] = arrow.declared
+    ? arrow.transitions
+    : arrow.causes.map((label) => ({ label, kind: "event" }));
   const lines = (text: string, kind: Line["kind"]) =>
     wrap(text, LABEL_FONT, MAX_LABEL_WIDTH).map((text) => ({ text, kind }));
   const shown = transitions.length > MAX_TRIGGERS ? MAX_TRIGGERS - 1 : MAX_TRIGGERS;

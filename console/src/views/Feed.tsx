@@ -100,13 +100,21 @@ function Events({ filter }: { filter: Filter }) {
         {({ events }) => {
           const loaded = events.toReversed().map((event): Row => ({ event }));
           const rows = [...(live.from === from ? live.rows : []), ...loaded].slice(0, MAX_ROWS);
-          if (rows.length === 0) return <Empty>No recent events.</Empty>;
           return (
-            <Table label="Newest events" columns={["Instance", "Change", "Actor", "Time"]}>
-              {rows.map((row) => (
-                <EventRow key={row.event.position} {...row} />
-              ))}
-            </Table>
+            <>
+              {rows.length === 0 ? (
+                <Empty>No recent events.</Empty>
+              ) : (
+                <Table label="Newest events" columns={["Instance", "Change", "Actor", "Time"]}>
+                  {rows.map((row) => (
+                    <EventRow key={row.event.position} {...row} />
+                  ))}
+                </Table>
+              )}
+              <p className="hint">
+                Only the end of the feed is searched. For older changes, open an instance.
+              </p>
+            </>
           );
         }}
       </Loaded>

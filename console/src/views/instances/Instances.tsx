@@ -4,7 +4,7 @@ import type { Client, JsonObject, Schemas } from "quorate";
 import { useState } from "react";
 import { Link } from "react-router";
 import { byImportance, contextFields } from "../../api/fields";
-import { useDefinition } from "../../api/queries";
+import { useDefinition, useStatistics } from "../../api/queries";
 import { useClient, useRole } from "../../api/session";
 import { Form } from "../../components/forms";
 import { useMachineName, useUrlState } from "../../components/hooks";
@@ -79,8 +79,7 @@ function InstanceSearch({ machine, definition }: { machine: string; definition: 
     <>
       <FilterForm
         key={JSON.stringify(filter)}
-        definition={definition}
-        filter={filter}
+        {...{ machine, definition, filter }}
         onSubmit={(values) =>
           FILTERS.every((name) => (values[name] || undefined) === filter[name])
             ? void query.refetch()
@@ -157,13 +156,16 @@ function InstanceSearch({ machine, definition }: { machine: string; definition: 
 let hadFocus: string | undefined;
 
 function FilterForm(props: {
+  machine: string;
   definition: JsonObject;
   filter: Filter;
   onSubmit: (values: Record<string, string>) => void;
 }) {
   const { filter } = props;
+  const statistics = useStatistics(props.machine);
   const states = new Set(toChart(props.definition).states.map(({ path }) => path));
-  // A state of an older version.
+  // Instances may be in states of older versions.
+  for (const { state } of statistics.data?.states ?? []) states.add(state);
   if (filter.state) states.add(filter.state);
   const named = (name: (typeof FILTERS)[number] | "search") => ({
     name: name === "search" ? undefined : name,

@@ -128,6 +128,10 @@ class Bulk(TypedDict):
     Only instances that had been in their state for at least this long at the first step, such
     as `1h`.
     """
+    prefix: NotRequired[str | None]
+    """
+    Only instances whose id starts with this text, which must not be empty.
+    """
     state: NotRequired[str | None]
     """
     Only instances in this state or its descendants.
@@ -319,6 +323,17 @@ class DeletionDeletedDeleted(TypedDict):
 
 
 DiagramFormat: TypeAlias = Literal["text", "svg", "mermaid", "dot"]
+EdgeStatistics = TypedDict(
+    "EdgeStatistics",
+    {
+        "count": int,
+        "from": NotRequired[str | None],
+        "median_ms": NotRequired[int | None],
+        "p90_ms": NotRequired[int | None],
+        "to": str,
+        "triggers": dict[str, int],
+    },
+)
 Etag: TypeAlias = str
 
 
@@ -433,6 +448,12 @@ class ExplainStepForwarded(TypedDict):
     The node that performed this step in the handling of the proposal.
     """
     step: Literal["forwarded"]
+
+
+FindingSeverity: TypeAlias = Literal["error", "warning"]
+"""
+How urgent a problem is, the most urgent first.
+"""
 
 
 class HealthCheck(TypedDict):
@@ -922,6 +943,50 @@ class MachineSummary(TypedDict):
     """
 
 
+class MetricsSample(TypedDict):
+    """
+    The figures for the interval since the previous sample.
+
+    Rates are absent unless the node was up to date at both ends of the interval, so replaying the
+    log or catching up never shows as traffic. Latencies are rounded up to a power of two.
+    """
+
+    commit_p50_us: NotRequired[int | None]
+    """
+    The median commit latency of the proposals that this node received, in microseconds; absent
+    if there were none.
+    """
+    commit_p99_us: NotRequired[int | None]
+    """
+    The 99th percentile of that latency.
+    """
+    fsync_p99_us: NotRequired[int | None]
+    """
+    The 99th percentile of this node's fsync latency, in microseconds; absent without an fsync.
+    """
+    lag: NotRequired[int | None]
+    """
+    The entries that this node knows to be committed but has not applied; absent without a
+    leader.
+    """
+    rejections_per_s: NotRequired[float | None]
+    """
+    Rejected commands per second in the whole cluster.
+    """
+    time_ms: int
+    """
+    The end of the interval, in milliseconds since the Unix epoch. It grows with each sample.
+    """
+    transitions_per_s: NotRequired[float | None]
+    """
+    Creations and transitions per second in the whole cluster, including those of timers.
+    """
+    used_bytes: NotRequired[int | None]
+    """
+    The bytes that count against the storage quota; absent if the node was not up to date.
+    """
+
+
 class MigrationRow(TypedDict):
     """
     One row of a migration plan. It counts the instances that have the same old version and the same
@@ -1177,6 +1242,25 @@ class Proof(TypedDict):
     """
 
 
+class RecentMetrics(TypedDict):
+    """
+    The response to `GET /v1/cluster/metrics`: what one node has measured in the last hour.
+    """
+
+    interval_ms: int
+    """
+    The usual time between two samples, in milliseconds.
+    """
+    node: NodeId
+    """
+    The responding node.
+    """
+    samples: list[MetricsSample]
+    """
+    Oldest first. There are none from before the node's last start, or from while it was paused.
+    """
+
+
 RejectionCode: TypeAlias = Literal[
     "machine_not_found",
     "instance_not_found",
@@ -1269,6 +1353,29 @@ class SettingValue(TypedDict):
     """
 
 
+class SimulationStep(TypedDict):
+    """
+    One step of a simulation. It needs either `event` or `advance_ms`.
+    """
+
+    actor: NotRequired[str | None]
+    """
+    The value of `actor` in the expressions that the event runs.
+    """
+    advance_ms: NotRequired[int | None]
+    """
+    Advances the clock by this many milliseconds, and fires the timers that expire.
+    """
+    data: NotRequired[dict[str, Any]]
+    """
+    The data of the event.
+    """
+    event: NotRequired[str | None]
+    """
+    The event to propose, as a caller with every role.
+    """
+
+
 Start: TypeAlias = str
 
 
@@ -1285,6 +1392,62 @@ class StateChecksum(TypedDict):
     value: str
     """
     The checksum: 16 hex digits.
+    """
+
+
+class StateStatistics(TypedDict):
+    """
+    The instances that are in one leaf state now.
+    """
+
+    instances: int
+    """
+    The number of instances.
+    """
+    oldest_since_ms: NotRequired[int | None]
+    """
+    When the instance that has waited the longest entered the state, in milliseconds since the
+    Unix epoch. Absent if the state is empty or final.
+    """
+    state: str
+    """
+    The path of the leaf.
+    """
+
+
+class Statistics(TypedDict):
+    """
+    The response to `GET /v1/machines/{machine}/statistics`. It covers all versions of the machine.
+    """
+
+    dropped: int
+    """
+    The creations and transitions that are not in `edges`, because the limit on edges was
+    reached.
+    """
+    edges: list[EdgeStatistics]
+    """
+    One edge for each pair of leaves between which an instance has moved, sorted by `from` and
+    `to`.
+    """
+    machine: str
+    """
+    The machine name.
+    """
+    position: NotRequired[Position | None]
+    since_ms: NotRequired[int | None]
+    """
+    When counting began, in milliseconds since the Unix epoch: the first change to an instance
+    of the machine at feature level 2 or higher. Absent if there has been none.
+    """
+    states: list[StateStatistics]
+    """
+    Every leaf of the newest version, and the leaves of older versions that have instances,
+    sorted by path.
+    """
+    time_ms: int
+    """
+    The server's time, in milliseconds since the Unix epoch.
     """
 
 
@@ -1350,6 +1513,25 @@ class StepKindForwarded(TypedDict):
     The node id of the leader.
     """
     step: Literal["forwarded"]
+
+
+class StepRejection(TypedDict):
+    """
+    A step of a simulation that was rejected.
+    """
+
+    code: RejectionCode
+    """
+    The machine-readable reason.
+    """
+    detail: str
+    """
+    The human-readable reason.
+    """
+    step: NotRequired[int | None]
+    """
+    The index of the step, counted from 0; absent for the creation.
+    """
 
 
 class StorageChange(TypedDict):
@@ -2063,6 +2245,30 @@ class BulkStep(TypedDict):
     """
 
 
+class ClusterFinding(TypedDict):
+    """
+    A problem that `quorate doctor` would report.
+    """
+
+    code: str
+    """
+    The kind of the problem, such as `no_leader`.
+    """
+    hint: NotRequired[str | None]
+    """
+    What to do about it.
+    """
+    message: str
+    """
+    The problem in one sentence.
+    """
+    node: NotRequired[NodeId | None]
+    severity: FindingSeverity
+    """
+    How urgent the problem is.
+    """
+
+
 Committed = TypedDict(
     "Committed",
     {
@@ -2252,6 +2458,37 @@ class DeletionDeletedRejected(TypedDict):
     version: NotRequired[int | None]
     """
     The definition version that was used.
+    """
+
+
+class Election(TypedDict):
+    """
+    An election that a node has won. Leadership transfers count too.
+    """
+
+    leader: NodeId
+    """
+    The winner.
+    """
+    term: int
+    """
+    The Raft term.
+    """
+    time_ms: int
+    """
+    When it won, by its own clock, in milliseconds since the Unix epoch.
+    """
+
+
+class ElectionList(TypedDict):
+    """
+    The response to `GET /v1/cluster/elections`.
+    """
+
+    elections: list[Election]
+    """
+    Up to 100 elections, newest first. The nodes keep them in memory and tell each other, so
+    they are lost only if all nodes stop.
     """
 
 
@@ -2812,6 +3049,17 @@ class FailingWebhook(TypedDict):
     state: WebhookState
     """
     `active` if deliveries fail and are retried; otherwise the reason why they have stopped.
+    """
+
+
+class FindingList(TypedDict):
+    """
+    The response to `GET /v1/cluster/findings`.
+    """
+
+    findings: list[ClusterFinding]
+    """
+    The problems of the cluster, errors first. Empty if it is healthy.
     """
 
 
@@ -3972,6 +4220,23 @@ SetWebhook = TypedDict(
         "url": str,
     },
 )
+
+
+class Simulate(TypedDict):
+    """
+    A simulation of one instance, which is created now and is alone in its machine.
+    """
+
+    context: NotRequired[dict[str, Any]]
+    """
+    Values of the context that differ from the definition's defaults.
+    """
+    steps: NotRequired[list[SimulationStep]]
+    """
+    What happens after the creation: at most 1,000 steps.
+    """
+
+
 StepKind: TypeAlias = (
     StepKindAccepted
     | StepKindForwarded
@@ -4420,6 +4685,44 @@ ProposalResponse: TypeAlias = (
 The response to a proposal: the outcome and, with `?explain=true`, a trace of the proposal
 through the cluster.
 """
+
+
+class RecentEvents(TypedDict):
+    """
+    The response to `GET /v1/events`: the newest events that match a filter.
+    """
+
+    events: list[Event]
+    """
+    Oldest first. There may be fewer than the limit although the feed has more, because only its
+    newest 8 MiB are searched.
+    """
+    position: Position
+    """
+    A watch from this position continues the list without a gap or a repeat.
+    """
+
+
+class Simulated(TypedDict):
+    """
+    The response to a [`Simulate`] request.
+    """
+
+    instance: NotRequired[Instance | None]
+    records: list[HistoryRecord]
+    """
+    Everything that happened to the instance, oldest first.
+    """
+    rejections: list[StepRejection]
+    """
+    The rejected steps. The simulation goes on after them, but not after a rejected creation.
+    """
+    time_ms: int
+    """
+    The simulated time after the last step, in milliseconds since the Unix epoch.
+    """
+
+
 TakeOutcome: TypeAlias = TakeOutcomeTaken | TakeOutcomeNone | TakeOutcomeRejected
 """
 The response to `POST /v1/machines/{machine}/take`.

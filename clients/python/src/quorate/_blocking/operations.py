@@ -152,14 +152,21 @@ class Operations:
         return run(self._client.transact(steps, key=key))
 
     def delete(
-        self, machine: AnyMachine, id: str, *, force: str | None = None, key: str | None = None
+        self,
+        machine: AnyMachine,
+        id: str,
+        *,
+        force: str | None = None,
+        etag: str | None = None,
+        key: str | None = None,
     ) -> types.DeletionDeletedDeleted:
         """Deletes an instance and its history.
 
         Raises:
             ConflictError: Its state is not final, and `force` does not give an operator's reason.
+                Or it has changed since it had `etag`.
         """
-        return run(self._client.delete(machine, id, force=force, key=key))
+        return run(self._client.delete(machine, id, force=force, etag=etag, key=key))
 
     def get(
         self, machine: str | Machine[StateT, Any, Any, Any, ContextT], id: str
@@ -171,6 +178,7 @@ class Operations:
         self,
         machine: str | Machine[StateT, Any, Any, Any, ContextT],
         *,
+        prefix: str | None = None,
         state: NoInfer[StateT] | None = None,
         where: str | None = None,
         older_than: float | None = None,
@@ -180,6 +188,7 @@ class Operations:
 
         Args:
             machine: The machine.
+            prefix: Only instances whose id starts with this text.
             state: Only instances in this state or its descendants.
             where: Only instances for which this expression holds, such as `ctx.amount > 100`.
             older_than: Only instances that have been in their state for this many seconds.
@@ -187,7 +196,12 @@ class Operations:
         """
         return iterate(
             self._client.list(
-                machine, state=state, where=where, older_than=older_than, context=context
+                machine,
+                prefix=prefix,
+                state=state,
+                where=where,
+                older_than=older_than,
+                context=context,
             )
         )
 
@@ -209,11 +223,34 @@ class Operations:
         self,
         machine: str | Machine[StateT, Any, Any, Any, Any],
         *,
+        prefix: str | None = None,
         state: NoInfer[StateT] | None = None,
         where: str | None = None,
     ) -> Iterator[types.HistoryPage]:
         """Yields the histories of many instances. If one has `next`, `history` has the rest."""
-        return iterate(self._client.list_histories(machine, state=state, where=where))
+        return iterate(
+            self._client.list_histories(machine, prefix=prefix, state=state, where=where)
+        )
+
+    def list_events(
+        self,
+        machine: AnyMachine | None = None,
+        *,
+        id: str | None = None,
+        state: str | None = None,
+        limit: int = 100,
+    ) -> types.RecentEvents:
+        """Returns the newest changes, oldest first. Only the end of the feed is searched.
+
+        A watch from the result's `position` continues the list without a gap or a repeat.
+
+        Args:
+            machine: Only changes of this machine.
+            id: Only changes of this instance.
+            state: Only changes that lead into this state or its descendants.
+            limit: The most changes to return, from 1 to 1,000.
+        """
+        return run(self._client.list_events(machine, id=id, state=state, limit=limit))
 
     def wait(
         self,
@@ -321,6 +358,20 @@ class Operations:
         """Returns a diagram of a machine."""
         return run(self._client.draw_machine(machine, format=format, version=version))
 
+    def simulate(
+        self, machine: AnyMachine, simulation: types.Simulate, *, version: int | None = None
+    ) -> types.Simulated:
+        """Runs one instance in the memory of a node. Nothing is stored.
+
+        Rejected steps are listed in `rejections`, not raised.
+
+        Args:
+            machine: The machine.
+            simulation: Such as `{"steps": [{"event": "pay"}, {"advance_ms": 60_000}]}`.
+            version: The version of the definition. By default, the latest.
+        """
+        return run(self._client.simulate(machine, simulation, version=version))
+
     def delete_machine(self, machine: AnyMachine) -> types.DeletionDeletedMachineDeleted:
         """Deletes a machine. Raises `ConflictError` if it has instances."""
         return run(self._client.delete_machine(machine))
@@ -329,12 +380,17 @@ class Operations:
         """Yields what `migrate` would do with the instances of each version and state."""
         return iterate(self._client.plan_migration(machine))
 
-    def migrate(self, machine: AnyMachine) -> types.MigrationBatch:
+    def get_statistics(self, machine: AnyMachine) -> types.Statistics:
+        """Returns the instances in each state, and the counts and durations of the transitions."""
+        return run(self._client.get_statistics(machine))
+
+    def migrate(self, machine: AnyMachine, *, version: int | None = None) -> types.MigrationBatch:
         """Migrates all instances to the latest version. Returns the sum of all batches.
 
         Instances that cannot be migrated are counted in `failed`, and `failure` has the first.
+        With `version`, it fails with `version_conflict` as soon as that is not the latest version.
         """
-        return run(self._client.migrate(machine))
+        return run(self._client.migrate(machine, version=version))
 
     def set_webhook(self, name: str, webhook: types.SetWebhook) -> types.WebhookChanged:
         """Adds a webhook, or replaces its settings. The result of a new one has its `secret`."""
@@ -403,6 +459,18 @@ class Operations:
     def get_cluster(self) -> types.ClusterStatus:
         """Returns the status of every member, as one node sees it."""
         return run(self._client.get_cluster())
+
+    def list_elections(self) -> types.ElectionList:
+        """Returns the recent elections, newest first."""
+        return run(self._client.list_elections())
+
+    def get_recent_metrics(self, *, after_ms: int | None = None) -> types.RecentMetrics:
+        """Returns what one node has measured in the last hour, or after a Unix time."""
+        return run(self._client.get_recent_metrics(after_ms=after_ms))
+
+    def list_findings(self) -> types.FindingList:
+        """Returns the problems that `quorate doctor` would report, errors first."""
+        return run(self._client.list_findings())
 
     def transfer_leadership(self, to: int | None = None) -> types.LeadershipTransferred:
         """Makes another node the leader. Without `to`, an unknown outcome is not retried."""

@@ -224,7 +224,9 @@ class AsyncOperations:
                 Or it has changed since it had `etag`.
         """
         route, forced = _machine(machine, "instances", id), None if force is None else True
-        result = await self._write("DELETE", route, None, key, force=forced, reason=force, etag=etag)
+        result = await self._write(
+            "DELETE", route, None, key, force=forced, reason=force, etag=etag
+        )
         return cast(types.DeletionDeletedDeleted, result)
 
     async def get(
@@ -254,7 +256,12 @@ class AsyncOperations:
             older_than: Only instances that have been in their state for this many seconds.
             context: Whether to include the context of each instance.
         """
-        query = {"prefix": prefix, "state": state, "where": where, "older_than": duration(older_than)}
+        query = {
+            "prefix": prefix,
+            "state": state,
+            "where": where,
+            "older_than": duration(older_than),
+        }
         return self._pages(_machine(machine, "instances"), "instances", context=context, **query)
 
     async def count(self, machine: AnyMachine, *, where: str | None = None) -> types.Count:
@@ -480,7 +487,9 @@ class AsyncOperations:
         """Returns the instances in each state, and the counts and durations of the transitions."""
         return cast(types.Statistics, await self._read(_machine(machine, "statistics")))
 
-    async def migrate(self, machine: AnyMachine, *, version: int | None = None) -> types.MigrationBatch:
+    async def migrate(
+        self, machine: AnyMachine, *, version: int | None = None
+    ) -> types.MigrationBatch:
         """Migrates all instances to the latest version. Returns the sum of all batches.
 
         Instances that cannot be migrated are counted in `failed`, and `failure` has the first.
@@ -489,7 +498,9 @@ class AsyncOperations:
         route = _machine(machine, "migration")
         total: types.MigrationBatch = await self._write("POST", route, version=version)
         while cursor := total.get("cursor"):
-            step: types.MigrationBatch = await self._write("POST", route, cursor=cursor, version=version)
+            step: types.MigrationBatch = await self._write(
+                "POST", route, cursor=cursor, version=version
+            )
             step["moved"] += total["moved"]
             step["failed"] += total["failed"]
             if failure := total.get("failure"):

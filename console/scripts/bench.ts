@@ -103,12 +103,17 @@ async function cpu() {
 async function costs(page: Page) {
   const names = ["map", "feed", "cluster"] as const;
   const runs: { name: string; closed: number; open: number }[] = [];
+  await page.goto("about:blank");
+  let before = await cpu();
   for (let round = 0; round < ROUNDS; round++) {
-    await page.goto("about:blank");
-    const closed = await cpu();
     for (const name of names) {
       await load(page, VIEWS[name]);
-      runs.push({ name, closed, open: await cpu() });
+      const open = await cpu();
+      await page.goto("about:blank");
+      // The windows on both sides cancel a drift, such as that of compactions.
+      const after = await cpu();
+      runs.push({ name, open, closed: (before + after) / 2 });
+      before = after;
     }
   }
   const rows = names.map((view) => {
@@ -119,6 +124,9 @@ async function costs(page: Page) {
       "closed, ms/s": of(({ closed }) => closed),
       "extra, ms/s": of(({ closed, open }) => open - closed),
       ratio: of(({ closed, open }) => open / closed),
+      ratios: runs
+        .flatMap((run) => (run.name === view ? (run.open / run.closed).toFixed(2) : []))
+        .join(" "),
     };
   });
   console.table(rows);
@@ -139,13 +147,16 @@ try {
   const options = { viewport: { width: 1440, height: 900 } };
   const times = [];
   for (const [name, view] of Object.entries(VIEWS)) {
-    const page = await browser.newPage(options);
-    const first = await load(page, view);
-    await sleep(1500);
-    const later: number[] = [];
-    while (later.length < ROUNDS) later.push(await load(page, view));
-    times.push({ view: name, "empty cache, ms": first, "median reload, ms": median(later) });
-    await page.close();
+    const [first, later]: [number[], number[]] = [[], []];
+    while (first.length < ROUNDS) {
+      // Each page has a cache of its own.
+      const page = await browser.newPage(options);
+      await sleep(500);
+      first.push(await load(page, view));
+      later.push(await load(page, view));
+      await page.close();
+    }
+    times.push({ view: name, "empty cache, ms": median(first), "reload, ms": median(later) });
   }
   console.table(times);
 

@@ -10,8 +10,11 @@ const MAX_STORED_CHARS = 1_000_000;
 
 const start = () => new ELK({ workerUrl, algorithms: ["layered"] });
 
-// The worker needs about a second to start, so it does so with the page.
-let elk = start();
+let elk: ReturnType<typeof start> | undefined;
+const worker = () => (elk ??= start());
+// The worker is slow to start, so it does so ahead of need, but does not delay the first view.
+setTimeout(worker, 1000);
+
 let queue: Promise<unknown> = Promise.resolve();
 
 /** Lays out a graph. Fails after the timeout, or if `signal` aborts before its turn. */
@@ -21,11 +24,11 @@ export function runElk(graph: ElkNode, signal: AbortSignal): Promise<ElkNode> {
     signal.throwIfAborted();
     return new Promise<ElkNode>((resolve, reject) => {
       const timer = setTimeout(() => {
-        elk.terminateWorker();
+        worker().terminateWorker();
         elk = start();
         reject(new Error(`its layout takes more than ${TIMEOUT_MS / 1000} seconds`));
       }, TIMEOUT_MS);
-      elk
+      worker()
         .layout(graph)
         .then(resolve, reject)
         .finally(() => clearTimeout(timer));

@@ -31,7 +31,10 @@ use crate::net::quota::Permit;
 /// How long requests outlive the last confirmation by a leader. An ordinary election is much
 /// shorter.
 const MAX_UNCONFIRMED: Duration = Duration::from_secs(5);
-const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
+/// How often the monitor looks for new requests, and retries a failed confirmation.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// How often a confirmation is renewed while nothing changes. Each takes a round of heartbeats.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
 /// A slower confirmation is restarted, so that a lost one does not use up [`MAX_UNCONFIRMED`].
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the deadline is checked while a confirmation is outstanding.
@@ -114,6 +117,11 @@ impl Interrupt {
         }
     }
 
+    /// Whether the caller's roles have yet to be compared with a confirmed table.
+    fn needs_check(&self) -> bool {
+        self.0.caller.is_some() && !self.0.is_checked.load(Ordering::Relaxed)
+    }
+
     fn reason(&self) -> ApiError {
         self.0.reason.get().cloned().unwrap_or_else(ApiError::stopping)
     }
@@ -135,10 +143,13 @@ pub(super) async fn monitor(service: Service, mut principals: watch::Receiver<Pr
     let (mut confirmed, mut known) = (Instant::now(), Principals::default());
     loop {
         tokio::select! {
-            () = sleep(CONFIRM_INTERVAL) => {}
+            () = sleep(CHECK_INTERVAL) => {}
             Ok(()) = principals.changed() => {}
         }
-        if service.interrupts.active().is_empty() {
+        let is_due = confirmed.elapsed() >= CONFIRM_INTERVAL
+            || *principals.borrow() != known
+            || service.node.inspect(|status| status.removed);
+        if !service.interrupts.active().iter().any(|request| is_due || request.needs_check()) {
             continue;
         }
         let started = Instant::now();

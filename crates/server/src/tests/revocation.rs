@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use axum::extract::Request;
+use axum::http::{Method, Uri};
 use futures_util::FutureExt;
 use quorate::RequestId;
 use quorate_api::access::Grant;
@@ -20,7 +21,7 @@ use super::{TestServer, text_of};
 use crate::auth::Caller;
 use crate::config::{MemberSettings, ServerConfig};
 use crate::server::Listeners;
-use crate::service::TakeOptions;
+use crate::service::{RequestContext, TakeOptions};
 
 const TOKEN: [(&str, &str); 1] = [("authorization", "Bearer p0")];
 
@@ -46,6 +47,26 @@ async fn a_recently_confirmed_table_is_read_without_waiting_for_the_node() {
         }
     }
     panic!("every lookup waited");
+}
+
+/// Regression test: one idle watch caused five linearizable reads per second.
+#[tokio::test]
+async fn a_waiting_request_is_confirmed_once_per_second() {
+    let server = TestServer::start(&[]).await;
+    let context = RequestContext::new(server.connection(), None, Method::GET, Uri::default());
+    let reads = async || -> u64 {
+        let metrics = server.service.metrics(&context).await.unwrap();
+        let line = metrics.lines().find(|line| line.starts_with("quorate_reads_served_total"));
+        line.unwrap().rsplit(' ').next().unwrap().parse().unwrap()
+    };
+    let (before, started) = (reads().await, Instant::now());
+    let _request = server.service.register_interrupt(&context).unwrap();
+    while reads().await < before + 8 {
+        assert!(started.elapsed() < Duration::from_secs(60), "the confirmations have stopped");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    // The server has other reads too. A slow host only makes this take longer.
+    assert!(started.elapsed() >= Duration::from_secs(3), "{:?}", started.elapsed());
 }
 
 /// Sends a request as the operator `p0`, who is revoked between its head and its body.

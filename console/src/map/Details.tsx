@@ -123,7 +123,7 @@ export function StateDetails({ state, figures, arrows, instances, onSelect }: St
               {nodeName(arrow[far])}
             </button>
             <span>
-              {formatCount(arrow.count)}
+              {arrow.count > 0 ? formatCount(arrow.count) : "–"}
               {arrow.medianMs !== undefined && (
                 <span className="map-guard"> · {formatDuration(arrow.medianMs)}</span>
               )}
@@ -170,7 +170,9 @@ export function ArrowDetails({ arrow, onSelect }: { arrow: Arrow; onSelect: Sele
         <PairFacts pair={only} />
       ) : (
         <dl>
-          <Fact name="Transitions">{formatCount(arrow.count)}</Fact>
+          <Fact name="Transitions">
+            {arrow.count > 0 ? formatCount(arrow.count) : "not counted yet"}
+          </Fact>
         </dl>
       )}
       <List title="Declared triggers">{triggerItems(arrow.transitions)}</List>

@@ -1,7 +1,7 @@
 import { useQuery } from "@tanstack/react-query";
 import { Pause, Play } from "lucide-react";
 import type { Schemas } from "quorate";
-import { useState } from "react";
+import { memo, useState } from "react";
 import { Link } from "react-router";
 import { useLiveEvents, useVisible } from "../api/live";
 import { useMachines } from "../api/queries";
@@ -131,7 +131,7 @@ export function Subject({ event: { machine, id } }: { event: Schemas["Event"] })
   );
 }
 
-function EventRow({ event, afterGap }: Row) {
+const EventRow = memo(function EventRow({ event, afterGap }: Row) {
   return (
     <>
       <tr>
@@ -155,4 +155,4 @@ function EventRow({ event, afterGap }: Row) {
       )}
     </>
   );
-}
+});

@@ -23,10 +23,13 @@ const DEFAULT_COLUMNS = 4;
 const SCAN_MS = 2000;
 
 export function Instances() {
+  const machine = useMachineName();
+  // The search does not wait for the definition.
+  const query = useSearch(machine, readFilter(useUrlState()[0]));
   return (
     <div className="page">
-      <Loaded query={useDefinition(useMachineName())}>
-        {({ machine, definition }) => <InstanceSearch machine={machine} definition={definition} />}
+      <Loaded query={useDefinition(machine)}>
+        {({ definition }) => <InstanceSearch {...{ machine, definition, query }} />}
       </Loaded>
     </div>
   );
@@ -47,13 +50,9 @@ async function nextMatches(
   }
 }
 
-function InstanceSearch({ machine, definition }: { machine: string; definition: JsonObject }) {
+function useSearch(machine: string, filter: Filter) {
   const client = useClient();
-  const [url, update] = useUrlState();
-  const filter = readFilter(url);
-  const mayWrite = useRole("proposer", machine);
-  const [dialog, setDialog] = useState<"bulk" | "create">();
-  const query = useInfiniteQuery({
+  return useInfiniteQuery({
     queryKey: ["instances", machine, filter],
     queryFn: ({ pageParam: cursor, signal }) =>
       nextMatches(client, machine, { ...filter, cursor, signal }),
@@ -62,6 +61,18 @@ function InstanceSearch({ machine, definition }: { machine: string; definition: 
     refetchOnWindowFocus: false,
     gcTime: 0,
   });
+}
+
+function InstanceSearch(props: {
+  machine: string;
+  definition: JsonObject;
+  query: ReturnType<typeof useSearch>;
+}) {
+  const { machine, definition, query } = props;
+  const [url, update] = useUrlState();
+  const filter = readFilter(url);
+  const mayWrite = useRole("proposer", machine);
+  const [dialog, setDialog] = useState<"bulk" | "create">();
   const instances = query.data?.pages.flatMap((page) => page.instances) ?? [];
   const fields = byImportance(contextFields(definition)).map(([name]) => name);
   // A lone comma stands for no columns, because an empty parameter means the default.

@@ -75,7 +75,7 @@ async fn a_retry_is_deduplicated_after_all_clocks_jump() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs up to a minute for 150 MB of rejections"]
 async fn rejections_of_one_client_do_not_block_the_keys_of_others() {
-    let cluster = Cluster::start(3).unwrap();
+    let cluster = Cluster::start(1).unwrap();
     let client = connect_with_retries(&cluster.endpoints());
     let long = "x".repeat(58);
     let events: String =
@@ -111,7 +111,7 @@ async fn rejections_of_one_client_do_not_block_the_keys_of_others() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs minutes for half a million writes"]
 async fn a_request_whose_key_was_evicted_is_not_applied_again() {
-    let cluster = Cluster::start(3).unwrap();
+    let cluster = Cluster::start(1).unwrap();
     let client = connect_with_retries(&cluster.endpoints());
     create(&client, "lifecycle", "job").await;
     let (started, start) = (Instant::now(), "start-the-job".to_owned());

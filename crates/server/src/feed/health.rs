@@ -10,6 +10,7 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Registry;
 use quorate_api::cluster::FailingWebhook;
 use quorate_api::feed::{EventFilter, LogPosition};
 use quorate_api::webhooks::{WebhookState, WebhookStatus};
@@ -76,9 +77,18 @@ pub(crate) fn has_lost_events(view: &View, filter: &EventFilter, position: LogPo
     view.feed_start(filter).is_some_and(|start| position < start.log)
 }
 
-/// The webhooks that should get events and do not.
-pub(crate) fn failing_webhooks(webhooks: Vec<WebhookStatus>) -> Vec<FailingWebhook> {
-    let failing = webhooks.into_iter().filter(is_failing);
+/// The machine whose readers may see the health of `webhook`, because its lag counts their events.
+/// For a webhook of all machines it is the empty name, which only a role without a prefix covers.
+fn machine_of(webhook: &WebhookStatus) -> &str {
+    webhook.filter.machine.as_deref().unwrap_or_default()
+}
+
+/// The webhooks of visible machines that should get events and do not.
+pub(crate) fn failing_webhooks(
+    webhooks: Vec<WebhookStatus>,
+    is_visible: impl Fn(&str) -> bool,
+) -> Vec<FailingWebhook> {
+    let failing = webhooks.into_iter().filter(|it| is_failing(it) && is_visible(machine_of(it)));
     failing
         .map(|WebhookStatus { name, state, lag, .. }| FailingWebhook { name, state, lag })
         .collect()
@@ -115,9 +125,28 @@ impl WebhookMetrics {
         let counter = if result.is_ok() { &self.delivered } else { &self.failed };
         counter.fetch_add(1, Ordering::Relaxed);
     }
+
+    /// The current values, without the webhooks of machines that are not visible.
+    pub(crate) fn registry(&self, is_visible: impl Fn(&str) -> bool) -> Registry {
+        let mut webhooks = self.webhooks.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        webhooks.retain(|webhook| is_visible(machine_of(webhook)));
+        let [delivered, failed] =
+            [&self.delivered, &self.failed].map(|count| count.load(Ordering::Relaxed));
+        let mut registry = Registry::default();
+        registry.register_collector(Box::new(Scrape { webhooks, delivered, failed }));
+        registry
+    }
 }
 
-impl Collector for WebhookMetrics {
+/// The values for one caller.
+#[derive(Debug)]
+struct Scrape {
+    webhooks: Vec<WebhookStatus>,
+    delivered: u64,
+    failed: u64,
+}
+
+impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         type Read = fn(&WebhookStatus) -> i64;
         let gauges: [(&str, &str, Read); 3] = [
@@ -137,10 +166,9 @@ impl Collector for WebhookMetrics {
                 |webhook| i64::try_from(webhook.parked).unwrap_or(i64::MAX),
             ),
         ];
-        let webhooks = self.webhooks.lock().unwrap_or_else(PoisonError::into_inner);
         for (name, help, read) in gauges {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-            for webhook in &*webhooks {
+            for webhook in &self.webhooks {
                 let label = [("webhook", webhook.name.as_str())];
                 ConstGauge::new(read(webhook)).encode(family.encode_family(&label)?)?;
             }
@@ -152,7 +180,7 @@ impl Collector for WebhookMetrics {
             None,
             MetricType::Counter,
         )?;
-        for webhook in &*webhooks {
+        for webhook in &self.webhooks {
             let label = [("webhook", webhook.name.as_str())];
             ConstCounter::new(webhook.failures).encode(family.encode_family(&label)?)?;
         }
@@ -163,9 +191,8 @@ impl Collector for WebhookMetrics {
             None,
             MetricType::Counter,
         )?;
-        for (outcome, count) in [("delivered", &self.delivered), ("failed", &self.failed)] {
-            let counter = ConstCounter::new(count.load(Ordering::Relaxed));
-            counter.encode(family.encode_family(&[("outcome", outcome)])?)?;
+        for (outcome, count) in [("delivered", self.delivered), ("failed", self.failed)] {
+            ConstCounter::new(count).encode(family.encode_family(&[("outcome", outcome)])?)?;
         }
         Ok(())
     }

@@ -99,9 +99,7 @@ impl Service {
         if let Some((instances, storage)) = usage {
             self.telemetry.set_usage(instances, &storage);
         }
-        let is_visible =
-            |machine: &str| context.has_unknown_roles() || context.has_role(Role::Reader, machine);
-        self.telemetry.page(is_visible).map_err(ApiError::internal)
+        self.telemetry.page(|machine| context.may_monitor(machine)).map_err(ApiError::internal)
     }
 
     /// If the scrape stops waiting for the disk, the next one gets the result.

@@ -57,7 +57,9 @@ impl Service {
             voters: newest.map(|status| status.voters).filter(|voters| *voters > 0),
             members: Vec::new(),
             failed: Vec::new(),
-            failing_webhooks: failing_webhooks(webhooks.unwrap_or_default()),
+            failing_webhooks: failing_webhooks(webhooks.unwrap_or_default(), |machine| {
+                context.may_monitor(machine)
+            }),
             storage: usage.map(|(_, storage)| storage),
         };
         for report in &reports {

@@ -92,6 +92,11 @@ impl RequestContext {
         self.caller.as_ref().is_none_or(|caller| caller.has_role(role, Some(machine)))
     }
 
+    /// Whether the metrics and the cluster status may tell the caller about `machine`.
+    pub(super) fn may_monitor(&self, machine: &str) -> bool {
+        self.has_unknown_roles() || self.has_role(Role::Reader, machine)
+    }
+
     /// Whether the caller has a valid certificate, but the node cannot look up its roles.
     pub(super) fn has_unknown_roles(&self) -> bool {
         self.caller.as_ref().is_some_and(|caller| caller.lookup_error.is_some())

@@ -67,8 +67,6 @@ impl Telemetry {
     pub(crate) fn new<S: quorate::StateMachine>(node: &Node<S>) -> Telemetry {
         let mut root = Registry::default();
         node.register_metrics(&mut root);
-        let webhooks = Arc::<WebhookMetrics>::default();
-        root.register_collector(Box::new(Arc::clone(&webhooks)));
 
         let registry = root.sub_registry_with_prefix("quorate");
         let durations: Family<RouteLabels, Histogram, fn() -> Histogram> =
@@ -129,7 +127,7 @@ impl Telemetry {
             storage_quota,
             feed,
             feed_max,
-            webhooks,
+            webhooks: Arc::default(),
             machines: Arc::default(),
             registry: root,
         }
@@ -174,6 +172,7 @@ impl Telemetry {
     pub(crate) fn page(&self, is_visible: impl Fn(&str) -> bool) -> Result<String, fmt::Error> {
         let mut page = String::new();
         text::encode_registry(&mut page, &self.registry)?;
+        text::encode_registry(&mut page, &self.webhooks.registry(&is_visible))?;
         text::encode(&mut page, &self.machines.registry(is_visible))?;
         Ok(page)
     }

@@ -112,6 +112,49 @@ test("instances of an older version can be seen and found", async ({ page, clust
   await expect(page.getByRole("heading", { name: "1 instance" })).toBeVisible();
 });
 
+test("child states of an older version are counted once", async ({
+  page,
+  cluster: { client, url },
+}) => {
+  const machine = "reshaped";
+  const parent = (child: string) => ({ initial: child, states: { [child]: {} } });
+  const fill = async (version: number, states: object, count: number) => {
+    const New = { on: { a: "A", b: "B", c: "C" } };
+    await client.apply(machine, {
+      format: 1,
+      machine,
+      version,
+      initial: "New",
+      states: { New, ...states },
+    });
+    for (const event of ["a", "b", "c"]) {
+      for (const id of numbered(`${event}${version}-`, count)) {
+        await client.create(machine, { id });
+        await client.propose(machine, id, event);
+      }
+    }
+  };
+  await fill(1, { A: parent("Old"), B: parent("Old"), C: {} }, 2);
+  await fill(2, { A: {}, B: parent("Young"), C: parent("Young") }, 1);
+
+  await page.goto(url(routes.machine(machine)));
+  for (const [state, count] of Object.entries({ A: 1, "A.Old": 2, B: 3, "B.Old": 2, C: 3 })) {
+    await expect(shape(page, state)).toHaveAccessibleName(new RegExp(`instances: ${count}\\b`));
+  }
+  const box = (id: string) =>
+    page.locator(`.react-flow__node[data-id="${id}"]`).evaluate((it) => it.getBoundingClientRect());
+  const [outer, inner] = [await box("B"), await box("B.Old")];
+  for (const [start, size] of [
+    ["x", "width"],
+    ["y", "height"],
+  ] as const) {
+    expect(inner[start]).toBeGreaterThan(outer[start]);
+    expect(inner[start] + inner[size]).toBeLessThan(outer[start] + outer[size]);
+  }
+  await page.goto(url(`${routes.machine(machine)}?select=C`));
+  await expect(page.getByRole("region", { name: "Details" })).toContainText("In no child2");
+});
+
 test("a machine with 100 states is readable", async ({ page, cluster }) => {
   const targets = (i: number) => (i % 5 === 4 ? [i + 1, i - 3] : [i + 1]);
   await define(cluster, "hundred", numbered("Step", 100), targets);

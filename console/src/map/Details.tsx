@@ -111,7 +111,7 @@ interface StateDetailsProps {
 }
 
 export function StateDetails({ state, figures, arrows, instances, onSelect }: StateDetailsProps) {
-  const { oldestMs, usualMs, stuck } = figures;
+  const { direct = 0, oldestMs, usualMs, stuck, former } = figures;
   const list = (title: string, near: "from" | "to", far: "from" | "to") => (
     <List title={title}>
       {arrows
@@ -135,14 +135,17 @@ export function StateDetails({ state, figures, arrows, instances, onSelect }: St
   return (
     <Panel title={state.path} onSelect={onSelect}>
       {state.description && <p>{state.description}</p>}
+      {former && <p>The newest version does not have this state.</p>}
       {stuck && (
         <p className="map-warning">
-          The oldest instance has waited much longer than is usual, and no timer is sure to move it
-          on.
+          The oldest instance has waited much longer than is usual, and{" "}
+          {former ? "no timer has moved one on from here so far" : "no timer is sure to move it on"}
+          .
         </p>
       )}
       <dl>
         <Fact name="Instances">{formatCount(figures.instances)}</Fact>
+        {direct > 0 && <Fact name="In no child">{formatCount(direct)}, of another version</Fact>}
         {oldestMs !== undefined && <Fact name="Oldest">{exactly(oldestMs)}</Fact>}
         {usualMs !== undefined && <Fact name="90 % leave within">{exactly(usualMs)}</Fact>}
         {state.final && <Fact name="Type">final</Fact>}

@@ -127,6 +127,12 @@ export function lineage(path: string): string[] {
   return [...names.map((_, index) => names.slice(0, names.length - index).join(".")), ROOT];
 }
 
+/** The parents in the chart that contain `path`, innermost first. It may be of another version. */
+export const parentsOf = (chart: Chart, path: string) =>
+  lineage(path)
+    .slice(1)
+    .filter((it) => chart.byPath.get(it)?.leaf === false);
+
 /** Whether `path` is `ancestor` or one of its descendants. */
 export function isWithin(path: string, ancestor: string): boolean {
   return ancestor === ROOT || path === ancestor || path.startsWith(`${ancestor}.`);

@@ -1,17 +1,21 @@
 // What the map says about each state: how many instances are in it, and whether they are stuck.
 
 import type { Client } from "quorate";
-import { type Chart, isWithin, lineage, ROOT } from "./chart";
+import { type Chart, isWithin, parentsOf, ROOT } from "./chart";
 
 export type Statistics = Awaited<ReturnType<Client["machines"]["statistics"]>>;
 
 export interface Figures {
   instances: number;
+  /** Those in a parent itself, because it is a leaf in their version. */
+  direct?: number;
   /** How long the longest-waiting instance has been in its leaf. */
   oldestMs?: number;
   /** Nine in ten instances leave within this time, on the slowest way out. */
   usualMs?: number;
   stuck: boolean;
+  /** Whether only another version has the state, so that its timers are unknown. */
+  former?: boolean;
   /** The instances relative to those of the fullest state that is not final, from 0 to 1. */
   load: number;
 }
@@ -42,13 +46,15 @@ export function toFigures(chart: Chart, { time_ms, states, edges }: Statistics) 
     // If nothing has left the state yet, the slowest step of the machine is the measure.
     const late = (oldestMs ?? 0) > Math.max(MIN_STUCK_MS, STUCK_FACTOR * (usualMs ?? slowest));
     // For a state of another version, only the statistics tell whether it has a timer.
-    const stuck =
-      late && (chart.byPath.has(state) ? waitsForEvent(chart, state) : !timed.has(state));
+    const former = !chart.byPath.has(state);
+    const stuck = late && (former ? !timed.has(state) : waitsForEvent(chart, state));
     const load = oldestMs === undefined ? 0 : instances / fullest;
-    figures.set(state, { instances, oldestMs, usualMs, stuck, load });
-    for (const parent of lineage(state).slice(1, -1)) {
+    const isParent = chart.byPath.get(state)?.leaf === false;
+    if (!isParent) figures.set(state, { instances, oldestMs, usualMs, stuck, former, load });
+    for (const parent of [...(isParent ? [state] : []), ...parentsOf(chart, state)]) {
       const sum = figures.get(parent) ?? { instances: 0, stuck: false, load: 0 };
       sum.instances += instances;
+      if (parent === state) sum.direct = instances;
       if (oldestMs !== undefined) sum.oldestMs = Math.max(sum.oldestMs ?? 0, oldestMs);
       figures.set(parent, sum);
     }

@@ -3,7 +3,15 @@
 // The server counts per pair of leaf states, while transitions are declared on any level and may be
 // followed by `always` and `onDone`. So each pair is traced along the arrows that explain it.
 
-import { type Chart, lineage, matchesEvent, ROOT, type State, type Transition } from "./chart";
+import {
+  type Chart,
+  lineage,
+  matchesEvent,
+  parentsOf,
+  ROOT,
+  type State,
+  type Transition,
+} from "./chart";
 
 /** An edge of `GET /v1/machines/{machine}/statistics`. */
 export interface Pair {
@@ -160,7 +168,11 @@ export function toGraph(chart: Chart, pairs: Pair[] = [], others: string[] = [])
   return {
     states: [
       ...chart.states,
-      ...former.map((path) => ({ path, name: path, parent: ROOT, leaf: true, final: false })),
+      ...former.map((path) => {
+        const [parent = ROOT] = parentsOf(chart, path);
+        const name = parent === ROOT ? path : path.slice(parent.length + 1);
+        return { path, name, parent, leaf: true, final: false };
+      }),
     ],
     arrows: [...arrows.values()].sort((a, b) => (a.id < b.id ? -1 : 1)),
     dense: arrows.size > Math.max(30, 2 * chart.states.length),

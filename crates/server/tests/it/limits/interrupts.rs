@@ -131,7 +131,16 @@ async fn the_removal_of_the_node_ends_all_requests() {
 async fn five_seconds_without_a_leader_end_all_requests() {
     let (cluster, _) = three().await;
     let client = H2::plain(&cluster.servers[0]).await;
+    let committed = || cluster.servers[0].node().metrics().commit.count();
+    let before = committed();
     let mut all = open_all(&client).await;
+    // One creation and two takes. A take whose proposal is in flight ends with `timed_out` instead.
+    bounded(async {
+        while committed() < before + 3 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
     for server in &cluster.servers[1..] {
         server.node().shutdown_now().await.unwrap();
     }
@@ -196,11 +205,13 @@ async fn a_stalled_batch_applies_no_queued_line_after_its_revocation() {
     let (ann, bob) = (secure.connect(Some("ann")).await, secure.connect(Some("bob")).await);
     assert_eq!(bob.post(INSTANCES, r#"{"id":"a"}"#).status().await, 201);
     let mut witness = ann.get("/v1/watch?id=none");
+    // On a busy host, the watch could time out behind the batch.
+    assert_eq!(witness.status().await, 200);
     let line =
         |event| format!("{}\n", json!({ "machine": "lifecycle", "id": "a", "event": event }));
     let lines = ["start", "stop", "reset"].map(line).concat().repeat(1_300);
     let mut batch = ann.open("POST", "/v1/proposals", "application/x-ndjson", lines).finish();
-    assert_eq!((witness.status().await, batch.status().await), (200, 200));
+    assert_eq!(batch.status().await, 200);
     secure.revoke("ann").await;
     witness.ends_with("unauthenticated", "watch").await;
     let node = secure.cluster.servers[0].node();

@@ -569,35 +569,29 @@ fn outcomes_have_the_json_that_every_interface_shows() {
     }
 }
 
-proptest! {
-    /// Decoding a corrupted command or reply must fail or give a value that differs from the
-    /// original. It must never panic.
-    #[test]
-    fn corruption_never_decodes_to_the_original(
-        which in any::<prop::sample::Index>(),
-        at in any::<prop::sample::Index>(),
-        flip in 1..=255u8,
-        cut in any::<bool>(),
-    ) {
-        let (commands, replies) = (commands(), replies());
+/// Decoding a command or reply that is cut short, or has one other byte, must fail or give a value
+/// that differs from the original. It must never panic.
+#[test]
+fn corruption_never_decodes_to_the_original() {
+    fn check<T: Codec + PartialEq + std::fmt::Debug>(original: T) {
         let mut bytes = Vec::new();
-        let position = which.index(commands.len() + replies.len());
-        match commands.get(position) {
-            Some(command) => command.encode(&mut bytes),
-            None => replies[position - commands.len()].encode(&mut bytes),
-        }
-        let at = at.index(bytes.len());
-        // In Protocol Buffers, every nonzero number is `true`.
-        prop_assume!(cut || position >= commands.len() || bytes[at] != 1 || flip == 1);
-        if cut { bytes.truncate(at) } else { bytes[at] ^= flip }
-        let bytes = Bytes::from(bytes);
-        if let Some(command) = commands.get(position) {
-            prop_assert_ne!(&Command::decode(&bytes), &Ok(command.clone()));
-        } else {
-            prop_assert_ne!(&Reply::decode(&bytes), &Ok(replies[position - commands.len()].clone()));
+        original.encode(&mut bytes);
+        let differs = |bytes: Vec<u8>| T::decode(&bytes.into()).ok().as_ref() != Some(&original);
+        for (at, &old) in bytes.iter().enumerate() {
+            assert!(differs(bytes[..at].to_vec()), "cut at {at}: {original:?}");
+            // In Protocol Buffers, every nonzero number is `true`.
+            for new in (0..=u8::MAX).filter(|&new| new != old && (old != 1 || new == 0)) {
+                let mut corrupted = bytes.clone();
+                corrupted[at] = new;
+                assert!(differs(corrupted), "{new} at {at}: {original:?}");
+            }
         }
     }
+    commands().into_iter().for_each(check);
+    replies().into_iter().for_each(check);
+}
 
+proptest! {
     #[test]
     fn random_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
         let bytes = Bytes::from(bytes);

@@ -573,10 +573,10 @@ fn outcomes_have_the_json_that_every_interface_shows() {
 /// that differs from the original. It must never panic.
 #[test]
 fn corruption_never_decodes_to_the_original() {
-    fn check<T: Codec + PartialEq + std::fmt::Debug>(original: T) {
+    fn check<T: Codec + PartialEq + std::fmt::Debug>(original: &T) {
         let mut bytes = Vec::new();
         original.encode(&mut bytes);
-        let differs = |bytes: Vec<u8>| T::decode(&bytes.into()).ok().as_ref() != Some(&original);
+        let differs = |bytes: Vec<u8>| T::decode(&bytes.into()).ok().as_ref() != Some(original);
         for (at, &old) in bytes.iter().enumerate() {
             assert!(differs(bytes[..at].to_vec()), "cut at {at}: {original:?}");
             // In Protocol Buffers, every nonzero number is `true`.
@@ -587,8 +587,8 @@ fn corruption_never_decodes_to_the_original() {
             }
         }
     }
-    commands().into_iter().for_each(check);
-    replies().into_iter().for_each(check);
+    commands().iter().for_each(check);
+    replies().iter().for_each(check);
 }
 
 proptest! {

@@ -79,6 +79,11 @@ impl Quota {
         self.capacity
     }
 
+    /// The amount that all clients hold.
+    pub(crate) fn used(&self) -> usize {
+        self.usage().total
+    }
+
     /// An empty permit, which can grow.
     pub(crate) fn permit(self: &Arc<Self>, client: ClientId) -> Permit {
         Permit { quota: Arc::clone(self), client, amount: 0 }

@@ -99,6 +99,8 @@ impl Service {
         if let Some((instances, storage)) = usage {
             self.telemetry.set_usage(instances, &storage);
         }
+        let waiting = self.waiting_requests.used();
+        self.telemetry.waiting_requests.set(waiting.try_into().unwrap_or(i64::MAX));
         self.telemetry.page(|machine| context.may_monitor(machine)).map_err(ApiError::internal)
     }
 

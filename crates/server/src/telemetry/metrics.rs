@@ -43,6 +43,7 @@ pub(crate) struct Telemetry {
     pub(crate) connections: Gauge,
     pub(crate) connections_refused: Counter,
     pub(crate) connections_evicted: Counter,
+    pub(crate) waiting_requests: Gauge,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
@@ -121,6 +122,11 @@ impl Telemetry {
                 registry,
                 "http_connections_evicted",
                 "Client connections closed to admit a new one",
+            ),
+            waiting_requests: register(
+                registry,
+                "http_waiting_requests",
+                "Requests that wait or stream, which `limits.max_waiting_requests` limits",
             ),
             durations,
             storage_used,

@@ -11,12 +11,19 @@ use crate::support::{Cluster, get};
 const INSTANCES: &str = "/v1/machines/lifecycle/instances";
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// Opens one request of each kind that waits or streams.
+async fn waiting_requests(client: &H2) -> usize {
+    let page = client.get("/metrics").read().await;
+    let value = page.lines().find_map(|line| line.strip_prefix("quorate_http_waiting_requests "));
+    value.expect(&page).parse().unwrap()
+}
+
+/// Opens one request of each kind that waits or streams, and returns once all of them do.
 async fn open_all(client: &H2) -> Vec<(&'static str, Open)> {
     let take = [(1, "lifecycle"), (2, "Stopped"), (3, "reset"), (6, "1h")];
     // An election may make the first attempt fail.
     while !matches!(client.post(INSTANCES, r#"{"id":"awaited"}"#).status().await, 201 | 409) {}
     let wait = [(1, "lifecycle"), (2, "awaited"), (4, "1h")];
+    let others = waiting_requests(client).await;
     let mut all = vec![
         ("wait", client.get(&format!("{INSTANCES}/awaited/wait?wait=1h"))),
         ("gRPC Wait", client.call("/quorate.v1.Quorate/Wait", &wait)),
@@ -38,6 +45,13 @@ async fn open_all(client: &H2) -> Vec<(&'static str, Open)> {
     for (what, stream) in &mut all[5..] {
         assert_eq!(stream.status().await, 200, "{what}");
     }
+    // A take starts with a proposal. Until that is decided, it would end with an unknown outcome.
+    bounded(async {
+        while waiting_requests(client).await != others + all.len() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
     all
 }
 
@@ -131,16 +145,7 @@ async fn the_removal_of_the_node_ends_all_requests() {
 async fn five_seconds_without_a_leader_end_all_requests() {
     let (cluster, _) = three().await;
     let client = H2::plain(&cluster.servers[0]).await;
-    let committed = || cluster.servers[0].node().metrics().commit.count();
-    let before = committed();
     let mut all = open_all(&client).await;
-    // One creation and two takes. A take whose proposal is in flight ends with `timed_out` instead.
-    bounded(async {
-        while committed() < before + 3 {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    })
-    .await;
     for server in &cluster.servers[1..] {
         server.node().shutdown_now().await.unwrap();
     }

@@ -22,7 +22,25 @@ async function define(
   await client.apply(machine, { ...header, states: Object.fromEntries(states) });
 }
 
-/** Checks that all states and labels are in view, apart from each other, and hold their text. */
+/** The arrows that do not start or end at their states. Runs in the page. */
+function looseArrows(canvas: Element) {
+  return [...canvas.querySelectorAll<SVGElement>("[data-arrow]")].flatMap((arrow) => {
+    const line = arrow.querySelector(".map-line") as SVGPathElement;
+    const toScreen = line.getScreenCTM() as DOMMatrix;
+    return (arrow.dataset.arrow ?? "").split(">").flatMap((id, end) => {
+      const box = (canvas.querySelector(`[data-id="${id}"]`) as Element).getBoundingClientRect();
+      const { x, y } = line.getPointAtLength(end * line.getTotalLength()).matrixTransform(toScreen);
+      const gap = Math.max(box.left - x, x - box.right, box.top - y, y - box.bottom) / toScreen.a;
+      // The arrowhead fills a small gap.
+      return gap < 10 ? [] : `${arrow.dataset.arrow} misses ${id}`;
+    });
+  });
+}
+
+/**
+ * Checks that all states and labels are in view, apart from each other, and hold their text, and that
+ * the arrows connect their states.
+ */
 async function expectReadable(page: Page, leaves: number, labels: number) {
   await expect(page.locator(".map-state")).toHaveCount(leaves);
   await expect(page.locator(".map-label")).toHaveCount(labels);
@@ -46,6 +64,7 @@ async function expectReadable(page: Page, leaves: number, labels: number) {
     });
   };
   await expect.poll(() => page.locator(".map-canvas").evaluate(defects)).toEqual([]);
+  expect(await page.locator(".map-canvas").evaluate(looseArrows)).toEqual([]);
 }
 
 test("a dense map shows the figures of an imported log", async ({ page, cluster }, info) => {
@@ -160,6 +179,8 @@ test("a machine with 100 states is readable", async ({ page, cluster }) => {
   await define(cluster, "hundred", numbered("Step", 100), targets);
   await page.goto(cluster.url(routes.machine("hundred")));
   await expectReadable(page, 100, 120);
+  // In one column, a state would be less than 10 pixels wide.
+  expect((await shape(page, "Step000").boundingBox())?.width).toBeGreaterThan(40);
 });
 
 test("transitions animate, and the map works by keyboard", async ({ page, cluster }) => {

@@ -38,6 +38,37 @@ export function runElk(graph: ElkNode, signal: AbortSignal): Promise<ElkNode> {
   return result;
 }
 
+/**
+ * Like `runElk` for a graph without nesting, but passes the label of each edge as a node on it. When
+ * elkjs 0.13.0 wraps a graph, some edges with labels end far from their targets.
+ */
+export async function runElkWithLabelNodes(graph: ElkNode, signal: AbortSignal): Promise<ElkNode> {
+  const { children = [], edges = [] } = graph;
+  const labels: ElkNode[] = [];
+  const parts = edges.flatMap(({ labels: [label] = [], ...edge }) => {
+    if (!label) return [edge];
+    const id = `${edge.id} label`;
+    labels.push({ id, width: label.width, height: label.height });
+    return [
+      { ...edge, targets: [id] },
+      { ...edge, id: `${edge.id} rest`, sources: [id] },
+    ];
+  });
+  const split = { ...graph, children: [...children, ...labels], edges: parts };
+  const placed = await runElk(split, signal);
+  const nodes = new Map(placed.children?.map((it) => [it.id, it]));
+  const sections = new Map(placed.edges?.map((it) => [it.id, it.sections]));
+  return {
+    ...placed,
+    children: children.flatMap(({ id }) => nodes.get(id) ?? []),
+    edges: edges.map((edge) => ({
+      ...edge,
+      labels: edge.labels?.flatMap(() => nodes.get(`${edge.id} label`) ?? []),
+      sections: [edge.id, `${edge.id} rest`].flatMap((id) => sections.get(id) ?? []),
+    })),
+  };
+}
+
 /** The latest results, newest first. */
 function stored<T>(): [key: string, value: T][] {
   try {

@@ -3,9 +3,8 @@
 import type { ElkExtendedEdge, ElkNode } from "elkjs/lib/elk-api.js";
 import { useEffect, useState } from "react";
 import { ROOT } from "./chart";
-import { recall, remember, runElk } from "./elk";
+import { recall, remember, runElk, runElkWithLabelNodes } from "./elk";
 import { ANY, type Arrow, type Graph, isStart, startOf } from "./graph";
-import { packLabels, type Size } from "./labels";
 import {
   captionOf,
   FIGURE_FONT,
@@ -17,7 +16,7 @@ import {
   wrap,
 } from "./text";
 
-export interface Point {
+interface Point {
   x: number;
   y: number;
 }
@@ -64,6 +63,29 @@ const LOOP = 22;
 export const TIP = 7;
 /** Larger graphs get only the quickest layout. */
 const MAX_SMALL_ARROWS = 80;
+/** The shape of the space below the header of a wide window. */
+const ASPECT_RATIO = 1.65;
+/** A narrow layout that is higher than this, about three screens, may be wrapped. */
+const MAX_HEIGHT = 2700;
+
+/** The ELK options of each style. All but `RIGHT` run downwards. */
+const STYLES = {
+  DOWN: {},
+  RIGHT: {},
+  /** Busy states grow wider, so that most arrows are straight. */
+  DENSE: {
+    "elk.layered.nodePlacement.networkSimplex.nodeFlexibility.default": "NODE_SIZE",
+    "elk.spacing.portPort": "16",
+    "elk.spacing.portsSurrounding": "[top=8,left=8,bottom=8,right=8]",
+    "elk.layered.spacing.nodeNodeBetweenLayers": "16",
+    "elk.layered.spacing.edgeEdgeBetweenLayers": "1.5",
+  },
+  /** In several columns. */
+  WRAPPED: {
+    "elk.layered.wrapping.strategy": "MULTI_EDGE",
+    "elk.aspectRatio": `${ASPECT_RATIO}`,
+  },
+};
 
 /**
  * The layout of a graph, or the previous one while it is computed. Only the shape of the graph
@@ -100,45 +122,44 @@ async function compute(graph: Graph, options: Options, shape: string, signal: Ab
   await loadFont();
   const small = graph.arrows.length <= MAX_SMALL_ARROWS;
   const flat = graph.states.every((state) => state.leaf);
-  const packable = small && flat && options.figures && !options.captions;
-  let best = packable ? await place(graph, options, "PACKED", signal) : undefined;
-  const directions: Direction[] = best ? [] : wide && small ? ["DOWN", "RIGHT"] : ["DOWN"];
-  // The space below the header of a wide window is wider than it is high.
-  const extent = ({ width, height }: Layout) => Math.max(width, 1.65 * height);
-  for (const direction of directions) {
-    const other = await place(graph, options, direction, signal);
-    if (!best || (other && extent(other) < extent(best))) best = other;
+  const dense = small && flat && options.figures && !options.captions;
+  const extent = ({ width, height }: Layout) => Math.max(width, ASPECT_RATIO * height);
+  let best = await place(graph, options, dense ? "DENSE" : "DOWN", signal);
+  if (wide && flat && best.height > Math.max(MAX_HEIGHT, 3 * best.width)) {
+    // Arrows between columns are harder to follow, so wrapping has to gain a lot.
+    const other = await place(graph, options, "WRAPPED", signal).catch(() => best);
+    signal.throwIfAborted();
+    if (extent(other) < extent(best) / 2) best = other;
+  } else if (wide && small && !dense) {
+    const other = await place(graph, options, "RIGHT", signal);
+    if (extent(other) < extent(best)) best = other;
   }
   remember(key, best);
   return best;
 }
 
-/**
- * ELK gives labels layers of their own, which doubles the length of a layout. The style `PACKED`
- * runs downwards without them, and puts the labels where there is room; nothing if there is none.
- */
 async function place(
   graph: Graph,
   options: Options,
-  style: Direction | "PACKED",
+  style: keyof typeof STYLES,
   signal: AbortSignal,
 ) {
-  const packed = style === "PACKED";
-  const direction = packed ? "DOWN" : style;
+  const dense = style === "DENSE";
+  const direction = style === "RIGHT" ? style : "DOWN";
   const down = direction === "DOWN";
   // Parents do not inherit these.
   const spacing = {
     "elk.edgeRouting": "POLYLINE",
     "elk.layered.edgeRouting.polyline.slopedEdgeZoneWidth": "0",
     "elk.spacing.nodeNode": "24",
-    "elk.spacing.edgeNode": packed ? "26" : "12",
-    "elk.spacing.edgeEdge": packed ? "34" : "8",
+    "elk.spacing.edgeNode": "12",
+    "elk.spacing.edgeEdge": "8",
     "elk.spacing.edgeLabel": "0",
     "elk.spacing.labelNode": "0",
     "elk.spacing.nodeSelfLoop": "24",
-    "elk.layered.spacing.nodeNodeBetweenLayers": packed ? "66" : "22",
+    "elk.layered.spacing.nodeNodeBetweenLayers": "22",
     "elk.layered.spacing.edgeNodeBetweenLayers": "8",
-    "elk.layered.spacing.edgeEdgeBetweenLayers": packed ? "0" : "3",
+    "elk.layered.spacing.edgeEdgeBetweenLayers": "3",
     "elk.layered.nodePlacement.strategy":
       graph.arrows.length <= MAX_SMALL_ARROWS ? "NETWORK_SIMPLEX" : "BRANDES_KOEPF",
   };
@@ -154,6 +175,7 @@ async function place(
       "elk.json.edgeCoords": "ROOT",
       "elk.json.shapeCoords": "ROOT",
       "elk.padding": "[top=4,left=4,bottom=4,right=4]",
+      ...STYLES[style],
     },
   };
 
@@ -173,11 +195,8 @@ async function place(
     names.set(id, lines);
     if (leaf) {
       const least = !options.figures ? 72 : final ? 96 : 156;
-      const height = lines.length * NAME_LINE + (!options.figures ? 20 : packed ? 27 : 33);
-      // A busy state is wider, so that its arrows stay apart.
-      const degree = graph.arrows.filter(({ from, to }) => (from === id) !== (to === id)).length;
-      const ports = packed ? degree * 36 : 0;
-      add(parent, { id, width: Math.max(width, least, ports), height });
+      const height = lines.length * NAME_LINE + (!options.figures ? 20 : dense ? 27 : 33);
+      add(parent, { id, width: Math.max(width, least), height });
     } else {
       const least = width + (options.figures ? 70 : 0);
       const layoutOptions = {
@@ -194,7 +213,6 @@ async function place(
 
   const { backward, main } = orient(graph.arrows, parents);
   const captions = new Map<string, Line[]>();
-  const unplaced = new Map<string, Size>();
   const loops = new Map<string, { arrow: Arrow; width: number; height: number }>();
   for (const arrow of graph.arrows) {
     const { id, from, to } = arrow;
@@ -211,20 +229,18 @@ async function place(
       node.labels = [{ text: id, ...size, ...room, layoutOptions }];
       continue;
     }
-    if (size && packed) unplaced.set(id, size);
     root.edges?.push({
       id,
       sources: [backward.has(id) ? to : from],
       targets: [backward.has(id) ? from : to],
-      labels:
-        size && !packed
-          ? [{ text: id, ...size, layoutOptions: { "elk.edgeLabels.inline": `${from !== to}` } }]
-          : [],
+      labels: size
+        ? [{ text: id, ...size, layoutOptions: { "elk.edgeLabels.inline": `${from !== to}` } }]
+        : [],
       layoutOptions: { "elk.layered.priority.straightness": main.has(id) ? "5" : "0" },
     });
   }
 
-  const placed = await runElk(root, signal);
+  const placed = await (style === "WRAPPED" ? runElkWithLabelNodes : runElk)(root, signal);
   const layout: Layout = {
     direction,
     width: placed.width ?? 0,
@@ -243,13 +259,11 @@ async function place(
     node.children?.forEach(collect);
   };
   placed.children?.forEach(collect);
-  const lines = new Map<string, Point[]>();
   for (const edge of placed.edges ?? []) {
-    const { points, ...route } = edgeRoute(edge, backward.has(edge.id), down);
-    lines.set(edge.id, points);
+    const route = edgeRoute(edge, backward.has(edge.id), down);
     layout.routes[edge.id] = { ...route, caption: captions.get(edge.id) ?? [] };
   }
-  return packLabels(layout, lines, unplaced) ? layout : undefined;
+  return layout;
 }
 
 /** The size of a label, with room for the widest figures, so that they never move anything. */
@@ -337,7 +351,6 @@ function edgeRoute(edge: ElkExtendedEdge, backward: boolean, down: boolean) {
   const angle = axis === "y" ? 90 * sign : 90 - 90 * sign;
   const [label] = edge.labels ?? [];
   return {
-    points,
     path: `M${at(first)}${curves.join("")}`,
     tip: { x: end.x, y: end.y, angle },
     label: label && boxOf(label),

@@ -286,5 +286,7 @@ fn check_url(url: &str) -> Result<()> {
     if !matches!(uri.scheme_str(), Some("http" | "https")) || uri.host().is_none_or(str::is_empty) {
         return Err(invalid("it must start with http:// or https:// and name a host"));
     }
+    // `Uri` treats an invalid port as none, so events would go to the default port.
+    reqwest::Url::parse(url).map_err(|error| invalid(&error.to_string()))?;
     Ok(())
 }

@@ -346,9 +346,11 @@ async fn a_webhook_gets_each_event_in_order_also_after_refusals_and_another_lead
             .0,
         200
     );
-    let (status, problem) =
-        cluster.check(post("/v1/webhooks/x", r#"{"url":"ftp://a"}"#).method("PUT")).await;
-    assert_eq!((status, &problem["code"]), (400, &json!("invalid_argument")));
+    for url in ["ftp://a", "http://a:8080x/", "http://a:80800/"] {
+        let body = json!({ "url": url }).to_string();
+        let (status, problem) = cluster.check(post("/v1/webhooks/x", &body).method("PUT")).await;
+        assert_eq!((status, &problem["code"]), (400, &json!("invalid_argument")), "{url}");
+    }
     cluster.stop().await;
 }
 

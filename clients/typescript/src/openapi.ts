@@ -4663,6 +4663,11 @@ export interface components {
              *     Unix epoch. Absent if the state is empty or final.
              */
             oldest_since_ms?: number | null;
+            /**
+             * Format: int64
+             * @description The version of the machine that the oldest instance has, and whose timers apply to it.
+             */
+            oldest_version?: number | null;
             /** @description The path of the leaf. */
             state: string;
         };

@@ -1409,6 +1409,10 @@ class StateStatistics(TypedDict):
     When the instance that has waited the longest entered the state, in milliseconds since the
     Unix epoch. Absent if the state is empty or final.
     """
+    oldest_version: NotRequired[int | None]
+    """
+    The version of the machine that the oldest instance has, and whose timers apply to it.
+    """
     state: str
     """
     The path of the leaf.

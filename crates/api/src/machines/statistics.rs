@@ -48,6 +48,9 @@ pub struct StateStatistics {
     /// Unix epoch. Absent if the state is empty or final.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_since_ms: Option<u64>,
+    /// The version of the machine that the oldest instance has, and whose timers apply to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oldest_version: Option<u64>,
 }
 
 /// The transitions from one leaf state to another, or to the same one.

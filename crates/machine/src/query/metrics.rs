@@ -96,8 +96,8 @@ impl View {
                     let instances = slots.iter().map(|slot| machine.occupants(*slot).count).sum();
                     rest -= instances;
                     let has_age = instances > 0 && !is_final && !meter.is_exhausted();
-                    let oldest_since_ms =
-                        has_age.then(|| self.oldest_since_ms(machine, &slots, &meter)).flatten();
+                    let oldest = has_age.then(|| self.oldest(machine, &slots, &meter)).flatten();
+                    let oldest_since_ms = oldest.map(|(since_ms, _)| since_ms);
                     let machine = Arc::clone(name);
                     usage.push(StateUsage { machine, state, instances, oldest_since_ms });
                 }
@@ -107,14 +107,16 @@ impl View {
         })
     }
 
-    pub(super) fn oldest_since_ms(
+    /// When the oldest instance in `slots` entered its state, and its version.
+    pub(super) fn oldest(
         &self,
         machine: &Machine,
         slots: &[Slot],
         meter: &Meter,
-    ) -> Option<u64> {
+    ) -> Option<(u64, u64)> {
         let (_, id) = self.by_age(machine, slots, None, meter).next()?;
-        Some(self.load_indexed(machine, &id, meter).instance.since_ms)
+        let instance = &self.load_indexed(machine, &id, meter).instance;
+        Some((instance.since_ms, instance.version))
     }
 }
 

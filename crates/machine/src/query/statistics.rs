@@ -27,9 +27,9 @@ impl View {
         let states = states_in_use(found).into_iter().map(|(state, (is_final, slots))| {
             let instances = slots.iter().map(|slot| found.occupants(*slot).count).sum();
             let has_age = instances > 0 && !is_final && !meter.is_exhausted();
-            let oldest_since_ms =
-                has_age.then(|| self.oldest_since_ms(found, &slots, &meter)).flatten();
-            StateStatistics { state: state.to_string(), instances, oldest_since_ms }
+            let (oldest_since_ms, oldest_version) =
+                has_age.then(|| self.oldest(found, &slots, &meter)).flatten().unzip();
+            StateStatistics { state: state.to_string(), instances, oldest_since_ms, oldest_version }
         });
         let counted = found.statistics.as_deref();
         Ok(Statistics {

@@ -712,10 +712,8 @@ impl From<Statistics> for pb::Statistics {
     fn from(statistics: Statistics) -> Self {
         let Statistics { machine, time_ms, since_ms, position, states, edges, dropped } =
             statistics;
-        let state = |StateStatistics { state, instances, oldest_since_ms }| pb::statistics::State {
-            state,
-            instances,
-            oldest_since_ms,
+        let state = |StateStatistics { state, instances, oldest_since_ms, oldest_version }| {
+            pb::statistics::State { state, instances, oldest_since_ms, oldest_version }
         };
         let edge = |EdgeStatistics { from, to, count, triggers, median_ms, p90_ms }| {
             pb::statistics::Edge { from, to, count, triggers, median_ms, p90_ms }

@@ -101,6 +101,11 @@ fn the_oldest_instance_is_found_in_all_versions() {
         of_job.map(|it| (&*it.state, it.instances, it.oldest_since_ms)).collect::<Vec<_>>(),
         [("Done", 2, None), ("Queued", 2, Some(created_c_ms)), ("Running", 0, None)]
     );
+    for (id, version) in [("c", 1), ("d", 2)] {
+        let queued = &driver.registry.statistics("job", 0).unwrap().states[1];
+        assert_eq!(queued.oldest_version, Some(version));
+        driver.line(&format!("propose job/{id} !Done"));
+    }
 }
 
 #[test]

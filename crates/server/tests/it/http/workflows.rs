@@ -246,7 +246,9 @@ async fn a_new_cluster_counts_its_first_writes() {
     assert_eq!((status, &statistics["edges"][0]), (200, &created), "{statistics}");
     assert_eq!(statistics["edges"][1]["triggers"], json!({ "start": 1 }));
     let since_ms = &cluster.get("/v1/machines/job/instances/1").await.1["since_ms"];
-    let running = json!({ "state": "Running", "instances": 1, "oldest_since_ms": since_ms });
+    let running = json!({
+        "state": "Running", "instances": 1, "oldest_since_ms": since_ms, "oldest_version": 1,
+    });
     assert_eq!(statistics["states"][2], running);
     assert_eq!(cluster.get("/v1/machines/jobs/statistics").await.0, 404);
 }

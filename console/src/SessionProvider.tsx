@@ -42,8 +42,9 @@ export function SessionProvider({ children }: { children: ReactNode }) {
   }, [token]);
 
   function changeToken(next?: string) {
+    // The stored layouts of maps belong to the previous user too.
+    sessionStorage.clear();
     if (next) sessionStorage.setItem(TOKEN_KEY, next);
-    else sessionStorage.removeItem(TOKEN_KEY);
     setToken(next);
   }
 

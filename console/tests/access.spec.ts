@@ -22,6 +22,7 @@ test("a read-only token shows its machines, and no way to change them", async ({
     await signIn(token);
     await expect(page.getByText("Proposing needs the role proposer.")).toBeVisible();
     await expect(page.getByRole("button", { name: /^(start|Delete…)$/ })).toHaveCount(0);
+    await expect(page.locator(".map-state")).toHaveCount(3);
     const navigation = page.getByRole("navigation", { name: "Main" }).getByRole("link");
     await expect(navigation).toHaveText(["Quorate", "Machines", /^lifecycle/, "Feed", "Cluster"]);
 
@@ -41,6 +42,8 @@ test("a read-only token shows its machines, and no way to change them", async ({
 
     await cluster.run("token", "revoke", "ann");
     await expect(page.getByRole("heading", { name: "Sign in to Quorate" })).toBeVisible();
+    await signIn("another-token");
+    expect(await page.evaluate(() => Object.keys(sessionStorage))).toEqual(["quorate-token"]);
   } finally {
     await cluster.stop();
   }

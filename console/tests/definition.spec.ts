@@ -1,5 +1,6 @@
+import { join } from "node:path";
 import { routes } from "../src/routes";
-import { expect, test } from "./support";
+import { expect, ROOT, test } from "./support";
 import { orderDefinition, orders } from "./support/order";
 
 test("two versions are compared, and the instances are migrated", async ({ page, cluster }) => {
@@ -21,6 +22,9 @@ test("two versions are compared, and the instances are migrated", async ({ page,
   await page.getByRole("button", { name: "Migrate", exact: true }).click();
   await expect(page.getByText("All instances have version 2.")).toBeVisible();
   expect((await cluster.client.get(machine, "b")).version).toBe(2);
+
+  await page.goto(cluster.url(routes.instance(machine, "b")));
+  await expect(page.locator(".timeline .created")).toContainText("in New so far");
 });
 
 test("the simulator runs guards and timers, and writes nothing", async ({ page, cluster }) => {
@@ -37,4 +41,17 @@ test("the simulator runs guards and timers, and writes nothing", async ({ page, 
   await click("Undo");
   await expect(page.getByTestId("state")).toHaveText("New");
   expect((await cluster.client.count(machine)).total).toBe(0);
+});
+
+test("the simulator sends events as an actor", async ({ page, cluster }) => {
+  await cluster.run("apply", join(ROOT, "examples/machines/approval.toml"));
+  const click = (name: string) => page.getByRole("button", { name, exact: true }).click();
+  await page.goto(cluster.url(routes.simulator("expense")));
+  await page.getByLabel("owner").fill("ann");
+  await click("Start");
+  await page.getByLabel("Actor").fill("ann");
+  await click("item.add");
+  await page.getByLabel('"cents": int, "receipt"?: string}').fill('{"category":"meals","cents":9}');
+  await click("Send item.add");
+  await expect(page.getByRole("region", { name: "Context" })).toContainText("meals");
 });

@@ -42,6 +42,8 @@ test("a parked event is redelivered", async ({ page, cluster }) => {
   const machine = await orders(cluster, "a", "b");
   await cluster.client.webhooks.set("billing", { url, filter: { machine }, max_attempts: 1 });
   for (const id of ["a", "b"]) await cluster.client.propose(machine, id, "cancel");
+  await cluster.client.webhooks.set("audit", { url, filter: { machine }, paused: true });
+  await expect.poll(async () => (await cluster.client.webhooks.list())[1]?.parked).toBe(2);
 
   await page.goto(cluster.url(routes.webhooks));
   const parked = page.getByRole("region", { name: "Parked events", exact: true });
@@ -53,6 +55,7 @@ test("a parked event is redelivered", async ({ page, cluster }) => {
   await page.getByRole("button", { name: "Discard", exact: true }).click();
   await expect(page.getByText("No parked events.")).toBeVisible();
   // Past failures are not a failing webhook.
-  await expect(page.getByRole("row", { name: /billing/ })).toContainText("active");
+  await expect(page.getByRole("row", { name: /billing/ })).toContainText("active00");
+  await expect(page.getByRole("heading", { name: "Parked events of billing" })).toBeVisible();
   expect(delivered).toEqual(["b"]);
 });

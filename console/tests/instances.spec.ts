@@ -1,6 +1,6 @@
 import type { Locator, Page } from "@playwright/test";
 import { routes } from "../src/routes";
-import { expect, expectAccessible, test } from "./support";
+import { type Cluster, expect, expectAccessible, test } from "./support";
 import { numbered, orders } from "./support/order";
 
 const ids = (page: Page) => page.getByRole("region", { name: "Instances" }).locator("td a");
@@ -74,22 +74,77 @@ test("the timeline of an imported instance uses the original times", async ({ pa
   await expect(page.getByRole("list", { name: "Time in each state" })).toHaveText("New3 d");
 });
 
-test("a proposal whose response was lost is applied once", async ({ page, cluster }) => {
-  const definition = { format: 1, machine: "counter", version: 1, initial: "On" };
-  await cluster.client.apply("counter", { ...definition, states: { On: { on: { add: "On" } } } });
-  await cluster.client.create("counter", { id: "1" });
-  await page.goto(cluster.url(routes.instance("counter", "1")));
-  await page.route("**/proposals*", async (route) => {
+/** Defines a machine in which `add` keeps the state and `flip` changes it, with the instance `1`. */
+async function toggle({ client }: Cluster, machine: string) {
+  const states = { On: { on: { add: "On", flip: "Off" } }, Off: { on: { flip: "On" } } };
+  await client.apply(machine, { format: 1, machine, version: 1, initial: "On", states });
+  await client.create(machine, { id: "1" });
+}
+
+/** Clicks a button, and drops the responses from `url` until the page gives up. */
+async function loseResponses(page: Page, url: string, name: string) {
+  await page.route(url, async (route) => {
     await route.fetch();
     await route.abort();
   });
-  await button(page, "add").click();
-  await button(page, "Propose add").click();
+  await button(page, name).click();
   await expect(page.getByRole("alert")).toContainText("may have been applied");
   await page.unrouteAll({ behavior: "wait" });
+}
+
+test("a proposal whose response was lost is applied once", async ({ page, cluster }) => {
+  await toggle(cluster, "lost");
+  await page.goto(cluster.url(routes.instance("lost", "1")));
+  await button(page, "flip").click();
+  await loseResponses(page, "**/proposals*", "Propose flip");
+  await page.getByRole("link", { name: "Instances", exact: true }).click();
+  await ids(page).click();
+  await expect(page.getByTestId("state")).toHaveText("Off");
+  await button(page, "flip").click();
+  await button(page, "Propose flip").click();
+  await expect(page.getByText("Committed flip: On → Off")).toContainText("This was a retry");
+  expect((await cluster.client.get("lost", "1")).revision).toBe(2);
+
+  await button(page, "flip").click();
+  await button(page, "Propose flip").click();
+  await expect(page.getByText("Committed flip: Off → On")).not.toContainText("retry");
+  await button(page, "add").click();
   await button(page, "Propose add").dblclick();
   await expect(page.getByText("Committed add")).toBeVisible();
-  expect((await cluster.client.get("counter", "1")).revision).toBe(2);
+  expect((await cluster.client.get("lost", "1")).revision).toBe(4);
+});
+
+test("a proposal is refused if the state changes under its form", async ({ page, cluster }) => {
+  await toggle(cluster, "raced");
+  await page.goto(cluster.url(routes.instance("raced", "1")));
+  await button(page, "flip").click();
+  await cluster.client.propose("raced", "1", "flip");
+  await expect(page.getByTestId("state")).toHaveText("Off");
+  await button(page, "Propose flip").click();
+  await expect(page.getByRole("alert")).toContainText("conflict");
+  await button(page, "Propose flip").click();
+  await expect(page.getByTestId("state")).toHaveText("On");
+});
+
+test("a bulk action goes on after a lost response", async ({ page, cluster }) => {
+  await toggle(cluster, "resumed");
+  await page.goto(cluster.url(routes.instances("resumed")));
+  await button(page, "Bulk action…").click();
+  await page.getByRole("combobox", { name: "Action" }).selectOption("add");
+  await button(page, "Dry run").click();
+  await expect(button(page, "Change 1 instance")).toBeVisible();
+  await loseResponses(page, "**/bulk*", "Change 1 instance");
+  await button(page, "Continue").click();
+  await expect(page.getByRole("dialog")).toContainText("finished. 1 matched: 1 changed");
+  expect((await cluster.client.get("resumed", "1")).revision).toBe(2);
+});
+
+test("another search under an open dialog replaces the form", async ({ page, cluster }) => {
+  const machine = await orders(cluster, "a");
+  await page.goto(cluster.url(routes.instances(machine)));
+  await button(page, "Bulk action…").click();
+  await page.goto(cluster.url(routes.instances(machine, { prefix: "a" })));
+  await expect(page.getByLabel("Id starts with")).toHaveValue("a");
 });
 
 test("a bulk action changes only what its dry run has counted", async ({ page, cluster }) => {

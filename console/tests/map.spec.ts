@@ -67,6 +67,13 @@ async function expectReadable(page: Page, leaves: number, labels: number) {
   expect(await page.locator(".map-canvas").evaluate(looseArrows)).toEqual([]);
 }
 
+/** Makes the page get the statistics of an hour later. */
+const skipHour = (page: Page) =>
+  page.route("**/statistics*", async (route) => {
+    const json = await (await route.fetch()).json();
+    await route.fulfill({ json: { ...json, time_ms: json.time_ms + 3_600_000 } });
+  });
+
 test("a dense map shows the figures of an imported log", async ({ page, cluster }, info) => {
   const names = numbered("Accepted_Wait_", 14);
   await define(cluster, "dense", names, (i) => [i + 1, 1, i + 3, i % 2 ? i : i - 2]);
@@ -115,11 +122,7 @@ test("instances of an older version can be seen and found", async ({ page, clust
   const states = { New: { on: { cancel: "Cancelled" } }, Cancelled: { type: "final" } };
   await cluster.client.apply(machine, { ...definition, events: {}, states });
 
-  // The statistics of an hour later.
-  await page.route("**/statistics*", async (route) => {
-    const json = await (await route.fetch()).json();
-    await route.fulfill({ json: { ...json, time_ms: json.time_ms + 3_600_000 } });
-  });
+  await skipHour(page);
   await page.goto(cluster.url(routes.machine(machine)));
   await expect(shape(page, "New>Paid")).toHaveAccessibleName(/^New to Paid, pay, count: 1/);
   await expect(shape(page, "Paid")).toHaveAccessibleName(/instances: 1, oldest: .*, stuck$/);
@@ -129,6 +132,40 @@ test("instances of an older version can be seen and found", async ({ page, clust
   await page.goto(cluster.url(routes.instances(machine)));
   await page.getByRole("combobox", { name: "State" }).selectOption("Paid");
   await expect(page.getByRole("heading", { name: "1 instance" })).toBeVisible();
+});
+
+test("the timers of its own version decide whether an instance is stuck", async ({
+  page,
+  cluster: { client, url },
+}) => {
+  const machine = "retimed";
+  const header = { format: 1, machine, initial: "A" };
+  const [plain, timed] = [
+    (go: string) => ({ on: { go } }),
+    (to: string) => ({ on: { go: to }, timeout: "9h", onTimeout: to }),
+  ];
+  await client.apply(machine, { ...header, version: 1, states: { A: plain("B"), B: timed("A") } });
+  for (const id of ["a", "b"]) await client.create(machine, { id });
+  await client.propose(machine, "b", "go");
+  await client.apply(machine, { ...header, version: 2, states: { A: timed("B"), B: plain("A") } });
+  await skipHour(page);
+  await page.goto(url(routes.machine(machine)));
+  await expect(page.getByRole("button", { name: "Stuck in A" })).toBeVisible();
+  await page.unrouteAll({ behavior: "wait" });
+});
+
+test("one late exit does not make a long wait usual", async ({ page, cluster }) => {
+  const [machine, { client }] = ["repaired", cluster];
+  await define(cluster, machine, ["A", "B", "C"], (i) => (i ? [] : [1, 2]));
+  const ids = numbered("i", 12);
+  await client.proposeAll(ids.map((id) => ({ machine, id })));
+  await client.proposeAll(ids.slice(1).map((id) => ({ machine, id, event: "to1" })));
+  await client.create(machine, { id: "late", original_time_ms: Date.UTC(2020, 0, 1) });
+  await client.propose(machine, "late", "to2");
+  await skipHour(page);
+  await page.goto(cluster.url(routes.machine(machine)));
+  await expect(page.getByRole("button", { name: "Stuck in A" })).toBeVisible();
+  await page.unrouteAll({ behavior: "wait" });
 });
 
 test("child states of an older version are counted once", async ({
@@ -181,6 +218,8 @@ test("a machine with 100 states is readable", async ({ page, cluster }) => {
   await expectReadable(page, 100, 120);
   // In one column, a state would be less than 10 pixels wide.
   expect((await shape(page, "Step000").boundingBox())?.width).toBeGreaterThan(40);
+  // The order in the page is that of Tab.
+  await expect(page.locator(".map-name")).toHaveText(numbered("Step", 100));
 });
 
 test("transitions animate, and the map works by keyboard", async ({ page, cluster }) => {

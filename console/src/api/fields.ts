@@ -6,6 +6,8 @@ import { parseJson } from "./json";
 export interface Field {
   type: string;
   values?: string[];
+  items?: Field | string;
+  fields?: Fields;
   description?: string;
   optional?: boolean;
   default?: unknown;
@@ -36,6 +38,18 @@ export function eventNames(definition: JsonObject): string[] {
 
 export const isRequired = (field: Field) =>
   !field.optional && field.default === undefined && field.defaultExpr === undefined;
+
+/** A type with its parts, such as `list of {"cents": int, "note"?: string}`. */
+export function typeOf(field: Field | string): string {
+  if (typeof field === "string") return field;
+  if (field.items) return `${field.type} of ${typeOf(field.items)}`;
+  if (field.values) return field.values.map((it) => JSON.stringify(it)).join(" | ");
+  if (!field.fields) return field.type;
+  const parts = byImportance(field.fields).map(
+    ([name, it]) => `"${name}"${isRequired(it) ? "" : "?"}: ${typeOf(it)}`,
+  );
+  return `{${parts.join(", ")}}`;
+}
 
 /** The fields, with the required ones first. Definitions list them alphabetically. */
 export const byImportance = (fields: Fields) =>

@@ -1,6 +1,7 @@
 // Reads that several views share. They are repeated only while the tab is visible.
 
-import { useQuery } from "@tanstack/react-query";
+import { queryOptions, type UseQueryResult, useQueries, useQuery } from "@tanstack/react-query";
+import type { Client, Schemas } from "quorate";
 import { useClient } from "./session";
 
 /** The interval at which views read their figures again, in milliseconds. */
@@ -22,14 +23,27 @@ export function useMachines() {
   });
 }
 
-/** Reads one version of a definition, by default the newest. */
-export function useDefinition(machine: string, version?: number) {
-  const client = useClient();
-  return useQuery({
+const definitionQuery = (client: Client, machine: string, version?: number) =>
+  queryOptions({
     queryKey: ["definition", machine, version],
     queryFn: ({ signal }) => client.machines.get(machine, { signal, version }),
-    refetchInterval: version === undefined && 5 * REFRESH_MS,
+    refetchInterval: ({ state }) =>
+      state.error ? REFRESH_MS : version === undefined && 5 * REFRESH_MS,
   });
+
+/** Reads one version of a definition, by default the newest. */
+export function useDefinition(machine: string, version?: number) {
+  return useQuery(definitionQuery(useClient(), machine, version));
+}
+
+const loaded = (results: UseQueryResult<Schemas["MachineDefinition"]>[]) =>
+  results.flatMap(({ data }) => data ?? []);
+
+/** Reads several versions of a definition, and returns those that have arrived. */
+export function useDefinitions(machine: string, versions: number[]) {
+  const client = useClient();
+  const queries = [...new Set(versions)].map((it) => definitionQuery(client, machine, it));
+  return useQueries({ queries, combine: loaded });
 }
 
 export function useStatistics(machine: string) {

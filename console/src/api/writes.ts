@@ -1,6 +1,6 @@
 import { useMutation, useQueryClient } from "@tanstack/react-query";
 import { QuorateError } from "quorate";
-import { useRef } from "react";
+import { useRef, useState } from "react";
 
 /** `crypto.randomUUID` needs a secure context, which a node without TLS is not. */
 export const randomKey = () =>
@@ -16,8 +16,32 @@ export interface Identity {
 }
 
 /**
- * A write, after which the views read their data again. If its outcome is unknown and the user
- * sends the same input again, it has the same idempotency key, so it is applied at most once.
+ * Sends a write. If its outcome is unknown, the next one with the same description has the same
+ * idempotency key, so it is applied at most once.
+ */
+export async function writeOnce<Output>(
+  description: string,
+  write: (identity: Identity) => Promise<Output>,
+) {
+  const earlier = unsettled.get(description);
+  const { key, since } = earlier ?? { key: randomKey(), since: performance.now() };
+  try {
+    const output = await write({ key, ageMs: Math.floor(performance.now() - since) });
+    unsettled.delete(description);
+    return output;
+  } catch (error) {
+    if (!(error instanceof QuorateError)) throw error;
+    const isSettled = error.rejection?.index != null || error.code === "request_id_expired";
+    if (isSettled) unsettled.delete(description);
+    else if (error.applied === "unknown") unsettled.set(description, { key, since });
+    else if (earlier) Object.assign(error, { applied: "unknown" });
+    throw error;
+  }
+}
+
+/**
+ * `writeOnce` for a form, after which the views read their data again. `isRetry` tells that the
+ * result may be that of an earlier attempt.
  */
 export function useWrite<Input, Output>(
   scope: unknown[],
@@ -25,23 +49,12 @@ export function useWrite<Input, Output>(
 ) {
   const cache = useQueryClient();
   const isSending = useRef(false);
+  const [isRetry, setRetry] = useState(false);
   const mutation = useMutation({
-    async mutationFn(input: Input) {
+    mutationFn(input: Input) {
       const description = JSON.stringify([scope, input]);
-      const earlier = unsettled.get(description);
-      const { key, since } = earlier ?? { key: randomKey(), since: performance.now() };
-      try {
-        const output = await write(input, { key, ageMs: Math.floor(performance.now() - since) });
-        unsettled.delete(description);
-        return output;
-      } catch (error) {
-        if (!(error instanceof QuorateError)) throw error;
-        const isSettled = error.rejection?.index != null || error.code === "request_id_expired";
-        if (isSettled) unsettled.delete(description);
-        else if (error.applied === "unknown") unsettled.set(description, { key, since });
-        else if (earlier) Object.assign(error, { applied: "unknown" });
-        throw error;
-      }
+      setRetry(unsettled.has(description));
+      return writeOnce(description, (identity) => write(input, identity));
     },
     onSettled() {
       isSending.current = false;
@@ -55,5 +68,5 @@ export function useWrite<Input, Output>(
     isSending.current = true;
     mutation.mutate(...parameters);
   };
-  return { ...mutation, mutate: send };
+  return { ...mutation, mutate: send, isRetry };
 }

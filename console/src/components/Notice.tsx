@@ -16,6 +16,17 @@ export function ErrorNotice({ error }: { error: unknown }) {
   return error ? <Notice tone="danger">{describeError(error)}</Notice> : null;
 }
 
+/** The result of a write. The user may have meant a retry as a new request, so it says so. */
+export function ResultNotice({ isRetry, children }: { isRetry: boolean; children: ReactNode }) {
+  return (
+    <Notice tone={isRetry ? "warn" : "ok"}>
+      {isRetry && <b>This was a retry of the request whose response was lost. </b>}
+      {children}
+      {isRetry && " Both count as one. If you meant a new request, send it again."}
+    </Notice>
+  );
+}
+
 export function Empty({ children }: { children: ReactNode }) {
   return <p className="empty">{children}</p>;
 }

@@ -8,6 +8,7 @@ import {
   isText,
   payloadFields,
   toData,
+  typeOf,
 } from "../api/fields";
 import { formatValue } from "../format";
 import { formValues } from "./hooks";
@@ -69,8 +70,8 @@ function FieldInput({ name, field }: { name: string; field: Field }) {
   return (
     // biome-ignore lint/a11y/noLabelWithoutControl: both branches are controls
     <label>
-      <span>
-        <b>{name}</b> {field.type}
+      <span className="break">
+        <b>{name}</b> {choices ? field.type : typeOf(field)}
         {!isRequired(field) && ", optional"}
         {field.description && ` · ${field.description}`}
       </span>
@@ -129,6 +130,7 @@ export function EventForm(props: {
   allowed: string[];
   verb: string;
   isPending: boolean;
+  onChoose?: () => void;
   onSubmit: (proposal: Proposal) => void;
 }) {
   const [chosen, choose] = useState<string>();
@@ -140,7 +142,10 @@ export function EventForm(props: {
             key={event}
             type="button"
             aria-pressed={event === chosen}
-            onClick={() => choose(event === chosen ? undefined : event)}
+            onClick={() => {
+              choose(event === chosen ? undefined : event);
+              props.onChoose?.();
+            }}
           >
             {event}
           </button>

@@ -62,10 +62,7 @@ export function Canvas(props: Props) {
   const nodes = useMemo(() => {
     const states = new Map(graph.states.map((state) => [state.path, state]));
     const visited = [...(taken ?? [])].map((arrow) => arrow.to);
-    // Tab follows the flow.
-    const down = layout.direction === "DOWN";
-    const boxes = [...layout.nodes].sort((a, b) => (down ? a.y - b.y : a.x - b.x));
-    return boxes.flatMap(({ id, x, y, width, height, lines }): Node[] => {
+    return layout.nodes.flatMap(({ id, x, y, width, height, lines }): Node[] => {
       const node = {
         id,
         position: { x, y },

@@ -138,16 +138,15 @@ export function StateDetails({ state, figures, arrows, instances, onSelect }: St
       {former && <p>The newest version does not have this state.</p>}
       {stuck && (
         <p className="map-warning">
-          The oldest instance has waited much longer than is usual, and{" "}
-          {former ? "no timer has moved one on from here so far" : "no timer is sure to move it on"}
-          .
+          The oldest instance has waited much longer than is usual, and no timer is sure to move it
+          on.
         </p>
       )}
       <dl>
         <Fact name="Instances">{formatCount(figures.instances)}</Fact>
         {direct > 0 && <Fact name="In no child">{formatCount(direct)}, of another version</Fact>}
         {oldestMs !== undefined && <Fact name="Oldest">{exactly(oldestMs)}</Fact>}
-        {usualMs !== undefined && <Fact name="90 % leave within">{exactly(usualMs)}</Fact>}
+        {usualMs !== undefined && <Fact name="Usual wait">{exactly(usualMs)}</Fact>}
         {state.final && <Fact name="Type">final</Fact>}
       </dl>
       <Link to={instances}>Show the instances</Link>

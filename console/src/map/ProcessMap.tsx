@@ -2,6 +2,7 @@ import { ReactFlowProvider } from "@xyflow/react";
 import { Clock, TriangleAlert } from "lucide-react";
 import { useMemo, useRef, useState } from "react";
 import { useLiveEvents } from "../api/live";
+import { useDefinitions } from "../api/queries";
 import { useUrlState } from "../components/hooks";
 import { Badge } from "../components/parts";
 import { formatTime, plural } from "../format";
@@ -17,6 +18,8 @@ import { Tables } from "./Tables";
 
 interface Props {
   machine: string;
+  /** The newest version. */
+  version: number;
   /** In canonical form. */
   definition: object;
   statistics: Statistics;
@@ -26,10 +29,18 @@ interface Props {
  * The map with its controls. The URL holds `select` (a state, or `FROM>TO`), `arrows` (the percentage
  * shown), `triggers` (`on` or `off`) and `mode` (`table`).
  */
-export function ProcessMap({ machine, definition, statistics }: Props) {
+export function ProcessMap({ machine, version, definition, statistics }: Props) {
   const [url, update] = useUrlState();
   const chart = useMemo(() => toChart(definition), [definition]);
-  const figures = useMemo(() => toFigures(chart, statistics), [chart, statistics]);
+  const inUse = statistics.states.flatMap((it) => it.oldest_version ?? []);
+  const others = useDefinitions(
+    machine,
+    inUse.filter((it) => it !== version),
+  );
+  const figures = useMemo(() => {
+    const charts = new Map(others.map((it) => [it.version, toChart(it.definition)]));
+    return toFigures(chart, charts.set(version, chart), statistics);
+  }, [chart, version, others, statistics]);
   const graph = useMemo(() => {
     const occupied = statistics.states.filter((it) => it.instances > 0).map((it) => it.state);
     return toGraph(chart, statistics.edges, occupied);
@@ -53,7 +64,10 @@ export function ProcessMap({ machine, definition, statistics }: Props) {
   const select = (id: string | undefined) => id !== url.select && update({ select: id });
   const state = graph.states.find((it) => it.path === url.select);
   const arrow = graph.arrows.find((it) => it.id === url.select);
-  const stuck = graph.states.filter((it) => figures.get(it.path)?.stuck);
+  const figuresOf = ({ path }: { path: string }) => figures.get(path) ?? NO_FIGURES;
+  const stuck = graph.states
+    .filter((it) => figuresOf(it).stuck)
+    .sort((a, b) => figuresOf(b).instances - figuresOf(a).instances);
   const total = statistics.states.reduce((sum, it) => sum + it.instances, 0);
   const waiting = !layout && !error;
 
@@ -161,7 +175,7 @@ export function ProcessMap({ machine, definition, statistics }: Props) {
           {state && (
             <StateDetails
               state={state}
-              figures={figures.get(state.path) ?? NO_FIGURES}
+              figures={figuresOf(state)}
               arrows={graph.arrows}
               instances={routes.instances(machine, { state: state.path })}
               onSelect={select}
@@ -206,7 +220,7 @@ function Legend({
         </>
       )}
       <li className="map-stuck">
-        <TriangleAlert /> stuck: over {STUCK_FACTOR} × the wait of nine in ten
+        <TriangleAlert /> stuck: over {STUCK_FACTOR} × the usual wait
       </li>
       <li className="map-since">
         {since_ms == null ? "No transitions counted yet" : `Counted since ${formatTime(since_ms)}`}

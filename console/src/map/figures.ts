@@ -11,10 +11,10 @@ export interface Figures {
   direct?: number;
   /** How long the longest-waiting instance has been in its leaf. */
   oldestMs?: number;
-  /** Nine in ten instances leave within this time, on the slowest way out. */
+  /** See `usualWaits`. */
   usualMs?: number;
   stuck: boolean;
-  /** Whether only another version has the state, so that its timers are unknown. */
+  /** Whether only another version has the state. */
   former?: boolean;
   /** The instances relative to those of the fullest state that is not final, from 0 to 1. */
   load: number;
@@ -24,30 +24,49 @@ export interface Figures {
 export const STUCK_FACTOR = 5;
 const MIN_STUCK_MS = 30_000;
 
-/** The figures by path. A parent has the sum of its leaves, and the oldest of their instances. */
-export function toFigures(chart: Chart, { time_ms, states, edges }: Statistics) {
-  const usual = new Map<string, number>();
-  for (const { from, to, p90_ms } of edges) {
-    if (from && from !== to && p90_ms != null)
-      usual.set(from, Math.max(usual.get(from) ?? 0, p90_ms));
-  }
-  const timed = new Set(
-    edges.flatMap(({ from, triggers }) => (Object.keys(triggers).some(isTimer) ? from : [])),
+/**
+ * For each leaf, the 90th percentile of its slowest common way out. Rare and forced ways are left
+ * out, or the repair of one stuck instance would make the wait of the others look usual.
+ */
+function usualWaits(edges: Statistics["edges"]) {
+  const exits = edges.flatMap(({ from, to, count, triggers, p90_ms: ms }) =>
+    from && from !== to && ms != null && triggers["(force)"] !== count ? { from, count, ms } : [],
   );
+  const usual = new Map<string, number>();
+  for (const [state, ways] of Map.groupBy(exits, (it) => it.from)) {
+    let rare = ways.reduce((sum, it) => sum + it.count, 0) / 10;
+    for (const { count, ms } of ways.sort((a, b) => b.ms - a.ms)) {
+      if (rare > 0) usual.set(state, ms);
+      rare -= count;
+    }
+  }
+  return usual;
+}
+
+/**
+ * The figures by path. A parent has the sum of its leaves, and the oldest of their instances.
+ * `versions` has the charts of the oldest instances, as far as they are loaded.
+ */
+export function toFigures(
+  chart: Chart,
+  versions: Map<number, Chart>,
+  { time_ms, states, edges }: Statistics,
+) {
+  const usual = usualWaits(edges);
   const slowest = usual.size > 0 ? Math.max(...usual.values()) : Number.POSITIVE_INFINITY;
   // Final states have no oldest instance, which also tells those of other versions.
   const waiting = states.filter((it) => it.oldest_since_ms != null);
   const fullest = Math.max(1, ...waiting.map((it) => it.instances));
 
   const figures = new Map<string, Figures>();
-  for (const { state, instances, oldest_since_ms } of states) {
+  for (const { state, instances, oldest_since_ms, oldest_version } of states) {
     const oldestMs = oldest_since_ms == null ? undefined : Math.max(0, time_ms - oldest_since_ms);
     const usualMs = usual.get(state);
     // If nothing has left the state yet, the slowest step of the machine is the measure.
     const late = (oldestMs ?? 0) > Math.max(MIN_STUCK_MS, STUCK_FACTOR * (usualMs ?? slowest));
-    // For a state of another version, only the statistics tell whether it has a timer.
+    const own = versions.get(oldest_version ?? 0);
+    const stuck = late && own !== undefined && waitsForEvent(own, state);
     const former = !chart.byPath.has(state);
-    const stuck = late && (former ? !timed.has(state) : waitsForEvent(chart, state));
     const load = oldestMs === undefined ? 0 : instances / fullest;
     const isParent = chart.byPath.get(state)?.leaf === false;
     if (!isParent) figures.set(state, { instances, oldestMs, usualMs, stuck, former, load });
@@ -63,8 +82,6 @@ export function toFigures(chart: Chart, { time_ms, states, edges }: Statistics) 
 }
 
 export const NO_FIGURES: Figures = { instances: 0, stuck: false, load: 0 };
-
-const isTimer = (trigger: string) => /^\((after |timeout)/.test(trigger);
 
 /** Whether an instance can leave the leaf, but no timer is sure to move it on. */
 function waitsForEvent(chart: Chart, leaf: string): boolean {

@@ -39,9 +39,9 @@ export interface Route {
 
 /** All coordinates are absolute, in pixels at zoom 1. */
 export interface Layout {
-  direction: Direction;
   width: number;
   height: number;
+  /** In the order of the flow, which Tab follows. */
   nodes: (Box & { id: string; lines: string[] })[];
   routes: Record<string, Route>;
 }
@@ -52,8 +52,6 @@ export interface Options {
   /** Label arrows with their triggers. */
   captions: boolean;
 }
-
-type Direction = "DOWN" | "RIGHT";
 
 const LINE = 15;
 const NAME_LINE = 17;
@@ -122,13 +120,16 @@ async function compute(graph: Graph, options: Options, shape: string, signal: Ab
   await loadFont();
   const small = graph.arrows.length <= MAX_SMALL_ARROWS;
   const flat = graph.states.every((state) => state.leaf);
-  const dense = small && flat && options.figures && !options.captions;
+  // On a phone, the name of a stretched state would be out of view.
+  const dense = wide && small && flat && options.figures && !options.captions;
   const extent = ({ width, height }: Layout) => Math.max(width, ASPECT_RATIO * height);
   let best = await place(graph, options, dense ? "DENSE" : "DOWN", signal);
   if (wide && flat && best.height > Math.max(MAX_HEIGHT, 3 * best.width)) {
-    // Arrows between columns are harder to follow, so wrapping has to gain a lot.
     const other = await place(graph, options, "WRAPPED", signal).catch(() => best);
     signal.throwIfAborted();
+    const flow = best.nodes.map((it) => it.id);
+    other.nodes.sort((a, b) => flow.indexOf(a.id) - flow.indexOf(b.id));
+    // Arrows between columns are harder to follow, so wrapping has to gain a lot.
     if (extent(other) < extent(best) / 2) best = other;
   } else if (wide && small && !dense) {
     const other = await place(graph, options, "RIGHT", signal);
@@ -242,7 +243,6 @@ async function place(
 
   const placed = await (style === "WRAPPED" ? runElkWithLabelNodes : runElk)(root, signal);
   const layout: Layout = {
-    direction,
     width: placed.width ?? 0,
     height: placed.height ?? 0,
     nodes: [],
@@ -259,6 +259,7 @@ async function place(
     node.children?.forEach(collect);
   };
   placed.children?.forEach(collect);
+  layout.nodes.sort((a, b) => (down ? a.y - b.y : a.x - b.x));
   for (const edge of placed.edges ?? []) {
     const route = edgeRoute(edge, backward.has(edge.id), down);
     layout.routes[edge.id] = { ...route, caption: captions.get(edge.id) ?? [] };

@@ -8,13 +8,8 @@ export function Machine() {
   const machine = useMachineName();
   const definition = useDefinition(machine);
   const statistics = useStatistics(machine);
-  return (
-    <Loaded query={definition}>
-      {({ definition }) => (
-        <Loaded query={statistics}>
-          {(statistics) => <ProcessMap {...{ machine, definition, statistics }} />}
-        </Loaded>
-      )}
-    </Loaded>
-  );
+  const data = definition.data &&
+    statistics.data && { ...definition.data, statistics: statistics.data };
+  const { error, dataUpdatedAt } = statistics.error ? statistics : definition;
+  return <Loaded query={{ data, error, dataUpdatedAt }}>{(all) => <ProcessMap {...all} />}</Loaded>;
 }

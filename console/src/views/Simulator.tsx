@@ -30,6 +30,7 @@ export function Simulator() {
 function Simulation({ machine, version, definition }: Schemas["MachineDefinition"]) {
   const client = useClient();
   const [run, setRun] = useState<{ script: Script; result: Schemas["Simulated"] }>();
+  const [actor, setActor] = useState("");
   const simulate = useMutation({
     mutationFn: (script: Script) => client.machines.simulate(machine, script, { version }),
     onSuccess: (result, script) => setRun({ script, result }),
@@ -73,12 +74,22 @@ function Simulation({ machine, version, definition }: Schemas["MachineDefinition
                   <Badge tone={instance.final ? undefined : "accent"}>{instance.state}</Badge>
                 </span>
               </p>
+              <label>
+                Actor, who has every role
+                <input
+                  value={actor}
+                  onChange={(e) => setActor(e.target.value)}
+                  autoComplete="off"
+                />
+              </label>
               <EventForm
                 definition={definition}
                 allowed={instance.allowed}
                 verb="Send"
                 isPending={simulate.isPending}
-                onSubmit={(proposal) => replay([...steps, proposal])}
+                onSubmit={(proposal) =>
+                  replay([...steps, { ...proposal, actor: actor || undefined }])
+                }
               />
             </>
           ) : (

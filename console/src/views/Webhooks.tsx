@@ -8,7 +8,7 @@ import { useWrite } from "../api/writes";
 import { Change } from "../components/Change";
 import { DialogButtons, Form, SubmitButton } from "../components/forms";
 import { useUrlState } from "../components/hooks";
-import { Empty, ErrorNotice, Loaded, Notice } from "../components/Notice";
+import { Empty, ErrorNotice, Loaded, ResultNotice } from "../components/Notice";
 import { Age, Badge, Card, Dialog, Table } from "../components/parts";
 import { formatCount, plural } from "../format";
 import { routes } from "../routes";
@@ -27,9 +27,11 @@ export function Webhooks() {
     refetchInterval: REFRESH_MS,
   });
   const webhooks = query.data ?? [];
-  const selected = name
-    ? webhooks.find((one) => one.name === name)
-    : (webhooks.find((one) => one.parked > 0) ?? webhooks[0]);
+  // The default is chosen once, so that the buttons never change their webhook under the pointer.
+  const [initial, setInitial] = useState<string>();
+  const first = webhooks.find((one) => one.parked > 0) ?? webhooks[0];
+  if (first && initial === undefined) setInitial(first.name);
+  const selected = webhooks.find((one) => one.name === (name ?? initial));
   return (
     <>
       <title>Webhooks · Quorate</title>
@@ -43,7 +45,7 @@ export function Webhooks() {
               webhooks.length ? (
                 <Table
                   label="Webhooks"
-                  columns={["Name", "State", "#Lag", "#Parked", "URL", "Filter", "Last error"]}
+                  columns={["Name", "State", "#Lag", "#Parked", "URL", "Filter", "Current error"]}
                 >
                   {webhooks.map((webhook) => (
                     <WebhookRow key={webhook.name} webhook={webhook} />
@@ -117,10 +119,10 @@ function Parked({ webhook: { name, parked, state } }: { webhook: Webhook }) {
     >
       <ErrorNotice error={redeliver.error} />
       {redeliver.data && (
-        <Notice tone="ok">
+        <ResultNotice isRetry={redeliver.isRetry}>
           Queued {plural(redeliver.data.events, "event")} for redelivery.
           {state !== "active" && ` Nothing is sent while the webhook is ${state}.`}
-        </Notice>
+        </ResultNotice>
       )}
       <Loaded query={query}>
         {(events) =>

@@ -1,5 +1,11 @@
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
-import { CompactedError, type JsonObject, NotFoundError, type Schemas } from "quorate";
+import {
+  CompactedError,
+  type JsonObject,
+  NotFoundError,
+  QuorateError,
+  type Schemas,
+} from "quorate";
 import { useState } from "react";
 import { useNavigate } from "react-router";
 import { collect, useDefinition } from "../../api/queries";
@@ -13,7 +19,7 @@ import {
   SubmitButton,
 } from "../../components/forms";
 import { useMachineName, useNow, useUrlState } from "../../components/hooks";
-import { ErrorNotice, Loaded, Notice } from "../../components/Notice";
+import { ErrorNotice, Loaded, Notice, ResultNotice } from "../../components/Notice";
 import { Age, Badge, Card, Dialog, Time } from "../../components/parts";
 import { Values } from "../../components/Values";
 import { Diagram } from "../../map";
@@ -130,16 +136,26 @@ function InstanceView({ machine, id }: { machine: string; id: string }) {
   );
 }
 
+/** The expected state of each proposal, by its idempotency key: a retry must have the same body. */
+const expectedStates = new Map<string, string>();
+
 function Events(props: { instance: Current; definition: JsonObject; mayWrite: boolean }) {
   const { machine, id, state, allowed, final } = props.instance;
   const client = useClient();
-  // The state that the user saw when a proposal was first sent. A retry must have the same body.
-  const [seen] = useState(() => new Map<string, string>());
+  // The state in which the user opened the form, or that a rejection has reported since.
+  const [seen, setSeen] = useState(state);
+  // A proposal that leaves the state closes its form.
+  const [moves, setMoves] = useState(0);
   const propose = useWrite(["propose", machine, id], ({ event, data }: Proposal, identity) => {
-    const expect = { state: seen.get(identity.key) ?? state };
-    seen.set(identity.key, expect.state);
+    const expect = { state: expectedStates.get(identity.key) ?? seen };
+    expectedStates.set(identity.key, expect.state);
     return client.propose(machine, id, event, { data, expect, explain: true, ...identity });
   });
+  const send = (proposal: Proposal) =>
+    propose.mutate(proposal, {
+      onSuccess: (it) => it.outcome === "committed" && it.from !== it.to && setMoves(moves + 1),
+      onError: (error) => error instanceof QuorateError && setSeen(error.rejection?.state ?? seen),
+    });
   const result = propose.data;
   return (
     <>
@@ -147,22 +163,24 @@ function Events(props: { instance: Current; definition: JsonObject; mayWrite: bo
         <p className="hint">{final ? "This state is final." : "This state allows no event."}</p>
       ) : props.mayWrite ? (
         <EventForm
+          key={moves}
           definition={props.definition}
           allowed={allowed}
           verb="Propose"
           isPending={propose.isPending}
-          onSubmit={(proposal) => propose.mutate(proposal)}
+          onChoose={() => setSeen(state)}
+          onSubmit={send}
         />
       ) : (
         <p className="hint">Allowed: {allowed.join(", ")}. Proposing needs the role proposer.</p>
       )}
       <ErrorNotice error={propose.error} />
       {result && (
-        <Notice tone="ok">
+        <ResultNotice isRetry={propose.isRetry}>
           {result.outcome === "committed"
             ? `Committed ${result.event}: ${result.from} → ${result.to}.`
             : `${result.event} is ignored in ${result.state}.`}
-        </Notice>
+        </ResultNotice>
       )}
       {result?.explain && <Explanation steps={result.explain} />}
     </>

@@ -29,7 +29,10 @@ interface Stay {
 
 /** Leaves out the stay in a final state, which never ends. */
 function staysOf(records: HistoryRecord[], now: number, isFinal: boolean): Stay[] {
-  const moves = records.filter(isMove);
+  // A migration that keeps the state does not end the stay.
+  const moves = records
+    .filter(isMove)
+    .filter((it, index, all) => it.outcome !== "migrated" || it.to !== all[index - 1]?.to);
   return moves.slice(0, isFinal ? -1 : undefined).map((move, index) => {
     const [start, next] = [timeOf(move), moves[index + 1]];
     return { move, start, ms: Math.max(0, (next ? timeOf(next) : now) - start), isOpen: !next };

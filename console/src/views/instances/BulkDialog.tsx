@@ -4,6 +4,7 @@ import { useEffect, useRef, useState } from "react";
 import { Link } from "react-router";
 import { eventNames } from "../../api/fields";
 import { useClient, useRole } from "../../api/session";
+import { writeOnce } from "../../api/writes";
 import { DialogButtons, EventInputs, Form, readEvent, SubmitButton } from "../../components/forms";
 import { ErrorNotice, Notice } from "../../components/Notice";
 import { Dialog } from "../../components/parts";
@@ -24,11 +25,17 @@ interface Run {
    * instances that were created or changed after that began.
    */
   start?: string;
+  /** The cursor of the next step, unless all are done. */
+  cursor?: string;
   isDry: boolean;
-  isDone: boolean;
   counts: Schemas["BulkCounts"];
   rejections: Schemas["BulkRejection"][];
 }
+
+const NO_PROGRESS = {
+  counts: { scanned: 0, matched: 0, committed: 0, ignored: 0, rejected: 0 },
+  rejections: [],
+};
 
 /** Applies one action to all instances that match a filter, after a dry run and a confirmation. */
 export function BulkDialog(props: {
@@ -48,29 +55,37 @@ export function BulkDialog(props: {
     };
   }, []);
 
+  async function beginDryRun(request: Schemas["Bulk"]): Promise<Run> {
+    const begin = async (dry_run: boolean) =>
+      (await client.bulkStep(machine, { ...request, dry_run, limit: 0 })).cursor ?? undefined;
+    const start = await begin(false);
+    return { ...NO_PROGRESS, request, start, cursor: await begin(true), isDry: true };
+  }
+
+  async function advance(run: Run): Promise<Run> {
+    const request = { ...run.request, dry_run: run.isDry, cursor: run.cursor };
+    // The cursor makes it safe to repeat a step. With the same key, its counts are the same too.
+    const step = await writeOnce(JSON.stringify(["bulk", machine, request]), (identity) =>
+      client.bulkStep(machine, { ...request, ...identity }),
+    );
+    const counts = { ...run.counts };
+    for (const name of Object.keys(counts) as (keyof typeof counts)[]) counts[name] += step[name];
+    const rejections = [...run.rejections, ...step.rejections].slice(0, MAX_REJECTIONS);
+    return { ...run, cursor: step.cursor ?? undefined, counts, rejections };
+  }
+
   const steps = useMutation({
-    async mutationFn({ request, start, isDry }: Pick<Run, "request" | "start" | "isDry">) {
+    async mutationFn(first: Run | Promise<Run>) {
       stop.current = false;
-      const begin = async (dry_run: boolean) =>
-        (await client.bulkStep(machine, { ...request, dry_run, limit: 0 })).cursor ?? undefined;
-      if (isDry) start = await begin(false);
-      const counts = { scanned: 0, matched: 0, committed: 0, ignored: 0, rejected: 0 };
-      let rejections: Run["rejections"] = [];
-      for (let cursor = isDry ? await begin(true) : start; ; ) {
-        setRun({ request, start, isDry, isDone: !cursor, counts: { ...counts }, rejections });
-        if (!cursor || stop.current) return;
-        const step = await client.bulkStep(machine, { ...request, dry_run: isDry, cursor });
-        for (const name of Object.keys(counts) as (keyof typeof counts)[]) {
-          counts[name] += step[name];
-        }
-        rejections = [...rejections, ...step.rejections].slice(0, MAX_REJECTIONS);
-        cursor = step.cursor ?? undefined;
+      for (let run = await first; ; run = await advance(run)) {
+        setRun(run);
+        if (!run.cursor || stop.current) return;
       }
     },
   });
 
   const scope = describeFilter(filter);
-  const isConfirming = run?.isDry && run.isDone && run.counts.committed > 0;
+  const isConfirming = run?.isDry && !run.cursor && run.counts.committed > 0;
   return (
     <Dialog title="Bulk action" onClose={onClose}>
       <p className="break">
@@ -80,9 +95,7 @@ export function BulkDialog(props: {
         <ActionForm
           {...props}
           isPending={steps.isPending}
-          onSubmit={(action) =>
-            steps.mutate({ request: { ...filter, ...action, all: !scope }, isDry: true })
-          }
+          onSubmit={(action) => steps.mutate(beginDryRun({ ...filter, ...action, all: !scope }))}
         />
       </div>
       {run && <Progress machine={machine} run={run} isRunning={steps.isPending} />}
@@ -91,7 +104,12 @@ export function BulkDialog(props: {
         <Form
           label="Confirm"
           className="row end"
-          onSubmit={() => steps.isPending || steps.mutate({ ...run, isDry: false })}
+          onSubmit={() =>
+            steps.isPending ||
+            steps.mutate(
+              isConfirming ? { ...run, ...NO_PROGRESS, cursor: run.start, isDry: false } : run,
+            )
+          }
         >
           <button
             type="button"
@@ -105,6 +123,9 @@ export function BulkDialog(props: {
           >
             {steps.isPending ? "Stop" : run.isDry ? "Back" : "Close"}
           </button>
+          {run.cursor && !steps.isPending && (
+            <SubmitButton isPending={false}>Continue</SubmitButton>
+          )}
           {isConfirming && (
             <SubmitButton isPending={steps.isPending} className="destructive">
               {run.request.delete ? "Delete" : "Change"} {plural(run.counts.committed, "instance")}
@@ -173,7 +194,8 @@ function ActionForm(props: {
 }
 
 function Progress({ machine, run, isRunning }: { machine: string; run: Run; isRunning: boolean }) {
-  const { request, isDry, isDone, counts } = run;
+  const { request, isDry, counts } = run;
+  const isDone = !run.cursor;
   const action = request.delete ? "delete" : request.to ? `force ${request.to}` : request.event;
   const stage = isDone ? "finished" : isRunning ? "running" : "stopped before the end";
   const be = isDry ? "would be " : "";
@@ -199,6 +221,12 @@ function Progress({ machine, run, isRunning }: { machine: string; run: Run; isRu
             ))}
           </ul>
         </>
+      )}
+      {!isDry && !isDone && !isRunning && (
+        <p className="hint">
+          These counts cover only the confirmed steps. Continuing changes no instance twice, but a
+          new bulk action might.
+        </p>
       )}
       {isDry && isDone && counts.committed > 0 && (
         <p className="hint">

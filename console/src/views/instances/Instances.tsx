@@ -148,7 +148,7 @@ function InstanceSearch(props: {
       </Card>
       {dialog === "bulk" && (
         <BulkDialog
-          key={JSON.stringify(filter)}
+          key={`bulk ${JSON.stringify(filter)}`}
           {...{ machine, definition, filter }}
           onClose={() => {
             setDialog(undefined);

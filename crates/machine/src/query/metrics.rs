@@ -92,11 +92,9 @@ impl View {
                 unlisted -= machine.total();
                 let (states, mut rest) = (states_in_use(machine), machine.total());
                 let has_overflow = states.len() > room;
-                for (state, (is_final, slots)) in states.into_iter().take(room) {
-                    let instances = slots.iter().map(|slot| machine.occupants(*slot).count).sum();
+                for (state, (instances, slots)) in states.into_iter().take(room) {
                     rest -= instances;
-                    let has_age = instances > 0 && !is_final && !meter.is_exhausted();
-                    let oldest = has_age.then(|| self.oldest(machine, &slots, &meter)).flatten();
+                    let oldest = self.oldest(machine, &slots, &meter);
                     let oldest_since_ms = oldest.map(|(since_ms, _)| since_ms);
                     let machine = Arc::clone(name);
                     usage.push(StateUsage { machine, state, instances, oldest_since_ms });
@@ -114,25 +112,30 @@ impl View {
         slots: &[Slot],
         meter: &Meter,
     ) -> Option<(u64, u64)> {
+        if slots.is_empty() || meter.is_exhausted() {
+            return None;
+        }
         let (_, id) = self.by_age(machine, slots, None, meter).next()?;
         let instance = &self.load_indexed(machine, &id, meter).instance;
         Some((instance.since_ms, instance.version))
     }
 }
 
-/// The leaves of the newest version and the occupied ones of older versions: whether each is final
-/// in the newest of those, and its occupied slots.
-pub(super) fn states_in_use(machine: &Machine) -> BTreeMap<Arc<str>, (bool, Vec<Slot>)> {
-    let mut states = BTreeMap::<_, (bool, Vec<Slot>)>::new();
+/// The leaves of the newest version and the occupied ones of older versions: the number of instances
+/// in each, and its occupied slots that are not final in their version.
+pub(super) fn states_in_use(machine: &Machine) -> BTreeMap<Arc<str>, (u64, Vec<Slot>)> {
+    let mut states = BTreeMap::<_, (u64, Vec<Slot>)>::new();
     for (version, state) in machine.all_occupied() {
         let definition = machine.definition(version);
-        let (is_final, slots) = states.entry(definition.shared_state(state)).or_default();
-        *is_final = definition.is_final(state);
-        slots.push((version, state));
+        let (instances, slots) = states.entry(definition.shared_state(state)).or_default();
+        *instances += machine.occupants((version, state)).count;
+        if !definition.is_final(state) {
+            slots.push((version, state));
+        }
     }
     let latest = machine.latest();
     for leaf in latest.states().filter(|state| latest.is_leaf(*state)) {
-        states.entry(latest.shared_state(leaf)).or_default().0 = latest.is_final(leaf);
+        states.entry(latest.shared_state(leaf)).or_default();
     }
     states
 }

@@ -24,11 +24,8 @@ impl View {
     /// If the machine does not exist, or the store fails.
     pub fn statistics(&self, machine: &str, now_ms: u64) -> Result<Statistics, QueryError> {
         let (found, meter) = (self.machine(machine)?, Meter::new(AGE_BUDGET));
-        let states = states_in_use(found).into_iter().map(|(state, (is_final, slots))| {
-            let instances = slots.iter().map(|slot| found.occupants(*slot).count).sum();
-            let has_age = instances > 0 && !is_final && !meter.is_exhausted();
-            let (oldest_since_ms, oldest_version) =
-                has_age.then(|| self.oldest(found, &slots, &meter)).flatten().unzip();
+        let states = states_in_use(found).into_iter().map(|(state, (instances, slots))| {
+            let (oldest_since_ms, oldest_version) = self.oldest(found, &slots, &meter).unzip();
             StateStatistics { state: state.to_string(), instances, oldest_since_ms, oldest_version }
         });
         let counted = found.statistics.as_deref();

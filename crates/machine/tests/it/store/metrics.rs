@@ -109,6 +109,19 @@ fn the_oldest_instance_is_found_in_all_versions() {
 }
 
 #[test]
+fn an_instance_waits_unless_its_state_is_final_in_its_own_version() {
+    let mut driver = with_jobs(&["a", "b"]);
+    driver.line("propose job/a !Done");
+    driver.define(
+        "format = 1\nmachine = 'job'\nversion = 2\ninitial = 'Done'
+        states.Done.on.queue = 'Queued'\nstates.Queued.type = 'final'",
+    );
+    let states = driver.registry.statistics("job", 0).unwrap().states;
+    let found: Vec<_> = states.iter().map(|it| (&*it.state, it.oldest_version)).collect();
+    assert_eq!(found, [("Done", None), ("Queued", Some(1))]);
+}
+
+#[test]
 fn series_beyond_the_limits_are_summed_up_and_a_deletion_makes_room() {
     let (machines, states) = (MAX_SERIES / MAX_SERIES_PER_MACHINE + 2, MAX_SERIES_PER_MACHINE + 10);
     let mut driver = Driver::new(Limits::default());

@@ -114,6 +114,27 @@ test("a proposal whose response was lost is applied once", async ({ page, cluste
   expect((await cluster.client.get("lost", "1")).revision).toBe(4);
 });
 
+test("a proposal that is sent again while it is in flight keeps its key", async ({
+  page,
+  cluster,
+}) => {
+  await toggle(cluster, "hung");
+  await page.goto(cluster.url(routes.instance("hung", "1")));
+  const keys: (string | undefined)[] = [];
+  await page.route("**/proposals*", (route) => {
+    keys.push(route.request().headers()["idempotency-key"]);
+    return route.abort();
+  });
+  await button(page, "add").click();
+  await button(page, "Propose add").click();
+  await page.getByRole("link", { name: "Instances", exact: true }).click();
+  await ids(page).click();
+  await button(page, "add").click();
+  await button(page, "Propose add").click();
+  await expect(page.getByText("This was a retry")).toBeVisible();
+  expect([...new Set(keys)]).toEqual([expect.any(String)]);
+});
+
 test("a proposal is refused if the state changes under its form", async ({ page, cluster }) => {
   await toggle(cluster, "raced");
   await page.goto(cluster.url(routes.instance("raced", "1")));

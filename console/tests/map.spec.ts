@@ -252,3 +252,14 @@ test("transitions animate, and the map works by keyboard", async ({ page, cluste
   await expect(details).toBeHidden();
   await expect(shape(page, "New")).toBeFocused();
 });
+
+test("a map whose figures are old does not claim to be live", async ({ page, cluster }) => {
+  await page.goto(cluster.url(routes.machine(await orders(cluster, "a"))));
+  const live = page.getByText("live", { exact: true });
+  await expect(live).toBeVisible();
+  await page.route("**/statistics*", (route) => route.fulfill({ status: 400 }));
+  await expect(page.getByText("Not updated since")).toBeVisible();
+  await expect(live).toBeHidden();
+  await page.unrouteAll({ behavior: "wait" });
+  await expect(live).toBeVisible();
+});

@@ -16,7 +16,7 @@ export interface Identity {
 }
 
 /**
- * Sends a write. If its outcome is unknown, the next one with the same description has the same
+ * Sends a write. While its outcome is unknown, another with the same description has the same
  * idempotency key, so it is applied at most once.
  */
 export async function writeOnce<Output>(
@@ -25,16 +25,19 @@ export async function writeOnce<Output>(
 ) {
   const earlier = unsettled.get(description);
   const { key, since } = earlier ?? { key: randomKey(), since: performance.now() };
+  // The user can leave the form and send it again before this attempt ends. The newest one decides.
+  const attempt = { key, since };
+  unsettled.set(description, attempt);
+  const settle = () => unsettled.get(description) === attempt && unsettled.delete(description);
   try {
     const output = await write({ key, ageMs: Math.floor(performance.now() - since) });
-    unsettled.delete(description);
+    settle();
     return output;
   } catch (error) {
-    if (!(error instanceof QuorateError)) throw error;
-    const isSettled = error.rejection?.index != null || error.code === "request_id_expired";
-    if (isSettled) unsettled.delete(description);
-    else if (error.applied === "unknown") unsettled.set(description, { key, since });
-    else if (earlier) Object.assign(error, { applied: "unknown" });
+    const failure = error instanceof QuorateError ? error : undefined;
+    const isDecided = failure?.rejection?.index != null || failure?.code === "request_id_expired";
+    if (isDecided || (!earlier && failure?.applied !== "unknown")) settle();
+    else if (failure) Object.assign(failure, { applied: "unknown" });
     throw error;
   }
 }

@@ -23,13 +23,15 @@ interface Props {
   /** In canonical form. */
   definition: object;
   statistics: Statistics;
+  /** Whether the last refresh has failed. */
+  isStale: boolean;
 }
 
 /**
  * The map with its controls. The URL holds `select` (a state, or `FROM>TO`), `arrows` (the percentage
  * shown), `triggers` (`on` or `off`) and `mode` (`table`).
  */
-export function ProcessMap({ machine, version, definition, statistics }: Props) {
+export function ProcessMap({ machine, version, definition, statistics, isStale }: Props) {
   const [url, update] = useUrlState();
   const chart = useMemo(() => toChart(definition), [definition]);
   const inUse = statistics.states.flatMap((it) => it.oldest_version ?? []);
@@ -97,7 +99,9 @@ export function ProcessMap({ machine, version, definition, statistics }: Props) 
                 {plural(statistics.dropped, "transition")} not counted: too many edges
               </Badge>
             )}
-            {drawn && <Badge tone={status === "live" ? "ok" : undefined}>{status}</Badge>}
+            {drawn && !isStale && (
+              <Badge tone={status === "live" ? "ok" : undefined}>{status}</Badge>
+            )}
           </div>
           <label className="inline">
             Arrows

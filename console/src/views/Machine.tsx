@@ -11,5 +11,9 @@ export function Machine() {
   const data = definition.data &&
     statistics.data && { ...definition.data, statistics: statistics.data };
   const { error, dataUpdatedAt } = statistics.error ? statistics : definition;
-  return <Loaded query={{ data, error, dataUpdatedAt }}>{(all) => <ProcessMap {...all} />}</Loaded>;
+  return (
+    <Loaded query={{ data, error, dataUpdatedAt }}>
+      {(all) => <ProcessMap {...all} isStale={error !== null} />}
+    </Loaded>
+  );
 }

@@ -175,6 +175,9 @@ function Events(props: { instance: Current; definition: JsonObject; mayWrite: bo
         <p className="hint">Allowed: {allowed.join(", ")}. Proposing needs the role proposer.</p>
       )}
       <ErrorNotice error={propose.error} />
+      {propose.error && propose.isRetry && (
+        <p className="hint">This was a retry of the request whose response was lost.</p>
+      )}
       {result && (
         <ResultNotice isRetry={propose.isRetry}>
           {result.outcome === "committed"

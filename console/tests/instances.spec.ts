@@ -147,6 +147,19 @@ test("a proposal is refused if the state changes under its form", async ({ page,
   await expect(page.getByTestId("state")).toHaveText("On");
 });
 
+test("a creation whose response was lost says that it was retried", async ({ page, cluster }) => {
+  const machine = await orders(cluster);
+  await page.goto(cluster.url(routes.instances(machine)));
+  await button(page, "Create…").click();
+  await loseResponses(page, "**/instances", "Create");
+  await button(page, "Create").click();
+  await expect(page.getByRole("dialog")).toContainText("This was a retry");
+  expect((await cluster.client.count(machine)).total).toBe(1);
+  await button(page, "Create").click();
+  await expect(page.getByTestId("state")).toHaveText("New");
+  expect((await cluster.client.count(machine)).total).toBe(2);
+});
+
 test("a bulk action goes on after a lost response", async ({ page, cluster }) => {
   await toggle(cluster, "resumed");
   await page.goto(cluster.url(routes.instances("resumed")));

@@ -56,8 +56,10 @@ export function useWrite<Input, Output>(
   const mutation = useMutation({
     mutationFn(input: Input) {
       const description = JSON.stringify([scope, input]);
-      setRetry(unsettled.has(description));
-      return writeOnce(description, (identity) => write(input, identity));
+      const hasEarlier = unsettled.has(description);
+      const sent = writeOnce(description, (identity) => write(input, identity));
+      // Not sooner, or it could describe the previous result.
+      return sent.finally(() => setRetry(hasEarlier));
     },
     onSettled() {
       isSending.current = false;

@@ -1,10 +1,10 @@
 import type { JsonObject } from "quorate";
-import { useNavigate } from "react-router";
+import { Link, Navigate } from "react-router";
 import { contextFields } from "../../api/fields";
 import { useClient } from "../../api/session";
 import { useWrite } from "../../api/writes";
 import { DialogButtons, FieldInputs, Form, readFields, SubmitButton } from "../../components/forms";
-import { ErrorNotice } from "../../components/Notice";
+import { ErrorNotice, ResultNotice } from "../../components/Notice";
 import { Dialog } from "../../components/parts";
 import { routes } from "../../routes";
 
@@ -14,20 +14,19 @@ export function CreateDialog(props: {
   onClose: () => void;
 }) {
   const { machine, onClose } = props;
-  const [client, navigate] = [useClient(), useNavigate()];
+  const client = useClient();
   const fields = contextFields(props.definition);
   const create = useWrite(["create", machine], (input: JsonObject, identity) =>
     client.create(machine, { ...input, ...identity }),
   );
+  const id = create.data?.id;
+  if (id && !create.isRetry) return <Navigate to={routes.instance(machine, id)} />;
   return (
     <Dialog title={`Create an instance of ${machine}`} onClose={onClose}>
       <Form
         label="Create"
         onSubmit={(values) =>
-          create.mutate(
-            { id: values.id || undefined, context: readFields(fields, values) },
-            { onSuccess: ({ id }) => navigate(routes.instance(machine, id)) },
-          )
+          create.mutate({ id: values.id || undefined, context: readFields(fields, values) })
         }
       >
         <label>
@@ -36,6 +35,11 @@ export function CreateDialog(props: {
         </label>
         <FieldInputs fields={fields} />
         <ErrorNotice error={create.error} />
+        {id && (
+          <ResultNotice isRetry>
+            Created <Link to={routes.instance(machine, id)}>{id}</Link>.
+          </ResultNotice>
+        )}
         <DialogButtons onClose={onClose}>
           <SubmitButton isPending={create.isPending}>Create</SubmitButton>
         </DialogButtons>

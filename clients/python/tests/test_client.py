@@ -1,12 +1,16 @@
 """Settings, TLS, trace context, threads, event loops, forks and signals."""
 
 import asyncio
+import contextlib
 import gc
 import hashlib
 import shutil
 import signal
 import socket
 import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, TypedDict
@@ -188,6 +192,126 @@ def test_closing_ends_a_watch_in_another_thread(client: Client, queue: str) -> N
         client.count(queue)
 
 
+def test_closing_ends_a_call_in_another_thread() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as threads:
+        client = Client(f"127.0.0.1:{listener.getsockname()[1]}", timeout=TIMEOUT)
+        call = threads.submit(client.get_access)
+        with listener.accept()[0] as node:
+            node.recv(1)
+            client.close()
+            with pytest.raises(RuntimeError, match="closed"):
+                call.result(TIMEOUT)
+
+
+@contextlib.contextmanager
+def raw_node(serve: Callable[[socket.socket], object]) -> Iterator[str]:
+    """Yields the address of an endpoint that passes each connection to `serve` and closes it."""
+
+    def accept() -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                with listener.accept()[0] as connection:
+                    serve(connection)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        thread = threading.Thread(target=accept)
+        thread.start()
+        try:
+            yield f"127.0.0.1:{listener.getsockname()[1]}"
+        finally:
+            listener.shutdown(socket.SHUT_RDWR)
+            thread.join()
+
+
+def http_response(status: int, body: bytes) -> bytes:
+    return b"HTTP/1.1 %d X\r\nContent-Length: %d\r\n\r\n%s" % (status, len(body), body)
+
+
+def test_the_timeout_ends_a_response_that_trickles_in() -> None:
+    def serve(connection: socket.socket) -> None:
+        connection.recv(4096)
+        body = b'{"roles": []}' + b" " * 1000
+        connection.sendall(http_response(200, body)[:-1000])
+        for _ in range(1000):
+            time.sleep(0.02)
+            connection.sendall(b" ")
+
+    with raw_node(serve) as address, Client(address, timeout=0.2) as client:
+        with pytest.raises(quorate.UnavailableError, match="timed out"):
+            client.get_access()
+
+
+def test_a_connection_is_reused_until_the_node_closes_it() -> None:
+    closed = threading.Event()
+
+    def serve(connection: socket.socket) -> None:
+        for number in 1, 2:
+            connection.recv(4096)
+            connection.sendall(http_response(200, b'{"id": %d}' % number))
+        connection.close()
+        closed.set()
+
+    with raw_node(serve) as address, Client(address, timeout=TIMEOUT) as client:
+        # This write is not retried, so it would fail on a closed connection.
+        assert [client.remove_member(9)["id"] for _ in range(2)] == [1, 2]
+        assert closed.wait(TIMEOUT)
+        assert client.remove_member(9)["id"] == 1
+
+
+def test_a_refusal_is_read_even_if_the_request_could_not_be_sent_in_full() -> None:
+    def serve(connection: socket.socket) -> None:
+        connection.recv(1)
+        connection.sendall(http_response(413, b'{"code": "too_large", "applied": "no"}'))
+
+    with raw_node(serve) as address, Client(address) as client:
+        with pytest.raises(quorate.QuorateError, match="too_large"):
+            client.apply("large", " " * (16 << 20))
+
+
+def test_many_threads_share_a_client(client: Client, queue: str) -> None:
+    def create_and_read(id: str) -> list[str]:
+        return [client.create(queue, id)["id"], client.get(queue, id)["id"]]
+
+    ids = [str(number) for number in range(100)]
+    with ThreadPoolExecutor(16) as threads:
+        assert list(threads.map(create_and_read, ids)) == [[id, id] for id in ids]
+
+
+NO_THREADS = """
+import sys, threading, quorate
+client, queue = quorate.Client(sys.argv[1]), sys.argv[2]
+watch = client.watch(queue)
+client.create(queue, "a")
+print(next(watch)["id"], threading.active_count())
+"""
+
+
+def test_calls_and_watches_start_no_thread(server: Server, queue: str) -> None:
+    assert output("-c", NO_THREADS, server.endpoints, queue) == "a 1\n"
+
+
+AFTER_MAIN = """
+import atexit, sys, threading
+
+def create(id):
+    if id == "thread":
+        threading.main_thread().join()
+    import quorate
+    with quorate.Client(sys.argv[1]) as client:
+        print(client.create(sys.argv[2], id)["id"])
+
+threading.Thread(target=create, args=["thread"]).start()
+atexit.register(create, "atexit")
+"""
+
+
+def test_calls_work_after_the_main_thread_has_ended(server: Server, queue: str) -> None:
+    # asyncio would need a new thread to resolve a name.
+    endpoint = server.endpoints.replace("127.0.0.1", "localhost")
+    assert "localhost" in endpoint
+    assert output("-c", AFTER_MAIN, endpoint, queue) == "thread\natexit\n"
+
+
 def test_a_blocking_client_works_within_an_event_loop(client: Client, queue: str) -> None:
     async def notebook_cell() -> int:
         return client.count(queue)["total"]
@@ -214,6 +338,41 @@ print(*(next(watch)["id"] for _ in range(3)))
 
 def test_a_client_works_on_both_sides_of_a_fork(server: Server, queue: str) -> None:
     assert output("-c", FORK, server.endpoints, queue) == "before child after\n"
+
+
+PROCESSES = """
+import multiprocessing, os, sys, quorate
+
+connected = set()
+sys.addaudithook(lambda event, _: event == "socket.connect" and connected.add(os.getpid()))
+client = quorate.Client(sys.argv[1])
+client.get_access()
+
+def create():
+    # A key or a random id that another child has used would be rejected.
+    client.create(sys.argv[2], str(os.getpid()))
+    client.create(sys.argv[2])
+    assert os.getpid() in connected
+
+if __name__ == "__main__":
+    children = [multiprocessing.get_context(sys.argv[3]).Process(target=create) for _ in range(2)]
+    for child in children:
+        child.start()
+    for child in children:
+        child.join()
+    connected.clear()
+    print([child.exitcode for child in children], client.count(sys.argv[2])["total"], connected)
+"""
+
+
+@pytest.mark.parametrize("method", ["fork", "spawn"])
+def test_each_process_has_its_own_connections_and_keys(
+    server: Server, queue: str, method: str, tmp_path: Path
+) -> None:
+    script = tmp_path / "processes.py"
+    script.write_text(PROCESSES)
+    # The parent's connection is still open at the end.
+    assert output(script, server.endpoints, queue, method) == "[0, 0] 4 set()\n"
 
 
 CTRL_C = """

@@ -1,5 +1,6 @@
 """The operations, against real nodes."""
 
+import asyncio
 import contextlib
 import hashlib
 import json
@@ -18,8 +19,9 @@ from support import QUEUE, ROOT, TIMEOUT, fake_node, wait_until
 
 import quorate
 from quorate import Client
+from quorate._blocking.transport import Transport
 from quorate._transport.request import Request
-from quorate._transport.retry import Call, Transport
+from quorate._transport.retry import Call
 from quorate.testing import Server, find_binary
 
 #: The web console is for browsers.
@@ -32,9 +34,9 @@ def test_every_operation_has_a_method_that_the_server_understands(
     sent = set()
     send = Transport.send
 
-    async def record(self: Transport, request: Request, call: Call) -> Any:
+    def record(self: Transport, request: Request, call: Call) -> Any:
         sent.add(f"{request.method.lower()} {request.path}")
-        return await send(self, request, call)
+        return send(self, request, call)
 
     monkeypatch.setattr(Transport, "send", record)
     with Server(tls=True) as server, server.client() as client:
@@ -242,6 +244,15 @@ def test_a_write_that_is_not_idempotent_is_sent_once() -> None:
         with pytest.raises(quorate.UnavailableError) as raised:
             client.remove_member(2)
         assert (raised.value.applied, len(requests)) == ("unknown", 1)
+
+
+def test_the_asyncio_client_saves_a_backup(server: Server, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with server.async_client() as client:
+            await client.backup(tmp_path / "backup")
+
+    asyncio.run(main())
+    subprocess.run([find_binary(), "backup", "verify", tmp_path / "backup"], check=True)
 
 
 def test_a_failed_backup_keeps_the_previous_file(tmp_path: Path) -> None:

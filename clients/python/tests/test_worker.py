@@ -5,31 +5,50 @@ import contextlib
 import signal
 import sys
 import threading
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from support import QUEUE, TIMEOUT, output, python, read_line, wait_until
+from support import QUEUE, TIMEOUT, fake_node, output, python, read_line, wait_until
 
 import quorate
 from quorate import Client, Job
-from quorate._asyncio.poll import Poll
+from quorate._asyncio.poll import Poll as AsyncPoll
+from quorate._blocking.poll import Poll
+from quorate._worker.lease import Lease
 from quorate.testing import Server
 
 NAMES: dict[str, Any] = {"state": "Queued", "start": "start", "done": "finish", "error": "fail"}
 
 
-@contextlib.contextmanager
-def working(client: Client, queue: str, **options: Any) -> Iterator[None]:
-    worker = client.worker(queue, **NAMES | options)
-    with ThreadPoolExecutor() as threads:
-        run = threads.submit(worker.run)
-        try:
-            yield
-        finally:
-            worker.stop()
-            run.result(TIMEOUT)
+Working = Callable[..., contextlib.AbstractContextManager[None]]
+
+
+@pytest.fixture(params=["blocking", "asyncio"])
+def working(request: pytest.FixtureRequest, server: Server, client: Client, queue: str) -> Working:
+    """Runs a worker for `queue` in another thread, once with each client."""
+
+    @contextlib.contextmanager
+    def working(**options: Any) -> Iterator[None]:
+        async_client = server.async_client()
+        owner: Any = client if request.param == "blocking" else async_client
+        worker = owner.worker(queue, **NAMES | options)
+
+        async def main() -> None:
+            async with async_client:
+                await worker.run()
+
+        with ThreadPoolExecutor() as threads:
+            run = threads.submit(worker.run if owner is client else lambda: asyncio.run(main()))
+            try:
+                yield
+            finally:
+                worker.stop()
+                run.result(TIMEOUT)
+
+    return working
 
 
 def last_record(client: Client, queue: str, id: str) -> Any:
@@ -78,7 +97,9 @@ def test_the_shortest_asyncio_worker(client: Client) -> None:
     asyncio.run(main())
 
 
-def test_a_bad_result_or_any_exception_fails_only_its_job(client: Client, queue: str) -> None:
+def test_a_bad_result_or_any_exception_fails_only_its_job(
+    client: Client, queue: str, working: Working
+) -> None:
     def raise_(error: BaseException) -> None:
         raise error
 
@@ -89,12 +110,9 @@ def test_a_bad_result_or_any_exception_fails_only_its_job(client: Client, queue:
     class Abort(BaseException):
         pass
 
-    async def abort() -> None:
-        raise Abort
-
     cases: dict[str, Any] = {
         "UnprintableError": lambda: raise_(UnprintableError()),
-        "Abort": abort,
+        "Abort": lambda: raise_(Abort()),
         "KeyError: 'smtp'": lambda: raise_(KeyError("smtp")),
         "must return a mapping": lambda: "text",
         "cannot be written as JSON": lambda: {"text": {1}},
@@ -107,8 +125,6 @@ def test_a_bad_result_or_any_exception_fails_only_its_job(client: Client, queue:
     failed: list[Job | None] = []
     client.propose_all({"machine": queue, "id": id} for id in cases)
     with working(
-        client,
-        queue,
         handler=lambda job: cases[job.id](),
         on_error=lambda _, job: failed.append(job),
     ):
@@ -120,14 +136,18 @@ def test_a_bad_result_or_any_exception_fails_only_its_job(client: Client, queue:
     assert {job.id for job in failed if job} == set(cases)
 
 
-def test_a_result_that_a_guard_rejects_fails_the_job(client: Client, queue: str) -> None:
+def test_a_result_that_a_guard_rejects_fails_the_job(
+    client: Client, queue: str, working: Working
+) -> None:
     client.apply(queue, second_version(queue, ("assign.text", 'guard = "false", assign.text')))
     client.create(queue, "a")
-    with working(client, queue, handler=lambda _: None):
+    with working(handler=lambda _: None):
         assert "guard_failed" in last_record(client, queue, "a")["data"]["error"]
 
 
-def test_a_heartbeat_of_a_later_version_is_sent(client: Client, queue: str) -> None:
+def test_a_heartbeat_of_a_later_version_is_sent(
+    client: Client, queue: str, working: Working
+) -> None:
     def handler(job: Job) -> None:
         while job.id == "new" and not has_heartbeat() and not job.cancelled.wait(0.05):
             pass
@@ -136,7 +156,7 @@ def test_a_heartbeat_of_a_later_version_is_sent(client: Client, queue: str) -> N
         return any(record.get("event") == "heartbeat" for record in client.history(queue, "new"))
 
     heartbeat = 'timeout = "1s"\non.heartbeat = { target = "Running", reenter = true }'
-    with working(client, queue, handler=handler):
+    with working(handler=handler):
         client.create(queue, "old")
         last_record(client, queue, "old")
         client.apply(queue, second_version(queue, ('timeout = "10m"', heartbeat)))
@@ -144,21 +164,27 @@ def test_a_heartbeat_of_a_later_version_is_sent(client: Client, queue: str) -> N
         wait_until(has_heartbeat)
 
 
-@pytest.fixture
-def short_lease(monkeypatch: pytest.MonkeyPatch) -> None:
+def shorten_leases(monkeypatch: pytest.MonkeyPatch, after_take: Callable[[Any], object]) -> None:
     """Makes leases run out on the worker's clock, but not on the server's."""
     poll = Poll.next
+    async_poll = AsyncPoll.next
 
-    async def shortened(*args: Any) -> list[Any]:
-        return [{**taken, "lease_ms": 200} for taken in await poll(*args)]
+    def shorten(jobs: list[Any]) -> list[Any]:
+        for taken in jobs:
+            after_take(taken)
+        return [{**taken, "lease_ms": 200} for taken in jobs]
 
-    monkeypatch.setattr(Poll, "next", shortened)
-    monkeypatch.setattr("quorate._worker.worker._CONFIRM", TIMEOUT)
+    async def async_next(*args: Any) -> list[Any]:
+        return shorten(await async_poll(*args))
+
+    monkeypatch.setattr(Poll, "next", lambda *args: shorten(poll(*args)))
+    monkeypatch.setattr(AsyncPoll, "next", async_next)
+    for package in "_asyncio", "_blocking":
+        monkeypatch.setattr(f"quorate.{package}.worker._CONFIRM", TIMEOUT)
 
 
-@pytest.mark.usefixtures("short_lease")
 def test_a_lease_without_heartbeats_lasts_until_the_job_leaves_its_state(
-    client: Client, queue: str, monkeypatch: pytest.MonkeyPatch
+    client: Client, queue: str, working: Working, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     children = """initial = "Fetch"
 states.Fetch = { timeout = "5m", onTimeout = "Queued", on.fetched = "Encode" }
@@ -169,26 +195,24 @@ timeout = "10m"
     client.create(queue, "a")
     jobs: list[Job] = []
     reads: list[None] = []
-    poll, history = Poll.next, quorate.AsyncClient.history
+    survives = Lease.survives
 
-    async def fetch(*args: Any) -> list[Any]:
+    def fetch(taken: Any) -> None:
         # Here rather than in the handler, which would race with the short lease.
-        taken = await poll(*args)
-        if taken and not jobs:
-            await asyncio.to_thread(client.propose, queue, "a", "fetched", lease=taken[0]["lease"])
-        return taken
+        if not jobs:
+            client.propose(queue, "a", "fetched", lease=taken["lease"])
 
-    def counted(*args: Any, **options: Any) -> Any:
+    def counted(*args: Any) -> bool:
         reads.append(None)
-        return history(*args, **options)
+        return survives(*args)
 
     def handler(job: Job) -> None:
         jobs.append(job)
         job.cancelled.wait(TIMEOUT)
 
-    monkeypatch.setattr(Poll, "next", fetch)
-    monkeypatch.setattr(quorate.AsyncClient, "history", counted)
-    with working(client, queue, handler=handler, grace=0):
+    shorten_leases(monkeypatch, fetch)
+    monkeypatch.setattr(Lease, "survives", counted)
+    with working(handler=handler, grace=0):
         wait_until(lambda: jobs and (len(reads) > 3 or jobs[0].cancelled.is_set()))
         assert not jobs[0].cancelled.is_set()
         # The job is in the same state as before, but with another lease.
@@ -197,28 +221,26 @@ timeout = "10m"
         assert jobs[0].cancelled.wait(TIMEOUT)
 
 
-@pytest.mark.usefixtures("short_lease")
 def test_a_job_that_was_lost_during_a_pause_does_not_start(
-    client: Client, queue: str, monkeypatch: pytest.MonkeyPatch
+    client: Client, queue: str, working: Working, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    poll = Poll.next
     started: list[Job] = []
     errors: list[BaseException] = []
 
-    async def paused(*args: Any) -> list[Any]:
-        if taken := await poll(*args):
-            await asyncio.to_thread(client.propose, queue, "a", "finish")
-            await asyncio.sleep(1.1)  # Longer than the poll and a third of the lease.
-        return taken
+    def pause(_: object) -> None:
+        client.propose(queue, "a", "finish")
+        time.sleep(1.1)  # Longer than the poll and a third of the lease.
 
-    monkeypatch.setattr(Poll, "next", paused)
+    shorten_leases(monkeypatch, pause)
     client.create(queue, "a")
-    with working(client, queue, handler=started.append, on_error=lambda e, _: errors.append(e)):
+    with working(handler=started.append, on_error=lambda e, _: errors.append(e)):
         wait_until(lambda: any(isinstance(error, quorate.LeaseLostError) for error in errors))
     assert not started
 
 
-def test_a_job_that_is_abandoned_at_the_stop_is_reported(client: Client, queue: str) -> None:
+def test_a_job_that_is_abandoned_at_the_stop_is_reported(
+    client: Client, queue: str, working: Working
+) -> None:
     started = threading.Event()
     reported: list[Job | None] = []
 
@@ -227,7 +249,7 @@ def test_a_job_that_is_abandoned_at_the_stop_is_reported(client: Client, queue: 
         job.cancelled.wait(TIMEOUT)
 
     client.create(queue, "a")
-    with working(client, queue, handler=handler, grace=0, on_error=lambda _, j: reported.append(j)):
+    with working(handler=handler, grace=0, on_error=lambda _, j: reported.append(j)):
         assert started.wait(TIMEOUT)
     assert [job.id for job in reported if job] == ["a"]
 
@@ -240,7 +262,47 @@ def test_a_coroutine_function_cannot_be_the_error_hook(client: Client) -> None:
         client.worker("jobs", handler=print, on_error=hook, **NAMES)
 
 
-def test_handlers_run_side_by_side_and_may_use_the_client(client: Client, queue: str) -> None:
+def test_a_blocking_worker_refuses_a_coroutine_function(client: Client) -> None:
+    handler: Any = asyncio.sleep
+    with pytest.raises(TypeError, match="AsyncClient"):
+        client.worker("jobs", handler=handler, **NAMES)
+
+
+def test_a_handler_keeps_its_thread_and_the_threads_end_with_the_worker(
+    client: Client, queue: str, working: Working
+) -> None:
+    threads = set()
+    client.propose_all({"machine": queue, "id": id} for id in "abc")
+    with working(handler=lambda _: threads.add(threading.current_thread())):
+        last_record(client, queue, "c")
+    (thread,) = threads
+    wait_until(lambda: not thread.is_alive())
+
+
+def test_a_stopped_worker_does_not_go_on_polling(
+    client: Client, queue: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    machine = client.get_machine(queue)
+    monkeypatch.setattr(
+        "quorate._blocking.operations.Operations.get_machine", lambda *_, **__: machine
+    )
+    monkeypatch.setattr("quorate._blocking.worker._CLEANUP", 0)
+    outage = {"code": "no_leader", "applied": "no"}
+    before = set(threading.enumerate())
+    # The poll would be retried for longer than the test waits.
+    with fake_node(503, outage) as (address, requests), Client(address, timeout=1e6) as cut_off:
+        worker = cut_off.worker(queue, handler=print, **NAMES)
+        threading.Thread(target=worker.run).start()
+        wait_until(lambda: requests)
+        worker.stop()
+        wait_until(
+            lambda: all(t.name != "quorate-worker" for t in {*threading.enumerate()} - before)
+        )
+
+
+def test_handlers_run_side_by_side_and_may_use_the_client(
+    client: Client, queue: str, working: Working
+) -> None:
     together = threading.Barrier(3)
 
     def handler(job: Job) -> dict[str, str]:
@@ -248,7 +310,7 @@ def test_handlers_run_side_by_side_and_may_use_the_client(client: Client, queue:
         return {"text": client.get(queue, job.id)["state"]}
 
     client.propose_all({"machine": queue, "id": id} for id in "abcdef")
-    with working(client, queue, handler=handler, concurrency=3, done="log.ok"):
+    with working(handler=handler, concurrency=3, done="log.ok"):
         for id in "abcdef":
             assert last_record(client, queue, id)["data"] == {"text": "Running"}
 
@@ -308,30 +370,65 @@ def test_cancelling_run_cancels_the_handlers_and_releases_their_jobs(
     asyncio.run(main())
 
 
-ORPHAN = """
+AFTER_MAIN = """
 import sys, threading, quorate
 
 def work():
     threading.main_thread().join()
-    try:
-        worker.run()
-    except RuntimeError as error:
-        print(error)
+    worker.run()
 
 worker = quorate.Client(sys.argv[1]).worker(
-    sys.argv[2], state="Queued", start="start", done="finish", error="fail", handler=print,
-    on_error=lambda *_: worker.stop(),
+    sys.argv[2], state="Queued", start="start", done="finish", handler=lambda _: worker.stop()
 )
 threading.Thread(target=work).start()
 """
 
 
-def test_a_job_does_not_fail_because_no_thread_can_be_started(
+def test_a_worker_runs_after_the_main_thread_has_ended(
     server: Server, client: Client, queue: str
 ) -> None:
     client.create(queue, "a")
-    assert "shutdown" in output("-c", ORPHAN, server.endpoints, queue)
-    assert client.get(queue, "a")["state"] != "Failed"
+    output("-c", AFTER_MAIN, server.endpoints, queue)
+    assert client.get(queue, "a")["state"] == "Done"
+
+
+def test_a_job_does_not_fail_because_no_thread_can_be_started(
+    client: Client, queue: str, working: Working, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*_: object) -> None:
+        refused.set()
+        raise RuntimeError("can't start new thread")
+
+    refused = threading.Event()
+    monkeypatch.setattr("quorate._worker.threads.HandlerThreads.submit", refuse)
+    client.create(queue, "a")
+    with pytest.raises(RuntimeError, match="new thread"), working(handler=print):
+        refused.wait(TIMEOUT)
+    assert client.get(queue, "a")["state"] == "Running"
+
+
+GEVENT = """
+from gevent import monkey
+monkey.patch_all()
+import sys, threading, quorate
+
+together = threading.Barrier(2)
+
+def handler(job):
+    together.wait()
+    worker.stop()
+
+worker = quorate.Client(sys.argv[1]).worker(
+    sys.argv[2], state="Queued", start="start", done="finish", handler=handler, concurrency=2
+)
+worker.run()
+"""
+
+
+def test_a_worker_runs_under_gevent(server: Server, client: Client, queue: str) -> None:
+    client.propose_all({"machine": queue, "id": id} for id in "ab")
+    output("-c", GEVENT, server.endpoints, queue)
+    assert client.count(queue)["states"]["Done"] == 2
 
 
 EXIT = """

@@ -12,7 +12,10 @@ Results are dictionaries with the fields of the HTTP API; `quorate.types` descri
 from . import types
 from ._asyncio.client import AsyncClient
 from ._asyncio.watch import AsyncWatch
-from ._blocking.client import Client, Watch, Worker
+from ._asyncio.worker import AsyncWorker
+from ._blocking.client import Client
+from ._blocking.watch import Watch
+from ._blocking.worker import Worker
 from ._errors import (
     AlreadyExistsError,
     BatchError,
@@ -29,7 +32,6 @@ from ._errors import (
 )
 from ._machine import Machine
 from ._worker.job import Job
-from ._worker.worker import AsyncWorker
 
 __all__ = [
     "AlreadyExistsError",

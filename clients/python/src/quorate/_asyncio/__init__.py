@@ -1,1 +1,1 @@
-"""The asyncio client, which implements every operation."""
+"""The asyncio client. `scripts/generate.py` derives most of `_blocking` from these modules."""

@@ -1,9 +1,9 @@
-"""`AsyncClient`: its settings, and the methods that return something long-lived."""
+"""The client: its settings, and the methods that return something long-lived."""
 
 import builtins
 import copy
 import os
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Literal
 
@@ -11,22 +11,26 @@ from typing_extensions import Self
 
 from .. import types
 from .._machine import ContextT, EventT, Machine, NoInfer, StateT, name_of
-from .._transport.pool import Pool
 from .._transport.request import path
-from .._transport.retry import Transport
 from .._transport.settings import actor_header, parse_endpoints, parse_timeout, parse_token
 from .._transport.tls import Certificates
-from .._worker.job import ErrorHook, Job, Result
-from .._worker.worker import AsyncWorker, Settings
+from .._worker.job import AsyncHandler, ErrorHook
+from .._worker.settings import Settings
 from .operations import AsyncOperations
+from .transport import Transport
 from .watch import AsyncWatch
+from .worker import AsyncWorker
 
 
 class AsyncClient(AsyncOperations):
-    """A client for asyncio. Share one between all tasks, and close it with `async with`.
+    """A client for a cluster. `Client` blocks, and `AsyncClient` has the same methods for asyncio.
+
+    Share one between all threads (`Client`) or tasks (`AsyncClient`), and use it as a context
+    manager to close it. A `Client` may be created, and used, before a fork.
 
     A call fails over between nodes until it succeeds or times out. Each write has an idempotency
-    key, so it is applied at most once. A cancelled write may or may not have been applied.
+    key, so it is applied at most once. A write that is cancelled, or interrupted by Ctrl-C, may or
+    may not have been applied.
 
     Args:
         endpoints: The addresses of nodes, as a list or separated by commas. Defaults to
@@ -52,8 +56,8 @@ class AsyncClient(AsyncOperations):
     ) -> None:
         certs = os.environ.get("QUORATE_CERTS") if certs is None else certs
         urls = parse_endpoints(endpoints, tls=bool(certs))
-        pool = Pool(urls, Certificates(Path(certs)) if certs else None)
-        self._transport = Transport(pool, parse_token(token, urls))
+        certificates = Certificates(Path(certs)) if certs else None
+        self._transport = Transport(urls, certificates, parse_token(token, urls))
         self._timeout = parse_timeout(timeout)
         self._headers = actor_header(actor)
         self._consistency = None
@@ -123,7 +127,7 @@ class AsyncClient(AsyncOperations):
         start: NoInfer[EventT],
         done: NoInfer[EventT],
         error: NoInfer[EventT] | None = None,
-        handler: Callable[[Job[ContextT]], Awaitable[Result] | Result],
+        handler: AsyncHandler[ContextT],
         concurrency: int = 1,
         where: str | None = None,
         heartbeat: NoInfer[EventT] | Literal[False] | None = None,
@@ -141,8 +145,8 @@ class AsyncClient(AsyncOperations):
             error: The event for a handler that raises, with the data `{"error": message}`.
                 Without it, the job stays where it is until its lease ends.
             handler: Works on one job. If the lease is lost or the grace period ends,
-                `job.cancelled` is set and the result is discarded. A coroutine function is also
-                cancelled; any other function runs in a thread.
+                `job.cancelled` is set and the result is discarded. A plain function runs in a
+                thread. `AsyncClient` also accepts a coroutine function, and cancels its task.
             concurrency: The most jobs in progress.
             where: Only jobs for which this expression holds.
             heartbeat: The event that renews the lease, sent three times per lease. Defaults to

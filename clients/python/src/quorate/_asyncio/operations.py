@@ -1,6 +1,5 @@
-"""The operations of the API. `scripts/generate.py` derives the blocking methods from these."""
+"""The operations of the API."""
 
-import asyncio
 import builtins
 import math
 import os
@@ -11,7 +10,7 @@ from time import monotonic
 from typing import Any, cast
 
 from .. import types
-from .._errors import BatchError, is_failure
+from .._errors import BatchError, QuorateError, is_failure
 from .._machine import (
     AnyMachine,
     ContextT,
@@ -23,8 +22,7 @@ from .._machine import (
     StateT,
     name_of,
 )
-from .._transport.batch import Line, send_lines
-from .._transport.pool import NETWORK_ERRORS
+from .._transport.batch import Line
 from .._transport.request import (
     Request,
     decode,
@@ -35,9 +33,12 @@ from .._transport.request import (
     present,
     random_id,
 )
-from .._transport.retry import Call, Transport
+from .._transport.retry import Call
+from .batch import send_lines
 from .pager import Pager
 from .poll import Poll
+from .runtime import run_blocking
+from .transport import Transport
 
 _PAGE = 1000
 #: The seconds of the first and of the longest poll. Polls grow, so that waiting costs little.
@@ -48,7 +49,7 @@ _JSON = {"Content-Type": "application/json"}
 
 
 class AsyncOperations:
-    """The methods of `AsyncClient` that map to requests."""
+    """The methods of a client that map to requests."""
 
     _transport: Transport
     _timeout: float
@@ -650,19 +651,14 @@ class AsyncOperations:
                 call = Call(self._timeout + _BACKUP_WAIT)
                 attempt = await self._transport.send(request, call)
                 try:
-                    chunks = attempt.chunks()
-                    while True:
-                        try:
-                            chunk = await anext(chunks, None)
-                        except NETWORK_ERRORS as error:
-                            raise call.error(request, attempt.broken(error)) from error
-                        if chunk is None:
-                            break
-                        await asyncio.to_thread(output.write, chunk)
+                    while chunk := await attempt.read():
+                        await run_blocking(output.write, chunk)
+                except QuorateError as error:
+                    raise call.error(request, error) from error
                 finally:
                     await attempt.close()
                 output.flush()
-                await asyncio.to_thread(os.fsync, descriptor)
+                await run_blocking(os.fsync, descriptor)
                 size = output.tell()
             os.replace(partial, target)
         return size
@@ -703,7 +699,9 @@ class AsyncOperations:
     # Helpers
 
     async def _json(self, request: Request) -> Any:
-        return await self._transport.json(request, Call(self._timeout + request.wait))
+        call = Call(self._timeout + request.wait)
+        attempt = await self._transport.send(request, call)
+        return call.parse(request, attempt.body)
 
     async def _text(self, request: Request) -> str:
         return (await self._transport.send(request, Call(self._timeout))).body.decode()

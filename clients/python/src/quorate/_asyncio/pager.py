@@ -1,8 +1,10 @@
 """Paged lists."""
 
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Any, TypeVar
+
+from .runtime import Returns
 
 _T = TypeVar("_T")
 
@@ -12,7 +14,7 @@ class Pager(AsyncIterator[_T]):
 
     def __init__(
         self,
-        fetch: Callable[[Any], Awaitable[Mapping[str, Any]]],
+        fetch: Callable[[Any], Returns[Mapping[str, Any]]],
         items: str,
         cursor: str = "cursor",
     ) -> None:
@@ -23,7 +25,7 @@ class Pager(AsyncIterator[_T]):
         #: The position in the feed at which the first page was read.
         self.position: str | None = None
 
-    async def next_page(self) -> list[_T]:
+    async def _next_page(self) -> list[_T]:
         """Returns the next page that has items, or an empty list at the end."""
         while not self._ended:
             page = await self._fetch(self._cursor)
@@ -37,7 +39,7 @@ class Pager(AsyncIterator[_T]):
 
     async def __anext__(self) -> _T:
         if not self._items:
-            self._items.extend(await self.next_page())
+            self._items.extend(await self._next_page())
         if not self._items:
             raise StopAsyncIteration
         return self._items.popleft()

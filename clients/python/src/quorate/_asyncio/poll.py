@@ -5,7 +5,8 @@ from time import monotonic
 from typing import Any
 
 from .._transport.request import Request, duration, encode, key_or_random, path
-from .._transport.retry import Call, Transport
+from .._transport.retry import Call
+from .transport import Transport
 
 
 class Poll:
@@ -39,7 +40,8 @@ class Poll:
         call = Call(timeout + wait, begin=self.unanswered_since)
         call.unknown = self._unknown
         try:
-            response = await self._transport.json(request, call)
+            attempt = await self._transport.send(request, call)
+            response = call.parse(request, attempt.body)
         finally:
             self._unknown = call.unknown
         self.unanswered_since, self._after = None, response.get("after")

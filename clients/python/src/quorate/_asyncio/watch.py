@@ -1,9 +1,9 @@
 """The change feed."""
 
-import asyncio
+import os
 import random
 from collections import deque
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import Mapping
 from typing import Any, Generic
 
 from typing_extensions import Self
@@ -11,9 +11,10 @@ from typing_extensions import Self
 from .. import types
 from .._errors import QuorateError, error_of, no_response, problem
 from .._machine import ContextT, StateT
-from .._transport.pool import NETWORK_ERRORS
 from .._transport.request import Request, decode
-from .._transport.retry import Attempt, Call, Transport
+from .._transport.retry import Call
+from .runtime import Lock, sleep
+from .transport import Attempt, Transport
 
 _MAX_EVENT_BYTES = 64 << 20
 #: After any other error, the next node decides whether the watch may go on.
@@ -24,7 +25,7 @@ class _Stream:
     """The server-sent events of one response."""
 
     def __init__(self, attempt: Attempt) -> None:
-        self.attempt, self._chunks = attempt, attempt.chunks()
+        self.attempt = attempt
         self._lines: deque[bytes] = deque()
         self._rest = b""
 
@@ -43,12 +44,9 @@ class _Stream:
     async def _line(self) -> bytes:
         # Not `aiter_lines`, which also splits at U+2028 within a JSON string.
         while not self._lines:
-            try:
-                chunk = await anext(self._chunks)
-            except StopAsyncIteration:
-                raise no_response("the node closed the feed") from None
-            except NETWORK_ERRORS as error:
-                raise self.attempt.broken(error) from error
+            chunk = await self.attempt.read()
+            if not chunk:
+                raise no_response("the node closed the feed")
             *lines, self._rest = (self._rest + chunk).split(b"\n")
             _check_size(self._rest)
             self._lines.extend(lines)
@@ -65,7 +63,7 @@ class AsyncWatch(Generic[StateT, ContextT]):
 
     Iteration raises `UnavailableError` if no node has served the feed for the client's timeout, and
     `CompactedError` if the changes that come next are no longer retained. After the former, or
-    after a cancellation, you can go on iterating without missing a change.
+    after a cancellation or Ctrl-C, you can go on iterating without missing a change.
     """
 
     def __init__(
@@ -75,7 +73,8 @@ class AsyncWatch(Generic[StateT, ContextT]):
         self._position = position
         self._stream: _Stream | None = None
         self._closed = False
-        self._reading = asyncio.Lock()
+        self._reading = Lock()
+        self._pid = os.getpid()
 
     @property
     def position(self) -> str:
@@ -90,11 +89,6 @@ class AsyncWatch(Generic[StateT, ContextT]):
         else:
             await self._connect(Call(self._timeout))
         return self
-
-    async def _seek(self, position: str) -> None:
-        async with self._reading:
-            await self._disconnect()
-            self._position = position
 
     async def _connect(self, call: Call) -> _Stream:
         query = {**self._query, "from": self._position}
@@ -117,6 +111,12 @@ class AsyncWatch(Generic[StateT, ContextT]):
                 name, data = await stream.next()
                 if name == b"end":
                     raise error_of(data)
+                # Any other event comes from a newer server.
+                if name in (b"message", b"position") and "position" in data:
+                    outage = None
+                    self._position = data["position"]
+                    if name == b"message" or until_position:
+                        return data
             except BaseException as error:
                 await self._disconnect()
                 if not isinstance(error, QuorateError) or error.code in _FINAL:
@@ -124,26 +124,22 @@ class AsyncWatch(Generic[StateT, ContextT]):
                 outage = outage or Call(self._timeout)
                 self._transport.on_failure(outage, stream.attempt, error)
                 # The watches of a node that stops should not all reconnect at once.
-                await asyncio.sleep(random.uniform(0, 0.1))
-                continue
-            # Any other event comes from a newer server.
-            if name in (b"message", b"position") and "position" in data:
-                outage, self._position = None, data["position"]
-                if name == b"message" or until_position:
-                    return data
+                await sleep(random.uniform(0, 0.1))
         await self._disconnect()
         raise StopAsyncIteration
 
-    def __aiter__(self) -> AsyncIterator[types.Event[StateT, ContextT]]:
+    def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> types.Event[StateT, ContextT]:
+        if self._pid != os.getpid():
+            raise RuntimeError("a watch cannot be used after a fork; start one from its `position`")
         async with self._reading:
             change: types.Event[StateT, ContextT] = await self._next()
         return change
 
     async def aclose(self) -> None:
-        """Closes the connection, and ends the iteration."""
+        """Closes the connection, and ends the iteration, even if it is waiting for a change."""
         self._closed = True
         await self._disconnect()
 

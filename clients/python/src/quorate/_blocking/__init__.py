@@ -1,1 +1,5 @@
-"""The blocking client, which runs the asyncio client on a background thread."""
+"""The blocking client.
+
+Only the modules that do I/O or start threads are written by hand: `outbox`, `pool`, `runtime`,
+`signals` and `transport`. `scripts/generate.py` derives the others from `_asyncio`.
+"""

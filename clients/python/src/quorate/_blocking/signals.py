@@ -17,7 +17,7 @@ _fork = threading.local()
 
 
 @contextlib.contextmanager
-def on_first_signal(stop: Callable[[], None]) -> Iterator[None]:
+def stop_on_signal(stop: Callable[[], None]) -> Iterator[None]:
     """Calls `stop` on the first SIGINT or SIGTERM that the program does not handle itself."""
     if threading.current_thread() is not threading.main_thread():
         yield

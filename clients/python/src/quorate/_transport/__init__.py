@@ -1,1 +1,1 @@
-"""Requests to a cluster: settings, connections, and the retry rules."""
+"""What both clients know about requests, without any network I/O: settings and retry rules."""

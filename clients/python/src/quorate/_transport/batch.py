@@ -1,12 +1,11 @@
-"""Batches: splitting, checking the response, and retrying single lines."""
+"""Batches: splitting them, checking a response, and choosing the lines to retry."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from time import monotonic
 from typing import Any
 
 from .._errors import QuorateError, after_unknown, error_of, is_temporary, no_response, problem
-from .request import Request, decode, encode, random_id
-from .retry import Attempt, Call, Transport
+from .request import decode, encode, random_id
+from .retry import BaseAttempt
 
 _MAX_LINES = 1000
 #: This size passes the default limit of nginx, and uploads in time on a slow link.
@@ -49,20 +48,7 @@ class Line:
         return {"outcome": "error", **result}
 
 
-async def send_lines(
-    transport: Transport, lines: Sequence[Line], headers: Mapping[str, str], timeout: float
-) -> None:
-    """Gives each line a result. Raises only if no line got a response."""
-    for part in _split(lines):
-        error = await _send_part(transport, part, headers, timeout)
-        if error and not any(line.has_response for line in lines):
-            raise after_unknown(error) if any(line.unknown for line in part) else error
-        # Later lines must not overtake a line that the caller may retry.
-        if error or any(line.failed_temporarily() for line in part):
-            break
-
-
-def _split(lines: Sequence[Line]) -> Iterator[list[Line]]:
+def split(lines: Sequence[Line]) -> Iterator[list[Line]]:
     """Groups consecutive lines into requests. A line above the size limit is sent by itself."""
     part: list[Line] = []
     size = 0
@@ -76,47 +62,9 @@ def _split(lines: Sequence[Line]) -> Iterator[list[Line]]:
         yield part
 
 
-async def _send_part(
-    transport: Transport, part: Sequence[Line], headers: Mapping[str, str], timeout: float
-) -> QuorateError | None:
-    """Sends lines until none needs a retry. Returns the error if it gives up."""
-    now = monotonic()
-    call = Call(timeout)
-    for line in part:
-        line.first_sent = line.first_sent or now
-        call.begin = min(call.begin, line.first_sent)
-    while pending := [line for line in part if line.pending]:
-        # Each line keeps track of its own commit status.
-        call.unknown = False
-        request = Request(
-            "POST",
-            "/v1/proposals",
-            body=b"".join(line.json for line in pending),
-            headers={**headers, "Content-Type": "application/x-ndjson"},
-            response="batch",
-        )
-        try:
-            attempt = await transport.send(request, call)
-            results, end = _parse(attempt, len(pending))
-        except QuorateError as error:
-            for line in pending:
-                line.give_up(error)
-            return error
-        for number, line in enumerate(pending):
-            line.unknown |= call.unknown
-            line.has_response |= number < len(results)
-            line.record(results[number] if number < len(results) else end)
-        if end and not is_temporary(end):
-            return error_of(end)
-        if any("code" not in result for result in results):
-            call.rounds = 0
-        if failure := end or next((result for result in results if is_temporary(result)), {}):
-            _keep_order(part)
-            transport.on_failure(call, attempt, error_of(failure))
-    return None
-
-
-def _parse(attempt: Attempt, sent: int) -> tuple[list[dict[str, Any]], Mapping[str, Any]]:
+def parse_results(
+    attempt: BaseAttempt, sent: int
+) -> tuple[list[dict[str, Any]], Mapping[str, Any]]:
     """Returns the results of the first lines, and the error of the others, if there are any.
 
     Raises if a line number or the end line is wrong, because then no result can be trusted to
@@ -141,7 +89,7 @@ def _parse(attempt: Attempt, sent: int) -> tuple[list[dict[str, Any]], Mapping[s
     return results, end if len(results) < sent else {}
 
 
-def _keep_order(lines: Sequence[Line]) -> None:
+def keep_order(lines: Sequence[Line]) -> None:
     """Cancels the retries that could reorder the lines of an instance."""
     decided_later, given_up = set(), set()
     for line in reversed(lines):

@@ -9,6 +9,9 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 from urllib.parse import quote, urlencode
 
+#: The upload rate that is assumed when a large request seems silent.
+_SLOW_LINK_BYTES_PER_SECOND = 256 << 10
+
 
 @dataclass
 class Request:
@@ -25,6 +28,10 @@ class Request:
     idempotent: bool = True
     #: A "batch" response is of use even if it is cut short. The caller reads a "stream" itself.
     response: Literal["whole", "batch", "stream"] = "whole"
+
+    def expected_silence(self) -> float:
+        """The seconds that may pass before even a healthy node begins its response."""
+        return self.wait + len(self.body) / _SLOW_LINK_BYTES_PER_SECOND
 
     def target(self) -> bytes:
         query = {

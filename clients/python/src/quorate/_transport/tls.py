@@ -1,6 +1,11 @@
-"""TLS settings that follow the files in a directory."""
+"""TLS settings that follow the files in a directory.
+
+Each process makes its own contexts. A server may patch `ssl` after it has forked, as gunicorn does
+for gevent, and a context from before the patch no longer works then.
+"""
 
 import logging
+import os
 import ssl
 from functools import cache
 from pathlib import Path
@@ -16,6 +21,7 @@ class Certificates:
     def __init__(self, directory: Path) -> None:
         self._files = [directory.absolute() / name for name in ("ca.crt", "tls.crt", "tls.key")]
         self._versions = self._stat()
+        self._pid = os.getpid()
         try:
             self._context = self._load()
         except OSError as error:
@@ -23,8 +29,10 @@ class Certificates:
 
     def context(self) -> ssl.SSLContext:
         """The context for the current files: a new object once they have changed."""
-        if (versions := self._stat()) != self._versions:
+        versions = self._stat()
+        if versions != self._versions or os.getpid() != self._pid:
             self._versions = versions
+            self._pid = os.getpid()
             try:
                 self._context = self._load()
             except OSError as error:
@@ -53,9 +61,13 @@ def _version(file: Path) -> tuple[int, int, int] | None:
     return status.st_ino, status.st_size, status.st_ctime_ns
 
 
-@cache
 def default_context(scheme: str) -> ssl.SSLContext:
     """Trusts the public authorities. Loading them is slow, so plain HTTP gets an empty context."""
+    return _default_context(scheme, os.getpid())
+
+
+@cache
+def _default_context(scheme: str, pid: int) -> ssl.SSLContext:
     if scheme == "https":
         return httpx.create_ssl_context()
     return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

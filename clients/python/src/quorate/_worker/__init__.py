@@ -1,1 +1,1 @@
-"""The job worker."""
+"""The parts of the job worker that are the same with and without asyncio."""

@@ -1,25 +1,15 @@
 """Jobs, and the handlers that work on them."""
 
-import asyncio
-import concurrent.futures.thread
-import contextvars
-import inspect
-import os
 import threading
 from collections.abc import Awaitable, Callable, Mapping
-from concurrent.futures import Executor
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeAlias
 
 from typing_extensions import TypeVar
 
-_ContextT_co = TypeVar("_ContextT_co", bound=Mapping[str, Any], covariant=True, default=Any)
+from .._machine import ContextT
 
-# In Python 3.11, a `multiprocessing` child that a thread of an executor forks tries to join that
-# thread at its exit, and so ends with status 1. A child has none of its parent's threads to join.
-if hasattr(os, "register_at_fork"):
-    _executor_threads = getattr(concurrent.futures.thread, "_threads_queues", {})
-    os.register_at_fork(after_in_child=_executor_threads.clear)
+_ContextT_co = TypeVar("_ContextT_co", bound=Mapping[str, Any], covariant=True, default=Any)
 
 
 @dataclass(frozen=True)
@@ -36,40 +26,6 @@ class Job(Generic[_ContextT_co]):
 
 
 Result: TypeAlias = Mapping[str, Any] | None
-Handler: TypeAlias = Callable[[Job], Awaitable[Result] | Result]
+Handler: TypeAlias = Callable[[Job[ContextT]], Result]
+AsyncHandler: TypeAlias = Callable[[Job[ContextT]], Awaitable[Result] | Result]
 ErrorHook: TypeAlias = Callable[[BaseException, Job | None], object]
-
-
-async def invoke(handler: Handler, job: Job, threads: Executor) -> object:
-    """Returns what the handler returns or raises. A thread is awaited even after a cancellation."""
-    thread = None
-    if not inspect.iscoroutinefunction(handler):
-        # This raises once the main thread has ended, which is not the fault of the job.
-        run = contextvars.copy_context().run
-        thread = asyncio.get_running_loop().run_in_executor(threads, run, _catch, handler, job)
-    try:
-        result: object
-        if thread is None:
-            result = handler(job)
-        else:
-            try:
-                result = await asyncio.shield(thread)
-            except asyncio.CancelledError:
-                # The job keeps its slot for as long as it keeps its thread.
-                if inspect.iscoroutine(unused := await thread):
-                    unused.close()
-                raise
-        # A plain callable, such as a lambda, may return a coroutine.
-        return await result if inspect.isawaitable(result) else result
-    except KeyboardInterrupt:
-        raise
-    except BaseException as error:
-        return error
-
-
-def _catch(handler: Handler, job: Job) -> object:
-    try:
-        return handler(job)
-    except BaseException as error:
-        # A future cannot carry every exception, for example `StopIteration`.
-        return error

@@ -130,6 +130,10 @@ fn perform(
             wait_until("the client hedges", || log.lock().unwrap().requests.len() > 1).unwrap();
             perform(stream, then, events, log)
         }
+        ("slow", then) => {
+            std::thread::sleep(Duration::from_secs(2));
+            perform(stream, then, events, log)
+        }
         ("lines", words) => stream_lines(stream, words, events, Duration::ZERO),
         ("ok" | "trickle", _) if !events.is_empty() => {
             let pause = Duration::from_millis(if step == "trickle" { 40 } else { 0 });

@@ -26,6 +26,7 @@ struct Table {
 #[serde(deny_unknown_fields)]
 struct Case {
     name: String,
+    hedging: Option<bool>,
     timeout_ms: Option<u64>,
     calls: Vec<String>,
     responses: BTreeMap<String, Vec<String>>,
@@ -42,6 +43,8 @@ fn the_table_of_retries(clients: &[&'static str]) {
         each(&[*client; 3], |client| {
             let driver = Driver::start(client);
             let cases = std::iter::from_fn(|| table.case.get(next.fetch_add(1, Ordering::Relaxed)));
+            let hedges = *client != "python-sync";
+            let cases = cases.filter(|case| case.hedging.is_none_or(|hedging| hedging == hedges));
             let failures = cases.filter_map(|case| {
                 // A host that stalls makes a client hedge or time out where the table expects
                 // neither.

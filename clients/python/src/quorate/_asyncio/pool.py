@@ -1,4 +1,4 @@
-"""Connections to the nodes."""
+"""Connections to the nodes, for asyncio."""
 
 import asyncio
 import ssl
@@ -7,8 +7,8 @@ from typing import Any
 
 import httpx
 
-from .request import Request
-from .tls import Certificates, default_context
+from .._transport.request import Request
+from .._transport.tls import Certificates, default_context
 
 #: What a broken connection raises. httpx does not wrap TLS errors after the handshake.
 NETWORK_ERRORS = (httpx.RequestError, OSError)

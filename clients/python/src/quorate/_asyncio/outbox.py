@@ -5,9 +5,11 @@ import contextlib
 from collections.abc import Mapping
 from typing import Any
 
-from .._errors import QuorateError
-from .._transport.batch import Line, send_lines
-from .._transport.retry import Transport, cancel
+from .._errors import QuorateError, no_response
+from .._transport.batch import Line
+from .batch import send_lines
+from .runtime import cancel, wait
+from .transport import Transport
 
 #: Lines wait, and so form larger batches, only while this many batches are in flight.
 _MAX_BATCHES = 4
@@ -21,16 +23,21 @@ class Outbox:
         self._queue: dict[Line, asyncio.Future[None]] = {}
         self._batches: set[asyncio.Task[None]] = set()
 
-    async def send(self, line: Line) -> Any:
-        """Returns the result of the line, which may be a temporary error."""
+    async def send(self, line: Line, timeout: float) -> Any:
+        """Returns the result of the line within `timeout` seconds. It may be a temporary error."""
         line.pending = True
         sent = self._queue[line] = asyncio.get_running_loop().create_future()
         if len(self._queue) == 1:
             # After the other jobs that are ready in this turn of the event loop.
             sent.get_loop().call_soon(self._flush)
         try:
-            await sent
+            await wait(sent, timeout)
+            if sent.done():
+                sent.result()
+            else:
+                line.give_up(no_response("the lease ended before any node responded", "unknown"))
         finally:
+            sent.cancel()
             line.pending = False
             self._queue.pop(line, None)
         return line.result()

@@ -1,21 +1,15 @@
 """Takes jobs, keeps their leases, and reports their results."""
 
-import asyncio
 import contextlib
 import copy
-import inspect
 import logging
 import math
 import random
-from collections.abc import Mapping
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
 from time import monotonic
-from typing import Any, Literal
+from typing import Any
 
 from .. import types
-from .._asyncio.operations import AsyncOperations
-from .._asyncio.poll import Poll
 from .._errors import (
     ForbiddenError,
     LeaseLostError,
@@ -30,11 +24,15 @@ from .._errors import (
 )
 from .._transport.batch import Line
 from .._transport.request import present
-from .._transport.retry import cancel
-from .check import Chart
-from .job import ErrorHook, Handler, Job, invoke
-from .lease import Lease
+from .._worker.check import Chart
+from .._worker.job import Job
+from .._worker.lease import Lease
+from .._worker.settings import Settings
+from .._worker.threads import HandlerThreads
+from .operations import AsyncOperations
 from .outbox import Outbox
+from .poll import Poll
+from .runtime import Event, Execution, Tasks, check_handler, sleep, stop_on_signal
 
 _log = logging.getLogger("quorate.worker")
 
@@ -44,6 +42,9 @@ _POLL = 1.0
 _CLEANUP = 5.0
 #: The most seconds for the read that confirms a lease.
 _CONFIRM = 2.0
+#: The seconds between checks for a stop. `stop` only sets a flag, because a signal handler that
+#: took a lock could deadlock.
+_TICK = 0.05
 _MAX_TAKE = 100
 _MAX_MESSAGE_CHARS = 1000
 #: Besides unavailability, the errors of a take that can pass without anybody changing the worker.
@@ -57,83 +58,48 @@ _PASSING = (
 )
 
 
-@dataclass(frozen=True, kw_only=True)
-class Settings:
-    """The arguments of `worker`."""
-
-    machine: str
-    state: str
-    start: str
-    done: str
-    error: str | None
-    handler: Handler
-    concurrency: int
-    where: str | None
-    heartbeat: str | Literal[False] | None
-    release: str | None
-    grace: float
-    on_error: ErrorHook | None
-
-    def __post_init__(self) -> None:
-        if self.concurrency < 1:
-            raise ValueError("`concurrency` must be at least 1")
-        if not self.grace >= 0:
-            raise ValueError("`grace` must not be negative")
-        if not callable(self.handler):
-            raise TypeError("`handler` must be a function")
-        if inspect.iscoroutinefunction(self.on_error):
-            raise TypeError("`on_error` must not be a coroutine function")
-
-
 class AsyncWorker:
-    """Works on the jobs of a queue. `AsyncClient.worker` creates one, and it runs once."""
+    """Works on the jobs of a queue. A client's `worker` creates one, and it runs once."""
 
     def __init__(self, client: AsyncOperations, settings: Settings) -> None:
-        self._client, self._settings = client, settings
+        check_handler(settings.handler)
+        self._client = client
+        self._settings = settings
         self._outbox = Outbox(client._transport, client._headers, client._timeout)
-        self._threads = ThreadPoolExecutor(settings.concurrency, "quorate-handler")
+        self._threads = HandlerThreads()
         #: Whether each version of the machine that a job has had has the event "heartbeat".
         self._has_heartbeat: dict[int, bool] = {}
-        self._reading_version = asyncio.Lock()
-        self._jobs: set[asyncio.Task[None]] = set()
-        self._slot_freed = asyncio.Event()
-        self._is_polling = self._stop_requested = False
+        #: The one task that takes jobs.
+        self._taker = Tasks(self._on_end)
+        #: A task for each job in progress.
+        self._jobs = Tasks(self._on_end)
+        self._executions: set[Execution] = set()
+        self._slot_freed = Event()
+        self._has_run = False
+        self._stop_requested = False
+        self._grace_over = False
         self._failure: BaseException | None = None
-        self._loop: asyncio.AbstractEventLoop | None = None
 
     async def run(self) -> None:
         """Works until `stop` is called, and then until the jobs in progress have ended.
 
-        Cancelling it is like `stop` without a grace period. Outages do not end it.
+        Outages do not end it. If a blocking worker runs in the main thread, the first SIGINT or
+        SIGTERM calls `stop`, unless the program has its own handler for it; a second one has its
+        usual effect. With asyncio, cancelling `run` is like `stop` without a grace period.
 
         Raises:
             QuorateError: A permanent error, such as an unknown event or a revoked token.
         """
-        if self._loop:
+        if self._has_run:
             raise RuntimeError("a worker can run only once")
-        loop = asyncio.get_running_loop()
-        self._stopping: asyncio.Future[None] = loop.create_future()
-        self._grace_over: asyncio.Future[None] = loop.create_future()
-        self._loop = loop
-        if self._stop_requested:
-            return
-        taker = asyncio.create_task(self._take_jobs())
-        taker.add_done_callback(self._on_end)
-        grace = None
-        try:
-            await asyncio.wait([self._stopping])
-            grace = loop.call_later(self._settings.grace, _set, self._grace_over)
-            if self._is_polling:
-                await asyncio.wait([taker], timeout=_CLEANUP)
-            await cancel([taker])
-            while self._jobs and not self._grace_over.done():
-                await _first(*self._jobs, self._grace_over)
-            if self._jobs:
-                await asyncio.wait(self._jobs, timeout=self._client._timeout)
-        finally:
-            if grace:
-                grace.cancel()
-            await self._shut_down(taker)
+        self._has_run = True
+        with stop_on_signal(self.stop):
+            try:
+                self._taker.spawn(self._take_jobs)
+                await _wait_until(lambda: self._stop_requested)
+                await self._drain()
+            finally:
+                await self._shut_down()
         if self._failure:
             raise self._failure
 
@@ -143,26 +109,38 @@ class AsyncWorker:
         It may be called from any thread, and from a signal handler.
         """
         self._stop_requested = True
-        if self._loop:
-            with contextlib.suppress(RuntimeError):  # The loop is closed.
-                self._loop.call_soon_threadsafe(_set, self._stopping)
 
-    async def _shut_down(self, taker: asyncio.Task[None]) -> None:
+    async def _drain(self) -> None:
+        """Lets the last poll and the handlers end, and waits for the proposals about their jobs."""
+        poll_deadline = monotonic() + _CLEANUP
+
+        def is_idle() -> bool:
+            return (not self._taker or monotonic() > poll_deadline) and not self._jobs
+
+        await _wait_until(is_idle, self._settings.grace)
+        self._end_grace()
+        await _wait_until(is_idle, max(_CLEANUP, self._client._timeout))
+
+    def _end_grace(self) -> None:
+        self._grace_over = True
+        for execution in self._executions.copy():
+            if not execution.is_done():
+                execution.cancel()
+
+    async def _shut_down(self) -> None:
         self.stop()
-        _set(self._grace_over)
+        self._end_grace()
         try:
-            await cancel([taker])
-            if self._jobs:
-                await asyncio.wait(self._jobs, timeout=_CLEANUP)
+            await self._taker.cancel()
+            await _wait_until(lambda: not self._jobs, _CLEANUP)
         finally:
-            self._threads.shutdown(wait=False)
-            await cancel(self._jobs)
+            self._threads.close()
+            await self._jobs.cancel()
             await self._outbox.close()
 
-    def _on_end(self, task: asyncio.Task[None]) -> None:
-        self._jobs.discard(task)
+    def _on_end(self, error: BaseException | None) -> None:
         self._slot_freed.set()
-        if not task.cancelled() and (error := task.exception()):
+        if error:
             self._fail(error)
 
     def _fail(self, error: BaseException) -> None:
@@ -184,26 +162,27 @@ class AsyncWorker:
 
     # Taking jobs
 
-    async def _check(self) -> None:
+    def _check(self, chart: Chart) -> None:
         settings = self._settings
-        chart = await self._read_chart()
         chart.check_state(settings.state)
         chart.check_event(settings.start, settings.state)
         for event in (settings.done, settings.error, settings.release, settings.heartbeat or None):
             if event is not None:
                 chart.check_event(event)
 
-    async def _read_chart(self, version: int | None = None) -> Chart:
-        while True:
-            try:
-                machine = await self._client.get_machine(self._settings.machine, version=version)
-            except UnavailableError as error:
-                self._report("cannot read the definition", error)
-                await _pause()
-            else:
-                chart = Chart(machine)
-                self._has_heartbeat[machine["version"]] = "heartbeat" in chart.events()
-                return chart
+    async def _read_chart(self, version: int | None = None, timeout: float = math.inf) -> Chart:
+        client = self._client_with_timeout(min(timeout, self._client._timeout))
+        machine = await client.get_machine(self._settings.machine, version=version)
+        chart = Chart(machine)
+        self._has_heartbeat[machine["version"]] = "heartbeat" in chart.events()
+        return chart
+
+    def _client_with_timeout(self, timeout: float) -> AsyncOperations:
+        """A client for the worker's own reads, which must not be stale."""
+        client = copy.copy(self._client)
+        client._timeout = timeout
+        client._consistency = None
+        return client
 
     def _heartbeat(self, version: int) -> str | None:
         """The heartbeat event for the jobs of a version, as far as it is known."""
@@ -211,15 +190,26 @@ class AsyncWorker:
             return "heartbeat" if self._has_heartbeat.get(version) else None
         return self._settings.heartbeat or None
 
+    def _is_heartbeat_unknown(self, version: int) -> bool:
+        return self._settings.heartbeat is None and version not in self._has_heartbeat
+
     async def _take_jobs(self) -> None:
-        await self._check()
-        client, settings = self._client, self._settings
-        poll, size = None, 0
         while not self._stop_requested:
+            try:
+                self._check(await self._read_chart())
+                break
+            except UnavailableError as error:
+                self._report("cannot read the definition", error)
+                await _pause()
+        client = self._client
+        settings = self._settings
+        poll = None
+        size = 0
+        while not self._stop_requested:
+            self._slot_freed.clear()
             free = min(settings.concurrency - len(self._jobs), _MAX_TAKE)
-            if free == 0:
-                self._slot_freed.clear()
-                await self._slot_freed.wait()
+            if free <= 0:
+                await self._slot_freed.wait(_TICK)
                 continue
             # A request without a response may have taken jobs, which only its retry gets.
             if poll is None or (size != free and poll.unanswered_since is None):
@@ -227,11 +217,10 @@ class AsyncWorker:
                 body = present(state=settings.state, event=settings.start, where=settings.where)
                 body["max"] = size
                 poll = Poll(client._transport, settings.machine, body, client._headers)
-            self._is_polling, sent = True, poll.unanswered_since or monotonic()
+            sent = poll.unanswered_since or monotonic()
             try:
                 jobs = await poll.next(_POLL, client._timeout)
             except QuorateError as error:
-                self._is_polling = False
                 if not isinstance(error, UnavailableError):
                     if error.code not in _PASSING:
                         raise
@@ -239,54 +228,39 @@ class AsyncWorker:
                 self._report("cannot take jobs", error)
                 await _pause()
                 continue
-            self._is_polling = False
             for taken in jobs:
                 poll = None
                 lease = Lease(taken, settings.state, max(0, monotonic() - sent - _POLL))
-                task = asyncio.create_task(self._process(taken, lease))
-                self._jobs.add(task)
-                task.add_done_callback(self._on_end)
+                self._jobs.spawn(self._process, taken, lease)
 
     # One job
 
     async def _process(self, taken: types.Taken, lease: Lease) -> None:
         job = Job(taken["id"], taken["context"], taken["lease"])
-        release, version = self._settings.release, taken["version"]
+        release = self._settings.release
         # The process may have been paused. If the read fails, the server still fences the result.
         if lease.is_stale and not lease.survives(await self._changes(taken) or []):
             self._report("the handler is not started", _lease_lost("the lease has ended"), job)
             return
-        if self._grace_over.done() or (self._stop_requested and release):
+        if self._grace_over or (self._stop_requested and release):
             await self._propose(job, lease, release)
             return
-        handler = asyncio.create_task(invoke(self._settings.handler, job, self._threads))
-        heartbeats = []
-        may_beat = self._settings.heartbeat is None and version not in self._has_heartbeat
-        if (may_beat or self._heartbeat(version)) and lease.seconds < math.inf:
-            heartbeats.append(asyncio.create_task(self._send_heartbeats(job, lease, version)))
-        ends: list[asyncio.Future[Any]] = [handler, self._grace_over, *heartbeats]
+        execution = Execution(self._settings.handler, job, self._threads)
+        self._executions.add(execution)
         try:
-            while not any(end.done() for end in ends):
-                if lease.left() > 0:
-                    await _first(*ends, timeout=lease.left())
-                elif self._heartbeat(version) or not await self._confirm(taken, lease):
-                    break
-            lost = next((task.result() for task in heartbeats if task.done()), None)
-            # Without heartbeats, only the server knows whether a result is too late.
-            if not lost and lease.left() <= 0 and (self._heartbeat(version) or not handler.done()):
-                lost = _lease_lost("the lease has expired without a heartbeat")
-            if lost or not handler.done():
-                job.cancelled.set()
-                handler.cancel()
+            # Another thread may have ended the grace period just before the line above.
+            if self._grace_over:
+                execution.cancel()
+            lost = await self._keep_lease(job, execution, taken, lease)
         except BaseException:
-            job.cancelled.set()
-            handler.cancel()
+            execution.cancel()
             raise
         finally:
-            await cancel(heartbeats)
-        if not job.cancelled.is_set():
-            await self._finish(job, lease, handler.result())
+            self._executions.discard(execution)
+        if not lost and not job.cancelled.is_set():
+            await self._finish(job, lease, execution.result())
             return
+        execution.cancel()
         if lost:
             self._report("the handler is cancelled", lost, job)
         elif release:
@@ -295,8 +269,32 @@ class AsyncWorker:
             detail = "the worker has stopped, and the job stays where it is until its lease ends"
             stopped = problem("stopping", detail, "set `release` to return it at once")
             self._report("the handler is cancelled", stopped, job)
-        await _first(handler, self._grace_over)
-        await _first(handler, timeout=_CLEANUP)
+        # The job keeps its slot for as long as its handler runs.
+        await _wait_until(lambda: execution.is_done() or self._grace_over)
+        await _wait_until(execution.is_done, _CLEANUP)
+
+    async def _keep_lease(
+        self, job: Job, execution: Execution, taken: types.Taken, lease: Lease
+    ) -> QuorateError | None:
+        """Waits until the handler ends or is cancelled, or returns why the lease is lost."""
+        version = taken["version"]
+        expired = _lease_lost("the lease has expired without a heartbeat")
+        while True:
+            may_beat = self._heartbeat(version) or self._is_heartbeat_unknown(version)
+            due = lease.heartbeat_due if may_beat else math.inf
+            await execution.wait(min(due - monotonic(), lease.left()))
+            if job.cancelled.is_set():
+                return None
+            if lease.left() <= 0 and self._heartbeat(version):
+                return expired
+            # Without heartbeats, only the server knows whether a result is too late.
+            if execution.is_done():
+                return None
+            if lease.left() <= 0:
+                if not await self._confirm(taken, lease) and not execution.is_done():
+                    return expired
+            elif monotonic() >= due and (lost := await self._send_heartbeat(job, lease, version)):
+                return lost
 
     async def _confirm(self, taken: types.Taken, lease: Lease) -> bool:
         """Extends the lease if the job has moved on, so that the first timeout may be gone."""
@@ -310,45 +308,34 @@ class AsyncWorker:
     async def _changes(self, taken: types.Taken) -> list[types.HistoryRecord] | None:
         """The changes of a job since its take, or `None` if they cannot be read in time."""
         # An instance does not show its lease, and looks the same after another worker's take.
-        client = copy.copy(self._client)
-        client._consistency = None
+        client = self._client_with_timeout(_CONFIRM)
         start = taken["revision"] + 1
-
-        async def read() -> list[types.HistoryRecord]:
-            records = client.history(self._settings.machine, taken["id"], from_revision=start)
-            return [record async for record in records if record["outcome"] != "rejected"]
-
-        reading = asyncio.create_task(read())
+        records = client.history(self._settings.machine, taken["id"], from_revision=start)
         try:
-            await _first(reading, timeout=_CONFIRM)
-            return reading.result() if reading.done() else None
+            return [record async for record in records if record["outcome"] != "rejected"]
         except QuorateError:
             return None
-        finally:
-            await cancel([reading])
 
-    async def _send_heartbeats(self, job: Job, lease: Lease, version: int) -> QuorateError:
-        """Returns once the server says that the lease has ended."""
-        while True:
-            await asyncio.sleep(lease.heartbeat_due - monotonic())
-            lease.heartbeat_due = monotonic() + lease.seconds / 3
+    async def _send_heartbeat(self, job: Job, lease: Lease, version: int) -> QuorateError | None:
+        """Renews the lease. Returns an error if the server says that it has ended."""
+        lease.heartbeat_due = monotonic() + lease.seconds / 3
+        if self._is_heartbeat_unknown(version):
             try:
-                async with self._reading_version:
-                    if self._settings.heartbeat is None and version not in self._has_heartbeat:
-                        await self._read_chart(version)
+                await self._read_chart(version, lease.left())
             except QuorateError as failure:
                 self._report("cannot read the definition", failure, job)
-            if not (event := self._heartbeat(version)):
-                continue
-            sent = monotonic()
-            result = await self._deliver(job, self._line(job, event))
-            if result["outcome"] == "committed":
-                lease.renewed = sent
-            elif is_failure(result):
-                error = error_of(result)
-                if isinstance(error, LeaseLostError | NotFoundError):
-                    return error
-                self._report("the heartbeat failed", error, job)
+        if not (event := self._heartbeat(version)):
+            return None
+        sent = monotonic()
+        result = await self._deliver(job, self._line(job, event), lease.left())
+        if result["outcome"] == "committed":
+            lease.renewed = sent
+        elif is_failure(result):
+            error = error_of(result)
+            if isinstance(error, LeaseLostError | NotFoundError):
+                return error
+            self._report("the heartbeat failed", error, job)
+        return None
 
     async def _finish(self, job: Job, lease: Lease, result: object) -> None:
         if isinstance(result, BaseException):
@@ -383,16 +370,7 @@ class AsyncWorker:
         """Proposes the event, if there is one, for as long as the lease may last."""
         if event is None:
             return None
-        delivery = asyncio.create_task(self._deliver(job, self._line(job, event, data)))
-        try:
-            await _first(delivery, timeout=lease.seconds)
-            if delivery.done():
-                result = delivery.result()
-            else:
-                detail = "the lease ended before any node responded"
-                result = {"code": "no_response", "detail": detail, "applied": "unknown"}
-        finally:
-            await cancel([delivery])
+        result = await self._deliver(job, self._line(job, event, data), lease.seconds)
         if not is_failure(result):
             return None
         error = error_of(result)
@@ -404,16 +382,19 @@ class AsyncWorker:
         machine, expect = self._settings.machine, {"lease": job.lease}
         return Line(present(machine=machine, id=job.id, event=event, data=data, expect=expect))
 
-    async def _deliver(self, job: Job, line: Line) -> Any:
-        """Sends a line until it has a final result."""
-        while is_failure(result := await self._outbox.send(line)):
+    async def _deliver(self, job: Job, line: Line, timeout: float) -> Any:
+        """Sends a line until it has a final result, or the time is up."""
+        deadline = monotonic() + timeout
+        while is_failure(result := await self._outbox.send(line, deadline - monotonic())):
             error = error_of(result)
             if isinstance(error, UnauthenticatedError | ForbiddenError):
                 self._fail(error)
             if not isinstance(error, UnavailableError) and error.code != "invalid_response":
                 break
+            await _pause(deadline - monotonic())
+            if monotonic() >= deadline:
+                break
             self._report("a proposal will be retried", error, job)
-            await _pause()
         return result
 
 
@@ -438,15 +419,11 @@ def _message(error: BaseException) -> str:
     return (text or type(error).__name__).encode(errors="replace").decode()
 
 
-def _set(future: asyncio.Future[None]) -> None:
-    if not future.done():
-        future.set_result(None)
+async def _wait_until(condition: Callable[[], object], timeout: float = math.inf) -> None:
+    deadline = monotonic() + timeout
+    while not condition() and monotonic() < deadline:
+        await sleep(_TICK)
 
 
-async def _first(*futures: asyncio.Future[Any], timeout: float = math.inf) -> None:
-    limit = None if timeout == math.inf else timeout
-    await asyncio.wait(futures, timeout=limit, return_when=asyncio.FIRST_COMPLETED)
-
-
-async def _pause() -> None:
-    await asyncio.sleep(random.uniform(0.25, 1))
+async def _pause(limit: float = math.inf) -> None:
+    await sleep(min(random.uniform(0.25, 1), limit))

@@ -1,0 +1,43 @@
+"""The threads in which plain handlers run."""
+
+import queue
+import threading
+from collections.abc import Callable
+from typing import TypeAlias
+
+#: A function, and the callback that gets what it returns or raises.
+_Work: TypeAlias = tuple[Callable[[], object], Callable[[object], object]]
+
+
+class HandlerThreads:
+    """A pool that grows on demand. Reusing threads keeps a handler's database connections open.
+
+    `ThreadPoolExecutor` does not do, because it refuses work once the main thread has ended.
+    """
+
+    def __init__(self) -> None:
+        self._queue: queue.Queue[_Work | None] = queue.Queue()
+        self._idle = threading.Semaphore(0)
+
+    def submit(self, function: Callable[[], object], on_end: Callable[[object], object]) -> None:
+        """Calls `function` in a thread, and then `on_end` with what it has returned or raised."""
+        if not self._idle.acquire(blocking=False):
+            # A handler that ignores its cancellation must not keep the process from exiting.
+            threading.Thread(target=self._serve, name="quorate-handler", daemon=True).start()
+        self._queue.put((function, on_end))
+
+    def close(self) -> None:
+        """Ends each thread as soon as it is idle."""
+        self._queue.put(None)
+
+    def _serve(self) -> None:
+        while work := self._queue.get():
+            function, on_end = work
+            try:
+                result = function()
+            except BaseException as error:
+                result = error
+            self._idle.release()
+            on_end(result)
+        # Pass the end on to the next thread.
+        self._queue.put(None)

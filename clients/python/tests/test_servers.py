@@ -1,0 +1,102 @@
+"""The blocking client under application servers, which fork, start threads and patch sockets."""
+
+import contextlib
+import os
+import signal
+import socket
+import subprocess
+import sys
+import uuid
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+from support import ROOT, TIMEOUT, wait_until
+
+from quorate.testing import Server
+
+GUNICORN = "gunicorn django_site:wsgi --bind fd://{fd} --no-control-socket"
+UWSGI = "pyuwsgi --module django_site:wsgi --http-socket fd://{fd} --master --need-app"
+#: Each can serve two requests at a time.
+SERVERS = {
+    "gunicorn-sync-preload": f"{GUNICORN} --workers 2 --preload",
+    "gunicorn-gthread": f"{GUNICORN} --threads 2",
+    "gunicorn-gevent": f"{GUNICORN} --worker-class gevent",
+    # gevent patches the standard library only after the client has been imported and used.
+    "gunicorn-gevent-preload": f"{GUNICORN} --worker-class gevent --preload",
+    # uWSGI forks in C, without running Python's fork hooks.
+    "uwsgi-processes": f"{UWSGI} --processes 2",
+    "uwsgi-threads": f"{UWSGI} --threads 2",
+    "uvicorn": "uvicorn django_site:asgi --fd {fd} --lifespan off",
+}
+
+
+@pytest.fixture(scope="module")
+def tls_server() -> Iterator[Server]:
+    with Server(tls=True) as server:
+        yield server
+
+
+@contextlib.contextmanager
+def running(
+    command: str, server: Server, fds: Sequence[int] = (), **variables: str
+) -> Iterator["subprocess.Popen[bytes]"]:
+    """Runs a program of this environment in `apps`, and kills all of its processes at the end."""
+    program, *args = command.split()
+    environment = {
+        **os.environ,
+        "QUORATE_ENDPOINTS": server.endpoints,
+        "QUORATE_CERTS": str(server.certs or ""),
+        "QUORATE_TIMEOUT": f"{TIMEOUT}s",
+        **variables,
+    }
+    with subprocess.Popen(
+        [Path(sys.executable).with_name(program), *args],
+        cwd=ROOT / "tests/apps",
+        env=environment,
+        pass_fds=fds,
+        start_new_session=True,
+    ) as process:
+        try:
+            yield process
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+
+
+@pytest.mark.parametrize("name", SERVERS)
+def test_a_django_site_uses_the_client_and_its_database(tls_server: Server, name: str) -> None:
+    first = uuid.uuid4().hex
+    second = uuid.uuid4().hex
+    with tls_server.client() as client:
+        client.propose_all({"machine": "lifecycle", "id": id} for id in (first, second))
+
+        def meet(me: str, other: str) -> Any:
+            url = f"http://127.0.0.1:{port}/meet/{me}/{other}"
+            response = httpx.get(url, timeout=TIMEOUT, trust_env=False, verify=False)
+            return response.raise_for_status().json()
+
+        with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as threads:
+            port = listener.getsockname()[1]
+            fd = listener.fileno()
+            with running(SERVERS[name].format(fd=fd), tls_server, [fd]):
+                # Now requests fail at once if the server does not start.
+                listener.close()
+                waiting = threads.submit(meet, first, second)
+                wait_until(
+                    lambda: waiting.done() or client.get("lifecycle", first)["state"] == "Running"
+                )
+                responses = [meet(second, first), waiting.result()]
+    assert all(response["own_connection"] for response in responses)
+    # The ids come from the same source as the idempotency keys.
+    assert responses[0]["created"] != responses[1]["created"]
+
+
+def test_the_processes_of_a_celery_worker_use_the_client(server: Server, queue: str) -> None:
+    command = "celery --app celery_tasks worker --pool prefork --concurrency 2"
+    with server.client() as client, running(command, server, MACHINE=queue) as celery:
+        wait_until(lambda: celery.poll() is not None or client.count(queue)["total"] == 4)
+        assert celery.poll() is None

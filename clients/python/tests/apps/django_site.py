@@ -39,12 +39,14 @@ client.get_access()
 def meet(request, me, other):
     """Returns once another request has started `other`, so it must not block that request."""
     client.propose("lifecycle", me, "start")
+    # Later, a retry could hide that the first call has used the connection of another process.
+    own_connection = os.getpid() in connected
     client.wait("lifecycle", other, states=["Running"])
     # With --preload, Django would share its default connection between all greenlets.
     with connections.create_connection("default").cursor() as cursor:
         cursor.execute("select 1")
     created = client.create("lifecycle")
-    return JsonResponse({"created": created["id"], "own_connection": os.getpid() in connected})
+    return JsonResponse({"created": created["id"], "own_connection": own_connection})
 
 
 urlpatterns = [path("meet/<me>/<other>", meet)]

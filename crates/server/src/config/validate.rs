@@ -4,12 +4,12 @@ use std::fmt;
 use std::net::ToSocketAddrs;
 
 use quorate_api::access::check_principal;
-use reqwest::Url;
 use tracing_subscriber::filter::Targets;
 
 use super::identity::host_and_port;
 use super::reference::closest;
 use super::{ConfigError, InvalidSetting, ServerConfig};
+use crate::net::url::parse_http_url;
 
 #[derive(Default)]
 struct Errors(Vec<InvalidSetting>);
@@ -46,11 +46,8 @@ impl ServerConfig {
         self.validate_limits(&mut errors);
         errors.check("log.level", parse_log_filter(&self.log.level));
         if let Some(endpoint) = &self.traces.endpoint {
-            let is_http =
-                Url::parse(endpoint).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
-            let message =
-                format!("invalid URL `{endpoint}`; expected http://HOST:PORT or https://HOST:PORT");
-            errors.require(is_http, "traces.endpoint", message);
+            let url = parse_http_url(endpoint).map_err(|reason| format!("invalid URL: {reason}"));
+            errors.check("traces.endpoint", url);
         }
         ConfigError::unless_empty(errors.0)
     }

@@ -4,8 +4,10 @@
 //! - `connection`: the memory and the open requests of one connection
 //! - `connection_limit`: the number of connections, and which one to evict
 //! - `quota`: fair shares of limited resources
+//! - `url`: the URLs to which the server itself sends requests
 
 pub(crate) mod accept;
 pub(crate) mod connection;
 pub(crate) mod connection_limit;
 pub(crate) mod quota;
+pub(crate) mod url;

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use axum::http::Uri;
 use quorate_api::access::Role;
 use quorate_api::feed::Start;
 use quorate_api::problem::{HintCode, ProblemCode, WasApplied};
@@ -20,6 +19,7 @@ use super::{Page, Read, RequestContext, Service};
 use crate::error::{ApiError, Result};
 use crate::feed::{decode_event, has_lost_events, resolve, webhook_statuses};
 use crate::query;
+use crate::net::url::parse_http_url;
 
 impl Service {
     pub(crate) async fn list_webhooks(
@@ -272,21 +272,10 @@ fn explain_loss(error: ApiError, name: &str, from: Option<Start>) -> ApiError {
 }
 
 fn check_url(url: &str) -> Result<()> {
-    let invalid = |reason: &str| {
+    parse_http_url(url).map(drop).map_err(|reason| {
         ApiError::invalid_argument(
             format!("invalid URL: {reason}"),
             "use a URL such as https://example.com/events",
         )
-    };
-    let uri = url.parse::<Uri>().map_err(|error| invalid(&error.to_string()))?;
-    // Every operator can see the URL.
-    if uri.authority().is_some_and(|authority| authority.as_str().contains('@')) {
-        return Err(invalid("it must not contain a user name or password"));
-    }
-    if !matches!(uri.scheme_str(), Some("http" | "https")) || uri.host().is_none_or(str::is_empty) {
-        return Err(invalid("it must start with http:// or https:// and name a host"));
-    }
-    // `Uri` treats an invalid port as none, so events would go to the default port.
-    reqwest::Url::parse(url).map_err(|error| invalid(&error.to_string()))?;
-    Ok(())
+    })
 }

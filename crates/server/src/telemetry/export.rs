@@ -5,20 +5,27 @@
 
 use std::error::Error;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{LazyLock, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
+use axum::http::uri::Scheme;
+use hyper_rustls::{ConfigBuilderExt, HttpsConnectorBuilder};
 use opentelemetry::KeyValue;
 use opentelemetry::trace::TracerProvider;
+use opentelemetry_http::hyper::HyperClient;
 use opentelemetry_otlp::{WithExportConfig, WithHttpConfig};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::resource::{EnvResourceDetector, TelemetryResourceDetector};
 use opentelemetry_sdk::trace::{Sampler, SdkTracer, SdkTracerProvider, SpanData, SpanExporter};
 use prometheus_client::metrics::counter::Counter;
-use reqwest::{Certificate, Identity};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, RootCertStore};
+use tokio::runtime::{self, Runtime};
 
 use crate::config::ServerConfig;
+use crate::net::url::parse_http_url;
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
@@ -59,12 +66,9 @@ impl Export {
             )
             .into());
         }
-        // reqwest's blocking client must not be built on an async runtime's thread.
-        let exporter = std::thread::spawn(move || otlp_exporter(&url)).join();
-        let exporter = exporter.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
         let builder = SdkTracerProvider::builder()
             .with_resource(resource(config.node.id))
-            .with_batch_exporter(CountingExporter { exporter, is_failing: AtomicBool::new(false) });
+            .with_batch_exporter(Exporter::new(&url)?);
         let with_roots = |sampler| Sampler::ParentBased(Box::new(sampler));
         let (builder, samples_roots) = match config.traces.sample_one_in {
             0 if variable("OTEL_TRACES_SAMPLER").is_some() => (builder, true),
@@ -94,36 +98,46 @@ fn resource(node: u64) -> Resource {
 }
 
 fn otlp_exporter(url: &str) -> Result<opentelemetry_otlp::SpanExporter, BoxError> {
-    let scheme = reqwest::Url::parse(url).map(|url| url.scheme().to_owned()).unwrap_or_default();
-    if scheme != "http" && scheme != "https" {
-        return Err(format!("invalid OTLP endpoint `{url}`; expected an http or https URL").into());
-    }
-    // Fails only if the process already has a provider, which works as well.
-    #[expect(deprecated, reason = "ring is the provider that the rest of the workspace uses")]
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let uri = parse_http_url(url).map_err(|reason| format!("invalid OTLP endpoint: {reason}"))?;
+    let connector = HttpsConnectorBuilder::new()
+        .with_tls_config(tls_config(uri.scheme() == Some(&Scheme::HTTPS))?)
+        .https_or_http()
+        .enable_http1()
+        .build();
     let timeout_ms = exporter_variable("TIMEOUT").and_then(|(_, ms)| ms.parse().ok());
-    let mut client = reqwest::blocking::Client::builder()
-        .timeout(Duration::from_millis(timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS)));
-    if let Some(pem) = read_pem("CERTIFICATE")? {
-        client = client.tls_certs_only(Certificate::from_pem_bundle(&pem)?);
-    } else if scheme == "http" {
-        // Loading the system's CAs fails in a container that has none.
-        client = client.tls_certs_only([]);
-    }
-    match (read_pem("CLIENT_CERTIFICATE")?, read_pem("CLIENT_KEY")?) {
-        (Some(certificate), Some(key)) => {
-            client = client.identity(Identity::from_pem(&[certificate, key].join(&b'\n'))?);
-        }
-        (None, None) => {}
-        _ => {
-            return Err(
-                "set both OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE and OTEL_EXPORTER_OTLP_CLIENT_KEY"
-                    .into(),
-            );
-        }
-    }
+    let timeout = Duration::from_millis(timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS));
+    let client = HyperClient::new(connector, timeout, None);
     let builder = opentelemetry_otlp::SpanExporter::builder().with_http();
-    Ok(builder.with_http_client(client.build()?).with_endpoint(url).build()?)
+    Ok(builder.with_http_client(client).with_endpoint(url).build()?)
+}
+
+fn tls_config(is_https: bool) -> Result<ClientConfig, BoxError> {
+    #[expect(deprecated, reason = "ring is the provider that the rest of the workspace uses")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder =
+        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    let builder = match read_pem::<CertificateDer>("CERTIFICATE")? {
+        Some(certificates) => {
+            let mut roots = RootCertStore::empty();
+            for certificate in certificates {
+                roots.add(certificate)?;
+            }
+            builder.with_root_certificates(roots)
+        }
+        None if is_https => builder.with_native_roots()?,
+        // Loading the system's CAs fails in a container that has none.
+        None => builder.with_root_certificates(RootCertStore::empty()),
+    };
+    let chain = read_pem::<CertificateDer>("CLIENT_CERTIFICATE")?;
+    let key = read_pem::<PrivateKeyDer>("CLIENT_KEY")?.and_then(|keys| keys.into_iter().next());
+    match (chain, key) {
+        (Some(chain), Some(key)) => Ok(builder.with_client_auth_cert(chain, key)?),
+        (None, None) => Ok(builder.with_no_client_auth()),
+        _ => {
+            Err("set both OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE and OTEL_EXPORTER_OTLP_CLIENT_KEY"
+                .into())
+        }
+    }
 }
 
 /// The OpenTelemetry specification treats an empty variable as unset.
@@ -137,22 +151,46 @@ fn exporter_variable(suffix: &str) -> Option<(String, String)> {
     names.into_iter().find_map(|name| variable(&name).map(|value| (name, value)))
 }
 
-fn read_pem(suffix: &str) -> Result<Option<Vec<u8>>, BoxError> {
+/// Reads the certificates or the keys in the file that a variable names. There is at least one.
+fn read_pem<T: PemObject>(suffix: &str) -> Result<Option<Vec<T>>, BoxError> {
     let Some((name, path)) = exporter_variable(suffix) else { return Ok(None) };
-    Ok(Some(std::fs::read(&path).map_err(|error| format!("{name}: cannot read {path}: {error}"))?))
+    let items = T::pem_file_iter(&path)
+        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
+        .map_err(|error| format!("{name}: cannot read {path}: {error}"))?;
+    if items.is_empty() {
+        return Err(format!("{name}: {path} has no PEM section of the expected kind").into());
+    }
+    Ok(Some(items))
 }
 
-/// Counts the spans of failed exports, and logs when an outage begins and ends.
+/// Sends batches to the collector. Counts the spans of failed exports, and logs when an outage
+/// begins and ends.
 #[derive(Debug)]
-struct CountingExporter {
+struct Exporter {
     exporter: opentelemetry_otlp::SpanExporter,
+    /// The HTTP client needs a runtime, and the SDK's thread has none. The server's runtime would
+    /// not do, because the last spans are exported after the server has stopped.
+    runtime: Runtime,
     is_failing: AtomicBool,
 }
 
-impl SpanExporter for CountingExporter {
+impl Exporter {
+    fn new(url: &str) -> Result<Exporter, BoxError> {
+        let exporter = otlp_exporter(url)?;
+        // A worker thread notices when the collector closes a connection between two batches.
+        let runtime = runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .thread_name("trace-export")
+            .enable_all()
+            .build()?;
+        Ok(Exporter { exporter, runtime, is_failing: AtomicBool::new(false) })
+    }
+}
+
+impl SpanExporter for Exporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let len = batch.len() as u64;
-        let result = self.exporter.export(batch).await;
+        let result = self.runtime.block_on(self.exporter.export(batch));
         let was_failing = self.is_failing.swap(result.is_err(), Ordering::Relaxed);
         match result {
             Ok(()) if was_failing => tracing::info!("trace export has recovered"),

@@ -27,7 +27,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("bench", &["api", "client", "quorate", "tls"]),
     ("e2e", &["api", "client"]),
     ("examples", &["client", "quorate", "sim", "store"]),
-    ("xtask", &[]),
+    ("xtask", &["xtask-demo"]),
+    ("xtask-demo", &[]),
 ];
 
 /// Returns one message for each dependency that [`ALLOWED`] does not list.

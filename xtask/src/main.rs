@@ -1,14 +1,12 @@
 //! `cargo xtask`: the repository checks that no standard tool provides, and developer commands.
 
 mod compat;
-mod console;
 mod crate_graph;
 mod dist;
 mod package;
 mod references;
 mod site;
 
-use std::ffi::OsString;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -23,12 +21,6 @@ enum Task {
     Tidy,
     /// Build the web console, which the next build of the server embeds; needs Node.js
     Console,
-    /// Build the web console if Node.js is installed, and run `quorate dev --demo`
-    Demo {
-        /// More arguments for `quorate dev`
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        arguments: Vec<OsString>,
-    },
     /// Build the documentation site in target/site and check all links; needs mdbook and lychee
     Docs,
     /// The preprocessor of book.toml
@@ -63,8 +55,7 @@ fn main() -> Result<()> {
         Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask has no parent directory")?;
     match Task::parse() {
         Task::Tidy => tidy(root),
-        Task::Console => console::build(root),
-        Task::Demo { arguments } => console::demo(root, &arguments),
+        Task::Console => xtask_demo::build_console(root),
         Task::Dist(args) => dist::build(root, args),
         Task::Compat(task) => task.run(root),
         Task::Package { quick } => package::check(root, quick),

@@ -6,12 +6,13 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use cargo_metadata::{DependencyKind, MetadataCommand, Package};
+use xtask_demo::build_console;
 
-use crate::{console, run};
+use crate::run;
 
 /// Runs `cargo package`, which compiles each crate from its package unless `quick` is set.
 pub(crate) fn check(root: &Path, quick: bool) -> Result<()> {
-    console::build(root)?;
+    build_console(root)?;
     let metadata = MetadataCommand::new().current_dir(root).no_deps().exec()?;
     let published: Vec<_> =
         metadata.packages.iter().filter(|package| package.publish.is_none()).collect();

@@ -20,7 +20,7 @@ use cargo_metadata::{Message, MetadataCommand, Package};
 use clap::{Args, ValueEnum};
 use sha2::{Digest, Sha256};
 
-use crate::{cargo, console, output, run};
+use crate::{cargo, output, run};
 
 /// The crate of the `quorate` binary.
 const CLI: &str = "quorate-cli";
@@ -82,7 +82,7 @@ pub(crate) fn build(root: &Path, args: DistArgs) -> Result<()> {
         kinds.retain(|kind| *kind != Kind::Deb || Path::new("/etc/debian_version").exists());
     }
 
-    console::build(root)?;
+    xtask_demo::build_console(root)?;
     let work = tempfile::tempdir()?;
     let binary = work.path().join("quorate");
     let built = args.binary.map_or_else(|| compile(root, &args.profile), Ok)?;
@@ -100,7 +100,7 @@ pub(crate) fn build(root: &Path, args: DistArgs) -> Result<()> {
         "{}\n{}\nIn the web console:\n\n{}",
         licenses::notices(&metadata, &cli.id)?,
         "=".repeat(80),
-        console::notices(root)?
+        crate::references::read(&root.join(xtask_demo::EMBEDDED_CONSOLE).join("assets/licenses.txt"))?
     );
     let release = Release { root: root.to_owned(), cli, target, binary, notices };
 

@@ -1,64 +1,53 @@
-//! `cargo xtask console` builds the web console for the server to embed, and `cargo demo` also
-//! starts it.
+//! Builds the web console for the server to embed. `cargo demo` and `cargo xtask` both use this.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::fs;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use walkdir::WalkDir;
 
-use crate::{cargo, output, run};
-
-/// Where the build script of `quorate-server` looks for the console. It is inside the crate, so
-/// that `cargo package` includes it.
-const EMBEDDED: &str = "crates/server/console/dist";
+/// Where the build script of `quorate-server` looks for the console, relative to the root of the
+/// repository. It is inside the crate, so that `cargo package` includes it.
+pub const EMBEDDED_CONSOLE: &str = "crates/server/console/dist";
 /// The major and minor version that Vite needs.
 const MIN_NODE: [u32; 2] = [20, 19];
 
-/// Builds the console, and hands it to the next build of the server.
-pub(crate) fn build(root: &Path) -> Result<()> {
+/// Builds the console in the repository at `root`, and hands it to the next build of the server.
+///
+/// # Errors
+/// If Node.js is missing or too old, or if npm fails.
+pub fn build_console(root: &Path) -> Result<()> {
     check_node()?;
     let console = root.join("console");
-    let npm = |arguments: &[&str]| run(Command::new("npm").args(arguments).current_dir(&console));
     // npm writes the second file last, when it installs.
     let modified = |path| fs::metadata(console.join(path)).and_then(|it| it.modified()).ok();
     if modified("package-lock.json") > modified("node_modules/.package-lock.json") {
-        npm(&["ci", "--include=dev", "--ignore-scripts", "--no-audit", "--no-fund"])?;
+        npm(&console, &["ci", "--include=dev", "--ignore-scripts", "--no-audit", "--no-fund"])?;
     }
-    npm(&["run", "--silent", "build", "--", "--logLevel=warn"])?;
-    mirror(&console.join("dist"), &root.join(EMBEDDED))
+    npm(&console, &["run", "--silent", "build", "--", "--logLevel=warn"])?;
+    mirror(&console.join("dist"), &root.join(EMBEDDED_CONSOLE))
 }
 
-/// Builds the console if that is possible, and becomes `quorate dev --demo`, which therefore
-/// receives Ctrl-C itself.
-pub(crate) fn demo(root: &Path, arguments: &[OsString]) -> Result<()> {
-    eprintln!("Building the web console");
-    if let Err(error) = build(root) {
-        let has_old = root.join(EMBEDDED).exists();
-        let effect = if has_old { "with the console of an earlier build" } else { "without it" };
-        eprintln!("warning: cannot build the web console: {error:#}\nThe cluster starts {effect}.");
-    }
-    let mut cargo = cargo(&std::env::current_dir()?);
-    cargo.args(["run", "--locked", "--package", "quorate-cli", "--", "dev", "--demo"]);
-    Err(cargo.args(arguments).exec()).context("cannot run cargo")
-}
-
-/// Returns the licenses of the libraries in the console that [`build`] has built.
-pub(crate) fn notices(root: &Path) -> Result<String> {
-    crate::references::read(&root.join(EMBEDDED).join("assets/licenses.txt"))
+fn npm(directory: &Path, arguments: &[&str]) -> Result<()> {
+    let status = Command::new("npm").args(arguments).current_dir(directory).status();
+    let status = status.with_context(|| format!("`npm` does not run; {}", how_to_install()))?;
+    ensure!(status.success(), "`npm {}` failed: {status}", arguments.join(" "));
+    Ok(())
 }
 
 fn check_node() -> Result<()> {
+    let output = Command::new("node").arg("--version").output();
+    let output = output.with_context(|| format!("`node` does not run; {}", how_to_install()))?;
+    let version = String::from_utf8_lossy(&output.stdout);
+    ensure!(is_supported(&version), "Node.js {} is too old; {}", version.trim(), how_to_install());
+    Ok(())
+}
+
+fn how_to_install() -> String {
     let [major, minor] = MIN_NODE;
-    let needed = format!("install Node.js {major}.{minor} or newer with npm (https://nodejs.org)");
-    let version = output(Command::new("node").arg("--version"));
-    let version = version.ok().with_context(|| format!("`node` does not run; {needed}"))?;
-    ensure!(is_supported(&version), "Node.js {} is too old; {needed}", version.trim());
-    let npm = output(Command::new("npm").arg("--version"));
-    npm.map(drop).ok().with_context(|| format!("`npm` does not run; {needed}"))
+    format!("install Node.js {major}.{minor} or newer with npm (https://nodejs.org)")
 }
 
 fn is_supported(version: &str) -> bool {
@@ -85,7 +74,7 @@ fn mirror(from: &Path, to: &Path) -> Result<()> {
 
 fn read_tree(directory: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
     let mut files = BTreeMap::new();
-    for entry in ignore::WalkBuilder::new(directory).standard_filters(false).build() {
+    for entry in WalkDir::new(directory) {
         let path = entry?.into_path();
         if path.is_file() {
             files.insert(path.strip_prefix(directory)?.to_owned(), fs::read(&path)?);

@@ -24,12 +24,6 @@ fn generate_grpc(out: &Path) -> Result<(), Box<dyn Error>> {
     tonic_prost_build::configure()
         .build_transport(false)
         .btree_map(".")
-        .bytes(".")
-        // These may hold a secret.
-        .skip_debug(
-            ["WebhookRequest", "RotateRequest", "WebhookChanged"]
-                .map(|name| format!(".quorate.v1.{name}")),
-        )
         .compile_fds(compiler.file_descriptor_set())?;
     Ok(())
 }

@@ -3,7 +3,6 @@
 Usage: grpc_python.py crud|idle-watch ADDRESS
 """
 
-import json
 import os
 import sys
 import time
@@ -37,22 +36,13 @@ def crud():
     assert (rejected.outcome, rejected.code) == ("rejected", "no_transition"), rejected
     assert list(rejected.allowed) == ["start"], rejected
 
-    with open("backup", "wb") as file:
-        for chunk in stub.Backup(pb.Empty()):
-            file.write(chunk.data)
-
     stub.Delete(pb.DeleteRequest(machine="lifecycle", id="a", force=True, reason="test"))
     missing = error_of(stub.Get, pb.InstanceRequest(machine="lifecycle", id="a"))
     assert missing.code() == grpc.StatusCode.NOT_FOUND, missing
-
-    states = {"A": {"on": {"go": "Nowhere"}}}
-    definition = json.dumps({"format": 1, "machine": "m", "version": 1, "initial": "A", "states": states})
-    invalid = error_of(stub.Define, pb.DefineRequest(machine="m", definition=definition))
-    assert invalid.code() == grpc.StatusCode.INVALID_ARGUMENT, invalid
-    bad_request = error_details_pb2.BadRequest()
-    status = rpc_status.from_call(invalid)
-    assert status and any(detail.Unpack(bad_request) for detail in status.details), invalid
-    assert any("Nowhere" in error.description for error in bad_request.field_violations), bad_request
+    info = error_details_pb2.ErrorInfo()
+    status = rpc_status.from_call(missing)
+    assert status and any(detail.Unpack(info) for detail in status.details), missing
+    assert (info.reason, info.metadata["applied"]) == ("INSTANCE_NOT_FOUND", "no"), info
 
 
 def idle_watch():

@@ -1,4 +1,5 @@
-//! The gRPC interface, generated from `proto/quorate.proto` and served on the HTTP port.
+//! The gRPC interface, generated from `proto/quorate.proto` and served on the HTTP port. It has
+//! only the data calls; administration is HTTP only (ADR 68).
 //!
 //! - `api`: the methods of `quorate.v1.Quorate`
 //! - `convert`: conversions between protobuf messages and the types of `quorate-api`
@@ -9,7 +10,6 @@ mod api;
 mod convert;
 mod standard;
 mod status;
-mod webhooks;
 
 use std::convert::Infallible;
 use std::sync::LazyLock;

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use axum::http::HeaderMap;
 use bytes::Bytes;
 use hyper::body::Frame;
-use quorate_api::definition::DefinitionError;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
@@ -17,12 +16,6 @@ use crate::error::ApiError;
 // A status travels in the trailers, which clients often limit to 8 KiB. The message counts twice,
 // because the details repeat it, and the details grow by a third in base64.
 const MAX_MESSAGE_BYTES: usize = 700;
-const MAX_VIOLATIONS_BYTES: usize = 2_800;
-const MAX_VIOLATION_BYTES: usize = 300;
-/// An upper bound for the tags and lengths of one violation.
-const VIOLATION_OVERHEAD_BYTES: usize = 10;
-/// How many errors of a definition the message repeats, for clients that do not show details.
-const MAX_ERRORS_IN_MESSAGE: usize = 3;
 
 impl From<ApiError> for Status {
     fn from(error: ApiError) -> Status {
@@ -40,16 +33,11 @@ impl From<ApiError> for Status {
             400..=499 => Code::InvalidArgument,
             _ => Code::Internal,
         };
-        let errors = problem.errors.iter().take(MAX_ERRORS_IN_MESSAGE);
-        let errors: String =
-            errors.map(|error| format!("; {}: {}", error.path, error.message)).collect();
-        let message =
-            truncate(format!("{}{errors}; {}", problem.detail, problem.hint), MAX_MESSAGE_BYTES);
+        let message = truncate(format!("{}; {}", problem.detail, problem.hint), MAX_MESSAGE_BYTES);
 
         let (reason, applied) = (name_of(&problem.code), name_of(&problem.applied));
         let info = HashMap::from([("applied".to_owned(), applied.clone())]);
-        let mut details = ErrorDetails::with_error_info(reason.to_uppercase(), "quorate", info);
-        add_violations(&mut details, &problem.errors);
+        let details = ErrorDetails::with_error_info(reason.to_uppercase(), "quorate", info);
 
         let mut status = Status::with_error_details(code, message, details);
         for (name, value) in [("quorate-code", reason), ("quorate-applied", applied)] {
@@ -59,24 +47,6 @@ impl From<ApiError> for Status {
         }
         status.set_source(Arc::new(error));
         status
-    }
-}
-
-/// Adds as many errors of a definition as fit, and says how many did not.
-fn add_violations(details: &mut ErrorDetails, errors: &[DefinitionError]) {
-    let mut bytes = 0;
-    for (index, error) in errors.iter().enumerate() {
-        let hint = error.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
-        let description =
-            format!("line {}, column {}: {}{hint}", error.line, error.column, error.message);
-        let [field, description] =
-            [error.path.clone(), description].map(|text| truncate(text, MAX_VIOLATION_BYTES));
-        bytes += field.len() + description.len() + VIOLATION_OVERHEAD_BYTES;
-        if bytes > MAX_VIOLATIONS_BYTES {
-            details.add_bad_request_violation("", format!("{} more errors", errors.len() - index));
-            return;
-        }
-        details.add_bad_request_violation(field, description);
     }
 }
 

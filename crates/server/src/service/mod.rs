@@ -64,7 +64,7 @@ pub(crate) use self::machines::DiagramFormat;
 pub(crate) use self::read::{Consistency, Page, Read, now_ms};
 pub(crate) use self::take::TakeOptions;
 pub(crate) use self::wait::WaitOptions;
-pub(crate) use self::watch::{WatchItem, parse_start};
+pub(crate) use self::watch::WatchItem;
 use crate::auth::{AuditLog, Authenticator};
 use crate::config::{LimitSettings, MemberSettings, ServerConfig, TimeoutSettings};
 use crate::error::Result;

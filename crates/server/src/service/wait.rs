@@ -15,7 +15,8 @@ use quorate_machine::{FeedEvent, QueryError, View, is_within_path};
 use tokio::time::{Instant, timeout_at};
 
 use super::context::{MAX_TIMEOUT, parse_duration};
-use super::{RequestContext, Service, parse_start};
+use super::watch::parse_start;
+use super::{RequestContext, Service};
 use crate::error::{ApiError, Result};
 use crate::{feed, query};
 

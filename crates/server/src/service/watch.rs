@@ -121,7 +121,7 @@ impl Watcher {
     }
 }
 
-pub(crate) fn parse_start(text: &str) -> Result<Start> {
+pub(super) fn parse_start(text: &str) -> Result<Start> {
     text.parse().map_err(|error| {
         ApiError::invalid_argument(
             format!("invalid `from`: {error}"),

@@ -1,4 +1,4 @@
-//! Each operation requires its role, on both interfaces.
+//! Each operation requires its role, on every interface that offers it.
 
 use std::cell::Cell;
 
@@ -23,20 +23,20 @@ const OPERATIONS: &str = r#"
     reader   GET    /                                               -
     reader   GET    /openapi.json                                   -
     reader   GET    /metrics                                        -
-    reader   GET    /v1/access                                      GetAccess
-    reader   GET    /v1/cluster                                     GetCluster
-    reader   GET    /v1/cluster/elections                           ListElections
-    reader   GET    /v1/cluster/metrics                             GetRecentMetrics
-    reader   GET    /v1/cluster/findings                            ListFindings
-    reader   GET    /v1/storage                                     GetStorage
+    reader   GET    /v1/access                                      -
+    reader   GET    /v1/cluster                                     -
+    reader   GET    /v1/cluster/elections                           -
+    reader   GET    /v1/cluster/metrics                             -
+    reader   GET    /v1/cluster/findings                            -
+    reader   GET    /v1/storage                                     -
     reader   GET    /v1/events                                      ListEvents
     reader   GET    /v1/watch                                       Watch
-    reader   GET    /v1/machines                                    ListMachines
-    reader   GET    /v1/machines/{machine}                          GetMachine
+    reader   GET    /v1/machines                                    -
+    reader   GET    /v1/machines/{machine}                          -
     reader   GET    /v1/machines/{machine}/diagram                  -
-    reader   POST   /v1/machines/{machine}/simulate                 Simulate           {}
-    reader   GET    /v1/machines/{machine}/statistics               GetStatistics
-    reader   GET    /v1/machines/{machine}/migration                PlanMigration
+    reader   POST   /v1/machines/{machine}/simulate                 -                  {}
+    reader   GET    /v1/machines/{machine}/statistics               -
+    reader   GET    /v1/machines/{machine}/migration                -
     reader   GET    /v1/machines/{machine}/count                    Count
     reader   GET    /v1/machines/{machine}/histories                ListHistories
     reader   GET    /v1/machines/{machine}/instances                List
@@ -52,29 +52,29 @@ const OPERATIONS: &str = r#"
     proposer POST   /v1/proposals                                   ProposeAll
     proposer POST   /v1/transactions                                Transact           {"steps":[]}
     proposer POST   /v1/sessions                                    OpenSession        {"id":""}
-    definer  PUT    /v1/machines/{machine}                          Define
-    definer  DELETE /v1/machines/{machine}                          DeleteMachine
-    definer  POST   /v1/machines/{machine}/migration                Migrate
-    operator GET    /v1/backup                                      Backup
-    operator GET    /v1/config                                      GetConfig
-    operator PUT    /v1/log-level                                   SetLogLevel        {"level":"info"}
-    operator PUT    /v1/storage                                     SetStorage         {}
-    operator POST   /v1/cluster/transfer                            TransferLeadership
-    operator POST   /v1/cluster/members                             AddMember          {"peer":""}
-    operator POST   /v1/cluster/members/{node}/promote              PromoteMember
-    operator DELETE /v1/cluster/members/{node}                      RemoveMember
-    operator GET    /v1/principals                                  ListPrincipals
-    operator PUT    /v1/principals/{name}                           AddPrincipal       {"roles":[""]}
-    operator DELETE /v1/principals/{name}                           RevokePrincipal
-    operator PUT    /v1/principals/{name}/key                       AddKey             {"public_key":""}
-    operator DELETE /v1/principals/{name}/key                       RevokeKey
-    operator GET    /v1/webhooks                                    ListWebhooks
-    operator PUT    /v1/webhooks/{name}                             SetWebhook         {"url":""}
-    operator POST   /v1/webhooks/{name}/rotate                      RotateWebhookSecret {}
-    operator GET    /v1/webhooks/{name}/parked                      ListParked
-    operator POST   /v1/webhooks/{name}/parked/redeliver            RedeliverParked    {}
-    operator POST   /v1/webhooks/{name}/parked/discard              DiscardParked      {}
-    operator DELETE /v1/webhooks/{name}                             DeleteWebhook"#;
+    definer  PUT    /v1/machines/{machine}                          -
+    definer  DELETE /v1/machines/{machine}                          -
+    definer  POST   /v1/machines/{machine}/migration                -
+    operator GET    /v1/backup                                      -
+    operator GET    /v1/config                                      -
+    operator PUT    /v1/log-level                                   -                  {"level":"info"}
+    operator PUT    /v1/storage                                     -                  {}
+    operator POST   /v1/cluster/transfer                            -
+    operator POST   /v1/cluster/members                             -                  {"peer":""}
+    operator POST   /v1/cluster/members/{node}/promote              -
+    operator DELETE /v1/cluster/members/{node}                      -
+    operator GET    /v1/principals                                  -
+    operator PUT    /v1/principals/{name}                           -                  {"roles":[""]}
+    operator DELETE /v1/principals/{name}                           -
+    operator PUT    /v1/principals/{name}/key                       -                  {"public_key":""}
+    operator DELETE /v1/principals/{name}/key                       -
+    operator GET    /v1/webhooks                                    -
+    operator PUT    /v1/webhooks/{name}                             -                  {"url":""}
+    operator POST   /v1/webhooks/{name}/rotate                      -                  {}
+    operator GET    /v1/webhooks/{name}/parked                      -
+    operator POST   /v1/webhooks/{name}/parked/redeliver            -                  {}
+    operator POST   /v1/webhooks/{name}/parked/discard              -                  {}
+    operator DELETE /v1/webhooks/{name}                             -"#;
 
 const GRANTS: [&str; 7] =
     ["support", "reader:do", "definer:do", "reader", "proposer", "definer", "operator"];

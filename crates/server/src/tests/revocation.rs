@@ -120,7 +120,7 @@ async fn a_body_that_arrives_after_the_revocation_is_refused() {
         ),
         send_while_revoked(
             "POST",
-            "/quorate.v1.Quorate/GetConfig",
+            "/quorate.v1.Quorate/Get",
             "application/grpc",
             &["\0\0\0\0\0"]
         ),

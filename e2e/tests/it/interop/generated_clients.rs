@@ -1,5 +1,5 @@
 //! Clients generated from `/openapi.json` and `quorate.proto` create an instance, get a rejection,
-//! take a backup and delete the instance.
+//! and delete the instance. The HTTP clients also take a backup.
 
 use std::path::Path;
 use std::process::Command;
@@ -63,7 +63,6 @@ fn openapi_typescript() {
 fn grpc_python() {
     let (cluster, dir) = (single_node(), grpc_project());
     run(python().arg(script("grpc_python.py")).args(["crud", cluster.api(0)]).current_dir(&dir));
-    check_backup(dir.path());
 }
 
 fn download_openapi(cluster: &Cluster, dir: &Path) {

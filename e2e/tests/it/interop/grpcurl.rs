@@ -23,16 +23,13 @@ fn the_health_check_works_through_reflection() {
 
 #[test]
 #[ignore = "needs grpcurl"]
-fn define_reports_the_errors_in_a_definition() {
+fn an_error_has_its_code_and_its_hint() {
     let cluster = single_node();
-    let states = json!({ "A": { "on": { "go": "Nowhere", "leave": "Elsewhere" } } });
-    let definition =
-        json!({ "format": 1, "machine": "m", "version": 1, "initial": "A", "states": states });
-    let request = json!({ "machine": "m", "definition": definition.to_string() }).to_string();
+    let request = json!({ "machine": "lifecycl", "id": "a" }).to_string();
     let (status, output) =
-        process::output(&mut grpcurl(&cluster, "quorate.v1.Quorate/Define", &request)).unwrap();
+        process::output(&mut grpcurl(&cluster, "quorate.v1.Quorate/Get", &request)).unwrap();
     assert!(!status.success(), "{output}");
-    for expected in ["InvalidArgument", "Nowhere", "Elsewhere"] {
+    for expected in ["NotFound", "did you mean"] {
         assert!(output.contains(expected), "{expected} is missing in {output}");
     }
 }

@@ -11,7 +11,7 @@ const HEALTH: &str = "/grpc.health.v1.Health/Check";
 const METHODS: [&str; 5] = [
     "/quorate.v1.Quorate/Get",
     "/quorate.v1.Quorate/Watch",
-    "/quorate.v1.Quorate/Backup",
+    "/quorate.v1.Quorate/Create",
     "/quorate.v1.Quorate/ProposeAll",
     REFLECTION,
 ];

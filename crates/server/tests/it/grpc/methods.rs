@@ -5,8 +5,8 @@ use std::time::Duration;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
+use quorate_server::proto as pb;
 use quorate_server::proto::quorate_client::QuorateClient;
-use quorate_server::proto::{self as pb, Empty};
 use serde_json::json;
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -16,7 +16,7 @@ use tonic_health::pb::health_client::HealthClient;
 use tonic_types::StatusExt;
 
 use crate::support::h2::{H2, REFLECTION, bounded};
-use crate::support::{Cluster, DEADLINE};
+use crate::support::{Cluster, DEADLINE, post};
 
 type Stub = QuorateClient<Client<HttpConnector, tonic::body::Body>>;
 
@@ -41,16 +41,15 @@ fn text(value: &str) -> Option<String> {
     Some(value.to_owned())
 }
 
-fn define(machine: &str, definition: &str) -> pb::DefineRequest {
-    pb::DefineRequest { machine: machine.into(), definition: definition.into(), timeout: None }
+/// Machines are defined over HTTP.
+async fn define(cluster: &Cluster, machine: &str, definition: &str) {
+    let request = post(&format!("/v1/machines/{machine}"), definition).method("PUT");
+    let (status, body) = cluster.check(request).await;
+    assert_eq!(status, 201, "{body}");
 }
 
 fn create(machine: &str, id: &str) -> pb::CreateRequest {
     pb::CreateRequest { machine: machine.into(), id: text(id), ..Default::default() }
-}
-
-fn machine(name: &str) -> pb::MachineRequest {
-    pb::MachineRequest { machine: name.into(), ..Default::default() }
 }
 
 fn line(machine: &str, id: &str, event: Option<&str>) -> pb::Line {
@@ -96,7 +95,7 @@ async fn imported_records_keep_their_original_times() {
 
 #[tokio::test]
 async fn every_type_reads_back_exactly() {
-    let (_cluster, mut stub) = start().await;
+    let (cluster, mut stub) = start().await;
     let fields = json!({
         "args": { "type": "json" },
         "at": { "type": "timestamp" },
@@ -104,7 +103,7 @@ async fn every_type_reads_back_exactly() {
         "rates": { "type": "map", "items": "double", "default": { "a": 0.5 } },
     });
     let definition = BILL.replace(r#"{"n":{"type":"int","default":0}}"#, &fields.to_string());
-    stub.define(define("bill", &definition)).await.unwrap();
+    define(&cluster, "bill", &definition).await;
     let given = r#"{"args": [18446744073709551615, -9223372036854775808, 1.50, {"b": null}],
         "at": "2030-01-31T09:00:00.000000001+01:00", "every": "15m",
         "rates": {"a": 0.30000000000000004, "b": 5e-324, "c": 1e20, "d": -0.0, "e": 3}}"#;
@@ -148,8 +147,8 @@ async fn every_type_reads_back_exactly() {
 async fn instances_list_their_timers_and_the_feed_names_the_one_that_fired() {
     const CHART: &str = r#"{"format":1,"machine":"chart","version":1,"initial":"P","after":{"2d":"P"},
         "states":{"P":{"initial":"A","states":{"A":{"after":{"0":"B"}},"B":{"after":{"1d":"A"}}}}}}"#;
-    let (_cluster, mut stub) = start().await;
-    stub.define(define("chart", CHART)).await.unwrap();
+    let (cluster, mut stub) = start().await;
+    define(&cluster, "chart", CHART).await;
     assert_eq!(stub.create(create("chart", "1")).await.unwrap().into_inner().state(), "P.A");
     let watch = pb::WatchRequest { from: text("oldest"), ..Default::default() };
     let mut feed = stub.watch(watch).await.unwrap().into_inner();
@@ -170,9 +169,8 @@ async fn instances_list_their_timers_and_the_feed_names_the_one_that_fired() {
 
 #[tokio::test]
 async fn instance_lifecycle() {
-    let (_cluster, mut stub) = start().await;
-    let defined = stub.define(define("bill", BILL)).await.unwrap().into_inner();
-    assert_eq!((defined.version, defined.created), (1, true));
+    let (cluster, mut stub) = start().await;
+    define(&cluster, "bill", BILL).await;
 
     // A double cannot hold this number.
     let context = r#"{"n":9007199254740993}"#;
@@ -251,23 +249,17 @@ async fn instance_lifecycle() {
 
     let delete =
         pb::DeleteRequest { machine: "bill".into(), id: "a/1".into(), ..Default::default() };
-    let statistics = stub.get_statistics(machine("bill")).await.unwrap().into_inner();
-    assert_eq!(statistics.edges.last().unwrap().triggers["pay"], 1);
     let invalid = pb::DeleteRequest { etag: Some("x".into()), ..delete.clone() };
     assert_eq!(stub.delete(invalid).await.unwrap_err().code(), tonic::Code::InvalidArgument);
     assert_eq!(stub.delete(delete).await.unwrap().into_inner().outcome(), "deleted");
-    assert_eq!(
-        stub.delete_machine(machine("bill")).await.unwrap().into_inner().outcome(),
-        "deleted"
-    );
 }
 
 #[tokio::test]
 async fn a_take_says_how_long_the_lease_lasts() {
-    let (_cluster, mut stub) = start().await;
+    let (cluster, mut stub) = start().await;
     let job = r#"{"format":1,"machine":"job","version":1,"initial":"Queued","states":{
         "Queued":{"on":{"start":"Running"}},"Running":{"timeout":"1m","onTimeout":"Queued"}}}"#;
-    stub.define(define("job", job)).await.unwrap();
+    define(&cluster, "job", job).await;
     let steps = vec![line("job", "a", None)];
     stub.transact(pb::Transaction { steps, timeout: None }).await.unwrap();
     let (machine, state, event) = ("job".into(), "Queued".into(), "start".into());
@@ -276,9 +268,9 @@ async fn a_take_says_how_long_the_lease_lasts() {
 }
 
 #[tokio::test]
-async fn transactions_takes_and_migrations() {
-    let (_cluster, mut stub) = start().await;
-    stub.define(define("bill", BILL)).await.unwrap();
+async fn transactions_and_takes() {
+    let (cluster, mut stub) = start().await;
+    define(&cluster, "bill", BILL).await;
     let transaction = |ids: [&str; 2]| pb::Transaction {
         steps: ids.map(|id| line("bill", id, None)).into(),
         timeout: None,
@@ -331,106 +323,21 @@ async fn transactions_takes_and_migrations() {
     }
     let swapped = stub.propose(expecting(etag, lease)).await;
     assert_eq!(swapped.unwrap_err().code(), Code::InvalidArgument);
-
-    stub.define(define("bill", &BILL.replace(r#""version":1"#, r#""version":2"#))).await.unwrap();
-    assert_eq!(
-        stub.get_machine(pb::MachineRequest { version: Some(1), ..machine("bill") })
-            .await
-            .unwrap()
-            .into_inner()
-            .version,
-        1
-    );
-    assert_eq!(
-        stub.list_machines(pb::PageRequest::default()).await.unwrap().into_inner().machines[0]
-            .versions,
-        [1, 2]
-    );
-    let planned: u64 = stub
-        .plan_migration(machine("bill"))
-        .await
-        .unwrap()
-        .into_inner()
-        .rows
-        .iter()
-        .map(|row| row.instances)
-        .sum();
-    assert!(planned > 0);
-    stub.migrate(pb::MachineRequest { version: Some(1), ..machine("bill") }).await.unwrap_err();
-    assert_eq!(stub.migrate(machine("bill")).await.unwrap().into_inner().moved, planned);
 }
 
 #[tokio::test]
-async fn operator_methods() {
-    let (cluster, mut stub) = start().await;
-    let status = stub.get_cluster(Empty {}).await.unwrap().into_inner();
-    assert_eq!((status.leader, status.members[0].role.as_str()), (Some(1), "leader"));
-    assert!(
-        stub.get_config(Empty {})
-            .await
-            .unwrap()
-            .into_inner()
-            .settings
-            .iter()
-            .any(|setting| setting.key == "node.id")
-    );
-    assert_eq!(stub.get_access(Empty {}).await.unwrap().into_inner().roles, ["operator"]);
-
-    let filter = Some(pb::Filter { machine: text("lifecycle"), ..Default::default() });
-    let change = pb::StorageRequest {
-        quota_bytes: Some(1 << 40),
-        feed_max_bytes: Some(1 << 30),
-        ..Default::default()
-    };
-    let storage = stub.set_storage(change).await.unwrap().into_inner();
-    let settings = pb::storage::Settings {
-        quota_bytes: 1 << 40,
-        feed_max_age_ms: 604_800_000,
-        feed_max_bytes: 1 << 30,
-    };
-    assert_eq!(storage.settings, Some(settings));
-    assert_eq!(stub.get_storage(Empty {}).await.unwrap().into_inner(), storage);
-
-    let webhook = pb::WebhookRequest {
-        name: "h".into(),
-        url: "http://127.0.0.1:9/".into(),
-        filter: filter.clone(),
-        paused: Some(true),
-        ..Default::default()
-    };
-    stub.set_webhook(webhook).await.unwrap();
-    let listed = stub.list_webhooks(Empty {}).await.unwrap().into_inner().webhooks.remove(0);
-    assert_eq!((listed.state.as_str(), listed.filter), ("paused", filter));
-
-    let (mut chunks, mut backup) = (stub.backup(Empty {}).await.unwrap().into_inner(), Vec::new());
-    while let Some(chunk) = chunks.message().await.unwrap() {
-        backup.extend(chunk.data);
+async fn a_write_in_a_session_is_applied_once() {
+    let (_cluster, mut stub) = start().await;
+    let id = "6f1e8a60c2f94d0fb7a1d50ee4c1c9aa";
+    let session = stub.open_session(pb::Session { id: id.into() }).await.unwrap();
+    assert_eq!(session.get_ref().id, id);
+    for _ in 0..2 {
+        let mut request = tonic::Request::new(create("lifecycle", "a"));
+        request.metadata_mut().insert("quorate-request", format!("{id}:1").parse().unwrap());
+        assert_eq!(stub.create(request).await.unwrap().get_ref().outcome(), "created");
     }
-    let over_http =
-        crate::support::send(cluster.address(), crate::support::get("/v1/backup")).await;
-    assert!(
-        over_http.status == 429 || over_http.body[..8] == backup[..8],
-        "both have the same magic number"
-    );
-    assert!(backup.windows(11).any(|bytes| bytes == b"127.0.0.1:9"), "the backup has the webhook");
-
-    let learner = pb::AddMemberRequest {
-        peer: "127.0.0.1:9".into(),
-        voter: Some(false),
-        ..Default::default()
-    };
-    assert_eq!(stub.add_member(learner).await.unwrap().into_inner().id, 2);
-    assert_eq!(
-        stub.remove_member(pb::MemberRequest { node: 2, timeout: None })
-            .await
-            .unwrap()
-            .into_inner()
-            .id,
-        2
-    );
 }
 
-/// Regression test: a rejected `Migrate` returned OK with an empty message.
 #[tokio::test]
 async fn no_method_hides_a_rejection() {
     let (_cluster, mut stub) = start().await;
@@ -454,16 +361,12 @@ async fn no_method_hides_a_rejection() {
         })
         .await,
         stub.delete(pb::DeleteRequest { machine: name(), id: id(), ..Default::default() }).await,
-        stub.delete_machine(machine(&name())).await,
     ];
     for outcome in outcomes.map(|response| response.unwrap().into_inner()) {
         assert_eq!((outcome.outcome(), outcome.code()), ("rejected", "machine_not_found"));
         assert!(outcome.detail().contains(r#"did you mean "lifecycle"?"#), "{outcome:?}");
     }
     let statuses = [
-        stub.migrate(machine(&name())).await.unwrap_err(),
-        stub.plan_migration(machine(&name())).await.unwrap_err(),
-        stub.get_machine(machine(&name())).await.unwrap_err(),
         stub.watch(pb::WatchRequest { machine: Some(name()), ..Default::default() })
             .await
             .unwrap_err(),
@@ -488,36 +391,6 @@ async fn no_method_hides_a_rejection() {
             .unwrap_err();
         assert_eq!(code_of(&status), (Code::InvalidArgument, "invalid_argument"), "{context}");
     }
-}
-
-/// Regression test: the status had no structured errors, and no line, column or hint.
-#[tokio::test]
-async fn define_delivers_the_errors_of_a_definition() {
-    let (_cluster, mut stub) = start().await;
-    let status = stub
-        .define(define("bill", &BILL.replace(r#""pay":"Paid""#, r#""pay":"Payd""#)))
-        .await
-        .unwrap_err();
-    assert_eq!(code_of(&status), (Code::InvalidArgument, "invalid_definition"));
-    assert!(status.message().contains("states.New.on.pay: unknown target"), "{status}");
-    let violation = status.get_details_bad_request().unwrap().field_violations.remove(0);
-    assert_eq!(violation.field, "states.New.on.pay");
-    assert!(
-        violation.description.starts_with("line 2, column ")
-            && violation.description.contains("did you mean"),
-        "{violation:?}"
-    );
-
-    // These do not all fit into the client's limit for metadata.
-    let events: serde_json::Map<_, _> =
-        (0..90).map(|number| (format!("event{number}"), "ü".repeat(60).into())).collect();
-    let definition = json!({ "format": 1, "machine": "m", "version": 1, "initial": "A", "states": { "A": { "on": events } } });
-    let status = stub.define(define("m", &definition.to_string())).await.unwrap_err();
-    let mut violations =
-        status.get_details_bad_request().unwrap_or_else(|| panic!("{status:?}")).field_violations;
-    let last = violations.pop().unwrap();
-    assert!(violations.len() >= 5);
-    assert_eq!(last.description, format!("{} more errors", 90 - violations.len()));
 }
 
 #[tokio::test]
@@ -632,8 +505,8 @@ async fn a_node_without_a_leader_is_not_serving() {
 
 #[tokio::test]
 async fn create_if_missing_bulk_and_wait() {
-    let (_cluster, mut stub) = start().await;
-    stub.define(define("bill", BILL)).await.unwrap();
+    let (cluster, mut stub) = start().await;
+    define(&cluster, "bill", BILL).await;
     let pay = pb::ProposeRequest {
         machine: "bill".into(),
         id: "1".into(),
@@ -673,31 +546,17 @@ async fn create_if_missing_bulk_and_wait() {
 }
 
 #[tokio::test]
-async fn prefixes_events_simulations_and_monitoring() {
-    let (cluster, mut stub) = start().await;
+async fn prefixes_and_recent_events() {
+    let (_cluster, mut stub) = start().await;
     for id in ["a", "b"] {
         stub.create(create("lifecycle", id)).await.unwrap();
     }
     let (machine, prefix) = ("lifecycle".to_owned(), text("b"));
-    let list = pb::ListRequest { machine: machine.clone(), prefix, ..Default::default() };
+    let list = pb::ListRequest { machine, prefix, ..Default::default() };
     assert_eq!(stub.list(list).await.unwrap().into_inner().instances[0].id, "b");
 
     let newest = pb::EventsRequest { limit: Some(1), ..Default::default() };
     let pb::RecentEvents { events, position } =
         stub.list_events(newest).await.unwrap().into_inner();
     assert_eq!((events.len(), events[0].id(), &events[0].position), (1, "b", &position));
-
-    let step = |event| pb::simulate_request::Step { event: text(event), ..Default::default() };
-    let steps = vec![step("start"), step("start")];
-    let request = pb::SimulateRequest { machine, steps, ..Default::default() };
-    let simulated = stub.simulate(request).await.unwrap().into_inner();
-    assert_eq!((&*simulated.instance.unwrap().state, simulated.records.len()), ("Running", 3));
-    assert_eq!(simulated.rejections[0].step, Some(1));
-
-    assert_eq!(stub.list_elections(Empty {}).await.unwrap().into_inner().elections[0].leader, 1);
-    let findings = stub.list_findings(Empty {}).await.unwrap().into_inner().findings;
-    assert!(findings.iter().all(|finding| finding.code == "slow_disk"), "{findings:?}");
-    let http = cluster.get_until("/v1/cluster/metrics", |_, it| it["samples"][0].is_object()).await;
-    let metrics = stub.get_recent_metrics(pb::MetricsRequest::default()).await.unwrap();
-    assert_eq!(metrics.into_inner().samples[0].time_ms, http["samples"][0]["time_ms"]);
 }

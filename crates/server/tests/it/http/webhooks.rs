@@ -9,8 +9,6 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use quorate_api::webhooks::Secret;
-use quorate_server::proto as pb;
-use quorate_server::proto::quorate_client::QuorateClient;
 use ring::hmac;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -290,42 +288,5 @@ async fn a_new_leader_continues_the_attempts_with_the_same_id() {
     assert!(after["attempts"].as_u64() >= before["attempts"].as_u64(), "{before} {after}");
     let attempts = receiver.attempts("poison", 3).await;
     assert!(attempts.iter().all(|it| it.header("webhook-id") == attempts[0].header("webhook-id")));
-    cluster.stop().await;
-}
-
-#[tokio::test]
-async fn grpc_manages_secrets_and_parked_events() {
-    let (cluster, receiver) = (Cluster::one().await, Receiver::start(500).await);
-    let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", cluster.address()));
-    let mut stub = QuorateClient::new(endpoint.unwrap().connect().await.unwrap());
-    let (name, secret) = (|| "h".to_owned(), Some(Secret::from([7; 32]).expose()));
-    let request = pb::WebhookRequest {
-        name: name(),
-        url: receiver.url.clone(),
-        max_attempts: Some(1),
-        secret: secret.clone(),
-        ..Default::default()
-    };
-    let created = stub.set_webhook(request.clone()).await.unwrap().into_inner();
-    assert_eq!(created.secret, secret);
-    assert!(!format!("{request:?} {created:?}").contains("whsec_"));
-    let rotation = pb::RotateRequest { name: name(), ..Default::default() };
-    let rotated = stub.rotate_webhook_secret(rotation).await.unwrap().into_inner();
-    assert!(rotated.secret.is_some() && rotated.secret != secret);
-
-    create(&cluster, "poison1").await;
-    create(&cluster, "poison2").await;
-    status_when(&cluster, |status| status["parked"] == 2).await;
-    let listed = stub.list_webhooks(pb::Empty {}).await.unwrap().into_inner().webhooks.remove(0);
-    assert_eq!((listed.parked, listed.max_attempts, listed.failures), (2, 1, 2));
-    let list = pb::ListParkedRequest { name: name(), limit: Some(1), cursor: None };
-    let first = stub.list_parked(list).await.unwrap().into_inner().parked.remove(0);
-    assert_eq!((first.attempts, first.event.unwrap().id.as_deref()), (1, Some("poison1")));
-    let one = pb::ParkedRequest { name: name(), id: Some(first.id), all: false };
-    assert_eq!(stub.discard_parked(one).await.unwrap().into_inner().events, 1);
-    receiver.respond_with(204);
-    let all = pb::ParkedRequest { name: name(), id: None, all: true };
-    assert_eq!(stub.redeliver_parked(all).await.unwrap().into_inner().events, 1);
-    assert_eq!(receiver.attempts("poison2", 2).await[1].status, 204);
     cluster.stop().await;
 }

@@ -183,9 +183,8 @@ async fn a_stalled_reader_gets_nothing_new_after_its_revocation() {
         assert_eq!(stream.status().await, 200);
     }
     write_much(&bob).await;
-    let mut backup = ann.call("/quorate.v1.Quorate/Backup", &[]);
+    let mut backup = ann.get("/v1/backup");
     assert_eq!(backup.status().await, 200);
-    stalled.push(("gRPC Backup", backup));
     assert_eq!(bob.get("/v1/backup").status().await, 429);
 
     secure.revoke("ann").await;

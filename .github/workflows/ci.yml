@@ -25,9 +25,6 @@ jobs:
       options: --privileged
     steps:
       - uses: actions/checkout@v4
-        with:
-          # The compatibility checks read the last release from the history.
-          fetch-depth: 0
       # In a container, the clone belongs to another user.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
@@ -58,6 +55,80 @@ jobs:
         with:
           node-version: 20
       - run: cargo xtask package
+
+  # Breaking changes since the latest release fail this job. Until there is a release, they are
+  # allowed, and the job only reports those of this change; see docs/compatibility.md.
+  breaking-changes:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - name: Choose the baseline
+        id: baseline
+        run: |
+          if tag=$(git describe --tags --abbrev=0 --match 'v[0-9]*' 2>/dev/null); then
+            printf 'rev=%s\nreleased=true\n' "$tag" >>"$GITHUB_OUTPUT"
+          else
+            # A pull request is checked out as a merge, whose first parent is the base branch.
+            printf 'rev=%s\nreleased=false\n' "$(git rev-parse HEAD^)" >>"$GITHUB_OUTPUT"
+          fi
+      - name: Rust crates
+        id: crates
+        continue-on-error: true
+        uses: obi1kenobi/cargo-semver-checks-action@v2
+        with:
+          package: quorate, quorate-client, quorate-sim, quorate-store
+          baseline-rev: ${{ steps.baseline.outputs.rev }}
+      - name: Rust API types
+        id: types
+        continue-on-error: true
+        uses: obi1kenobi/cargo-semver-checks-action@v2
+        with:
+          package: quorate-api
+          # With the internal feature `exhaustive`, every new field would be a breaking change.
+          feature-group: default-features
+          baseline-rev: ${{ steps.baseline.outputs.rev }}
+      - name: HTTP API
+        id: http
+        continue-on-error: true
+        uses: oasdiff/oasdiff-action/breaking@v0
+        with:
+          base: ${{ steps.baseline.outputs.rev }}:crates/server/openapi.json
+          revision: HEAD:crates/server/openapi.json
+          fail-on: ERR
+          # By default, the action uploads both documents to oasdiff.com.
+          review: false
+      - uses: bufbuild/buf-action@v1
+        with:
+          setup_only: true
+      - name: gRPC API
+        id: grpc
+        continue-on-error: true
+        env:
+          BASELINE: ${{ steps.baseline.outputs.rev }}
+        run: >
+          buf breaking crates/server/proto --error-format github-actions
+          --against ".git#ref=$BASELINE,subdir=crates/server/proto"
+      - name: Report
+        if: contains(steps.*.outcome, 'failure')
+        env:
+          BASELINE: ${{ steps.baseline.outputs.rev }}
+          RELEASED: ${{ steps.baseline.outputs.released }}
+        run: |
+          tee -a "$GITHUB_STEP_SUMMARY" <<EOF
+          | Interface | Comparison with $BASELINE |
+          |---|---|
+          | Rust crates | ${{ steps.crates.outcome }} |
+          | Rust API types | ${{ steps.types.outcome }} |
+          | HTTP API | ${{ steps.http.outcome }} |
+          | gRPC API | ${{ steps.grpc.outcome }} |
+          EOF
+          if [ "$RELEASED" = true ]; then
+            echo "::error::An interface is not compatible with $BASELINE."
+            exit 1
+          fi
+          echo "::warning::This change breaks an interface. List it in CHANGELOG.md."
 
   advisories:
     runs-on: ubuntu-24.04

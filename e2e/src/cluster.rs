@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
 
@@ -28,8 +28,6 @@ pub struct ClusterOptions {
     pub env: Vec<(String, String)>,
     /// Data directories for some nodes; the others get temporary directories.
     pub data_dirs: BTreeMap<usize, PathBuf>,
-    /// Binaries for some nodes; the others run this build.
-    pub programs: BTreeMap<usize, PathBuf>,
     /// Fake wall clocks for the nodes; `None` for the system clock.
     pub clocks: Option<Clocks>,
 }
@@ -45,7 +43,6 @@ impl Default for ClusterOptions {
             settings: SMALL_SEGMENTS,
             env: Vec::new(),
             data_dirs: BTreeMap::new(),
-            programs: BTreeMap::new(),
             clocks: None,
         }
     }
@@ -162,10 +159,7 @@ impl Cluster {
     pub fn start_node(&mut self, node: usize) -> Result<()> {
         ensure!(self.processes[node].is_none(), "node {} is already running", node + 1);
         let log = File::options().create(true).append(true).open(self.log_path(node))?;
-        let program = match self.options.programs.get(&node) {
-            Some(program) => program,
-            None => quorate()?,
-        };
+        let program = quorate()?;
         let mut command = match &self.net {
             Some(net) => net.command(node, program),
             None => Command::new(program),
@@ -183,11 +177,6 @@ impl Cluster {
             .spawn()?;
         self.processes[node] = Some(child);
         Ok(())
-    }
-
-    /// Sets the binary with which a node starts from now on.
-    pub fn set_program(&mut self, node: usize, program: &Path) {
-        self.options.programs.insert(node, program.to_owned());
     }
 
     /// Restarts a node with other settings, which replace [`ClusterOptions::settings`], and waits

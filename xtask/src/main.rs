@@ -1,6 +1,5 @@
 //! `cargo xtask`: the repository checks that no standard tool provides, and developer commands.
 
-mod compat;
 mod console;
 mod crate_graph;
 mod dist;
@@ -47,9 +46,6 @@ enum Task {
     },
     /// Build the archive, the Debian package, the wheels and the npm packages of a release
     Dist(dist::DistArgs),
-    /// Compare this version with the last release, or make it a release
-    #[command(subcommand)]
-    Compat(compat::Task),
     /// Package the published crates, and compile each from its package
     Package {
         /// Check the manifests and the embedded files, but compile nothing
@@ -66,7 +62,6 @@ fn main() -> Result<()> {
         Task::Console => console::build(root),
         Task::Demo { arguments } => console::demo(root, &arguments),
         Task::Dist(args) => dist::build(root, args),
-        Task::Compat(task) => task.run(root),
         Task::Package { quick } => package::check(root, quick),
         Task::Docs => site::build(root),
         Task::PreprocessDocs { question } if question.is_empty() => site::preprocess(root),

@@ -4690,7 +4690,7 @@ export interface components {
             /**
              * Format: int64
              * @description When counting began, in milliseconds since the Unix epoch: the first change to an instance
-             *     of the machine at feature level 2 or higher. Absent if there has been none.
+             *     of the machine. Absent if there has been none.
              */
             since_ms?: number | null;
             /**

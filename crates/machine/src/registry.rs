@@ -21,12 +21,9 @@ use crate::store::{Head, View, checkpoint, key};
 
 /// The highest feature level that this release of the registry supports.
 ///
-/// A release that adds a command or changes the effect of one must raise it, and must keep the old
-/// behavior while the cluster's level is lower.
-pub const MAX_FEATURE_LEVEL: u16 = FEATURE_LEVEL_2;
-
-/// Adds statistics, the `etag` of a deletion and the `version` of a migration.
-pub(crate) const FEATURE_LEVEL_2: u16 = 2;
+/// It stays 1 until the first release. After that, a release that adds a command or changes the
+/// effect of one must raise it, and must keep the old behavior while the cluster's level is lower.
+pub const MAX_FEATURE_LEVEL: u16 = 1;
 
 /// The replicated state: all machines and their instances, the change feed, principals and
 /// webhooks.

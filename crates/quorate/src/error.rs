@@ -52,7 +52,7 @@ pub enum StartError {
         source: io::Error,
     },
     /// The data directory is locked, read-only or damaged, belongs to another node or cluster, or
-    /// was written by a newer binary.
+    /// has another format version than this binary.
     #[error("cannot use the data directory {}: {source}{}", .directory.display(), start_hint(.source))]
     Data {
         /// The path of the data directory.

@@ -13,14 +13,16 @@
 //! unnoticed until that many bytes had arrived.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quorate_raft::types::FORMAT_VERSION;
 
 use crate::error::FrameError;
 
-/// The oldest version of the wire format that this build speaks.
-pub const MIN_WIRE_VERSION: u16 = 1;
+/// The oldest version of the wire format that this build speaks. Until the first release, it
+/// speaks only its own.
+pub const MIN_WIRE_VERSION: u16 = MAX_WIRE_VERSION;
 
 /// The newest version of the wire format that this build speaks.
-pub const MAX_WIRE_VERSION: u16 = 1;
+pub const MAX_WIRE_VERSION: u16 = FORMAT_VERSION as u16;
 
 /// The length of a frame's header in bytes.
 pub const FRAME_HEADER_BYTES: usize = 12;

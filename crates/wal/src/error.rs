@@ -61,6 +61,21 @@ pub enum LogError {
         /// The error of the state machine.
         source: io::Error,
     },
+    /// The file was written by an older version of Quorate, in a format that is no longer read.
+    /// Nothing was changed.
+    #[error(
+        "{file} was written by an older version of Quorate, in format version {found}; this binary needs version {min}. Nothing is \
+         damaged, and nothing was changed. Keep using the older version, or export the data with it and import it into a new cluster \
+         (see docs/compatibility.md)"
+    )]
+    OlderFormat {
+        /// The file's name within the data directory.
+        file: String,
+        /// The format version of the file.
+        found: u32,
+        /// The oldest format version that this binary can read.
+        min: u32,
+    },
     /// The file was written by a newer version of Quorate.
     #[error(
         "{file} has format version {found}, but this binary supports at most {max}; use a newer version"

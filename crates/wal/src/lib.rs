@@ -16,7 +16,7 @@
 //!
 //! A node starts in three steps:
 //!
-//! 1. [`DataDir::open`] locks the data directory.
+//! 1. [`DataDir::open`] checks the format version, and locks the data directory.
 //! 2. [`Identity::open_or_create`] checks which node owns it.
 //! 3. [`Log::open`] recovers the log; see [`Log`] for an example.
 //!
@@ -50,7 +50,7 @@ pub use error::LogError;
 pub use log::preallocate::PreallocatedSegment;
 pub use log::read::ReadPlan;
 pub use log::{Log, WriteRequest};
-pub use meta::data_dir::DataDir;
+pub use meta::data_dir::{DataDir, check_format};
 pub use meta::identity::{self, Identity, NodeRecord, Owner, PeerIdentity, owner_of};
 pub use meta::tombstone::Tombstone;
 pub use recovery::open::{LogOptions, StateStorage};

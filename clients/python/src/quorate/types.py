@@ -1442,7 +1442,7 @@ class Statistics(TypedDict):
     since_ms: NotRequired[int | None]
     """
     When counting began, in milliseconds since the Unix epoch: the first change to an instance
-    of the machine at feature level 2 or higher. Absent if there has been none.
+    of the machine. Absent if there has been none.
     """
     states: list[StateStatistics]
     """

@@ -17,7 +17,7 @@ pub struct Statistics {
     /// The server's time, in milliseconds since the Unix epoch.
     pub time_ms: u64,
     /// When counting began, in milliseconds since the Unix epoch: the first change to an instance
-    /// of the machine at feature level 2 or higher. Absent if there has been none.
+    /// of the machine. Absent if there has been none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since_ms: Option<u64>,
     /// The position in the feed at which the statistics were read. Absent if the cluster has

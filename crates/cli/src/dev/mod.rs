@@ -18,7 +18,7 @@ use quorate_client::{ClientConfig, ClientTls, Endpoint};
 use quorate_server::{CONSOLE_DIR_VARIABLE, ServerConfig};
 use quorate_tls::Holder;
 use quorate_tls::issue::CertificateAuthority;
-use quorate_wal::{DataDir, LogError, RealDisk};
+use quorate_wal::{DataDir, LogError, RealDisk, check_format};
 use serde::Serialize;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
@@ -165,7 +165,7 @@ async fn serve_console(cluster: &mut Cluster) -> Result<(), CliError> {
 }
 
 /// Checks that `quorate dev` can use the data directory. Fails if it belongs to a `quorate server`,
-/// or to a `dev` cluster of a different size.
+/// or to a `dev` cluster of another format version or size.
 fn check_data(args: &DevArgs) -> Result<(), CliError> {
     let dir = &args.data_dir;
     if dir.join("NODE").exists() {
@@ -173,6 +173,17 @@ fn check_data(args: &DevArgs) -> Result<(), CliError> {
         return Err(CliError::new(Exit::Error, what).hint("choose another one with --data-dir"));
     }
     let exists = |id: &u64| node_dir(dir, *id).exists();
+    for id in (1..=9).filter(exists) {
+        // The nodes check this too, but by then their settings files have been replaced.
+        let node_dir = node_dir(dir, id);
+        RealDisk::read_only(&node_dir).and_then(|disk| check_format(&disk)).map_err(|error| {
+            let what = format!("cannot use the data directory {}: {error}", node_dir.display());
+            CliError::new(Exit::Error, what).hint(format!(
+                "to start an empty cluster, delete {} or choose another directory with --data-dir",
+                dir.display()
+            ))
+        })?;
+    }
     let found = (1..=9).filter(exists).count() as u64;
     if found == 0 || found == args.nodes {
         return Ok(());

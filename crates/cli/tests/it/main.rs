@@ -9,6 +9,7 @@ mod deploy;
 mod dev;
 mod documentation;
 mod export;
+mod formats;
 mod guides;
 mod help;
 mod import;

@@ -395,7 +395,7 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
         dev.run(&["cluster", "add", "127.0.0.1:9", "--id", id]).check(exit, &["err:id"]);
     }
     let words =
-        ["out:n5", "err:must support feature level 2", "err:--id 5 --listen-peer 127.0.0.1:9"];
+        ["out:n5", "err:must support feature level 1", "err:--id 5 --listen-peer 127.0.0.1:9"];
     dev.run(&["cluster", "add", "127.0.0.1:9", "--learner"]).check(0, &words);
     // A new node cannot take the address of a member that runs.
     let status = dev.run(&["cluster", "status", "--output", "json"]);

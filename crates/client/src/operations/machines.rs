@@ -101,8 +101,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`ClientError::Refused`] with `version_conflict` if `version` is not the latest, and with
-    /// `not_supported` below feature level 2.
+    /// [`ClientError::Refused`] with `version_conflict` if `version` is not the latest.
     pub async fn migrate_to(
         &self,
         machine: impl Machine,

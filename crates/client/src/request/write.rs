@@ -294,7 +294,7 @@ pub struct Delete {
 
 impl Delete {
     /// Deletes the instance only if it has not changed since it had this etag. Otherwise the
-    /// deletion is rejected with `conflict`. Needs feature level 2.
+    /// deletion is rejected with `conflict`.
     pub fn etag(mut self, etag: Etag) -> Self {
         self.etag = Some(etag);
         self

@@ -6,8 +6,8 @@
 //! [`build`] makes the definition, and [`lint`] examines it. [`keys`], [`members`] and [`wording`]
 //! are their helpers.
 //!
-//! Every node repeats these checks when it applies a definition. A stricter rule must therefore
-//! depend on a new feature level, or be a warning.
+//! Every node repeats these checks when it applies a definition. A stricter rule therefore changes
+//! what `apply` does (`docs/compatibility.md`), unless it is a warning.
 
 pub(crate) mod build;
 pub(crate) mod document;

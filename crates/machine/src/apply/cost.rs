@@ -1,6 +1,7 @@
 //! The cost of operations on the store, in the units of [`quorate_definition::meter`].
 //!
-//! Costs decide which commands are rejected, so changing one needs a new feature level.
+//! Costs decide which commands are rejected, so changing one changes what `apply` does
+//! (`docs/compatibility.md`).
 
 /// The work after which one macrostep, the search for a transition, or a run of one instance's
 /// timers is given up.

@@ -60,9 +60,6 @@ impl Registry {
         {
             return reject_invalid(context, &command, &error);
         }
-        if command.required_level() > Some(context.level) {
-            return reject(context, "", Reason::Malformed, None);
-        }
         match command {
             Command::Define { canonical_json, hash } => self.define(context, &canonical_json, hash),
             Command::Create { machine, id, context: given } => {

@@ -27,7 +27,6 @@ use crate::command::error::{CheckError, at_most, malformed};
 use crate::command::import::ImportCommand;
 use crate::command::signed::SignedProposal;
 use crate::command::webhook::WebhookChange;
-use crate::registry::FEATURE_LEVEL_2;
 use crate::store::principals::{AccessChange, Requester};
 
 /// The maximum size of the data of a proposal, in bytes.
@@ -83,7 +82,7 @@ pub enum Command {
         id: String,
         /// Whether to delete the instance even if its state is not final.
         force: bool,
-        /// Rejects the command unless the instance has this etag. Needs feature level 2.
+        /// Rejects the command unless the instance has this etag.
         etag: Option<Etag>,
     },
     /// Proposes an event to, or deletes, some of the instances that match a filter.
@@ -100,7 +99,7 @@ pub enum Command {
         /// The cursor at which the previous `Migrate` command stopped; see
         /// [`Migrated::next`](crate::Migrated::next).
         after: Option<String>,
-        /// Rejects the command unless this is the newest version. Needs feature level 2.
+        /// Rejects the command unless this is the newest version.
         version: Option<u64>,
     },
     /// Changes the principals without an authorization check, for applications that embed the
@@ -194,16 +193,6 @@ pub enum Trigger {
 }
 
 impl Command {
-    /// The feature level that the cluster must have before this command is proposed, because a
-    /// node of an older release cannot decode it. `None` if every release can.
-    pub fn required_level(&self) -> Option<u16> {
-        let is_conditional = matches!(
-            self,
-            Command::Delete { etag: Some(_), .. } | Command::Migrate { version: Some(_), .. }
-        );
-        is_conditional.then_some(FEATURE_LEVEL_2)
-    }
-
     /// Validates names, ids, sizes and JSON, without looking at any state. Call this before
     /// proposing, to keep invalid commands out of the log; `apply` repeats it.
     ///

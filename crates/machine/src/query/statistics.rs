@@ -10,7 +10,7 @@ use crate::store::statistics::Edge;
 
 impl View {
     /// Returns the instances in each state, and the counts and durations of the transitions.
-    /// `now_ms` is returned as `time_ms`. There are no edges below feature level 2.
+    /// `now_ms` is returned as `time_ms`.
     ///
     /// Reads one instance for each state that has some and is not final.
     ///

@@ -4,7 +4,8 @@
 //! snapshot = "QREG" format:u8 table definitions:u64 instances:u64 "QREG"
 //! ```
 //!
-//! The totals at the end let tools describe a backup without reading it.
+//! The totals at the end let tools describe a backup without reading it. `format` is
+//! [`FORMAT_VERSION`], which must be raised whenever a key or a record of the table changes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 
 use quorate_api::storage::StorageSettings;
 use quorate_definition::Definition;
+use quorate_raft::types::FORMAT_VERSION;
 use quorate_replica::state_machine::Snapshot;
 use quorate_store::Table;
 use serde::{Deserialize, Serialize};
@@ -26,8 +28,6 @@ use super::{Head, Totals, View, encode, key, to_slice};
 use crate::wire::tables;
 
 const MAGIC: [u8; 4] = *b"QREG";
-/// The format of all keys and records in the table.
-const FORMAT: u8 = 4;
 const TRAILER_BYTES: usize = 2 * size_of::<u64>() + MAGIC.len();
 
 /// The head as it is stored, after one byte with the format. Definitions have keys of their own,
@@ -103,7 +103,7 @@ impl View {
             signatures_expire_ms: head.signatures_expire_ms,
             now_ms: head.now_ms,
         };
-        let mut bytes = vec![FORMAT];
+        let mut bytes = vec![FORMAT_VERSION];
         encode(&record, &mut bytes);
         self.table.put(key::HEAD.into(), bytes.into());
     }
@@ -114,7 +114,7 @@ impl View {
             let machines = self.head.machines.values();
             let definitions: u64 = machines.map(|machine| machine.versions.len() as u64).sum();
             out.write_all(&MAGIC)?;
-            out.write_all(&[FORMAT])?;
+            out.write_all(&[FORMAT_VERSION])?;
             self.table.snapshot()(out)?;
             out.write_all(&definitions.to_le_bytes())?;
             out.write_all(&self.head.totals.instances.to_le_bytes())?;
@@ -194,10 +194,10 @@ pub(crate) fn load_head(table: &Table) -> io::Result<Head> {
 }
 
 fn check_format(format: u8) -> io::Result<()> {
-    if format == FORMAT {
+    if format == FORMAT_VERSION {
         return Ok(());
     }
-    let advice = if format > FORMAT { "a newer" } else { "an older" };
+    let advice = if format > FORMAT_VERSION { "a newer" } else { "an older" };
     let message = format!("format {format} of declared machines requires {advice} binary");
     Err(io::Error::new(io::ErrorKind::Unsupported, message))
 }

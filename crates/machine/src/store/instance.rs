@@ -272,7 +272,7 @@ impl Registry {
             has_indexes,
             key,
         };
-        self.view.count_creation(context, &loaded);
+        self.view.count_creation(&loaded);
         let kind = EventKind::Created { to: definition.state_name(change.to) };
         let details = Details { original_time_ms, ..Details::of(context, None) };
         self.record(context, &mut loaded, kind, details, meter);
@@ -353,7 +353,7 @@ impl Registry {
         let machine = &self.head.machines[loaded.definition.name()];
         let latest = Arc::clone(machine.latest());
         let handle = machine.versions[&latest.version()].handle;
-        self.view.keep_start(context, loaded);
+        self.view.keep_start(loaded);
         let kind = EventKind::Migrated { to: latest.state_name(state) };
         self.change(context, loaded, (kind, Details::default()), meter, |loaded| {
             (loaded.definition, loaded.version) = (Arc::clone(&latest), handle);

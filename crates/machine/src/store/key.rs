@@ -15,8 +15,8 @@
 //! | `SIGNATURE` expiry time, hash | nothing |
 //! | `INDEX` generation, … | an entry of a [declared index](super::index::keys) |
 //! | `PARKED` webhook, position | a copy of an event that the webhook has [parked](super::parked) |
-//! | `STATISTICS` machine | its [`Statistics`](super::statistics::Statistics); from feature level 2 |
-//! | `START` instance | the time from which its next [duration](super::statistics) counts; from feature level 2 |
+//! | `STATISTICS` machine | its [`Statistics`](super::statistics::Statistics) |
+//! | `START` instance | the time from which its next [duration](super::statistics) counts |
 //!
 //! Machines and versions are given by their [`Handle`], and an instance by the event that created
 //! it, which tells it from earlier instances with the same id.

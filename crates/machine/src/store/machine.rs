@@ -32,7 +32,7 @@ pub(crate) struct Machine {
     /// The logical size of the instances, with their histories and index entries.
     pub(crate) bytes: u64,
     pub(crate) indexes: Indexes,
-    /// `None` until an instance changes at feature level 2.
+    /// `None` until an instance changes.
     pub(crate) statistics: Option<Arc<Statistics>>,
 }
 

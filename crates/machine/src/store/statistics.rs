@@ -24,7 +24,6 @@ use super::log::EventId;
 use super::machine::Machine;
 use super::{Head, View, decode, key, to_slice};
 use crate::apply::timers::label;
-use crate::registry::FEATURE_LEVEL_2;
 
 /// The most triggers that an edge counts by name.
 pub const MAX_TRIGGERS_PER_EDGE: usize = 16;
@@ -97,10 +96,8 @@ impl Head {
 
 impl View {
     /// Counts a new instance.
-    pub(super) fn count_creation(&mut self, context: &Context, loaded: &Loaded<'_>) {
-        if context.level >= FEATURE_LEVEL_2 {
-            self.count_edge(loaded, (None, loaded.instance.state), "(create)", None);
-        }
+    pub(super) fn count_creation(&mut self, loaded: &Loaded<'_>) {
+        self.count_edge(loaded, (None, loaded.instance.state), "(create)", None);
     }
 
     /// Counts a transition. Call this before the instance is changed and its event is appended.
@@ -111,9 +108,6 @@ impl View {
         (cause, to): (Cause, StateId),
         original_time_ms: Option<u64>,
     ) {
-        if context.level < FEATURE_LEVEL_2 {
-            return;
-        }
         let start_ms = self.take_start(loaded);
         if let Some(time_ms) = original_time_ms {
             self.store_start(loaded, time_ms);
@@ -130,11 +124,9 @@ impl View {
     }
 
     /// Lets the duration of an instance run on through its migration, which is the next event.
-    pub(super) fn keep_start(&mut self, context: &Context, loaded: &Loaded<'_>) {
-        if context.level >= FEATURE_LEVEL_2 {
-            let start_ms = self.take_start(loaded);
-            self.store_start(loaded, start_ms);
-        }
+    pub(super) fn keep_start(&mut self, loaded: &Loaded<'_>) {
+        let start_ms = self.take_start(loaded);
+        self.store_start(loaded, start_ms);
     }
 
     /// Returns the time of the instance's last transition or creation, and removes its start.

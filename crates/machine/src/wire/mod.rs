@@ -4,8 +4,8 @@
 //! Replies are hashed to compare nodes, so equal values must have equal bytes: do not use map
 //! fields. Tests pin the bytes.
 //!
-//! Never reuse a tag. A new field needs a new feature level, because decoding refuses unknown
-//! fields.
+//! Decoding refuses unknown fields, so even a new field changes the format
+//! (`docs/compatibility.md`).
 
 mod bulk;
 mod command;

@@ -23,7 +23,6 @@ pub(crate) struct Driver {
     pub(crate) registry: Registry,
     pub(crate) index: u64,
     pub(crate) epoch: u64,
-    pub(crate) level: u16,
     pub(crate) actor: Option<String>,
     pub(crate) request_id: Option<RequestId>,
     /// Extra time that a test adds to the clock, in milliseconds. The clock also advances by one
@@ -38,7 +37,6 @@ impl Driver {
         Driver {
             registry,
             epoch: EPOCH,
-            level: quorate_machine::MAX_FEATURE_LEVEL,
             index: 0,
             actor: None,
             request_id: None,
@@ -106,7 +104,7 @@ impl Driver {
             .with_actor(self.actor.clone())
             .with_request_id(self.request_id.clone())
             .with_epoch(self.epoch)
-            .with_level(self.level)
+            .with_level(quorate_machine::MAX_FEATURE_LEVEL)
     }
 
     /// Runs one command and returns the reply as one line. Examples: `create job/7`,

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_raft::types::{ClusterId, NodeId, StartId};
 use quorate_transport::{Direction, PeerError, StorageIdentity};
-use quorate_wal::{Identity, LogError, NodeRecord, PeerIdentity, RealDisk};
+use quorate_wal::{Identity, LogError, NodeRecord, PeerIdentity, RealDisk, check_format};
 use ring::digest::{SHA256, digest};
 
 use super::peers::KnownMembers;
@@ -56,14 +56,15 @@ impl NodeIdentity {
     ///
     /// # Errors
     ///
-    /// Fails if the directory cannot be read or the identity is damaged.
+    /// Fails if the directory cannot be read or has another format version, or if the identity is
+    /// damaged.
     pub fn read(data_dir: impl AsRef<Path>) -> Result<Option<NodeIdentity>, StartError> {
         let data_dir = data_dir.as_ref();
         if !data_dir.is_dir() {
             return Ok(None);
         }
         let record = RealDisk::open(data_dir)
-            .and_then(|disk| NodeRecord::read(&disk))
+            .and_then(|disk| check_format(&disk).and_then(|()| NodeRecord::read(&disk)))
             .map_err(|source| StartError::Data { directory: data_dir.to_owned(), source })?;
         let Some(NodeRecord { node, cluster: Some(cluster), .. }) = record else { return Ok(None) };
         let founded_alone = cluster.founders.into_keys().eq([node]);

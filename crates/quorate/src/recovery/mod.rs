@@ -61,7 +61,7 @@ pub enum RecoveryError {
         /// What is wrong with it, and what to do.
         reason: &'static str,
     },
-    /// The backup is damaged, incomplete, or too new for this binary.
+    /// The backup is damaged, incomplete, or too old or too new for this binary.
     #[error(transparent)]
     Backup(LogError),
     /// A data directory could not be read or written.

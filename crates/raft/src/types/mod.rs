@@ -4,10 +4,12 @@
 //! [messages](message) between nodes, [snapshot] metadata and [feature levels](level).
 
 pub mod entry;
+mod format;
 mod id;
 pub mod level;
 pub mod mac;
 pub mod message;
 pub mod snapshot;
 
+pub use format::FORMAT_VERSION;
 pub use id::*;

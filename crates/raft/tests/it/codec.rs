@@ -146,7 +146,7 @@ fn decoding_does_not_copy_commands() {
 #[test]
 fn encodings_match_the_golden_file() {
     let actual: String = envelopes().iter().map(|it| hex::encode(encoded(it)) + "\n").collect();
-    let expected = include_str!("../../golden/messages-v1.txt");
+    let expected = include_str!("../../golden/messages.txt");
     assert!(actual == expected, "the encoding is now:\n{actual}");
 }
 

@@ -21,8 +21,6 @@ const MAX_PENDING_PROPOSALS: usize = 65_536;
 const TIMEOUT_SLACK: Duration = Duration::from_millis(500);
 /// How long to wait for the suggestions in a rejection.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long to wait for this node to learn that the feature level has risen.
-const FEATURE_LEVEL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How to propose one command.
 #[derive(Clone)]
@@ -84,7 +82,6 @@ impl Service {
         if let Some(rejection) = validate(&command)? {
             return Ok(Err(rejection));
         }
-        self.require_feature_level(&command).await?;
         self.interpret(self.propose_and_wait(options, command).await).await
     }
 
@@ -97,29 +94,7 @@ impl Service {
         if let Some(rejection) = validate(&command)? {
             return Err(ApiError::new(ProblemCode::TooLarge, rejection.detail, "send less data"));
         }
-        self.require_feature_level(&command).await?;
         Ok(self.propose_and_wait(context.write_options()?, command).await?.reply)
-    }
-
-    /// Refuses a command that a member of an older release could not decode.
-    async fn require_feature_level(&self, command: &Command) -> Result<()> {
-        let Some(level) = command.required_level() else { return Ok(()) };
-        let reached = self.node.wait(|status| status.feature_level >= Some(level));
-        if matches!(with_timeout(Some(FEATURE_LEVEL_TIMEOUT), reached).await, Some(Ok(_))) {
-            return Ok(());
-        }
-        if self.node.status().feature_level.is_none() {
-            return Err(ApiError::new(
-                ProblemCode::NotReady,
-                "this node does not know the cluster's feature level yet",
-                "retry, or try a node that has been running longer",
-            ));
-        }
-        Err(ApiError::new(
-            ProblemCode::NotSupported,
-            format!("the request needs feature level {level}, which the cluster has not reached"),
-            "upgrade all nodes, or omit the precondition",
-        ))
     }
 
     async fn propose_and_wait(

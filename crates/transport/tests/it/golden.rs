@@ -1,5 +1,5 @@
-//! The recorded bytes of the wire format: they must not change by accident, because two releases
-//! must understand each other.
+//! The recorded bytes of the wire format: they must not change by accident, because nodes of the
+//! same wire version must understand each other.
 //!
 //! `QUORATE_GOLDEN_UPDATE=1 cargo test -p quorate-transport golden` records the bytes of this
 //! build.
@@ -18,7 +18,7 @@ use quorate_transport::{
 use crate::support::{bytes_of, frame};
 
 #[test]
-fn version_1_matches_the_golden_file() {
+fn the_encoding_matches_the_golden_file() {
     let cluster = ClusterId(*b"a cluster's name");
     let from = Identity {
         cluster,
@@ -91,7 +91,7 @@ fn version_1_matches_the_golden_file() {
         let hex = hex::encode(bytes);
         writeln!(said, "{name}: {hex}").expect("a string takes all");
     }
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/wire-v1.txt");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/wire.txt");
     if std::env::var_os("QUORATE_GOLDEN_UPDATE").is_some() {
         std::fs::write(&path, &said).expect("the file can be written");
     }

@@ -20,7 +20,7 @@ fn hello() -> Hello {
     let (to, lane) = (NodeId::new(2), Lane::Messages);
     Hello {
         min_version: 0,
-        max_version: 3,
+        max_version: MAX_WIRE_VERSION + 2,
         from,
         start: START,
         to,
@@ -173,10 +173,14 @@ fn each_invalid_hello_gets_its_rejection_code() {
     let other_group = Identity { group: GroupId(4), ..hello().from };
     let itself = Identity { node: NodeId::new(2), ..hello().from };
     let cases = [
-        (hello(), Ok(1)),
-        (Hello { max_version: 1, ..hello() }, Ok(1)),
+        (hello(), Ok(MAX_WIRE_VERSION)),
+        (Hello { max_version: MAX_WIRE_VERSION, ..hello() }, Ok(MAX_WIRE_VERSION)),
         (
-            Hello { min_version: 7, max_version: 9, ..hello() },
+            Hello { min_version: 1, max_version: 1, ..hello() },
+            Err((RejectionCode::NoCommonVersion, "n1 speaks 1 to 1")),
+        ),
+        (
+            Hello { min_version: MAX_WIRE_VERSION + 1, ..hello() },
             Err((RejectionCode::NoCommonVersion, "upgrade the older")),
         ),
         (

@@ -44,7 +44,7 @@ async fn check_refused(hello: Hello, code: RejectionCode) {
 #[tokio::test]
 async fn each_wrong_caller_is_refused() {
     check_refused(
-        Hello { min_version: 7, max_version: 9, ..hello(identity(1), 2) },
+        Hello { min_version: 1, max_version: 1, ..hello(identity(1), 2) },
         RejectionCode::NoCommonVersion,
     )
     .await;

@@ -8,3 +8,4 @@ pub(crate) mod batch;
 pub(crate) mod record;
 pub(crate) mod segment;
 pub(crate) mod small_file;
+pub(crate) mod version;

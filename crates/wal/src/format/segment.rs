@@ -16,6 +16,7 @@ use quorate_raft::types::{ClusterId, EntryId, GroupId, Index};
 use crate::disk::Disk;
 use crate::error::LogError;
 use crate::format::record::SECTOR;
+use crate::format::version;
 use crate::log::preallocate::{PREALLOCATED_FILE, PreallocatedSegment};
 
 /// A position in the log: segment number and byte offset. Positions are ordered as the log was
@@ -71,7 +72,7 @@ impl SegmentHeader {
         let mut sector = [0; SECTOR];
         let mut out = &mut sector[..];
         out.put_slice(MAGIC);
-        out.put_u32_le(FORMAT_VERSION);
+        out.put_u32_le(version::CURRENT);
         out.put_u32_le(self.group.0);
         out.put_slice(&self.cluster.0);
         for number in [
@@ -103,13 +104,7 @@ impl SegmentHeader {
         if !whole {
             return Err(LogError::corrupt(file, 0, "segment header checksum mismatch"));
         }
-        if found > FORMAT_VERSION {
-            return Err(LogError::NewerFormat {
-                file: file.to_owned(),
-                found,
-                max: FORMAT_VERSION,
-            });
-        }
+        version::check(file, found)?;
         let group = GroupId(fields.get_u32_le());
         let mut cluster = ClusterId([0; 16]);
         fields.copy_to_slice(&mut cluster.0);
@@ -220,8 +215,6 @@ pub(crate) const MAX_SEGMENT_BYTES: usize = 1 << 30;
 pub(crate) const SEGMENT_DIR: &str = "wal";
 /// The file name suffix of a temporary file that is still being written.
 pub(crate) const TMP_SUFFIX: &str = ".tmp";
-/// The format version of segments and small files: this binary writes it, and reads no newer one.
-pub(crate) const FORMAT_VERSION: u32 = 0;
 const SUFFIX: &str = ".seg";
 const MAGIC: &[u8; 8] = b"QRTELOG\n";
 /// The offset of the header's checksum, which covers all bytes before it.

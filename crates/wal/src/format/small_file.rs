@@ -14,7 +14,8 @@ use bytes::{Buf, BufMut};
 
 use crate::disk::Disk;
 use crate::error::LogError;
-use crate::format::segment::{FORMAT_VERSION, TMP_SUFFIX};
+use crate::format::segment::TMP_SUFFIX;
+use crate::format::version;
 
 /// Reads and checks the whole file `name`, and returns its contents without the header. Returns
 /// `None` if the file does not exist.
@@ -45,10 +46,8 @@ pub(crate) fn read<D: Disk>(
         return Err(LogError::corrupt(name, 0, "checksum mismatch"));
     }
     // Check the version after the checksum, so that a damaged version number is reported as damage
-    // and not as a newer format.
-    if found > FORMAT_VERSION {
-        return Err(LogError::NewerFormat { file: name.to_owned(), found, max: FORMAT_VERSION });
-    }
+    // and not as another format.
+    version::check(name, found)?;
     Ok(Some(fields.to_vec()))
 }
 
@@ -69,7 +68,7 @@ pub(crate) fn replace<D: Disk>(
     let failed = |error| LogError::io("cannot write", name, error);
     let mut bytes = Vec::with_capacity(HEADER_LEN + body.len());
     bytes.put_slice(&magic);
-    bytes.put_u32_le(FORMAT_VERSION);
+    bytes.put_u32_le(version::CURRENT);
     bytes.put_u32_le(u32::try_from(body.len()).expect("the length was checked"));
     bytes.put_u32_le(checksum_of(&bytes, body));
     bytes.put_slice(body);

@@ -5,6 +5,9 @@ use std::io;
 use crate::disk::Disk;
 use crate::error::LogError;
 use crate::format::segment::SEGMENT_DIR;
+use crate::format::small_file;
+use crate::meta::identity::{NODE_FILE, NODE_MAGIC};
+use crate::meta::manifest::{MANIFEST_FILE, MANIFEST_MAGIC};
 use crate::snapshot::file::SNAPSHOT_DIR;
 
 /// A data directory, locked against every other process until this value or the [`crate::Log`] that
@@ -20,8 +23,11 @@ impl<D: Disk> DataDir<D> {
     /// Locks the directory and creates the directories of the segments and of the snapshots.
     ///
     /// # Errors
-    /// [`LogError::InUse`] if another process uses the directory; [`LogError::NotWritable`].
+    /// [`LogError::InUse`] if another process uses the directory; [`LogError::NotWritable`]; the
+    /// errors of [`check_format`].
     pub fn open(disk: D) -> Result<DataDir<D>, LogError> {
+        // This comes first, because even taking the lock can create a file.
+        check_format(&disk)?;
         let lock = disk.lock(LOCK_FILE).map_err(|source| {
             if source.kind() == io::ErrorKind::WouldBlock {
                 LogError::InUse
@@ -39,6 +45,24 @@ impl<D: Disk> DataDir<D> {
     pub fn disk(&self) -> &D {
         &self.disk
     }
+}
+
+/// Checks that a data directory is empty or has the format version of this binary. Takes no lock
+/// and changes nothing.
+///
+/// # Errors
+/// [`LogError::OlderFormat`], [`LogError::NewerFormat`] or [`LogError::Io`]. Damage is not an error
+/// here; opening the log reports it.
+pub fn check_format<D: Disk>(disk: &D) -> Result<(), LogError> {
+    // `LOG` still tells the version if `NODE` is lost or damaged.
+    for (name, magic) in [(NODE_FILE, NODE_MAGIC), (MANIFEST_FILE, MANIFEST_MAGIC)] {
+        match small_file::read(disk, name, magic) {
+            Ok(Some(_)) => return Ok(()),
+            Ok(None) | Err(LogError::Corrupt { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 const LOCK_FILE: &str = "LOCK";

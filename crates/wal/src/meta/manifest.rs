@@ -72,5 +72,5 @@ impl Manifest {
 }
 
 pub(crate) const MANIFEST_FILE: &str = "LOG";
-const MANIFEST_MAGIC: [u8; 8] = *b"QRTEWAL\n";
+pub(crate) const MANIFEST_MAGIC: [u8; 8] = *b"QRTEWAL\n";
 const MANIFEST_LEN: usize = 44;

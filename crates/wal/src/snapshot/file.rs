@@ -22,7 +22,7 @@ use quorate_raft::types::{ClusterId, EntryId, GroupId};
 
 use crate::disk::Disk;
 use crate::error::LogError;
-use crate::format::segment::FORMAT_VERSION;
+use crate::format::version;
 use crate::log::read::read_chunk;
 
 /// The settings that all snapshots of a node share.
@@ -128,7 +128,8 @@ impl<D: Disk + Clone> SnapshotFile<D> {
     ///
     /// # Errors
     /// [`LogError::Corrupt`] if the file is not a backup, is incomplete, or has a damaged header;
-    /// [`LogError::NewerFormat`], [`LogError::LevelTooNew`], [`LogError::Io`].
+    /// [`LogError::OlderFormat`], [`LogError::NewerFormat`], [`LogError::LevelTooNew`],
+    /// [`LogError::Io`].
     pub fn open_backup(
         disk: &D,
         name: &str,
@@ -339,7 +340,7 @@ impl Header {
     pub(crate) fn encode(&self, options: &SnapshotOptions) -> Bytes {
         let mut out = BytesMut::with_capacity(self.header_len as usize);
         out.put_slice(MAGIC);
-        out.put_u32_le(FORMAT_VERSION);
+        out.put_u32_le(version::CURRENT);
         out.put_u32_le(options.group.0);
         out.put_slice(&options.cluster.0);
         out.put_u32_le(self.header_len);
@@ -373,13 +374,7 @@ impl Header {
         if crc32c::crc32c(checked) != checksum.get_u32_le() {
             return Err(damage("snapshot header checksum mismatch"));
         }
-        if found > FORMAT_VERSION {
-            return Err(LogError::NewerFormat {
-                file: name.to_owned(),
-                found,
-                max: FORMAT_VERSION,
-            });
-        }
+        version::check(name, found)?;
         let group = GroupId(fields.get_u32_le());
         let mut cluster = ClusterId([0; 16]);
         fields.copy_to_slice(&mut cluster.0);

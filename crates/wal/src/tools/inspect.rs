@@ -106,7 +106,8 @@ impl fmt::Display for Finding {
 /// last findings describe the log as a whole, as a start would see it.
 ///
 /// # Errors
-/// [`LogError::Io`] if the directory cannot be read. Damage is a finding, not an error.
+/// [`LogError::Io`] if the directory cannot be read, and [`LogError::OlderFormat`] if an older
+/// version wrote it. Damage is a finding, not an error.
 pub fn inspect<D: Disk + Clone>(
     disk: &D,
     detail: Detail,

@@ -1,6 +1,5 @@
-//! Golden tests for the exact bytes of a data directory in format version 0. The golden files of
-//! each release are kept and must stay readable. `QUORATE_GOLDEN=update` writes the files of a new
-//! format; see docs/compatibility.md.
+//! Golden tests for the exact bytes of a data directory. After a change to the format,
+//! `QUORATE_GOLDEN_UPDATE=1` rewrites the files; see docs/compatibility.md.
 
 use std::path::PathBuf;
 
@@ -26,7 +25,7 @@ const FILES: [&str; 8] = [
 ];
 
 fn golden(name: &str) -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/it/formats/v0").join(name)
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/it/formats/current").join(name)
 }
 
 /// Writes the sample data directory that is compared with the golden files.
@@ -59,9 +58,9 @@ fn stored_on(disk: &SimDisk) -> Stored {
 }
 
 #[test]
-fn a_directory_of_format_0_opens_and_is_written_the_same() {
+fn the_golden_directory_opens_and_is_written_the_same() {
     let disk = written();
-    if std::env::var("QUORATE_GOLDEN").is_ok_and(|value| value == "update") {
+    if std::env::var_os("QUORATE_GOLDEN_UPDATE").is_some() {
         for name in FILES {
             std::fs::create_dir_all(golden(name).parent().unwrap()).unwrap();
             std::fs::write(golden(name), disk.contents(name).unwrap()).unwrap();
@@ -72,7 +71,7 @@ fn a_directory_of_format_0_opens_and_is_written_the_same() {
         let bytes = std::fs::read(golden(name)).unwrap();
         assert!(
             disk.contents(name).unwrap() == bytes,
-            "{name} is written in another form than format 0"
+            "{name} differs from its golden file; see docs/compatibility.md"
         );
         old.overwrite(name, &bytes);
     }

@@ -1,9 +1,8 @@
 //! `quorate migrate`: moves instances to the latest version of their machine, in batches.
 
 use quorate_api::migration::{MigrationPlan, MigrationRow};
-use quorate_api::problem::{ProblemCode, WasApplied};
+use quorate_api::problem::WasApplied;
 use quorate_api::status_codes::Exit;
-use quorate_client::ClientError;
 
 use super::lost_fields;
 use crate::context::Context;
@@ -44,20 +43,11 @@ pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit
     }
     let all: u64 = plan.rows.iter().map(|row| row.instances).sum();
     let (mut moved, mut failed, mut cursor) = (0, 0, None::<String>);
-    // Only the version of the plan has been checked, so a newer one must stop the migration.
-    let mut is_pinned = true;
     loop {
-        let result = match (is_pinned, cursor.as_deref()) {
-            (true, cursor) => context.client.migrate_to(machine, plan.version, cursor).await,
-            (false, Some(cursor)) => context.client.continue_migration(machine, cursor).await,
-            (false, None) => context.client.migrate(machine).await,
-        };
+        // Only the version of the plan has been checked, so a newer one must stop the migration.
+        let result = context.client.migrate_to(machine, plan.version, cursor.as_deref()).await;
         let batch = match result {
             Ok(batch) => batch,
-            Err(error) if is_pinned && cannot_pin(&error) => {
-                is_pinned = false;
-                continue;
-            }
             Err(error) => {
                 // Do not report "not applied" if earlier batches have moved instances.
                 let failure = match moved > 0 && error.applied() == WasApplied::No {
@@ -99,14 +89,6 @@ pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit
         context.output.table(&["MACHINE", "VERSION", "MOVED", "FAILED"], vec![row])?;
     }
     Ok(if failed == 0 { Exit::Ok } else { Exit::Error })
-}
-
-/// Whether the cluster is below feature level 2, or the node is of release 0.1.0, which refuses
-/// the parameter as unknown.
-fn cannot_pin(error: &ClientError) -> bool {
-    error.problem().is_some_and(|problem| {
-        matches!(problem.code, ProblemCode::NotSupported | ProblemCode::InvalidArgument)
-    })
 }
 
 fn show(context: &mut Context, plan: &MigrationPlan) -> Result<(), CliError> {

@@ -61,8 +61,8 @@ impl Dev {
         Run::of(&output)
     }
 
-    /// Waits until all nodes have applied all entries, including the entry that raises the feature
-    /// level. Right after an acknowledged write, a follower may still lack it.
+    /// Waits until all nodes have applied all entries. Right after an acknowledged write, a
+    /// follower may still lack it.
     pub(crate) fn settle(&self) {
         let begin = Instant::now();
         loop {
@@ -71,7 +71,6 @@ impl Dev {
             let same = |member: &serde_json::Value| {
                 member["last"] == members[0]["last"]
                     && member["applied"] == member["last"]
-                    && member["feature_level"] == quorate_machine::MAX_FEATURE_LEVEL
             };
             if status["failed"].as_array().is_some_and(Vec::is_empty) && members.iter().all(same) {
                 return;

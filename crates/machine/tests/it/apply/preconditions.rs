@@ -17,9 +17,6 @@ fn a_deletion_with_an_etag_spares_an_instance_that_has_changed() {
     assert!(summary(&driver.apply(&stale)).starts_with("conflict: the instance has changed"));
 
     let current = deletion(&driver);
-    driver.level = 1;
-    assert!(summary(&driver.apply(&current)).starts_with("payload_invalid"));
-    driver.level = 2;
     assert_eq!(summary(&driver.apply(&current)), "deleted a Running r2");
 
     // The same id at the same revision is another instance.
@@ -36,15 +33,13 @@ fn a_migration_with_a_version_moves_nothing_to_another_one() {
         ));
         driver.line(&format!("create m/{version}"));
     }
-    let mut migrate = |version, level| {
-        driver.level = level;
+    let mut migrate = |version| {
         let version = Some(version);
         summary(&driver.apply(&Command::Migrate { machine: "m".into(), after: None, version }))
     };
     for version in [2, 4] {
         let expected = "conflict: the migration is not to the latest version, which is 3";
-        assert_eq!(migrate(version, 2), expected);
+        assert_eq!(migrate(version), expected);
     }
-    assert!(migrate(3, 1).starts_with("payload_invalid"));
-    assert_eq!(migrate(3, 2), "2 in version 3, 0 not");
+    assert_eq!(migrate(3), "2 in version 3, 0 not");
 }

@@ -7,13 +7,9 @@ use quorate_replica::state_machine::{Context, StateMachine};
 use crate::support::{Driver, EPOCH};
 
 fn full() -> Driver {
-    full_at(quorate_machine::MAX_FEATURE_LEVEL)
-}
-
-fn full_at(level: u16) -> Driver {
     let limits =
         Limits { max_rejections_per_instance: 2, event_block_bytes: 200, ..Limits::default() };
-    let mut driver = Driver { level, ..Driver::new(limits) };
+    let mut driver = Driver::new(limits);
     let job = |version: u64, extra: &str| {
         format!(
             "format = 1\nmachine = \"job\"\nversion = {version}\ninitial = \"A\"\n[states.A]\non.go = \"B\"\n[states.B]\n{extra}"
@@ -132,16 +128,13 @@ fn restore_stops_at_the_end_record() {
 
 #[test]
 fn the_snapshot_format_is_pinned() {
-    // Nodes of an earlier release must be able to read what is written at their feature level, so
-    // these hashes must never change; see docs/compatibility.md.
     use sha2::Digest;
-    for (level, expected) in [
-        (1, "ffe6d78a245ec1b30a0616b4f64900db43c90ab475e10ff307080949f96ecf6f"),
-        (2, "f67e49f7d4dbb55c2be8df8b69042d780c54470f6fa51bc5eb314fa56d9069d3"),
-    ] {
-        let digest = sha2::Sha256::digest(snapshot_bytes(&full_at(level).registry));
-        assert_eq!(quorate_machine::Hash(digest.into()).to_string(), expected, "level {level}");
-    }
+    let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
+    assert_eq!(
+        quorate_machine::Hash(digest.into()).to_string(),
+        "f67e49f7d4dbb55c2be8df8b69042d780c54470f6fa51bc5eb314fa56d9069d3",
+        "the format has changed; see \"How to change a format\" in docs/compatibility.md"
+    );
 }
 
 #[test]

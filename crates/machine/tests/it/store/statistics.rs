@@ -1,9 +1,13 @@
 //! The statistics of machines. `model::event_log` compares them with a recount.
 
-use quorate_machine::{Command, Limits, MAX_TRIGGERS_PER_EDGE, Registry};
-use quorate_replica::state_machine::StateMachine;
+use std::path::Path;
 
-use crate::store::snapshot::{contents, snapshot_bytes};
+use quorate_machine::{Command, Limits, MAX_TRIGGERS_PER_EDGE, Registry};
+use quorate_raft::types::EntryId;
+use quorate_replica::state_machine::{OnDisk, StateMachine};
+use quorate_store::{MemoryStore, Reader};
+
+use crate::store::snapshot::snapshot_bytes;
 use crate::support::{Driver, propose, summary};
 
 fn door(name: &str, version: u64) -> String {
@@ -91,26 +95,6 @@ fn an_import_that_goes_back_in_time_is_counted_without_a_duration() {
 }
 
 #[test]
-fn nothing_is_counted_or_stored_below_feature_level_2() {
-    let mut driver = Driver::new(Limits::default());
-    driver.level = 1;
-    driver.define(&door("door", 1));
-    import(&mut driver, "door/a knock.once create={}", 0);
-    driver.define(&door("door", 2));
-    driver.apply(&Command::Migrate { machine: "door".into(), after: None, version: None });
-    driver.line("propose door/a knock.once");
-    let statistics = driver.registry.statistics("door", 0).unwrap();
-    assert_eq!((statistics.since_ms, statistics.edges.len()), (None, 0));
-    assert_eq!(statistics.states[2].instances, 1);
-
-    // The duration covers the time before the level rose.
-    (driver.level, driver.clock_offset_ms) = (2, 9_000);
-    driver.line("propose door/a open");
-    assert_eq!(edges(&driver.registry), [r#"Shut>Open {"open": 1} 10s"#]);
-    assert_eq!(driver.registry.statistics("door", 0).unwrap().since_ms, Some(driver.now_ms()));
-}
-
-#[test]
 fn edges_are_limited_per_machine_and_in_all_even_after_a_restore() {
     let limits = Limits { max_edges_per_machine: 2, max_edges: 3, ..Limits::default() };
     let mut driver = driver(limits.clone());
@@ -151,22 +135,30 @@ fn triggers_beyond_the_limit_are_summed_up() {
     assert_eq!((edge.triggers["e0"], edge.triggers["(other)"]), (2, 4));
 }
 
-/// This also shows that level 2 changes no record of level 1, and not the quota.
 #[test]
 fn deleted_machines_and_instances_leave_no_statistics_behind() {
-    let [old, new] = [1, 2].map(|level| {
-        let mut driver = Driver::new(Limits::default());
-        driver.level = level;
-        driver.define(&door("door", 1));
-        import(&mut driver, "door/a knock.once create={}", 1);
-        import(&mut driver, "door/a open", 2);
-        driver.line("create door/b");
-        driver.define(&door("door", 2));
-        driver.apply(&Command::Migrate { machine: "door".into(), after: None, version: None });
-        let used_bytes = driver.registry.storage().used_bytes;
-        ["a", "b"].into_iter().for_each(|id| delete(&mut driver, "door", id));
-        assert_eq!(summary(&driver.apply(&Command::Drop { machine: "door".into() })), "dropped");
-        (used_bytes, contents(&driver.registry))
-    });
-    assert!(old == new);
+    /// The first bytes of the keys; see `store/key.rs`.
+    const STATISTICS: u8 = 21;
+    const START: u8 = 22;
+
+    let store = MemoryStore::new();
+    let mut driver = Driver::new(Limits::default());
+    driver.registry = Registry::with_store(store.clone(), 0, Limits::default());
+    driver.registry.open(Path::new("")).unwrap();
+    let stored_keys = |driver: &mut Driver| {
+        driver.registry.checkpoint(EntryId::new(1, driver.index))().unwrap();
+        [STATISTICS, START].map(|kind| store.range(&[kind], &[kind + 1]).count())
+    };
+
+    driver.define(&door("door", 1));
+    import(&mut driver, "door/a knock.once create={}", 1);
+    import(&mut driver, "door/a open", 2);
+    driver.line("create door/b");
+    driver.define(&door("door", 2));
+    driver.apply(&Command::Migrate { machine: "door".into(), after: None, version: None });
+    assert_eq!(stored_keys(&mut driver), [1, 2]);
+
+    ["a", "b"].into_iter().for_each(|id| delete(&mut driver, "door", id));
+    assert_eq!(summary(&driver.apply(&Command::Drop { machine: "door".into() })), "dropped");
+    assert_eq!(stored_keys(&mut driver), [0, 0]);
 }

@@ -240,7 +240,7 @@ fn message_encodings_match_the_golden_file() {
     };
     let actual: String = messages().into_iter().map(line).collect();
     assert!(
-        actual == include_str!("../../../golden/messages-v1.txt"),
+        actual == include_str!("../../../golden/messages.txt"),
         "the encoding is now:\n{actual}"
     );
 }
@@ -266,7 +266,7 @@ fn envelope_encodings_match_the_golden_file() {
     });
     let line = |envelope: CommandEnvelope| hex::encode(envelope.encode().unwrap()) + "\n";
     let actual: String = envelopes().into_iter().chain(others).map(line).collect();
-    let expected = include_str!("../../../golden/envelopes-v1.txt");
+    let expected = include_str!("../../../golden/envelopes.txt");
     assert!(actual == expected, "the encoding is now:\n{actual}");
 }
 

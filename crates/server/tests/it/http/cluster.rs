@@ -274,17 +274,12 @@ async fn members_are_added_and_removed() {
 /// The cluster refuses to add a node that does not support the cluster's feature level.
 #[tokio::test]
 async fn a_node_of_an_older_feature_level_is_refused_before_it_is_added() {
-    let cluster = Cluster::three().await;
-    // The feature level rises when the leader has heard from all nodes.
-    let begin = Instant::now();
-    let metrics = || send(cluster.servers[0].api_address(), get("/metrics"));
-    while !String::from_utf8_lossy(&metrics().await.body).contains("\nquorate_feature_level 2\n") {
-        assert!(begin.elapsed() < DEADLINE, "the level never rises");
-    }
+    let cluster = Cluster::one().await;
+    cluster.servers[0].node().wait(|status| status.feature_level.is_some()).await.unwrap();
     let ask = post("/v1/cluster/members", r#"{"peer":"127.0.0.1:9","max_feature_level":0}"#);
     let (status, problem) = cluster.check_on(0, ask).await;
     assert_eq!((status, &problem["code"]), (409, &json!("refused")), "{problem}");
-    assert!(problem["detail"].as_str().unwrap().contains("feature level 2"), "{problem}");
+    assert!(problem["detail"].as_str().unwrap().contains("feature level 1"), "{problem}");
     assert!(problem["hint"].as_str().unwrap().contains("version"), "{problem}");
 }
 

@@ -47,7 +47,7 @@ pub use command::{
     Command, MAX_CANDIDATES, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TAKE, MAX_TRANSACTION_STEPS,
     ProposeCommand, TakeCommand, Trigger,
 };
-pub use limits::{Limits, MAX_STATES_IN_USE};
+pub use limits::{Limits, MAX_STATES_IN_USE, Tuning};
 pub use query::QueryError;
 pub use query::count::Tally;
 pub use query::feed::{FeedEvent, FeedPage};

@@ -1,4 +1,4 @@
-//! Capacity limits of the registry.
+//! Capacity limits of the registry, and the sizes of its caches.
 
 /// The maximum number of states in a machine's newest version and its versions that have instances,
 /// all together. It bounds the queries that look at every state, such as counts.
@@ -30,6 +30,19 @@ pub struct Limits {
     pub max_edges_per_machine: usize,
     /// The maximum number of edges in the statistics of all machines. They stay in memory.
     pub max_edges: usize,
+    /// The maximum number of instances whose timers one log entry fires. It bounds how long timers
+    /// can delay other commands. At least 1.
+    pub max_instances_per_timer_step: usize,
+    /// The maximum number of instances that one command migrates. At least 1.
+    pub max_instances_per_migration_step: usize,
+    /// The maximum number of segments that one log entry evicts from the feed. At least 1.
+    pub max_evictions_per_entry: usize,
+    /// The work that one log entry may spend on removing garbage from the event log, in the units
+    /// of a [`Meter`](crate::Meter). An event costs about 10. At least 1.
+    pub sweep_budget: usize,
+    /// Every this many revisions, an event is listed in the table, so that a page of a long history
+    /// can be read from there. At least 1. It must never change for a stored state.
+    pub landmark_interval: u64,
 }
 
 impl Default for Limits {
@@ -44,6 +57,27 @@ impl Default for Limits {
             max_instances_per_build_step: 1_000,
             max_edges_per_machine: 1_000,
             max_edges: 20_000,
+            max_instances_per_timer_step: 1_000,
+            max_instances_per_migration_step: 1_000,
+            max_evictions_per_entry: 64,
+            sweep_budget: 20_000,
+            landmark_interval: 32,
         }
+    }
+}
+
+/// The sizes of the registry's caches. Unlike the [`Limits`], they affect no outcome, and may differ
+/// between nodes. The defaults suit production; tests use small values.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub struct Tuning {
+    /// Those of the table that holds the state.
+    pub table: quorate_store::Tuning,
+    /// How many of the earliest deadlines stay in memory, and are read at a time. At least 1.
+    pub max_cached_deadlines: usize,
+}
+
+impl Default for Tuning {
+    fn default() -> Tuning {
+        Tuning { table: quorate_store::Tuning::default(), max_cached_deadlines: 256 }
     }
 }

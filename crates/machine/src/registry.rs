@@ -14,7 +14,7 @@ use quorate_store::{Store, Table};
 
 use crate::command::Command;
 use crate::command::reply::Reply;
-use crate::limits::Limits;
+use crate::limits::{Limits, Tuning};
 use crate::store::index::NextDeadlines;
 use crate::store::principals::Principals;
 use crate::store::{Head, View, checkpoint, key};
@@ -43,6 +43,7 @@ pub(crate) const FEATURE_LEVEL_2: u16 = 2;
 pub struct Registry {
     pub(crate) view: View,
     pub(crate) next_deadlines: RefCell<NextDeadlines>,
+    pub(crate) max_cached_deadlines: usize,
     /// Reused for encoding.
     pub(crate) buffer: Vec<u8>,
     /// The definitions of deleted machines. Freeing thousands of large ones at once would take
@@ -119,10 +120,17 @@ impl Registry {
         Registry {
             view: View { table, head: Head::new(), limits },
             next_deadlines: RefCell::default(),
+            max_cached_deadlines: Tuning::default().max_cached_deadlines,
             buffer: Vec::new(),
             dropped: Vec::new(),
             observers: Observers::default(),
         }
+    }
+
+    /// Sets the sizes of the caches.
+    pub fn set_tuning(&mut self, tuning: Tuning) {
+        self.view.table.set_tuning(tuning.table);
+        self.max_cached_deadlines = tuning.max_cached_deadlines;
     }
 
     /// Returns the current state, for queries on another thread. This is cheap.

@@ -12,7 +12,7 @@ mod table;
 pub use lsm::LsmStore;
 pub use memory::MemoryStore;
 pub use store::{Changes, Entries, Reader, Records, Store};
-pub use table::Table;
+pub use table::{Table, Tuning};
 
 /// An immutable byte string that is cheap to clone. Up to 20 bytes are stored inline.
 pub type Slice = byteview::ByteView;

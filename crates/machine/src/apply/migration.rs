@@ -28,10 +28,6 @@ use crate::store::instance::{Instance, Loaded, MigratingInstance};
 use crate::store::log::EventId;
 use crate::store::machine::Machine;
 
-/// The maximum number of instances that one command migrates. It bounds the time that other
-/// commands wait.
-const MAX_MIGRATION_BATCH: usize = 1_000;
-
 /// The targets of `migrate.from`: for a version, the newest version that names it.
 type Shortcuts = BTreeMap<u64, u64>;
 
@@ -214,6 +210,7 @@ impl Registry {
             .copied()
             .filter(|version| (first..latest).contains(version))
             .collect();
+        let max_scanned = self.limits.max_instances_per_migration_step;
         let mut scanned = 0;
         'batch: for version in versions {
             let mut last = resume.filter(|_| version == first);
@@ -226,9 +223,9 @@ impl Registry {
             let occupied = machine.occupied_in_version(version);
             // One more than fit in the batch, to learn whether another batch is needed.
             let oldest = self.by_age(machine, &occupied, last, meter);
-            let oldest: Vec<_> = oldest.take(MAX_MIGRATION_BATCH + 1 - scanned).collect();
+            let oldest: Vec<_> = oldest.take(max_scanned + 1 - scanned).collect();
             for (entered, id) in oldest {
-                if scanned == MAX_MIGRATION_BATCH || meter.is_exhausted() {
+                if scanned == max_scanned || meter.is_exhausted() {
                     reply.next = Some(write_cursor(version, last));
                     break 'batch;
                 }

@@ -16,8 +16,6 @@ use crate::store::event::Details;
 use crate::store::instance::{Cause, Loaded};
 use crate::store::quota::{MIN_TIMEOUT_MS_OVER_QUOTA, Work};
 
-/// Bounds how long timers can delay other commands.
-const MAX_INSTANCES_PER_ENTRY: usize = 1_000;
 /// A timer can start another one that is overdue already. After this many in a row, or after
 /// [`MACROSTEP_BUDGET`], new ones wait for [`LOOP_PAUSE_MS`].
 const MAX_TIMERS_IN_A_ROW: usize = 100;
@@ -95,7 +93,7 @@ impl Registry {
     /// Fires expired timers within a budget of their own. Later entries fire the rest.
     pub(crate) fn fire_due_timeouts(&mut self, context: &Context) {
         let meter = Meter::default();
-        for _ in 0..MAX_INSTANCES_PER_ENTRY {
+        for _ in 0..self.limits.max_instances_per_timer_step {
             let due = self.next_deadline().filter(|(at_ms, _)| *at_ms <= context.timestamp_ms);
             let Some(deadline) = due.filter(|_| !meter.is_exhausted()) else { return };
             let (machine, id) = self.instance_with_deadline(deadline);

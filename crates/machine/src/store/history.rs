@@ -1,7 +1,7 @@
 //! The history of an instance: a chain of events in the log, and its newest rejections.
 //!
 //! Each event links to the one before it. So that a page of a long history does not have to be
-//! reached from its end, every [`LANDMARK_INTERVAL`]th event is also listed in the table.
+//! reached from its end, some events are also listed in the table, as *landmarks*.
 
 use quorate_api::outcome::RejectionCode;
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
@@ -16,8 +16,6 @@ use super::{View, damaged, decode, key, to_slice};
 use crate::apply::cost::{LOOKUP_COST, WRITE_COST};
 use crate::command::Trigger;
 use crate::registry::Registry;
-
-const LANDMARK_INTERVAL: u64 = 32;
 
 /// Where the history of an instance is stored.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -75,7 +73,7 @@ impl View {
     ) {
         let (id, revision) = (self.head.log.next_id(), event.revision);
         event.previous = std::mem::replace(&mut history.last, id);
-        if revision.is_multiple_of(LANDMARK_INTERVAL) {
+        if revision.is_multiple_of(self.limits.landmark_interval) {
             event.landmark = Some(history.created);
             self.table.insert(key::landmark(history.created, revision), to_slice(&id));
         }
@@ -103,7 +101,8 @@ impl View {
     /// Reads the events of an instance from the revision `from` up to the next landmark, oldest
     /// first and still encoded. `from` must be in the history.
     pub(crate) fn history_run(&self, instance: &Instance, from: u64) -> Vec<Slice> {
-        let (history, landmark) = (&instance.history, from.next_multiple_of(LANDMARK_INTERVAL));
+        let history = &instance.history;
+        let landmark = from.next_multiple_of(self.limits.landmark_interval);
         let (through, mut id) = if landmark < instance.revision {
             let id = self.get(&key::landmark(history.created, landmark));
             (landmark, decode(&id.unwrap_or_else(|| damaged("a landmark is missing"))))

@@ -16,10 +16,6 @@ use super::log::{Block, Frame};
 use super::{View, damaged, key};
 use crate::apply::cost::{LOOKUP_COST, SEEK_COST};
 
-/// The most segments that one entry evicts.
-const MAX_EVICTIONS_PER_ENTRY: usize = 64;
-/// The budget for sweeping in one entry: about 2,000 events.
-const SWEEP_BUDGET: usize = 20_000;
 /// A sweep starts when garbage is this fraction of the log.
 const GARBAGE_FRACTION: u64 = 4;
 
@@ -48,7 +44,7 @@ impl View {
         if self.head.log.opened_ms.is_some_and(|opened_ms| self.is_too_old(opened_ms)) {
             self.close_block();
         }
-        for _ in 0..MAX_EVICTIONS_PER_ENTRY {
+        for _ in 0..self.limits.max_evictions_per_entry {
             let Some(machine) = self.next_victim().map(str::to_owned) else { return };
             self.evict_segment(&machine);
         }
@@ -114,7 +110,7 @@ impl View {
             let next = self.head.log.first_block;
             self.head.sweep = Sweep { garbage_bytes: 0, evicted_below, next, end: evicted_below };
         }
-        let meter = Meter::new(SWEEP_BUDGET);
+        let meter = Meter::new(self.limits.sweep_budget);
         while self.head.sweep.next < self.head.sweep.end && !meter.is_exhausted() {
             let Sweep { next, end, .. } = self.head.sweep;
             let Some(block) = self.block_from(next).filter(|block| block.number < end) else {

@@ -67,6 +67,12 @@ impl Raft {
         leader.peers.values().map(|peer| peer.inflight().1).max().unwrap_or(0)
     }
 
+    /// The match index of each peer. Empty if this node is not the leader.
+    pub fn match_indexes(&self) -> impl Iterator<Item = (NodeId, Index)> {
+        let peers = self.role.as_leader().into_iter().flat_map(|leader| &leader.peers);
+        peers.map(|(node, peer)| (*node, peer.matched))
+    }
+
     /// The highest value that a quorum has reached, where `own` is this leader's value and `of`
     /// gives each peer's.
     pub(crate) fn quorum_reached<T: Copy + Default + Ord>(

@@ -9,16 +9,10 @@ use std::io;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::Table;
 use super::layer::{Layer, ordered_from};
 use super::merge::Overlay;
+use super::{Table, Tuning};
 use crate::Slice;
-
-/// Stepping over fewer tombstones is cheaper than a jump.
-const MIN_TOMBSTONES: u64 = 16;
-/// At this many gaps, the half with the fewest tombstones is forgotten.
-const MAX_GAPS: usize = 1_024;
-const MAX_REPORTS: usize = 64;
 
 type Key = Arc<[u8]>;
 
@@ -44,7 +38,7 @@ impl Gaps {
     }
 
     /// Adds a gap, merged with those that it overlaps.
-    fn merge(&mut self, mut new: Gap) {
+    fn merge(&mut self, mut new: Gap, max_gaps: usize) {
         while let Some((_, old)) =
             self.0.range::<[u8], _>((Unbounded, Excluded(&*new.end))).next_back()
             && old.end > new.start
@@ -54,28 +48,28 @@ impl Gaps {
             new.tombstones = new.tombstones.saturating_add(old.tombstones);
             (new.start, new.end) = (new.start.min(old.start), new.end.max(old.end));
         }
-        self.insert(new);
+        self.insert(new, max_gaps);
     }
 
     /// Takes `key` out of `gap`.
-    fn split(&mut self, gap: Gap, key: &[u8]) {
+    fn split(&mut self, gap: Gap, key: &[u8], max_gaps: usize) {
         self.0.remove(&gap.start);
         // Splits in a row come from appends, which have no tombstones between them.
         let before = if gap.is_remainder { 0 } else { gap.tombstones / 2 };
-        self.insert(Gap { end: key.into(), tombstones: before, ..gap.clone() });
+        self.insert(Gap { end: key.into(), tombstones: before, ..gap.clone() }, max_gaps);
         let tombstones = gap.tombstones - before;
-        self.insert(Gap { start: successor(key), tombstones, is_remainder: true, ..gap });
+        self.insert(Gap { start: successor(key), tombstones, is_remainder: true, ..gap }, max_gaps);
     }
 
-    fn insert(&mut self, gap: Gap) {
+    fn insert(&mut self, gap: Gap, max_gaps: usize) {
         if gap.start >= gap.end {
             return;
         }
-        if self.0.len() >= MAX_GAPS {
+        if self.0.len() >= max_gaps {
             let mut all: Vec<Gap> = std::mem::take(&mut self.0).into_values().collect();
             all.sort_by_key(|gap| gap.tombstones);
             // Halving lets gaps go whose tombstones were compacted long ago.
-            let kept = all.into_iter().skip(MAX_GAPS / 2);
+            let kept = all.into_iter().skip(max_gaps.div_ceil(2));
             let aged = kept.map(|gap| Gap { tombstones: gap.tombstones / 2, ..gap });
             self.0.extend(aged.map(|gap| (Arc::clone(&gap.start), gap)));
         }
@@ -98,10 +92,10 @@ pub(super) struct GapCache {
 
 impl GapCache {
     /// Must precede each write that may give `key` a value.
-    pub(super) fn on_write(&mut self, key: &[u8]) {
+    pub(super) fn on_write(&mut self, key: &[u8], tuning: &Tuning) {
         let gaps = self.gaps.get_mut().unwrap_or_else(PoisonError::into_inner);
         if let Some(gap) = gaps.containing(key).cloned() {
-            Arc::make_mut(gaps).split(gap, key);
+            Arc::make_mut(gaps).split(gap, key, tuning.max_gaps);
         }
     }
 
@@ -118,12 +112,12 @@ impl GapCache {
     }
 
     /// Returns the cache for a new view of the table whose live layer is `live`.
-    pub(super) fn for_view(&self, live: &Arc<Layer>) -> GapCache {
+    pub(super) fn for_view(&self, live: &Arc<Layer>, tuning: &Tuning) -> GapCache {
         if !self.is_reporter {
             let reports = std::mem::take(&mut *lock(&self.reports));
             for gap in reports {
                 let gap = self.still_empty(gap, live);
-                Arc::make_mut(&mut lock(&self.gaps)).merge(gap);
+                Arc::make_mut(&mut lock(&self.gaps)).merge(gap, tuning.max_gaps);
             }
         }
         let gaps = Mutex::new(Arc::clone(&lock(&self.gaps)));
@@ -148,14 +142,14 @@ impl GapCache {
         lock(&self.gaps).containing(key).map(|gap| Arc::clone(&gap.end))
     }
 
-    fn learn(&self, gap: Gap) {
+    fn learn(&self, gap: Gap, tuning: &Tuning) {
         if self.is_reporter {
             let mut reports = lock(&self.reports);
-            if reports.len() < MAX_REPORTS {
+            if reports.len() < tuning.max_gap_reports {
                 reports.push(gap.clone());
             }
         }
-        Arc::make_mut(&mut lock(&self.gaps)).merge(gap);
+        Arc::make_mut(&mut lock(&self.gaps)).merge(gap, tuning.max_gaps);
     }
 }
 
@@ -232,12 +226,12 @@ impl Iterator for Range<'_> {
             }
         };
         if let (Some(cache), Some(last_tombstone)) = (self.cache, last_tombstone)
-            && (tombstones >= MIN_TOMBSTONES || jumps > 1)
+            && (tombstones >= self.table.tuning.min_gap_tombstones || jumps > 1)
         {
             // It ends at the last tombstone, so that appending to a queue does not split it.
             let start = self.last.as_deref().map_or_else(|| Key::from(&*self.from), successor);
             let end = successor(&last_tombstone);
-            cache.learn(Gap { start, end, tombstones, is_remainder: false });
+            cache.learn(Gap { start, end, tombstones, is_remainder: false }, &self.table.tuning);
         }
         let (key, value) = entry?;
         self.last = self.cache.map(|_| key.clone());

@@ -244,8 +244,6 @@ pub(super) struct Ordered {
     bytes: u64,
 }
 
-const MAX_CHUNK_LEN: usize = 128;
-
 #[derive(Clone, Default)]
 struct Chunk {
     /// Above all keys of earlier chunks, and not above any of this one. Unused in the first chunk.
@@ -277,13 +275,13 @@ impl Ordered {
     }
 
     /// Returns the entry that it replaces.
-    pub(super) fn write(&mut self, write: Write) -> Option<Entry> {
+    pub(super) fn write(&mut self, write: Write, max_chunk_len: usize) -> Option<Entry> {
         let (chunk, at) = self.find(write.key());
         let at = match at {
             Ok(at) => at,
             Err(at) => {
                 let new = write.resolve(None, &mut self.bytes)?;
-                self.insert(chunk, at, Sorted::new(new));
+                self.insert(chunk, at, Sorted::new(new), max_chunk_len);
                 return None;
             }
         };
@@ -300,16 +298,16 @@ impl Ordered {
         old.map(|old| old.entry)
     }
 
-    fn insert(&mut self, chunk: usize, at: usize, new: Sorted) {
+    fn insert(&mut self, chunk: usize, at: usize, new: Sorted, max_chunk_len: usize) {
         if self.chunks.is_empty() {
             self.chunks.push(Chunk::default());
         }
         let entries = Arc::make_mut(&mut self.chunks[chunk].entries);
-        if entries.len() < MAX_CHUNK_LEN {
+        if entries.len() < max_chunk_len {
             return entries.insert(at, new);
         }
         // Splitting at the new key leaves full chunks behind when keys ascend.
-        let mut upper = entries.split_off(at.max(MAX_CHUNK_LEN / 2));
+        let mut upper = entries.split_off(at.max(max_chunk_len / 2));
         if upper.is_empty() {
             upper.push_back(new);
         } else {

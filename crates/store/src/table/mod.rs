@@ -8,6 +8,7 @@ mod gaps;
 mod layer;
 mod merge;
 mod stream;
+mod tuning;
 
 use std::hash::BuildHasher;
 use std::path::Path;
@@ -22,12 +23,12 @@ use self::layer::{Entry, Hashed, Layer, Write};
 use self::merge::{Merged, Overlay, has_hashed};
 use crate::{Reader, Records, Slice, Store};
 
+pub use self::tuning::Tuning;
+
 /// Holds the term and index of the last checkpoint. A store without it counts as empty.
 const LAST_KEY: &[u8] = b"\0last";
 const FIRST_USER_KEY: &[u8] = &[1];
 const MAX_KEY_BYTES: usize = u16::MAX as usize;
-/// Every read of an absent key looks at all cached layers.
-const MAX_CACHED_LAYERS: usize = 8;
 
 /// An ordered map of byte strings that a state machine keeps its state in.
 ///
@@ -71,6 +72,7 @@ pub struct Table {
     hashed_prefix: Option<u8>,
     hasher: foldhash::fast::RandomState,
     cache_bytes: u64,
+    tuning: Tuning,
     gaps: GapCache,
 }
 
@@ -110,6 +112,7 @@ impl Table {
             hashed_prefix: None,
             hasher: foldhash::fast::RandomState::default(),
             cache_bytes: 0,
+            tuning: Tuning::default(),
             gaps: GapCache::default(),
         }
     }
@@ -124,6 +127,11 @@ impl Table {
     pub fn with_hashed_prefix(self, first_byte: u8) -> Table {
         assert!(self.unsaved_bytes() == 0, "the hashed prefix is set before the first write");
         Table { hashed_prefix: Some(first_byte), ..self }
+    }
+
+    /// Sets the sizes and thresholds of the caches. Views inherit them.
+    pub fn set_tuning(&mut self, tuning: Tuning) {
+        self.tuning = tuning;
     }
 
     /// Returns whether the table can take checkpoints. Views and in-memory tables cannot.
@@ -245,7 +253,7 @@ impl Table {
             Base::Store(store) => Base::Pinned(store.view()),
             Base::Pinned(reader) => Base::Pinned(Arc::clone(reader)),
         };
-        let mut gaps = self.gaps.for_view(&self.live);
+        let mut gaps = self.gaps.for_view(&self.live, &self.tuning);
         if self.has_savepoint {
             // A rollback brings keys back without an entry in the live layer.
             gaps.disconnect();
@@ -260,6 +268,7 @@ impl Table {
             hashed_prefix: self.hashed_prefix,
             hasher: self.hasher.clone(),
             cache_bytes: 0,
+            tuning: self.tuning,
             gaps,
         }
     }
@@ -315,12 +324,12 @@ impl Table {
         let hash = self.hash(write.key());
         self.gaps.stop_reporting();
         if hash.is_none() && !write.is_delete() {
-            self.gaps.on_write(write.key());
+            self.gaps.on_write(write.key(), &self.tuning);
         }
         let live = Arc::make_mut(&mut self.live);
         match hash {
             Some(hash) => live.hashed.write(hash, write),
-            None => live.ordered.write(write),
+            None => live.ordered.write(write, self.tuning.max_chunk_len),
         }
     }
 
@@ -406,6 +415,7 @@ impl OnDisk for Table {
         let layers = self.frozen().unsaved.clone();
         let (frozen, failure) = (Arc::clone(&self.frozen), Arc::clone(&self.failure));
         let (hashed_prefix, cache_bytes) = (self.hashed_prefix, self.cache_bytes);
+        let max_layers = self.tuning.max_cached_layers;
         Box::new(move || {
             // The caller may have gone on after the failed read, and made wrong changes.
             if let Some((kind, message)) = failure.get() {
@@ -415,7 +425,7 @@ impl OnDisk for Table {
             let id = (Slice::new(LAST_KEY), Some(Slice::new(id.as_flattened())));
             let changes = Merged::new(layers.iter(), hashed_prefix, &[], None);
             store.commit(&mut iter::once(id).chain(changes))?;
-            replace(&frozen, |old| old.after_saving(&layers, cache_bytes));
+            replace(&frozen, |old| old.after_saving(&layers, max_layers, cache_bytes));
             Ok(())
         })
     }
@@ -426,14 +436,14 @@ impl OnDisk for Table {
 }
 
 impl Frozen {
-    fn after_saving(&self, saved: &[Arc<Layer>], cache_bytes: u64) -> Frozen {
+    fn after_saving(&self, saved: &[Arc<Layer>], max_layers: usize, cache_bytes: u64) -> Frozen {
         let is_saved = |layer: &Arc<Layer>| saved.iter().any(|other| Arc::ptr_eq(layer, other));
         let (saved, unsaved): (Vec<_>, _) = self.unsaved.iter().cloned().partition(is_saved);
         let hashed = saved.iter().map(|layer| &layer.hashed).filter(|hashed| hashed.bytes > 0);
         let cache = hashed.map(|hashed| Arc::new(hashed.clone())).chain(self.cache.iter().cloned());
         // No layer may be skipped: older ones would then return values that it has replaced.
         let mut bytes = 0;
-        let cache = cache.take(MAX_CACHED_LAYERS).take_while(|hashed| {
+        let cache = cache.take(max_layers).take_while(|hashed| {
             bytes += hashed.bytes;
             bytes <= cache_bytes
         });

@@ -40,8 +40,6 @@ use crate::registry::Registry;
 pub(crate) type DeadlineKey = (u64, EventId);
 
 const AFTER_ALL_DEADLINES: DeadlineKey = (u64::MAX, EventId::MAX);
-/// The most deadlines that [`NextDeadlines`] keeps, and how many it reads at a time.
-const MAX_NEXT_DEADLINES: usize = 256;
 
 /// Where an instance appears in the indexes.
 pub(super) struct IndexEntries {
@@ -125,7 +123,7 @@ impl Registry {
             }
             if let Some(deadline) = after {
                 table.insert(key::deadline(deadline), to_slice(&(name, id)));
-                next.insert(deadline);
+                next.insert(deadline, self.max_cached_deadlines);
             }
         }
 
@@ -156,7 +154,7 @@ impl Registry {
             let entries = self.range(&from, &to);
             let mut keys =
                 entries.map(|(key, _)| (key::first_number(&key), EventId(key::last_number(&key))));
-            next.keys.extend(keys.by_ref().take(MAX_NEXT_DEADLINES));
+            next.keys.extend(keys.by_ref().take(self.max_cached_deadlines));
             next.horizon = keys.next().unwrap_or(AFTER_ALL_DEADLINES);
         }
         next.keys.first().copied()
@@ -173,11 +171,11 @@ pub(crate) struct NextDeadlines {
 }
 
 impl NextDeadlines {
-    fn insert(&mut self, deadline: DeadlineKey) {
+    fn insert(&mut self, deadline: DeadlineKey, max_len: usize) {
         if deadline < self.horizon {
             self.keys.insert(deadline);
         }
-        if self.keys.len() > MAX_NEXT_DEADLINES {
+        if self.keys.len() > max_len {
             self.horizon = self.keys.pop_last().expect("the cache is not empty");
         }
     }

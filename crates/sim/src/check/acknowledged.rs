@@ -2,13 +2,16 @@
 //! network. A heartbeat carries the id of the follower's last acknowledged entry. A follower that
 //! lacks this entry learns that it runs on an older copy of its disk. The records let the simulator
 //! predict such warnings without asking the code under test.
+//!
+//! They also bound the leader's match indexes. One that is too high is rarely harmful, because the
+//! entries usually arrive a moment later, so the checks of commits alone would seldom notice it.
 
 use quorate_raft::message::Message;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 
 use super::by_node::ByNode;
 use super::log_matching::position;
-use super::violation::Violation;
+use super::violation::{NodeView, Violation};
 
 /// For each leader, the acknowledgements that it has received from each follower.
 #[derive(Debug, Default)]
@@ -19,6 +22,8 @@ pub(super) struct Acknowledged(ByNode<ByNode<Received>>);
 struct Received {
     /// The term in which the leader received the acknowledgements.
     term: Term,
+    /// The highest index in any of them, even if the follower has reported lost data since.
+    highest: Index,
     now: Acks,
     /// The follower's acknowledgements at the start of the leader's turn at `turn_us`. The leader
     /// may build a heartbeat before it processes the responses of that turn. So the heartbeats of
@@ -68,6 +73,7 @@ impl Acknowledged {
             && term == received.term
         {
             received.now.last = received.now.last.max(*id);
+            received.highest = received.highest.max(*matched);
         }
         if let Message::HeartbeatResponse { rollback_id: loss, mac: seal, .. } = message
             && term == received.term
@@ -80,6 +86,27 @@ impl Acknowledged {
                 (received.now.last, received.before.last) = (EntryId::ZERO, EntryId::ZERO);
             }
         }
+    }
+
+    /// Checks that `peer` has acknowledged the entries up to `matched`, its match index at `leader`.
+    pub(super) fn check_match(
+        &mut self,
+        leader: NodeView,
+        peer: NodeId,
+        matched: Index,
+    ) -> Result<(), Violation> {
+        let received = self.0.of(leader.node).of(peer);
+        let highest = if received.term == leader.term { received.highest } else { Index(0) };
+        // If a node runs twice, the records may be those of its other process, which leads a later
+        // term.
+        if matched <= highest || received.term > leader.term {
+            return Ok(());
+        }
+        let what = format!(
+            "{} has the match index {matched} for {peer}, which has acknowledged {highest} in {}",
+            leader.node, leader.term
+        );
+        Err(Violation::safety("a match index covers only acknowledged entries", what))
     }
 
     /// Checks that a heartbeat's field `held` is at least the follower's last acknowledged entry.

@@ -193,6 +193,18 @@ impl Checks {
         self.acknowledged.on_response((node, now_us), from, &envelope.message, log);
     }
 
+    /// Checks the match indexes of a leader after its turn.
+    ///
+    /// # Errors
+    /// When one is above all that the peer has acknowledged to this leader in this term.
+    pub fn on_match_indexes(
+        &mut self,
+        seen: NodeView,
+        mut indexes: impl Iterator<Item = (NodeId, Index)>,
+    ) -> Result<(), Violation> {
+        indexes.try_for_each(|(peer, matched)| self.acknowledged.check_match(seen, peer, matched))
+    }
+
     /// Checks that a heartbeat carries the id of the follower's last acknowledged entry. Other
     /// messages are ignored. The check is skipped if the leader has compacted that entry (its index
     /// is at most `base`).

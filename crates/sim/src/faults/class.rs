@@ -63,6 +63,8 @@ pub enum Class {
     Suspend,
     /// One disk stops for a while.
     DiskStall,
+    /// A checkpoint hangs until its node has fallen behind and installed a snapshot.
+    StalledCheckpoint,
     /// One disk is slow for a while.
     SlowDisk,
     /// The leader's disk is slow for seconds, and the others are not.
@@ -118,7 +120,7 @@ pub enum Class {
 }
 
 /// All classes of fault that the simulator can schedule.
-pub const CLASSES: [Class; 51] = [
+pub const CLASSES: [Class; 52] = [
     Class::PowerLoss,
     Class::Kill,
     Class::PowerLossOfLeader,
@@ -170,6 +172,7 @@ pub const CLASSES: [Class; 51] = [
     Class::DivergentLog,
     Class::SecondProcess,
     Class::FalseRefusal,
+    Class::StalledCheckpoint,
 ];
 
 impl Class {
@@ -203,6 +206,7 @@ impl Class {
             Class::Pause => "pause",
             Class::Suspend => "suspended",
             Class::DiskStall => "disk stall",
+            Class::StalledCheckpoint => "checkpoint stalled",
             Class::SlowDisk => "disk becomes slow",
             Class::SlowDiskOfLeader => "disk of the leader becomes slow",
             Class::WallJump => "wall clock jump",

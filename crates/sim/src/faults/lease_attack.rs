@@ -5,7 +5,7 @@
 //!
 //! Each attack adds some conditions that could make a lease too long or a promise too short. They
 //! include maximum clock drift, wall clock jumps, late responses, a paused leader, a restarted
-//! voter, and a leadership transfer.
+//! voter, refused connections, and a leadership transfer.
 
 use std::collections::BTreeMap;
 
@@ -49,12 +49,15 @@ enum Condition {
     Transfer,
     /// One follower stays connected to the isolated leader and forwards reads to it.
     Companion,
+    /// The isolated leader seems to refuse connections, as if its process had died. That starts a
+    /// fast failover, which must still wait for the promises to end.
+    Refusals,
 }
 
 /// The complications, such as clock drift, that the fault `LeaseAttack` may add when it isolates a
 /// leader. Each row holds the complication, its probability in thousandths, and the name of its
 /// coverage counter.
-const CONDITIONS: [(Condition, u64, &str); 10] = [
+const CONDITIONS: [(Condition, u64, &str); 11] = [
     (Condition::BareQuorum, 500, "lease attack: only a bare quorum promised"),
     (Condition::ClocksApart, 500, "lease attack: maximum drift"),
     (Condition::SlowTicks, 500, "lease attack: the leader's ticks slow"),
@@ -65,6 +68,7 @@ const CONDITIONS: [(Condition, u64, &str); 10] = [
     (Condition::LateTimeoutNow, 250, "lease attack: late TimeoutNow"),
     (Condition::Transfer, 100, "lease attack: leadership transfer"),
     (Condition::Companion, 200, "lease attack: a node stays with the leader"),
+    (Condition::Refusals, 300, "lease attack: the leader refuses connections"),
 ];
 
 /// The names of the coverage counters of the fault `LeaseAttack`. Each counter must be hit at least
@@ -255,6 +259,13 @@ impl LeaseAttack {
             return false;
         }
         self.probes_left -= 1;
+        if self.has(Condition::Refusals) {
+            // Repeat the hint, because a heartbeat that was still in flight cancels it.
+            for node in &self.rest {
+                let member = members.get_mut(node).expect("the node exists");
+                member.on_connection_refused(env, self.leader);
+            }
+        }
         let elected = self.rest.iter().copied().find(|node| members[node].leads());
         match elected {
             Some(node) if !probes.is_acknowledged() => {
@@ -291,6 +302,10 @@ impl LeaseAttack {
         }
         if heard {
             self.transfer_leadership(env, members);
+        }
+        if self.has(Condition::Refusals) {
+            // Leave the first election to the fast failover.
+            self.campaign_us = now_us + self.promise_us / 4;
         }
         if self.has(Condition::LateTimeoutNow) || heard {
             // Delay the elections: a node that is already a candidate would ignore the leader's

@@ -8,6 +8,7 @@ mod forgery;
 pub mod heal;
 mod lease_attack;
 mod refusals;
+mod stalled_checkpoint;
 pub(crate) mod wipes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -109,8 +110,9 @@ impl FaultInjector {
             env.count(class.name());
         }
         // Cut links stay cut until they are healed. Schedule a `Heal` event with a probability of
-        // 50%. Skip this for the fault `Class::LeaseAttack`, which heals its own links.
-        if class != Class::LeaseAttack && self.rng.chance(500) {
+        // 50%. Skip this for the faults that heal their own links.
+        let heals_itself = matches!(class, Class::LeaseAttack | Class::StalledCheckpoint);
+        if !heals_itself && self.rng.chance(500) {
             let lasts_us = 1 + self.rng.exponential(env.profile.faults.pause_us);
             env.after(lasts_us, Event::Heal);
         }
@@ -227,6 +229,7 @@ impl FaultInjector {
                 SECOND_US,
             ),
             Class::DivergentLog => self.grow_divergent_log(env, members, target),
+            Class::StalledCheckpoint => self.stall_checkpoint(env, members, anyone),
             Class::Corruption => self.corrupt(env, members),
             Class::LeaseAttack => self.start_lease_attack(env, members),
             Class::Forgery => forgery::send_burst(env, members, anyone, &mut self.rng),

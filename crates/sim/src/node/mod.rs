@@ -512,6 +512,12 @@ impl SimNode {
         self.stalled_until_us = until_us;
     }
 
+    /// Stalls a checkpoint until the node has installed a snapshot, or until `until_us`. Returns
+    /// false if the node is down, or has no changes to save.
+    pub(crate) fn stall_checkpoint(&mut self, env: &mut Env, until_us: u64) -> bool {
+        self.running.as_mut().is_some_and(|running| running.stall_checkpoint(env, until_us))
+    }
+
     /// Sets the node's wall clock: from now on it shows `offset_ms` plus the time since the start
     /// of the run.
     pub fn set_wall(&mut self, offset_ms: u64) {

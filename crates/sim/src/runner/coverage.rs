@@ -50,10 +50,11 @@ const DISK_FAULTS: [(Fault, &str); 9] = [
 
 /// The names of coverage counters. Each counts one consequence of faults, and must be hit at least
 /// once over many runs.
-const CONSEQUENCES: [&str; 95] = [
+const CONSEQUENCES: [&str; 96] = [
     "checkpoint taken",
     "checkpoint: apply held back",
     "checkpoint: no space",
+    "checkpoint: still running at an install",
     "checkpoint: power lost before the store committed",
     "checkpoint: power lost after the store committed",
     "start from a checkpoint",

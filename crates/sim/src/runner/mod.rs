@@ -6,3 +6,4 @@ pub mod coverage;
 pub mod outcome;
 pub mod profile;
 pub mod simulation;
+pub mod tuning;

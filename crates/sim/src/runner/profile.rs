@@ -10,6 +10,7 @@ use quorate_replica::session::SessionLimits;
 
 use crate::faults::class::{CLASSES, Class};
 use crate::rng::Rng;
+use crate::runner::tuning::draw_limit;
 
 /// The settings of a run, all drawn from its seed.
 #[derive(Clone, Debug)]
@@ -82,6 +83,9 @@ pub struct Limits {
     pub on_disk: bool,
     /// The seed from which each start of a node draws its cache size and its limit of unsaved bytes.
     pub storage_seed: u64,
+    /// The seed from which each start of a node draws its other cache sizes and thresholds; see
+    /// [`tuning`](super::tuning). With `None`, all nodes have the limits of the run.
+    pub tuning_seed: Option<u64>,
     /// The size of the chunks in which a snapshot is transferred, in bytes.
     pub chunk_bytes: usize,
     /// The mean pause of a client between two operations, or two bursts of them, in microseconds.
@@ -157,6 +161,7 @@ impl Profile {
                 leases,
                 on_disk: Rng::stream(seed, "on disk").chance(500),
                 storage_seed: seed,
+                tuning_seed: Rng::stream(seed, "tuning").chance(750).then_some(seed),
                 tables: draw_tables(&mut Rng::stream(seed, "tables")),
                 max_turn_delay_us: rarely(
                     &mut Rng::stream(seed, "turns"),
@@ -189,8 +194,21 @@ impl Profile {
         if rng.chance(CALM_PER_MILLE) {
             drawn.calmed(&mut rng)
         } else {
-            drawn.with_outages(&mut rng).with_short_log(&mut Rng::stream(seed, "short log"))
+            drawn
+                .with_outages(&mut rng)
+                .with_short_log(&mut Rng::stream(seed, "short log"))
+                .with_stalled_checkpoints(&mut Rng::stream(seed, "stalled checkpoints"))
         }
+    }
+
+    /// In most runs with the state on disk, lets installs find a checkpoint running.
+    fn with_stalled_checkpoints(mut self, rng: &mut Rng) -> Profile {
+        for (class, weight) in CLASSES.iter().zip(&mut self.faults.weights) {
+            if *class == Class::StalledCheckpoint && self.limits.on_disk && rng.chance(750) {
+                *weight = rng.between(5, 20);
+            }
+        }
+        self
     }
 
     /// A node with its state on disk keeps more of its log for peers. So in most such runs, makes
@@ -305,9 +323,10 @@ type Drawn = (&'static str, fn(&Profile) -> bool);
 
 /// Named conditions on the random settings of a run, such as "cluster of 3". The coverage check
 /// requires that each condition holds in at least one run.
-pub const DRAWN: [Drawn; 44] = [
+pub const DRAWN: [Drawn; 45] = [
     ("calm", |profile| profile.calm),
     ("state on disk", |profile| profile.limits.on_disk),
+    ("limits differ between starts", |profile| profile.limits.tuning_seed.is_some()),
     ("cluster of 1", |profile| profile.nodes == 1),
     ("cluster of 2", |profile| profile.nodes == 2),
     ("cluster of 3", |profile| profile.nodes == 3),
@@ -382,6 +401,7 @@ impl Limits {
             min_snapshot_entries: SNAPSHOT_ENTRIES,
             on_disk: false,
             storage_seed: 0,
+            tuning_seed: None,
             chunk_bytes: 4 << 10,
             client_pause_us: 30_000,
             client_burst_len: 1,
@@ -416,6 +436,7 @@ impl Limits {
                 .expect("the list is not empty"),
             on_disk: false,
             storage_seed: 0,
+            tuning_seed: None,
             chunk_bytes: small_or(snapshots, MIN_CHUNK_BYTES, 4 << 10),
             client_pause_us: client_burst_len * CLIENT_PAUSE_US,
             client_burst_len,
@@ -616,7 +637,11 @@ fn draw_weight(class: Class, rng: &mut Rng, lease_attack: u64) -> u64 {
     match class {
         Class::LeaseAttack => lease_attack,
         // These fault classes get their weights later, from separate random generators.
-        Class::Forgery | Class::Outage | Class::DivergentLog | Class::FalseRefusal => 0,
+        Class::Forgery
+        | Class::Outage
+        | Class::DivergentLog
+        | Class::FalseRefusal
+        | Class::StalledCheckpoint => 0,
         _ => half(rng, |rng| rng.between(1, 10)),
     }
 }
@@ -632,20 +657,19 @@ fn rarely(rng: &mut Rng, extreme: u64, ordinary: u64) -> u64 {
 }
 
 /// Draws the limits for sessions and keys. In a quarter of the runs each limit is so small that
-/// replies are evicted while clients still retry.
+/// replies are evicted while clients still retry. They decide what is evicted, so all nodes of a run
+/// share them.
 fn draw_tables(rng: &mut Rng) -> SessionLimits {
     let ordinary = SessionLimits::default();
-    let mut few = |most: u64, ordinary: usize| match rng.chance(250) {
-        true => usize::try_from(rng.between(1, most - 1)).expect("the value is small"),
-        false => ordinary,
-    };
-    let max_keys_len = few(MAX_KEYS_FEW as u64, ordinary.max_keys_len);
+    let mut few = |most: u64, ordinary: usize| draw_limit(rng, most - 1, ordinary);
     SessionLimits {
-        max_keys_len,
+        max_keys_len: few(MAX_KEYS_FEW as u64, ordinary.max_keys_len),
+        max_keys_bytes: few(MAX_REPLIES_BYTES_FEW as u64, ordinary.max_keys_bytes),
         // The clients have three principals, so in some runs whole shares are dropped.
-        max_principals_len: if max_keys_len % 5 == 1 { 2 } else { ordinary.max_principals_len },
+        max_principals_len: few(3, ordinary.max_principals_len),
         max_sessions_len: few(MAX_SESSIONS_FEW as u64, ordinary.max_sessions_len),
         max_sessions_bytes: few(MAX_REPLIES_BYTES_FEW as u64, ordinary.max_sessions_bytes),
+        max_session_bytes: few(MAX_REPLIES_BYTES_FEW as u64, ordinary.max_session_bytes),
         max_session_replies_len: few(MAX_REPLIES_FEW, ordinary.max_session_replies_len),
         ..ordinary
     }

@@ -11,6 +11,7 @@ use quorate_replica::state_machine::{
 };
 
 use crate::disk::SimDisk;
+use crate::rng::Rng;
 use crate::workload::extension::Extension;
 use crate::workload::ledger::{Append, Appended, Ledger, LedgerStorage};
 use crate::workload::user_machine::{UserFactory, UserMachine};
@@ -84,6 +85,11 @@ impl CombinedMachine {
             storage,
             guest_unsaved_bytes: 0,
         })
+    }
+
+    /// Draws the sizes of the extension's caches.
+    pub(crate) fn tune(&mut self, rng: &mut Rng) {
+        self.ledger.tune_extension(rng);
     }
 
     fn guest(&mut self) -> Option<&mut dyn OnDisk> {

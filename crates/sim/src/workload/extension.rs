@@ -88,6 +88,10 @@ pub trait Extension: fmt::Debug {
 /// The replicated state of an [`Extension`]. The methods correspond to those of `StateMachine`, on
 /// encoded commands and replies.
 pub trait ExtensionMachine: Any + Send + fmt::Debug {
+    /// Draws the sizes of the machine's caches, before a start of its node. They must not affect
+    /// any result.
+    fn tune(&mut self, _rng: &mut Rng) {}
+
     /// Applies a command and returns its reply, which must not be empty.
     fn apply(&mut self, context: &Context, command: &Bytes) -> Bytes;
 

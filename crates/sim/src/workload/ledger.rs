@@ -13,7 +13,7 @@ use quorate_replica::state_machine::{
 };
 use quorate_store::{MemoryStore, Slice, Store, Table};
 
-use crate::rng::{HASH_START, hash_bytes, hash_word};
+use crate::rng::{HASH_START, Rng, hash_bytes, hash_word};
 use crate::workload::extension::{ExtensionMachine, Formats};
 
 /// The built-in test state machine: a list of values for each client, timers, and the state of the
@@ -139,6 +139,12 @@ impl Ledger {
     /// The state of the extension, if the run has one.
     pub fn extension(&self) -> Option<&dyn ExtensionMachine> {
         self.extension.as_deref()
+    }
+
+    pub(crate) fn tune_extension(&mut self, rng: &mut Rng) {
+        if let Some(extension) = &mut self.extension {
+            extension.tune(rng);
+        }
     }
 
     pub(crate) fn extension_on_disk(&mut self) -> Option<&mut dyn OnDisk> {

@@ -15,7 +15,54 @@ use crate::node::process::{Process, Stopped};
 use crate::world::env::Env;
 use crate::world::event::{Event, Work};
 
+/// The fault [`StalledCheckpoint`](crate::faults::class::Class::StalledCheckpoint).
+#[derive(Copy, Clone)]
+pub(super) struct Stall {
+    /// How many snapshots the node had installed when the fault began.
+    installs: u64,
+    /// When the fault ends even without an install, in microseconds.
+    until_us: u64,
+}
+
 impl Process {
+    /// Starts a checkpoint unless one is running, and stalls it. Returns false if there is nothing
+    /// to save.
+    pub(crate) fn stall_checkpoint(&mut self, env: &mut Env, until_us: u64) -> bool {
+        let has_changes = self.raft().takes_checkpoints()
+            && self.applier.is_valid()
+            && self.applier.applied().index > self.raft().snapshot().index;
+        if has_changes {
+            let installs = self.replica.metrics().snapshots_installed;
+            self.snapshots.stall = Some(Stall { installs, until_us });
+            self.enqueue(env, Input::CheckpointWanted);
+        }
+        has_changes
+    }
+
+    /// How much longer a stalled checkpoint waits, in microseconds. `None`: it goes on now.
+    fn stalled_us(&mut self, env: &mut Env) -> Option<u64> {
+        let stall = self.snapshots.stall.take()?;
+        if !env.is_faulty() || env.now_us >= stall.until_us {
+            return None;
+        }
+        if self.replica.metrics().snapshots_installed == stall.installs {
+            self.snapshots.stall = Some(stall);
+            return Some(STALL_POLL_US);
+        }
+        // Wait until the install is durable, when nothing else would keep the restore back.
+        env.count("checkpoint: still running at an install");
+        Some(STALL_POLL_US + 10 * env.sync_mean_us(self.pid.node))
+    }
+
+    /// Checks that no checkpoint is running. It would save old changes over the restored state.
+    pub(super) fn check_no_checkpoint(&self, last: EntryId) -> Result<(), Violation> {
+        if self.snapshots.checkpoint.is_none() && self.snapshots.unsaved.is_none() {
+            return Ok(());
+        }
+        let what = format!("{} restores the snapshot up to {last}", self.pid.node);
+        Err(Violation::safety("a restore waits for the running checkpoint", what))
+    }
+
     /// Applies as much of a batch as the applier takes. Also returns whether reads from the store
     /// were failing meanwhile; `None` if that stopped the state machine.
     pub(super) fn apply_on_disk(
@@ -76,6 +123,10 @@ impl Process {
     }
 
     pub(crate) fn checkpoint_save(&mut self, env: &mut Env) -> Stopped {
+        if let Some(delay_us) = self.stalled_us(env) {
+            env.after(delay_us, Event::Work(self.pid, Work::CheckpointSave));
+            return Stopped::No;
+        }
         let (name, save) = self.snapshots.unsaved.take().expect("a checkpoint was written");
         if is_unlucky(env) {
             env.count("checkpoint: power lost before the store committed");
@@ -123,6 +174,9 @@ impl Process {
             .map_or_else(|error| self.stops(env, &error), |()| Stopped::No)
     }
 }
+
+/// How often a stalled checkpoint looks for an install, in microseconds.
+const STALL_POLL_US: u64 = 50_000;
 
 /// Whether to inject a fault between two steps.
 pub(super) fn is_unlucky(env: &mut Env) -> bool {

@@ -14,7 +14,7 @@ impl Process {
     /// Writes the next batch to the log, and schedules the sync as a separate event.
     pub(crate) fn log_write(&mut self, env: &mut Env) -> Stopped {
         assert!(self.writing.is_empty(), "the log worker does one batch at a time");
-        let count = self.writes.len().min(env.profile.limits.max_sync_writes);
+        let count = self.writes.len().min(self.limits.max_sync_writes);
         self.writing = self.writes.drain(..count).collect();
         let batch: Vec<WriteRequest<'_>> = self.writing.iter().map(WriteRequest::from).collect();
         match self.log.write(&batch) {

@@ -34,6 +34,7 @@ use quorate_wal::{
     SnapshotWriter, StateStorage,
 };
 
+use self::checkpoints::Stall;
 use self::rollback::RollbackMonitor;
 use crate::check::user_machine::UserMachineCheck;
 use crate::check::{NodeView, Violation};
@@ -43,6 +44,8 @@ use crate::node::config;
 use crate::node::levels;
 use crate::node::storage;
 use crate::runner::counters::{admin_counter, count_event};
+use crate::runner::profile::Limits;
+use crate::runner::tuning;
 use crate::workload::combined::CombinedMachine;
 use crate::workload::ledger::Ledger;
 use crate::workload::request::{CLIENT_DELAY_US, Request, RequestKind, Response, ResponseKind};
@@ -54,6 +57,8 @@ use crate::world::network::{Arrivals, MessageKind, Packet};
 /// The in-memory state of a running node. It is lost in a crash.
 pub(crate) struct Process {
     pub(crate) pid: ProcessId,
+    /// The limits of the run, as this start of the node varies them.
+    limits: Limits,
     replica: Replica,
     pub(crate) log: Log<SimDisk>,
     pub(crate) disk: SimDisk,
@@ -116,6 +121,8 @@ pub(crate) struct SnapshotWork {
     pub(crate) checkpoint: Option<PendingCheckpoint>,
     /// A checkpoint whose file is durable, and whose changes are not saved yet.
     pub(crate) unsaved: Option<(SnapshotId, Checkpoint)>,
+    /// The fault that keeps the checkpoint from being saved.
+    stall: Option<Stall>,
     /// The received snapshot chunks that wait to be stored, in order. `None` is a request to
     /// discard the chunks stored so far.
     pub(crate) to_store: VecDeque<Option<(u64, Bytes)>>,
@@ -174,23 +181,26 @@ impl Process {
         env: &mut Env,
     ) -> Result<Process, StartError> {
         let node = pid.node;
-        let limits = &env.profile.limits;
+        let limits = tuning::limits_of(pid, &env.profile);
         let max_level = levels::max_level(pid, &env.profile);
         let factory = env.user_check.as_ref().map(UserMachineCheck::factory);
         let extension = env.extension.as_deref();
         let (cache_bytes, max_unsaved_bytes) = config::storage_config(pid, &env.profile);
-        let machine = limits
+        let mut machine = limits
             .on_disk
             .then(|| CombinedMachine::new_on_disk(node, factory, extension, &disk, cache_bytes))
             .flatten()
             .unwrap_or_else(|| CombinedMachine::new(node, factory, extension));
+        if let Some(mut rng) = tuning::rng_of("state", pid, &env.profile) {
+            machine.tune(&mut rng);
+        }
         let mut applier = Applier::new(machine, max_level, limits.tables.clone());
         let id = applier.open(Path::new("state"), max_unsaved_bytes).map_err(|error| {
             StartError::Violation(Violation::safety("an intact store opens", error.to_string()))
         })?;
         let state = id.map_or(StateStorage::InMemory, StateStorage::OnDisk);
         let owner = Owner { cluster, node };
-        let opened = storage::open_directory(&disk, owner, incarnation, limits, max_level, state);
+        let opened = storage::open_directory(&disk, owner, incarnation, &limits, max_level, state);
         let opened = opened.map_err(|error| {
             if matches!(error, LogError::LevelTooNew(_)) {
                 StartError::Level
@@ -208,11 +218,12 @@ impl Process {
         let mut timer = Timer::start(pid, clock, env.now_us);
         timer.set_deadline(env, 1);
         let resumes = stored.snapshot.as_ref().is_some_and(|meta| Some(meta.checkpoint_id()) == id);
-        let core = config::core_config(pid, identity.incarnation(), &env.profile);
+        let core = config::core_config(pid, identity.incarnation(), &env.profile, &limits);
         let raft = Raft::new(Config { checkpoints: id.is_some(), ..core }, stored);
         let mut running = Process {
             pid,
-            replica: Replica::new(config::replica_config(pid, &env.profile), raft),
+            replica: Replica::new(config::replica_config(pid, &env.profile, &limits), raft),
+            limits,
             log,
             disk,
             identity,
@@ -337,7 +348,7 @@ impl Process {
     pub(crate) fn turn(&mut self, env: &mut Env, now: Now) -> Result<Stopped, Violation> {
         self.turn_is_due = false;
         self.take_ticks(env);
-        let count = self.inbox.len().min(env.profile.limits.max_turn_inputs);
+        let count = self.inbox.len().min(self.limits.max_turn_inputs);
         env.checks.on_wall(self.pid.node, now.wall_ms);
         self.replica.begin_turn(now);
         let mut ticks = 0;
@@ -394,6 +405,7 @@ impl Process {
             paused: raft.is_paused(),
         };
         env.checks.on_turn(seen, write)?;
+        env.checks.on_match_indexes(seen, raft.match_indexes())?;
         self.rollback.check_noticed(env, raft)?;
         env.checks.on_ticks(seen, ticks, env.profile.limits.election_timeout_ticks)?;
         self.check_budgets(env)?;
@@ -417,7 +429,7 @@ impl Process {
 
     /// Checks the memory budgets of the node, and counts those that are full.
     fn check_budgets(&self, env: &mut Env) -> Result<(), Violation> {
-        for name in env.checks.budgets.on_turn(&self.replica, &env.profile.limits)? {
+        for name in env.checks.budgets.on_turn(&self.replica, &self.limits)? {
             env.count(name);
         }
         Ok(())

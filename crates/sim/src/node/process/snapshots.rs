@@ -216,6 +216,7 @@ impl Process {
 
     /// Replaces the applier's state by the state in a received snapshot.
     pub(crate) fn restore(&mut self, env: &mut Env, last: EntryId) -> Result<Stopped, Violation> {
+        self.check_no_checkpoint(last)?;
         let options = self.snapshot_options(env);
         let found = match SnapshotFile::open(&self.disk, &options, last) {
             Ok(found) => found,

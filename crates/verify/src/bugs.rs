@@ -120,6 +120,18 @@ impl BugPatch {
         }
         Ok(lines.join("\n") + "\n")
     }
+
+    /// Replaces the `Seeds` in the patch's file by `seed`.
+    ///
+    /// # Errors
+    /// If the file cannot be read or written.
+    pub fn record_seed(&self, seed: u64) -> anyhow::Result<()> {
+        let path = directory().join(format!("{}.patch", self.name));
+        let text = fs::read_to_string(&path)?;
+        let old =
+            text.lines().find(|line| line.starts_with("Seeds: ")).context("missing field Seeds")?;
+        Ok(fs::write(&path, text.replacen(old, &format!("Seeds: {seed}"), 1))?)
+    }
 }
 
 /// The root of the source tree from which this crate was built.
@@ -129,6 +141,10 @@ pub fn workspace_root() -> PathBuf {
         .nth(2)
         .expect("the crate is in crates/")
         .to_owned()
+}
+
+fn directory() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("bugs")
 }
 
 /// Reads all patches in `crates/verify/bugs`, sorted by name.
@@ -141,8 +157,5 @@ pub fn read_all() -> anyhow::Result<Vec<BugPatch>> {
         BugPatch::parse(&name, &fs::read_to_string(path)?)
             .with_context(|| path.display().to_string())
     };
-    crate::files_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("bugs"), "patch")?
-        .iter()
-        .map(read)
-        .collect()
+    crate::files_in(&directory(), "patch")?.iter().map(read).collect()
 }

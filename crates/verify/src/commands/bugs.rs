@@ -17,6 +17,9 @@ pub(crate) struct Args {
     /// If the recorded seeds no longer catch a bug, try the seeds from 1 to this one
     #[arg(long, default_value_t = 200)]
     max_seed: u64,
+    /// Record such a seed in the patch
+    #[arg(long)]
+    update: bool,
     /// Cargo's target directory for the patched builds [default: target/bugs]
     #[arg(long, value_name = "DIR")]
     target_dir: Option<PathBuf>,
@@ -28,6 +31,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         ensure!(patches.iter().any(|patch| patch.name == *name), "unknown bug patch {name}");
     }
     patches.retain(|patch| args.names.is_empty() || args.names.contains(&patch.name));
+    // A build also undoes the previous patch, which costs nothing if that is in the same crate.
+    patches.sort_by(|a, b| a.file.cmp(&b.file));
 
     let workspace = bugs::workspace_root();
     let target = std::path::absolute(
@@ -35,9 +40,6 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     )?;
     // A fixed path lets the compiler reuse its incremental state.
     let copy = target.join("workspace");
-    if copy.exists() {
-        fs::remove_dir_all(&copy)?;
-    }
     copy_sources(&workspace, &copy, &target).context("cannot copy the workspace")?;
 
     let mut missed = 0;
@@ -54,7 +56,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         let seed = find_seed(&binary, patch, args.max_seed)?;
         let mut result = match seed {
             Some(seed) if patch.seeds.contains(&seed) => format!("caught by seed {seed}"),
-            Some(seed) => format!("caught by seed {seed} (update the recorded seeds)"),
+            Some(seed) if args.update => {
+                patch.record_seed(seed)?;
+                format!("caught by seed {seed} (recorded)")
+            }
+            Some(seed) => format!("caught by seed {seed} (record it with --update)"),
             None => format!("NOT CAUGHT by the check \"{}\"", patch.check),
         };
         let mut is_caught = seed.is_some();
@@ -74,8 +80,18 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     Ok(if missed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
+/// Makes `to` a copy of `from`. It leaves unchanged files alone, so that Cargo rebuilds only what has
+/// changed since the last run.
 fn copy_sources(from: &Path, to: &Path, target: &Path) -> std::io::Result<()> {
     fs::create_dir_all(to)?;
+    for entry in fs::read_dir(to)? {
+        let entry = entry?;
+        if !from.join(entry.file_name()).exists() {
+            let remove =
+                if entry.file_type()?.is_dir() { fs::remove_dir_all } else { fs::remove_file };
+            remove(entry.path())?;
+        }
+    }
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let (name, path) = (entry.file_name(), entry.path());
@@ -87,9 +103,13 @@ fn copy_sources(from: &Path, to: &Path, target: &Path) -> std::io::Result<()> {
         if entry.file_type()?.is_dir() {
             copy_sources(&path, &to.join(name), target)?;
         } else if path.is_file() {
-            // Unlike `fs::copy` on some platforms, this updates the modification time, so Cargo
-            // cannot reuse a patched build.
-            fs::write(to.join(name), fs::read(&path)?)?;
+            let contents = fs::read(&path)?;
+            let copy = to.join(name);
+            if !fs::read(&copy).is_ok_and(|old| old == contents) {
+                // Unlike `fs::copy` on some platforms, this updates the modification time, so Cargo
+                // cannot reuse a patched build.
+                fs::write(copy, contents)?;
+            }
         }
     }
     Ok(())

@@ -7,6 +7,12 @@ use quorate_sim::rng::Rng;
 
 pub(super) const LIFECYCLE: &str = "lifecycle";
 
+/// Whether `command` is for this machine, and not for a generated one.
+pub(super) fn is_target_of(command: &Command) -> bool {
+    matches!(command, Command::Create { machine, .. } if machine == LIFECYCLE)
+        || matches!(command, Command::Propose(proposal) if proposal.machine == LIFECYCLE)
+}
+
 /// The command that takes a client's own instance to `revision`. The machine rejects it if an
 /// earlier one was lost or duplicated.
 pub(super) fn own_command(id: String, revision: u64) -> Command {

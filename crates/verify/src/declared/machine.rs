@@ -1,68 +1,98 @@
-//! The node side of the workload: a registry of declared machines that records what the model check
-//! needs.
+//! The node side of the workload: a registry of declared machines with random limits and caches,
+//! which records what the checks need.
 
 use std::cell::RefCell;
 use std::io;
 
 use bytes::Bytes;
-use quorate_machine::{Command, Limits, Registry, Reply, StorageChange};
+use quorate_machine::{Command, Limits, LogPosition, Registry, StorageChange, Tuning};
 use quorate_replica::state_machine::{Codec, Context, OnDisk, Snapshot, StateMachine};
+use quorate_sim::rng::Rng;
+use quorate_sim::runner::tuning::{draw_limit, draw_table};
 use quorate_sim::workload::extension::ExtensionMachine;
 
-use super::charts;
-use super::jobs::{self, is_job};
-use super::versions::VERSIONED;
+use super::generated::Observer;
+use super::lifecycle;
 
-/// An entry, as one of the two models needs it.
-#[derive(Debug)]
-pub(super) enum Observed {
-    Flat(jobs::Observed),
-    Nested(charts::Observed),
+/// The limits that affect the replicated state, and that all nodes of a run therefore share.
+#[derive(Clone, Debug)]
+pub(super) struct Settings {
+    pub(super) limits: Limits,
+    feed_max_bytes: u64,
+}
+
+impl Settings {
+    pub(super) fn draw(rng: &mut Rng) -> Settings {
+        let ordinary = Limits::default();
+        let limits = Limits {
+            max_rejections_per_instance: draw_limit(rng, 4, ordinary.max_rejections_per_instance),
+            max_rejection_bytes_per_instance: draw_limit(
+                rng,
+                300,
+                ordinary.max_rejection_bytes_per_instance,
+            ),
+            event_block_bytes: draw_limit(rng, 400, 1_000),
+            // A machine has a few instances, so only a small step makes a build last.
+            max_instances_per_build_step: if rng.chance(750) { 1 } else { 3 },
+            max_edges_per_machine: draw_limit(rng, 8, ordinary.max_edges_per_machine),
+            max_edges: draw_limit(rng, 16, ordinary.max_edges),
+            max_instances_per_timer_step: draw_limit(rng, 3, ordinary.max_instances_per_timer_step),
+            max_instances_per_migration_step: draw_limit(
+                rng,
+                3,
+                ordinary.max_instances_per_migration_step,
+            ),
+            max_evictions_per_entry: draw_limit(rng, 3, ordinary.max_evictions_per_entry),
+            sweep_budget: draw_limit(rng, 1_000, ordinary.sweep_budget),
+            landmark_interval: draw_limit(rng, 8, ordinary.landmark_interval),
+            ..ordinary
+        };
+        // Even the largest feed is so small that most runs evict events and sweep the event log.
+        Settings { limits, feed_max_bytes: draw_limit(rng, 3_000, 6_000) }
+    }
 }
 
 #[derive(Debug)]
 pub(super) struct ObservedRegistry {
-    is_nested: bool,
     pub(super) registry: Registry,
-    /// The job commands and timeouts that have not been compared with the model yet.
-    pub(super) observed: RefCell<Vec<Observed>>,
+    pub(super) observer: RefCell<Observer>,
+    feed_max_bytes: u64,
 }
 
 impl ObservedRegistry {
-    pub(super) fn new(registry: Registry, is_nested: bool) -> ObservedRegistry {
-        ObservedRegistry { is_nested, registry, observed: RefCell::default() }
+    pub(super) fn new(registry: Registry, observer: Observer, settings: &Settings) -> Self {
+        let observer = RefCell::new(observer);
+        ObservedRegistry { registry, observer, feed_max_bytes: settings.feed_max_bytes }
     }
 
-    fn observe(&mut self, context: &Context, command: Option<(Command, Reply)>) {
-        let (index, now_ms, registry) = (context.entry.index, context.timestamp_ms, &self.registry);
-        self.observed.get_mut().push(if self.is_nested {
-            Observed::Nested(charts::Observed::new(index, now_ms, command, registry))
-        } else {
-            Observed::Flat(jobs::Observed::new(index, now_ms, command, registry))
-        });
+    fn feed_end(&self) -> LogPosition {
+        self.registry.feed_end().map(|end| end.log).unwrap_or_default()
     }
-}
-
-pub(super) fn limits() -> Limits {
-    Limits { event_block_bytes: 400, max_instances_per_build_step: 1, ..Limits::default() }
 }
 
 impl ExtensionMachine for ObservedRegistry {
+    fn tune(&mut self, rng: &mut Rng) {
+        let max_cached_deadlines = draw_limit(rng, 4, Tuning::default().max_cached_deadlines);
+        self.registry.set_tuning(Tuning { table: draw_table(rng), max_cached_deadlines });
+    }
+
     fn apply(&mut self, context: &Context, command: &Bytes) -> Bytes {
         let command = super::decode::<Command>(command);
-        let job = is_job(&command).then(|| command.clone());
+        let generated = (!lifecycle::is_target_of(&command)).then(|| command.clone());
         // The simulated upgrades are those of the ledger, and do not affect declared machines.
         let newest = context.clone().with_level(self.registry.max_feature_level());
         if self.registry.feed_end().is_none() {
-            // The feed is so small that most runs evict events and sweep the event log.
-            let change = StorageChange { feed_max_bytes: Some(3_000), ..StorageChange::default() };
+            let feed_max_bytes = Some(self.feed_max_bytes);
+            let change = StorageChange { feed_max_bytes, ..StorageChange::default() };
             self.registry.apply(&newest, Command::Configure(change));
         }
+        let feed_before = self.feed_end();
         let reply = self.registry.apply(&newest, command);
         let mut encoded = Vec::new();
         reply.encode(&mut encoded);
-        if let Some(job) = job {
-            self.observe(context, Some((job, reply)));
+        if let Some(command) = generated {
+            let observer = self.observer.get_mut();
+            observer.on_entry(&self.registry, context, Some((command, reply)), feed_before);
         }
         encoded.into()
     }
@@ -72,11 +102,11 @@ impl ExtensionMachine for ObservedRegistry {
     }
 
     fn wake(&mut self, context: &Context) -> Vec<u64> {
+        let feed_before = self.feed_end();
         self.registry.wake(&context.clone().with_level(self.registry.max_feature_level()));
-        self.observe(context, None);
-        let states = self.registry.count(VERSIONED).into_iter().flat_map(|count| count.states);
-        let next_ms = self.registry.wake_at_ms().unwrap_or(0);
-        std::iter::once(next_ms).chain(states.map(|(_, instances)| instances)).collect()
+        self.observer.get_mut().on_entry(&self.registry, context, None, feed_before);
+        let end = self.feed_end();
+        vec![self.registry.wake_at_ms().unwrap_or(0), end.index, u64::from(end.sub)]
     }
 
     fn snapshot(&self, level: u16) -> Snapshot {
@@ -84,8 +114,10 @@ impl ExtensionMachine for ObservedRegistry {
     }
 
     fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()> {
-        self.observed.get_mut().clear();
-        self.registry.restore(source)
+        self.registry.restore(source)?;
+        // This is when a cache is most likely to be out of date.
+        self.observer.get_mut().audit(&self.registry);
+        Ok(())
     }
 
     fn on_disk(&mut self) -> Option<&mut dyn OnDisk> {

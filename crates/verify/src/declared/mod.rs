@@ -1,18 +1,15 @@
 //! The simulator workload for declared machines. Every append of a client also carries a command
-//! for one of three machines:
+//! for one of these:
 //!
-//! - `lifecycle`, whose history is checked for linearizability, and whose statistics are checked;
-//! - `jobs`, which uses most features of the definition language and is compared with a reference
-//!   model. In every third run it is a nested chart, with a model of its own;
-//! - `versioned`, which is redefined again and again.
+//! - the built-in machine `lifecycle`, whose history is checked for linearizability, and whose
+//!   statistics are checked;
+//! - two machines whose definitions are drawn from the seed. They are redefined and migrated during
+//!   the run, and are compared with a reference model.
 
-mod charts;
-mod jobs;
-mod leases;
+mod generated;
 mod lifecycle;
 mod machine;
 mod statistics;
-mod versions;
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -32,37 +29,26 @@ use quorate_sim::workload::request::ClientId;
 use quorate_sim::world::World;
 use quorate_sim::world::trace::TraceMode;
 
-pub use self::charts::COUNTERS;
-use self::charts::Charts;
-use self::jobs::{Jobs, is_job};
-use self::leases::Held;
+pub use self::generated::COUNTERS;
+use self::generated::Generated;
 use self::lifecycle::LIFECYCLE;
-use self::machine::{Observed, ObservedRegistry, limits};
-use self::versions::{VERSIONED, Versions};
+use self::machine::{ObservedRegistry, Settings};
 
 /// An upper bound on the size of a command that defines a machine.
-const DEFINITION_BYTES: usize = 4096;
+const DEFINITION_BYTES: usize = 64 << 10;
 const ONE_TRANSITION_PER_WRITE: &str = "a declared machine makes one transition per write";
 
 /// Builds a simulation whose clients also use declared machines.
 pub fn world(seed: u64, profile: Profile, trace: TraceMode) -> World {
-    let is_nested = seed.is_multiple_of(3);
-    World::with_profile(seed, profile, trace).with_extension(DeclaredMachines {
-        seed,
-        is_nested,
-        ..DeclaredMachines::default()
-    })
+    World::with_profile(seed, profile, trace).with_extension(DeclaredMachines::new(seed))
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct DeclaredMachines {
     seed: u64,
+    settings: Settings,
     clients: BTreeMap<ClientId, ClientState>,
-    /// Whether `charts` is the model of the machine `jobs`.
-    is_nested: bool,
-    jobs: Jobs,
-    charts: Charts,
-    versions: Versions,
+    generated: Generated,
     /// The object number of each instance in the history.
     instances: BTreeMap<String, u64>,
 }
@@ -70,20 +56,33 @@ struct DeclaredMachines {
 #[derive(Debug)]
 struct ClientState {
     /// Whether appends to the client's own list drive its own `lifecycle` instance. Otherwise they
-    /// carry job commands.
+    /// carry commands for generated machines.
     has_lifecycle: bool,
     /// The last revision that the client has seen of the shared `lifecycle` instance.
     shared_revision: u64,
-    /// The newest acknowledged version of `versioned` when the client built its current command.
-    version_floor: u64,
-    versions_rng: Rng,
-    jobs_rng: Rng,
-    leases: Held,
+    generated: generated::Client,
+}
+
+impl DeclaredMachines {
+    fn new(seed: u64) -> DeclaredMachines {
+        let settings = Settings::draw(&mut Rng::stream(seed, "registry"));
+        DeclaredMachines {
+            seed,
+            generated: Generated::new(seed, settings.limits.clone()),
+            settings,
+            clients: BTreeMap::new(),
+            instances: BTreeMap::new(),
+        }
+    }
+
+    fn observe(&self, registry: Registry) -> Box<dyn ExtensionMachine> {
+        Box::new(ObservedRegistry::new(registry, self.generated.observer(), &self.settings))
+    }
 }
 
 impl Extension for DeclaredMachines {
     fn new_machine(&self) -> Box<dyn ExtensionMachine> {
-        Box::new(ObservedRegistry::new(Registry::with_limits(limits()), self.is_nested))
+        self.observe(Registry::with_limits(self.settings.limits.clone()))
     }
 
     fn new_machine_on_disk(
@@ -91,8 +90,7 @@ impl Extension for DeclaredMachines {
         store: MemoryStore,
         cache_bytes: u64,
     ) -> Option<Box<dyn ExtensionMachine>> {
-        let registry = Registry::with_store(store, cache_bytes, limits());
-        Some(Box::new(ObservedRegistry::new(registry, self.is_nested)))
+        Some(self.observe(Registry::with_store(store, cache_bytes, self.settings.limits.clone())))
     }
 
     fn formats(&self) -> Formats {
@@ -103,10 +101,10 @@ impl Extension for DeclaredMachines {
         let state = ClientState {
             has_lifecycle: rng.chance(400),
             shared_revision: 0,
-            version_floor: 0,
-            leases: Held::default(),
-            versions_rng: Rng::stream(self.seed, &format!("versions of client {}", client.0)),
-            jobs_rng: Rng::stream(self.seed, &format!("jobs of client {}", client.0)),
+            generated: generated::Client::new(Rng::stream(
+                self.seed,
+                &format!("commands of {client}"),
+            )),
         };
         self.clients.insert(client, state);
     }
@@ -120,31 +118,16 @@ impl Extension for DeclaredMachines {
     ) -> Option<Bytes> {
         let state = self.clients.get_mut(&client).expect("every client was added");
         let can_define = limits.max_pending_bytes > DEFINITION_BYTES;
-        let command = if append.client != SHARED {
-            if state.has_lifecycle {
-                lifecycle::own_command(client.to_string(), append.value)
+        let command = if append.client == SHARED {
+            if can_define && rng.chance(300) {
+                self.generated.next_command(&mut state.generated)
             } else {
-                let rng = &mut state.jobs_rng;
-                let mut command = can_define.then(|| {
-                    if self.is_nested {
-                        self.charts.next_command(rng)
-                    } else {
-                        jobs::next_command(rng, &self.jobs)
-                    }
-                })?;
-                state.leases.fence(&mut command, rng);
-                command
+                lifecycle::shared_command(state.shared_revision, rng)
             }
-        } else if can_define && state.versions_rng.chance(300) {
-            state.version_floor = self.versions.newest();
-            if state.version_floor == 0 || state.versions_rng.chance(400) {
-                versions::define(state.version_floor + 1)
-            } else {
-                let id = format!("{client}-number-{}", append.value & u64::from(u32::MAX));
-                Command::Create { machine: VERSIONED.into(), id, context: None }
-            }
+        } else if state.has_lifecycle {
+            lifecycle::own_command(client.to_string(), append.value)
         } else {
-            lifecycle::shared_command(state.shared_revision, rng)
+            can_define.then(|| self.generated.next_command(&mut state.generated))?
         };
         let mut encoded = Vec::new();
         command.encode(&mut encoded);
@@ -153,7 +136,9 @@ impl Extension for DeclaredMachines {
 
     fn on_call(&mut self, client: ClientId, command: &Bytes, history: &mut History) {
         let command = decode::<Command>(command);
-        if let Some((id, call)) = lifecycle::call(&command).filter(|_| !is_job(&command)) {
+        if let Some((id, call)) =
+            lifecycle::call(&command).filter(|_| lifecycle::is_target_of(&command))
+        {
             let next = self.instances.len() as u64;
             let number = *self.instances.entry(id.clone()).or_insert(next);
             history.call(extension_process(client), Object { kind: Kind::Instance, number }, call);
@@ -171,11 +156,9 @@ impl Extension for DeclaredMachines {
         let command = decode::<Command>(append.command.as_ref().expect("a reply has a command"));
         let reply = decode::<Reply>(reply);
         let output = lifecycle::output(&reply);
-        if is_job(&command) {
+        if !lifecycle::is_target_of(&command) {
             // The reference model has checked the reply when it was applied.
-            state.leases.on_reply(&reply);
-        } else if is_versioned(&command) {
-            self.versions.on_reply(state.version_floor, &reply)?;
+            state.generated.on_reply(&command, &reply);
         } else if append.client == SHARED {
             if let Output::Moved(instance) | Output::Rejected(Some(instance)) = &output {
                 state.shared_revision = instance.revision;
@@ -191,14 +174,11 @@ impl Extension for DeclaredMachines {
     }
 
     fn on_applied(&mut self, machine: &dyn ExtensionMachine) -> Result<(), Violation> {
-        downcast(machine).observed.take().iter().try_for_each(|observed| match observed {
-            Observed::Flat(observed) => self.jobs.on_applied(observed),
-            Observed::Nested(observed) => self.charts.on_applied(observed),
-        })
+        self.generated.check(&mut downcast(machine).observer.borrow_mut())
     }
 
     fn counters(&self) -> BTreeMap<&'static str, u64> {
-        self.charts.counters.clone()
+        self.generated.counters()
     }
 
     fn check_final(
@@ -230,11 +210,6 @@ fn decode<T: Codec>(bytes: &Bytes) -> T {
     T::decode(bytes).expect("every encoded command and reply decodes")
 }
 
-fn is_versioned(command: &Command) -> bool {
-    matches!(command, Command::Define { .. })
-        || matches!(command, Command::Create { machine, .. } if machine == VERSIONED)
-}
-
 fn format_command(bytes: &Bytes) -> String {
     let command = decode::<Command>(bytes);
     if let Command::Create { id, .. } = &command {
@@ -251,5 +226,51 @@ fn format_command(bytes: &Bytes) -> String {
 }
 
 fn format_reply(bytes: &Bytes) -> String {
-    jobs::reply_text(&decode(bytes))
+    generated::reply_text(&decode(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_raft::types::EntryId;
+    use quorate_replica::state_machine::Context;
+
+    use super::*;
+
+    /// Applies random commands to one registry, and returns the coverage counters.
+    fn run_without_cluster(seed: u64) -> Result<BTreeMap<&'static str, u64>, Violation> {
+        let rng = &mut Rng::new(seed);
+        let mut client = generated::Client::new(Rng::stream(seed, "commands"));
+        let mut machines = DeclaredMachines::new(seed);
+        let mut machine = machines.new_machine();
+        machine.tune(rng);
+        let mut now_ms = 1_000;
+        for index in 1..500 {
+            let max_pause_ms = if rng.chance(30) { 2_000 } else { 60 };
+            now_ms += rng.below(max_pause_ms);
+            let context = Context::new(EntryId::new(1, index), now_ms);
+            if machine.wake_at_ms().is_some_and(|at_ms| at_ms <= now_ms) && rng.chance(400) {
+                machine.wake(&context);
+            } else {
+                let command = machines.generated.next_command(&mut client);
+                let mut encoded = Vec::new();
+                command.encode(&mut encoded);
+                client.on_reply(&command, &decode(&machine.apply(&context, &encoded.into())));
+            }
+            machines.on_applied(&*machine)?;
+        }
+        Ok(machines.counters())
+    }
+
+    /// Without a cluster, many more definitions fit into a test. `MODEL_SEEDS` sets their number.
+    #[test]
+    fn one_registry_matches_the_model_and_every_counter_is_hit() {
+        let seeds = std::env::var("MODEL_SEEDS").map_or(16, |seeds| seeds.parse().unwrap());
+        let mut missing = COUNTERS.to_vec();
+        for seed in 1..=seeds {
+            let counters =
+                run_without_cluster(seed).unwrap_or_else(|it| panic!("seed {seed}: {it}"));
+            missing.retain(|name| !counters.contains_key(name));
+        }
+        assert_eq!(missing, [""; 0]);
+    }
 }

@@ -7,7 +7,7 @@ use super::lifecycle::LIFECYCLE;
 
 /// No `lifecycle` instance is deleted or migrated, so each revision is one counted edge, and each
 /// state has the instances that entered it and have not left. That must survive crashes, snapshots
-/// and retries.
+/// and retries. Beyond the limits on edges, a revision is counted as dropped instead.
 pub(super) fn check(registry: &Registry) -> Result<(), Violation> {
     let statistics = registry.statistics(LIFECYCLE, 0).expect("the machine is built in");
     let all = registry.list(LIFECYCLE, &Filter::default(), usize::MAX, None);
@@ -19,7 +19,8 @@ pub(super) fn check(registry: &Registry) -> Result<(), Violation> {
         entered.map(|edge| edge.count).sum::<u64>()
             == left.map(|edge| edge.count).sum::<u64>() + it.instances
     });
-    if is_balanced && edges().map(|edge| edge.count).sum::<u64>() == revisions {
+    let counted: u64 = edges().map(|edge| edge.count).sum();
+    if (is_balanced || statistics.dropped > 0) && counted + statistics.dropped == revisions {
         return Ok(());
     }
     let what = format!("the instances have {revisions} revisions, but {statistics:?}");

@@ -12,7 +12,7 @@ fn declared_machines_match_their_models_under_faults() {
     for reply in [
         ", defined",
         ", created",
-        ", moved to Running",
+        ", moved to S",
         ", took ",
         ", lease_lost",
         " committed, ",
@@ -23,13 +23,4 @@ fn declared_machines_match_their_models_under_faults() {
             "no reply contains {reply:?}"
         );
     }
-}
-
-#[test]
-fn a_nested_machine_matches_its_model_under_faults() {
-    let mut world =
-        declared::world(3, Profile::standard(1).lasting(4 * SECOND_US), TraceMode::Keep);
-    let counters = world.run().unwrap().counters;
-    let hit = declared::COUNTERS.iter().filter(|name| counters.get(*name) > Some(&0));
-    assert!(hit.count() >= 4, "{counters:?}");
 }

@@ -1,0 +1,353 @@
+//! A definition as plain data, from which both its JSON and the model's behavior follow.
+//!
+//! The model never sees a parsed [`Definition`](quorate_machine::Definition), so a mistake in the
+//! parser shows as a difference too. States are named by their full paths.
+
+use std::collections::BTreeMap;
+
+use quorate_machine::Hash;
+use serde_json::{Map, Value, json};
+
+use super::data::{Assignment, Context, Field, Guard};
+
+/// The path of the top level, which contains all states.
+pub(super) const ROOT: &str = "";
+/// The one event that has a payload: the integer `value`.
+pub(super) const FINISH: &str = "finish";
+/// The one event whose transition lists its source states in `from`.
+pub(super) const CANCEL: &str = "cancel";
+
+/// One version of a machine.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Chart {
+    pub(super) machine: &'static str,
+    pub(super) version: u64,
+    /// All states by path, including [`ROOT`].
+    pub(super) states: BTreeMap<String, State>,
+    /// The source states and the transition of [`CANCEL`].
+    pub(super) cancel: Option<(Vec<String>, Transition)>,
+    pub(super) indexes: Vec<Field>,
+    /// The states of the sequence per [`Field::Account`]. Empty if there is none.
+    pub(super) sequence: Vec<String>,
+    pub(super) history: Option<u64>,
+    pub(super) migration: Migration,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct State {
+    /// `None` for a leaf.
+    pub(super) initial: Option<String>,
+    pub(super) is_final: bool,
+    pub(super) entry: Vec<Assignment>,
+    pub(super) exit: Vec<Assignment>,
+    /// The transitions of each event or wildcard. An empty list ignores the event.
+    pub(super) on: BTreeMap<&'static str, Vec<Transition>>,
+    pub(super) always: Vec<Transition>,
+    pub(super) on_done: Vec<Transition>,
+    pub(super) timers: Vec<Timer>,
+    pub(super) limit: Option<Limit>,
+    pub(super) order: Option<Order>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Transition {
+    pub(super) target: Option<String>,
+    pub(super) reenter: bool,
+    pub(super) guard: Option<Guard>,
+    pub(super) assign: Vec<Assignment>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Timer {
+    /// [`TIMEOUT`], [`RETAIN`], or the key under `after`.
+    pub(super) name: &'static str,
+    pub(super) schedule: Schedule,
+    pub(super) transitions: Vec<Transition>,
+}
+
+pub(super) const TIMEOUT: &str = "timeout";
+pub(super) const RETAIN: &str = "retain";
+
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(super) enum Schedule {
+    /// After this many milliseconds.
+    Fixed(u64),
+    /// After this many milliseconds, and as many again for each point of priority.
+    ByPriority(u64),
+    /// After an exponential backoff by the number of tries.
+    Backoff,
+    /// At the time in [`Field::Due`].
+    Due,
+}
+
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(super) struct Limit {
+    pub(super) max: usize,
+    pub(super) per: Option<Field>,
+}
+
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(super) struct Order {
+    pub(super) field: Field,
+    pub(super) is_descending: bool,
+}
+
+/// How the instances of the previous version migrate.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Migration {
+    /// An old path and its new one.
+    pub(super) rename: Option<(String, String)>,
+    pub(super) assign: Option<Assignment>,
+}
+
+/// The parent of a state other than the root.
+pub(super) fn parent(path: &str) -> &str {
+    path.rsplit_once('.').map_or(ROOT, |(parent, _)| parent)
+}
+
+/// A state and its ancestors, innermost first, without the root.
+pub(super) fn lineage(path: &str) -> impl Iterator<Item = &str> {
+    std::iter::successors(Some(path), |path| Some(parent(path))).take_while(|path| *path != ROOT)
+}
+
+/// Whether `path` is `ancestor` or one of its descendants.
+pub(super) fn is_within(path: &str, ancestor: &str) -> bool {
+    ancestor == ROOT
+        || path.strip_prefix(ancestor).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+}
+
+fn last_name(path: &str) -> &str {
+    path.rsplit_once('.').map_or(path, |(_, name)| name)
+}
+
+impl Chart {
+    /// The paths of all states but the root.
+    pub(super) fn paths(&self) -> impl Iterator<Item = &str> {
+        self.states.keys().skip(1).map(String::as_str)
+    }
+
+    pub(super) fn has_state(&self, path: &str) -> bool {
+        self.states.contains_key(path)
+    }
+
+    pub(super) fn children<'a>(&'a self, path: &'a str) -> impl Iterator<Item = &'a str> {
+        self.paths().filter(move |child| parent(child) == path)
+    }
+
+    pub(super) fn is_leaf(&self, path: &str) -> bool {
+        self.states[path].initial.is_none()
+    }
+
+    /// Whether an instance in this state has ended.
+    pub(super) fn ends(&self, path: &str) -> bool {
+        self.states[path].is_final && parent(path) == ROOT
+    }
+
+    pub(super) fn initial_leaf<'a>(&'a self, path: &'a str) -> &'a str {
+        self.states[path].initial.as_ref().map_or(path, |child| self.initial_leaf(child))
+    }
+
+    /// The states whose transitions and timers apply in `leaf`, innermost first.
+    pub(super) fn active<'a>(&self, leaf: &'a str) -> impl Iterator<Item = &'a str> + use<'a> {
+        lineage(leaf).chain((!self.ends(leaf)).then_some(ROOT))
+    }
+
+    /// The handlers that `event` tries in `leaf`, in order, each with the state that declares it.
+    pub(super) fn handlers<'a>(
+        &'a self,
+        leaf: &'a str,
+        event: &str,
+    ) -> Vec<(&'a str, &'a [Transition])> {
+        let mut handlers = Vec::new();
+        for path in self.active(leaf) {
+            if let Some((sources, transition)) = &self.cancel
+                && event == CANCEL
+                && sources.iter().any(|source| source == path)
+            {
+                handlers.push((path, std::slice::from_ref(transition)));
+            }
+            let on = &self.states[path].on;
+            let found = keys_of(event).filter_map(|key| on.get(key));
+            handlers.extend(found.map(|transitions| (path, transitions.as_slice())));
+        }
+        handlers
+    }
+
+    /// Whether any state has a handler that matches `event`.
+    pub(super) fn knows(&self, event: &str) -> bool {
+        keys_of(event).any(|key| self.has_key(key))
+    }
+
+    pub(super) fn has_key(&self, key: &str) -> bool {
+        (key == CANCEL && self.cancel.is_some())
+            || self.states.values().any(|state| state.on.contains_key(key))
+    }
+
+    /// The definition, as a user would write it.
+    pub(super) fn to_json(&self) -> Value {
+        let mut json = self.state_json(ROOT);
+        json["format"] = json!(1);
+        json["machine"] = json!(self.machine);
+        json["version"] = json!(self.version);
+        json["context"] = Context::declaration();
+        json["indexes"] = self.indexes.iter().map(|field| field.reference()).collect();
+        if self.has_key(FINISH) {
+            json["events"][FINISH]["payload"]["value"] = json!({ "type": "int" });
+        }
+        if let Some((sources, transition)) = &self.cancel {
+            json["on"][CANCEL] = transition.to_json(ROOT);
+            json["on"][CANCEL]["from"] = json!(sources);
+        }
+        if !self.sequence.is_empty() {
+            json["sequence"] =
+                json!({ "per": Field::Account.reference(), "states": self.sequence });
+        }
+        if let Some(history) = self.history {
+            json["history"] = json!(history);
+        }
+        if let Some((old, new)) = &self.migration.rename {
+            json["migrate"]["states"][old] = json!(new);
+        }
+        if let Some(assignment) = self.migration.assign {
+            json["migrate"]["assign"] = assignment.to_json();
+        }
+        if let Some(migrate) = json.get_mut("migrate") {
+            migrate["from"] = json!(self.version - 1);
+        }
+        json
+    }
+
+    fn state_json(&self, path: &str) -> Value {
+        let state = &self.states[path];
+        let list = |all: &[Transition]| all.iter().map(|it| it.to_json(path)).collect::<Value>();
+        let mut json = Value::Object(Map::new());
+        if state.is_final {
+            json["type"] = json!("final");
+        }
+        if let Some(initial) = &state.initial {
+            json["initial"] = json!(last_name(initial));
+        }
+        for child in self.children(path) {
+            json["states"][last_name(child)] = self.state_json(child);
+        }
+        for (key, assignments) in [("entry", &state.entry), ("exit", &state.exit)] {
+            if !assignments.is_empty() {
+                json[key] = assignments.iter().map(|it| it.to_json()).collect();
+            }
+        }
+        for (key, transitions) in &state.on {
+            json["on"][key] =
+                if transitions.is_empty() { json!("ignore") } else { list(transitions) };
+        }
+        for (key, transitions) in [("always", &state.always), ("onDone", &state.on_done)] {
+            if !transitions.is_empty() {
+                json[key] = list(transitions);
+            }
+        }
+        for Timer { name, schedule, transitions } in &state.timers {
+            match *name {
+                RETAIN => json[RETAIN] = json!(schedule.text()),
+                TIMEOUT => {
+                    json[TIMEOUT] = json!(schedule.text());
+                    json["onTimeout"] = list(transitions);
+                }
+                _ if *name == schedule.text() => json["after"][name] = list(transitions),
+                _ => {
+                    let key = if *schedule == Schedule::Due { "at" } else { "delay" };
+                    json["after"][name] =
+                        json!({ key: schedule.text(), "transitions": list(transitions) });
+                }
+            }
+        }
+        if let Some(Limit { max, per }) = state.limit {
+            json["limit"]["max"] = json!(max);
+            if let Some(per) = per {
+                json["limit"]["per"] = json!(per.reference());
+            }
+        }
+        if let Some(Order { field, is_descending }) = state.order {
+            let sign = if is_descending { "-" } else { "" };
+            json["order"] = json!([format!("{sign}{}", field.reference())]);
+        }
+        json
+    }
+}
+
+/// The keys under `on` that match an event, in the order in which a state tries them.
+fn keys_of(event: &str) -> impl Iterator<Item = &str> {
+    let is_log = is_within(event, "log");
+    [Some(event), is_log.then_some("log.*"), Some("*")].into_iter().flatten()
+}
+
+impl State {
+    /// The paths of the initial child and of all targets.
+    pub(super) fn references(&mut self) -> impl Iterator<Item = &mut String> {
+        let of_events = self.on.values_mut().flatten();
+        let of_timers = self.timers.iter_mut().flat_map(|timer| &mut timer.transitions);
+        let all = of_events.chain(of_timers).chain(&mut self.always).chain(&mut self.on_done);
+        all.filter_map(|transition| transition.target.as_mut()).chain(&mut self.initial)
+    }
+}
+
+impl Transition {
+    /// Writes the target in the shortest form that `source` can use.
+    fn to_json(&self, source: &str) -> Value {
+        let mut json = Value::Object(Map::new());
+        if let Some(target) = &self.target {
+            json["target"] = json!(if parent(target) == parent(source) {
+                last_name(target).to_owned()
+            } else if parent(target) == source {
+                format!(".{}", last_name(target))
+            } else {
+                format!("#{target}")
+            });
+            json["reenter"] = json!(self.reenter);
+        }
+        if let Some(guard) = self.guard {
+            json["guard"] = json!(guard.text());
+        }
+        if !self.assign.is_empty() {
+            json["assign"] = self.assign.iter().map(|it| it.to_json()).collect();
+        }
+        json
+    }
+}
+
+impl Schedule {
+    fn text(self) -> String {
+        match self {
+            Schedule::Fixed(delay_ms) => format!("{delay_ms}ms"),
+            Schedule::ByPriority(step_ms) => format!("(ctx.priority + 1) * {step_ms}"),
+            Schedule::Backoff => "backoff(ctx.tries + 1, '600ms', '2s')".to_owned(),
+            Schedule::Due => Field::Due.reference(),
+        }
+    }
+
+    /// When a timer of the instance `id` expires if it starts at `start_ms`. `None`: never.
+    pub(super) fn deadline_ms(self, id: &str, context: &Context, start_ms: u64) -> Option<u64> {
+        let delay_ms = match self {
+            Schedule::Fixed(delay_ms) => delay_ms,
+            Schedule::ByPriority(step_ms) => (context[Field::Priority]? + 1) * step_ms,
+            Schedule::Backoff => {
+                let tries = context[Field::Tries]?;
+                let ceiling_ms = (600_u64 << tries).min(2_000);
+                let attempt = (tries + 1).to_be_bytes();
+                let hash = Hash::of(&[&start_ms.to_be_bytes(), &attempt, id.as_bytes()]);
+                let jitters = (ceiling_ms / 2 + 1).cast_signed();
+                ceiling_ms - i64::from_be_bytes(hash.first()).rem_euclid(jitters).unsigned_abs()
+            }
+            Schedule::Due => return context[Field::Due],
+        };
+        Some(start_ms + delay_ms)
+    }
+}
+
+impl Migration {
+    /// Translates a path of the previous version.
+    pub(super) fn translate(&self, path: &str) -> String {
+        match &self.rename {
+            Some((old, new)) if is_within(path, old) => format!("{new}{}", &path[old.len()..]),
+            Some(_) | None => path.to_owned(),
+        }
+    }
+}

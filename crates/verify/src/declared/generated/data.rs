@@ -1,0 +1,215 @@
+//! The context that all generated machines share, and the guards and assignments on it. Each has a
+//! text for the definition, and an evaluation of its own for the model.
+
+use std::ops::{Index, IndexMut};
+
+use quorate_machine::RejectionCode;
+use serde_json::{Map, Value, json};
+
+/// A field of the context.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(super) enum Field {
+    /// A string, which the model represents by the number in it.
+    Owner,
+    /// At most [`MAX_TRIES`], so that it can be swapped with `Tries`.
+    Priority,
+    /// Optional.
+    Account,
+    /// Optional. A time in milliseconds since the Unix epoch.
+    Due,
+    /// An assignment fails if it exceeds [`MAX_TRIES`].
+    Tries,
+    /// [`Assignment::Mark`] appends a digit to it, so it shows the order of assignments.
+    Trail,
+}
+
+const FIELDS: [Field; 6] =
+    [Field::Owner, Field::Priority, Field::Account, Field::Due, Field::Tries, Field::Trail];
+pub(super) const MAX_TRIES: u64 = 3;
+const TRAIL_MODULUS: u64 = 1_000_003;
+
+impl Field {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Field::Owner => "owner",
+            Field::Priority => "priority",
+            Field::Account => "account",
+            Field::Due => "due",
+            Field::Tries => "tries",
+            Field::Trail => "trail",
+        }
+    }
+
+    /// The field in an expression.
+    pub(super) fn reference(self) -> String {
+        format!("ctx.{}", self.name())
+    }
+
+    /// A value of the field. As text, it is also a literal in an expression.
+    fn to_json(self, value: Option<u64>) -> Value {
+        match value {
+            Some(number) if self == Field::Owner => json!(format!("owner {number}")),
+            Some(_) | None => json!(value),
+        }
+    }
+}
+
+/// The value of each field; `None` if it is not set.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Context([Option<u64>; FIELDS.len()]);
+
+impl Context {
+    /// The `context` of a definition.
+    pub(super) fn declaration() -> Value {
+        json!({
+            "owner": { "type": "string" },
+            "priority": { "type": "int" },
+            "account": { "type": "int", "optional": true },
+            "due": { "type": "int", "optional": true },
+            "tries": { "type": "int", "default": 0, "max": MAX_TRIES },
+            "trail": { "type": "int", "default": 0 },
+        })
+    }
+
+    /// The fields that are set, as a JSON object.
+    pub(super) fn text(&self) -> String {
+        let set = FIELDS.into_iter().filter(|field| self[*field].is_some());
+        let members = set.map(|field| (field.name(), field.to_json(self[field])));
+        members.collect::<Value>().to_string()
+    }
+
+    pub(super) fn from_json(json: &Map<String, Value>) -> Context {
+        Context(FIELDS.map(|field| {
+            let value = json.get(field.name())?;
+            value.as_u64().or_else(|| value.as_str()?.strip_prefix("owner ")?.parse().ok())
+        }))
+    }
+
+    /// The context of a new instance, with the defaults of the fields that `text` omits.
+    pub(super) fn of_creation(text: &str) -> Context {
+        let mut context = Context::from_json(&serde_json::from_str(text).expect("it is an object"));
+        context[Field::Tries].get_or_insert(0);
+        context[Field::Trail].get_or_insert(0);
+        context
+    }
+}
+
+impl Index<Field> for Context {
+    type Output = Option<u64>;
+
+    fn index(&self, field: Field) -> &Option<u64> {
+        &self.0[field as usize]
+    }
+}
+
+impl IndexMut<Field> for Context {
+    fn index_mut(&mut self, field: Field) -> &mut Option<u64> {
+        &mut self.0[field as usize]
+    }
+}
+
+/// A guard of a transition, or the condition of a command or a query.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(super) enum Guard {
+    Equals(Field, u64),
+    /// It fails to evaluate if the field is not set, which counts as false.
+    Below(Field, u64),
+    /// The trail is a multiple of this number, which is as good as a random choice.
+    TrailDivides(u64),
+    /// The `value` in the payload of the event is above this number.
+    PayloadAbove(u64),
+}
+
+/// The conditions of `take` and of queries. An index can answer the equalities.
+pub(super) const CONDITIONS: [Guard; 7] = [
+    Guard::Below(Field::Tries, 1),
+    Guard::Equals(Field::Owner, 0),
+    Guard::Equals(Field::Owner, 1),
+    Guard::Equals(Field::Priority, 0),
+    Guard::Equals(Field::Priority, 1),
+    Guard::Equals(Field::Account, 0),
+    Guard::Equals(Field::Tries, 0),
+];
+
+impl Guard {
+    /// The one of the [`CONDITIONS`] with this text.
+    pub(super) fn of_condition(text: &str) -> Guard {
+        CONDITIONS.into_iter().find(|it| it.text() == text).expect("clients send no others")
+    }
+
+    pub(super) fn text(self) -> String {
+        match self {
+            Guard::Equals(field, value) => {
+                format!("{} == {}", field.reference(), field.to_json(Some(value)))
+            }
+            Guard::Below(field, bound) => format!("{} < {bound}", field.reference()),
+            Guard::TrailDivides(divisor) => format!("ctx.trail % {divisor} == 0"),
+            Guard::PayloadAbove(bound) => format!("event.value > {bound}"),
+        }
+    }
+
+    pub(super) fn holds(self, context: &Context, payload: Option<u64>) -> bool {
+        match self {
+            Guard::Equals(field, value) => context[field] == Some(value),
+            Guard::Below(field, bound) => context[field].is_some_and(|value| value < bound),
+            Guard::TrailDivides(divisor) => {
+                context[Field::Trail].is_some_and(|trail| trail.is_multiple_of(divisor))
+            }
+            Guard::PayloadAbove(bound) => payload.is_some_and(|value| value > bound),
+        }
+    }
+}
+
+/// One table of assignments.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(super) enum Assignment {
+    /// Appends this digit to the trail.
+    Mark(u64),
+    CountTry,
+    Set(Field, Option<u64>),
+    /// Swaps the priority and the tries, which works only if both read the old context.
+    Swap,
+    /// Sets the priority to the `value` in the payload of the event.
+    CopyPayload,
+}
+
+impl Assignment {
+    pub(super) fn to_json(self) -> Value {
+        match self {
+            Assignment::Mark(digit) => {
+                json!({ "trail": format!("(ctx.trail * 10 + {digit}) % {TRAIL_MODULUS}") })
+            }
+            Assignment::CountTry => json!({ "tries": "ctx.tries + 1" }),
+            Assignment::Set(field, value) => {
+                json!({ field.name(): field.to_json(value).to_string() })
+            }
+            Assignment::Swap => json!({ "priority": "ctx.tries", "tries": "ctx.priority" }),
+            Assignment::CopyPayload => json!({ "priority": "event.value" }),
+        }
+    }
+
+    pub(super) fn apply(
+        self,
+        context: &mut Context,
+        payload: Option<u64>,
+    ) -> Result<(), RejectionCode> {
+        let old = *context;
+        match self {
+            Assignment::Mark(digit) => {
+                context[Field::Trail] =
+                    old[Field::Trail].map(|it| (it * 10 + digit) % TRAIL_MODULUS);
+            }
+            Assignment::CountTry => context[Field::Tries] = old[Field::Tries].map(|it| it + 1),
+            Assignment::Set(field, value) => context[field] = value,
+            Assignment::Swap => {
+                context[Field::Priority] = old[Field::Tries];
+                context[Field::Tries] = old[Field::Priority];
+            }
+            Assignment::CopyPayload => context[Field::Priority] = payload,
+        }
+        if context[Field::Tries] > Some(MAX_TRIES) {
+            return Err(RejectionCode::InvariantViolated);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,186 @@
+//! What a transition does to one instance, as `docs/statecharts.md` describes it.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use quorate_machine::RejectionCode;
+
+use super::{Instance, RunningTimer};
+use crate::declared::generated::chart::{ROOT, Transition, is_within, lineage, parent};
+use crate::declared::generated::data::Assignment;
+
+/// The most `always` and `onDone` transitions in a row.
+const MAX_MICROSTEPS: usize = 100;
+
+/// A transition and those that follow it, on a copy of an instance.
+pub(super) struct Macrostep {
+    pub(super) instance: Instance,
+    /// Whether a state was exited, which restarts the age of the instance.
+    pub(super) has_exited: bool,
+    now_ms: u64,
+    /// Whether only the states and their timers change.
+    is_forced: bool,
+    /// The parents whose final child was entered.
+    done: VecDeque<String>,
+    /// The number of tables of assignments so far.
+    tables: usize,
+}
+
+impl Macrostep {
+    pub(super) fn new(instance: &Instance, now_ms: u64) -> Macrostep {
+        Macrostep {
+            instance: instance.clone(),
+            has_exited: false,
+            now_ms,
+            is_forced: false,
+            done: VecDeque::new(),
+            tables: 0,
+        }
+    }
+
+    /// Leaves out all assignments, `always` and `onDone`, so that the macrostep cannot fail.
+    pub(super) fn forced(self) -> Macrostep {
+        Macrostep { is_forced: true, ..self }
+    }
+
+    /// Enters the root and the states down to `target`, for a new instance.
+    pub(super) fn start(mut self, target: &str) -> Result<Macrostep, RejectionCode> {
+        self.enter(ROOT)?;
+        self.enter_below(ROOT, target)?;
+        self.settle()
+    }
+
+    /// Takes a transition that `source` declares.
+    pub(super) fn take(
+        mut self,
+        source: &str,
+        transition: &Transition,
+        payload: Option<u64>,
+    ) -> Result<Macrostep, RejectionCode> {
+        self.microstep(source, transition, payload)?;
+        self.settle()
+    }
+
+    /// Moves the instance to `target`, even if it has ended.
+    pub(super) fn force(mut self, target: &str) -> Macrostep {
+        self.is_forced = true;
+        let leaf = self.instance.leaf.clone();
+        if self.instance.has_ended() {
+            self.start_timers(ROOT);
+        }
+        let target = Some(target.to_owned());
+        let transition = Transition { target, reenter: true, ..Transition::default() };
+        self.take(&leaf, &transition, None).expect("only assignments and chains fail")
+    }
+
+    /// Goes on as if the leaf had just been entered, after a migration.
+    pub(super) fn resume(mut self) -> Result<Macrostep, RejectionCode> {
+        let Instance { chart, leaf, .. } = &self.instance;
+        if chart.states[leaf].is_final {
+            self.done.push_back(parent(leaf).to_owned());
+        }
+        self.settle()
+    }
+
+    /// Takes `always` and `onDone` transitions until the instance is at rest.
+    fn settle(mut self) -> Result<Macrostep, RejectionCode> {
+        let chart = Arc::clone(&self.instance.chart);
+        let mut steps = 0;
+        let mut tries_always = true;
+        while !self.is_forced && !self.instance.has_ended() {
+            let leaf = self.instance.leaf.clone();
+            let context = self.instance.context;
+            let is_enabled = |it: &&Transition| it.guard.is_none_or(|it| it.holds(&context, None));
+            let always = chart.active(&leaf).filter(|_| tries_always).find_map(|path| {
+                Some((path.to_owned(), chart.states[path].always.iter().find(is_enabled)?))
+            });
+            let is_always = always.is_some();
+            let on_done = || {
+                let parents = std::iter::from_fn(|| self.done.pop_front());
+                parents.filter(|path| is_within(&leaf, path)).find_map(|path| {
+                    let transition = chart.states[&path].on_done.iter().find(is_enabled)?;
+                    Some((path, transition))
+                })
+            };
+            let Some((source, transition)) = always.or_else(on_done) else { break };
+            steps += 1;
+            if steps > MAX_MICROSTEPS {
+                return Err(RejectionCode::CostExceeded);
+            }
+            let tables = self.tables;
+            self.microstep(&source, transition, None)?;
+            // An `always` that changes nothing is not taken again.
+            tries_always = !is_always || self.instance.leaf != leaf || self.tables != tables;
+        }
+        Ok(self)
+    }
+
+    fn microstep(
+        &mut self,
+        source: &str,
+        transition: &Transition,
+        payload: Option<u64>,
+    ) -> Result<(), RejectionCode> {
+        let Some(target) = &transition.target else {
+            return self.assign(&transition.assign, payload);
+        };
+        // The innermost state that is neither exited nor entered.
+        let kept = if !transition.reenter && is_within(target, source) {
+            source
+        } else {
+            let mut outer = lineage(source).skip(1);
+            outer.find(|path| path != target && is_within(target, path)).unwrap_or(ROOT)
+        };
+        let leaf = self.instance.leaf.clone();
+        for path in lineage(&leaf).take_while(|path| *path != kept) {
+            self.exit(path)?;
+            self.has_exited = true;
+        }
+        self.assign(&transition.assign, payload)?;
+        self.enter_below(kept, target)
+    }
+
+    /// Enters the states between `kept` and the initial leaf of `target`, outermost first.
+    fn enter_below(&mut self, kept: &str, target: &str) -> Result<(), RejectionCode> {
+        let chart = Arc::clone(&self.instance.chart);
+        let leaf = chart.initial_leaf(target);
+        leaf.clone_into(&mut self.instance.leaf);
+        self.instance.lease.take_if(|claim| !is_within(leaf, &claim.state));
+        let entered: Vec<&str> = lineage(leaf).take_while(|path| *path != kept).collect();
+        entered.into_iter().rev().try_for_each(|path| self.enter(path))
+    }
+
+    fn enter(&mut self, path: &str) -> Result<(), RejectionCode> {
+        let chart = Arc::clone(&self.instance.chart);
+        self.assign(&chart.states[path].entry, None)?;
+        if chart.ends(path) {
+            self.exit(path)?;
+            self.exit(ROOT)?;
+        } else if chart.states[path].is_final {
+            self.done.push_back(parent(path).to_owned());
+        }
+        self.start_timers(path);
+        Ok(())
+    }
+
+    fn exit(&mut self, path: &str) -> Result<(), RejectionCode> {
+        let chart = Arc::clone(&self.instance.chart);
+        self.instance.timers.retain(|timer| timer.state != path);
+        self.assign(&chart.states[path].exit, None)
+    }
+
+    fn start_timers(&mut self, path: &str) {
+        let instance = &mut self.instance;
+        for timer in &instance.chart.states[path].timers {
+            instance.timers.push(RunningTimer::start(instance, path, timer, self.now_ms));
+        }
+    }
+
+    fn assign(&mut self, tables: &[Assignment], payload: Option<u64>) -> Result<(), RejectionCode> {
+        if self.is_forced {
+            return Ok(());
+        }
+        self.tables += tables.len();
+        tables.iter().try_for_each(|table| table.apply(&mut self.instance.context, payload))
+    }
+}

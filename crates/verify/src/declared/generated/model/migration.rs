@@ -1,0 +1,155 @@
+//! Migrations, as `docs/machines.md` describes them.
+
+use std::sync::Arc;
+
+use quorate_machine::{RejectionCode, Reply};
+
+use super::coverage::{
+    MIGRATED_AND_SETTLED, MIGRATED_SPENT_TIMER, MIGRATED_TIMER, MIGRATED_TWICE, MIGRATION_FAILED,
+    MIGRATION_RESUMED,
+};
+use super::macrostep::Macrostep;
+use super::{Claim, Instance, Model, Outcome, RunningTimer, text};
+use crate::declared::generated::chart::{Chart, RETAIN, Schedule, Timer, is_within, lineage};
+
+/// Where a migration continues: after the instance of this version with this `entered`.
+pub(super) type MigrationCursor = (u64, u64);
+
+impl Model {
+    /// Migrates one batch: version by version, and within each the oldest instance first.
+    pub(super) fn migrate(&mut self, machine: &str, after: Option<&str>, reply: &Reply) -> Outcome {
+        let newest = self.newest(machine)?.version;
+        let cursor_key = |cursor: &str| format!("{machine} {cursor}");
+        let mut cursor = after.map_or((0, 0), |after| self.migration_cursors[&cursor_key(after)]);
+        self.count(MIGRATION_RESUMED, after.is_some());
+        let old = self.instances_of(machine).map(|it| ((it.chart.version, it.entered), it.key));
+        let mut old: Vec<_> = old.filter(|(at, _)| *at > cursor && at.0 < newest).collect();
+        old.sort();
+        let (batch, rest) =
+            old.split_at(old.len().min(self.limits.max_instances_per_migration_step));
+        let mut moved = 0;
+        let mut failed = 0;
+        for (at, key) in batch {
+            cursor = *at;
+            self.fire_timers(*key);
+            let Some(instance) = self.instances.get(key).cloned() else { continue };
+            self.count(MIGRATED_TWICE, instance.chart.version + 1 < newest);
+            if let Ok(step) = self.migrate_to_newest(instance) {
+                self.count(MIGRATED_AND_SETTLED, step.has_exited);
+                self.commit(step);
+                moved += 1;
+            } else {
+                failed += 1;
+            }
+        }
+        self.count(MIGRATION_FAILED, failed > 0);
+        if let Some(((version, _), _)) = rest.first()
+            && let Reply::Migrated(migrated) = reply
+            && let Some(next) = &migrated.next
+        {
+            self.migration_cursors.insert(cursor_key(next), cursor.max((*version, 0)));
+        }
+        Ok(text::migrated(newest, moved, failed, !rest.is_empty()))
+    }
+
+    fn migrate_to_newest(&mut self, mut instance: Instance) -> Result<Macrostep, RejectionCode> {
+        for chart in self.versions(instance.key.machine).to_vec() {
+            if chart.version > instance.chart.version {
+                instance = self.migrate_once(&instance, chart)?;
+            }
+        }
+        Macrostep::new(&instance, self.now_ms).resume()
+    }
+
+    fn migrate_once(
+        &mut self,
+        old: &Instance,
+        chart: Arc<Chart>,
+    ) -> Result<Instance, RejectionCode> {
+        let path = chart.migration.translate(&old.leaf);
+        // An ancestor stands in for a missing state only if it has lost all its children.
+        let state = lineage(&path).find(|state| chart.has_state(state));
+        let state = state.filter(|state| *state == path || chart.is_leaf(state));
+        let leaf = chart.initial_leaf(state.ok_or(RejectionCode::NoTransition)?).to_owned();
+        let mut new = Instance { chart, leaf, timers: Vec::new(), ..old.clone() };
+        if let Some(assignment) = new.chart.migration.assign {
+            assignment.apply(&mut new.context, None)?;
+        }
+        if !old.has_ended() {
+            new.ended_ms = self.now_ms;
+        }
+        new.lease = old.lease.as_ref().and_then(|claim| migrate_lease(claim, old, &new));
+        let mut timers = Vec::new();
+        for path in new.chart.active(&new.leaf) {
+            for timer in &new.chart.states[path].timers {
+                timers.extend(self.migrate_timer(old, &new, path, timer));
+            }
+        }
+        Ok(Instance { timers, ..new })
+    }
+
+    /// How the `timer` of the state `path` runs in the new version. `None` if it stays spent.
+    fn migrate_timer(
+        &mut self,
+        old: &Instance,
+        new: &Instance,
+        path: &str,
+        timer: &Timer,
+    ) -> Option<RunningTimer> {
+        let now_ms = self.now_ms;
+        let restart = |start_ms| {
+            let running = RunningTimer::start(new, path, timer, start_ms);
+            RunningTimer { deadline_ms: running.deadline_ms.map(|it| it.max(now_ms)), ..running }
+        };
+        if timer.name == RETAIN {
+            return Some(restart(new.ended_ms));
+        }
+        let Some(previous) = predecessor(old, new, path, timer.name) else {
+            return Some(RunningTimer::start(new, path, timer, now_ms));
+        };
+        let running = old.timers.iter().find(|it| it.state == previous && it.name == timer.name);
+        self.count(MIGRATED_TIMER, running.is_some());
+        self.count(MIGRATED_SPENT_TIMER, running.is_none());
+        let running = running?;
+        let keeps_deadline = !matches!(timer.schedule, Schedule::Fixed(_))
+            && schedule_of(old, previous, timer.name) == Some(timer.schedule)
+            && new.chart.migration.assign.is_none();
+        Some(if keeps_deadline {
+            RunningTimer { state: path.to_owned(), ..running.clone() }
+        } else {
+            restart(if running.deadline_ms.is_some() { running.start_ms } else { now_ms })
+        })
+    }
+}
+
+fn schedule_of(instance: &Instance, path: &str, name: &str) -> Option<Schedule> {
+    let timers = &instance.chart.states[path].timers;
+    timers.iter().find(|timer| timer.name == name).map(|timer| timer.schedule)
+}
+
+/// The old state whose timer `name` continues in the new state `path`: the one that is mapped to it
+/// or has the same path, or else the old leaf for the new leaf.
+fn predecessor<'a>(old: &'a Instance, new: &Instance, path: &str, name: &str) -> Option<&'a str> {
+    let corresponds = |from: &str, to: &str| {
+        (from == to || new.chart.migration.translate(from) == to)
+            && schedule_of(old, from, name).is_some()
+            && schedule_of(new, to, name).is_some()
+    };
+    old.chart.active(&old.leaf).find(|from| corresponds(from, path)).or_else(|| {
+        let moves_with_leaf = path == new.leaf
+            && schedule_of(old, &old.leaf, name).is_some()
+            && !new.chart.active(&new.leaf).any(|to| corresponds(&old.leaf, to));
+        moves_with_leaf.then_some(old.leaf.as_str())
+    })
+}
+
+/// A lease ends if the instance lands in an unrelated state that the old version has too.
+fn migrate_lease(claim: &Claim, old: &Instance, new: &Instance) -> Option<Claim> {
+    let known = lineage(&new.leaf).find(|path| old.chart.has_state(path));
+    if known.is_some_and(|it| !is_within(it, &claim.state) && !is_within(&claim.state, it)) {
+        return None;
+    }
+    let paths = [claim.state.clone(), new.chart.migration.translate(&claim.state)];
+    let state = paths.into_iter().find(|path| is_within(&new.leaf, path));
+    Some(Claim { state: state.unwrap_or_else(|| new.leaf.clone()), lease: claim.lease })
+}

@@ -1,0 +1,449 @@
+//! The reference model: what the commands do to the instances of generated machines.
+//!
+//! It shares no code with `quorate-machine`, and takes the obvious way wherever that crate takes a
+//! fast one. It keeps all instances in one map, scans them instead of keeping indexes or counts, and
+//! rolls back by restoring a copy.
+
+mod bulk;
+pub(in crate::declared) mod coverage;
+mod macrostep;
+mod migration;
+mod take;
+pub(in crate::declared) mod text;
+mod timers;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_machine::{
+    Command, ImportCommand, Lease, Limits, ProposeCommand, RejectionCode, Reply, Trigger,
+};
+
+use self::bulk::BulkCursor;
+use self::coverage::{
+    ASSIGNMENT_FAILED, CHILD_MOVED, IMPORTED, LEASE_KEPT, LEASE_USED, LIMIT_REACHED, REVIVED,
+    ROLLED_BACK, UNSETTLED,
+};
+use self::macrostep::Macrostep;
+use self::migration::MigrationCursor;
+use self::take::Queues;
+use self::timers::RunningTimer;
+use super::chart::{Chart, FINISH, Limit, ROOT, is_within, lineage};
+use super::data::{Context, Field};
+use super::observe::{Change, Summary};
+use super::{Catalog, Key};
+
+/// The expected reply as [`text`], or the expected rejection.
+type Outcome = Result<String, RejectionCode>;
+
+#[derive(Debug, Default)]
+pub(super) struct Model {
+    limits: Limits,
+    now_ms: u64,
+    /// The versions that have been defined, oldest first.
+    versions: BTreeMap<&'static str, Vec<Arc<Chart>>>,
+    instances: BTreeMap<Key, Instance>,
+    /// The number of changes to instances so far. It orders them.
+    changes: u64,
+    /// The events that the current entry must add to the feed.
+    events: Vec<Change>,
+    queues: BTreeMap<&'static str, Queues>,
+    /// The meaning of each cursor that a reply has contained.
+    bulk_cursors: BTreeMap<String, BulkCursor>,
+    migration_cursors: BTreeMap<String, MigrationCursor>,
+    pub(super) counters: BTreeMap<&'static str, u64>,
+}
+
+#[derive(Clone, Debug)]
+struct Instance {
+    key: Key,
+    chart: Arc<Chart>,
+    leaf: String,
+    context: Context,
+    revision: u64,
+    timers: Vec<RunningTimer>,
+    lease: Option<Claim>,
+    /// When it entered its leaf.
+    since_ms: u64,
+    /// When its retention began, if it has ended.
+    ended_ms: u64,
+    /// The number of the change with which it entered its leaf.
+    entered: u64,
+    /// The number of the change with which it joined its sequence.
+    joined: u64,
+    /// The number of its last change.
+    changed: u64,
+}
+
+/// A valid lease, and the state within which it lasts.
+#[derive(Clone, Debug)]
+struct Claim {
+    lease: Lease,
+    state: String,
+}
+
+impl Instance {
+    fn has_ended(&self) -> bool {
+        self.chart.ends(&self.leaf)
+    }
+
+    /// The limits towards which it counts, each with the path of its state and its group.
+    fn limits(&self) -> impl Iterator<Item = (&str, Limit, Option<Group>)> {
+        lineage(&self.leaf).filter_map(|path| {
+            let limit = self.chart.states[path].limit?;
+            Some((path, limit, limit.per.map(|field| Group::of(field, &self.context))))
+        })
+    }
+}
+
+/// The value of the `per` field of a limit.
+#[derive(Copy, Clone, PartialEq, Eq)]
+struct Group {
+    field: Field,
+    value: Option<u64>,
+}
+
+impl Group {
+    fn of(field: Field, context: &Context) -> Group {
+        Group { field, value: context[field] }
+    }
+}
+
+/// # What clients and checks see
+impl Model {
+    pub(super) fn new(limits: Limits) -> Model {
+        Model { limits, ..Model::default() }
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    pub(super) fn versions(&self, machine: &str) -> &[Arc<Chart>] {
+        self.versions.get(machine).map_or(&[], Vec::as_slice)
+    }
+
+    pub(super) fn leaf(&self, key: Key) -> Option<&str> {
+        self.instances.get(&key).map(|instance| instance.leaf.as_str())
+    }
+
+    /// Whether the instance exists, and has a handler for `event`.
+    pub(super) fn handles(&self, key: Key, event: &str) -> bool {
+        self.instances.get(&key).is_some_and(|it| !it.chart.handlers(&it.leaf, event).is_empty())
+    }
+
+    /// The changes that the current entry has made, in order.
+    pub(super) fn events(&self) -> &[Change] {
+        &self.events
+    }
+
+    /// All instances, in the order of their keys.
+    pub(super) fn summaries(&self) -> Vec<Summary> {
+        let timer =
+            |it: &RunningTimer| Some((it.state.clone(), it.name.to_owned(), it.deadline_ms?));
+        let summary = |it: &Instance| Summary {
+            key: it.key,
+            version: it.chart.version,
+            leaf: it.leaf.clone(),
+            revision: it.revision,
+            context: it.context,
+            since_ms: it.since_ms,
+            timers: it.scheduled().into_iter().filter_map(timer).collect(),
+        };
+        self.instances.values().map(summary).collect()
+    }
+}
+
+/// # Commands
+impl Model {
+    /// Starts an entry with this timestamp.
+    pub(super) fn begin(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
+        self.events.clear();
+    }
+
+    /// Applies a command, and returns the expected reply as [`text`]. The actual `reply` only
+    /// supplies what the model cannot know, such as leases and cursors.
+    pub(super) fn apply(&mut self, catalog: &Catalog, command: &Command, reply: &Reply) -> String {
+        let outcome = match command {
+            Command::Define { .. } => Ok(self.define(catalog, command)),
+            Command::Create { .. } | Command::Propose(_) | Command::Import(_) => self.step(command),
+            Command::Transact(steps) => Ok(self.transact(steps)),
+            Command::Delete { machine, id, force, .. } => {
+                self.delete(Key::new(machine, id), *force)
+            }
+            Command::Take(take) => self.take(take, reply),
+            Command::Bulk(bulk) => self.bulk(bulk, reply),
+            Command::Migrate { machine, after, .. } => {
+                self.migrate(machine, after.as_deref(), reply)
+            }
+            Command::Access(_)
+            | Command::AccessBy { .. }
+            | Command::Signed(_)
+            | Command::Webhook { .. }
+            | Command::Configure(_)
+            | Command::Drop { .. } => unreachable!("clients do not send {command:?}"),
+        };
+        self.count(LIMIT_REACHED, outcome == Err(RejectionCode::LimitReached));
+        self.count(ASSIGNMENT_FAILED, outcome == Err(RejectionCode::InvariantViolated));
+        self.count(UNSETTLED, outcome == Err(RejectionCode::CostExceeded));
+        outcome.unwrap_or_else(|code| code.as_str().to_owned())
+    }
+
+    /// Clients define only the next version, but several of them may do so.
+    fn define(&mut self, catalog: &Catalog, command: &Command) -> String {
+        let version = catalog.values().flatten().find(|version| version.define == *command);
+        let chart = &version.expect("clients define only drawn versions").chart;
+        let versions = self.versions.entry(chart.machine).or_default();
+        if versions.last().is_none_or(|newest| newest.version < chart.version) {
+            versions.push(Arc::clone(chart));
+            self.events.push(Change::definition(chart.machine));
+            self.plan_queues(chart.machine);
+        }
+        text::DEFINED.to_owned()
+    }
+
+    /// Applies a creation or a proposal.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a transaction has no other steps")]
+    fn step(&mut self, command: &Command) -> Outcome {
+        match command {
+            Command::Create { machine, id, context } => {
+                self.create(Key::new(machine, id), context.as_deref(), None)
+            }
+            Command::Import(ImportCommand::Instance { machine, id, context, state, .. }) => {
+                self.create(Key::new(machine, id), context.as_deref(), state.as_deref())
+            }
+            Command::Propose(proposal) | Command::Import(ImportCommand::Event { proposal, .. }) => {
+                self.create_and_propose(proposal)
+            }
+            _ => unreachable!("{command:?} is not a step"),
+        }
+    }
+
+    fn transact(&mut self, steps: &[Command]) -> String {
+        let mut results = Vec::new();
+        let outcome = self.atomically(|model| {
+            steps.iter().try_for_each(|step| model.step(step).map(|result| results.push(result)))
+        });
+        let Err(code) = outcome else { return text::transacted(None, &results) };
+        self.count(ROLLED_BACK, !results.is_empty());
+        text::transacted(Some(results.len() as u64), &[code.as_str().to_owned()])
+    }
+
+    fn atomically<T>(
+        &mut self,
+        change: impl FnOnce(&mut Model) -> Result<T, RejectionCode>,
+    ) -> Result<T, RejectionCode> {
+        let instances = self.instances.clone();
+        let events_len = self.events.len();
+        let result = change(self);
+        if result.is_err() {
+            self.instances = instances;
+            self.events.truncate(events_len);
+        }
+        result
+    }
+
+    /// With a `state`, the instance is imported into it.
+    fn create(&mut self, key: Key, context: Option<&str>, state: Option<&str>) -> Outcome {
+        let chart = Arc::clone(self.newest(key.machine)?);
+        self.fire_timers(key);
+        if self.instances.contains_key(&key) {
+            return Err(RejectionCode::AlreadyExists);
+        }
+        if state.is_some_and(|state| !chart.has_state(state)) {
+            return Err(RejectionCode::NoTransition);
+        }
+        let new = Instance {
+            key,
+            chart,
+            leaf: String::new(),
+            context: Context::of_creation(context.expect("clients send a context")),
+            revision: 0,
+            timers: Vec::new(),
+            lease: None,
+            since_ms: 0,
+            ended_ms: 0,
+            entered: 0,
+            joined: 0,
+            changed: 0,
+        };
+        let step = Macrostep::new(&new, self.now_ms);
+        let step = match state {
+            Some(state) => step.forced().start(state)?,
+            None => step.start(ROOT)?,
+        };
+        if !self.admits(None, &step.instance) {
+            return Err(RejectionCode::LimitReached);
+        }
+        self.count(IMPORTED, state.is_some());
+        let created = self.commit(step);
+        Ok(text::created(&created.leaf, created.chart.version))
+    }
+
+    fn create_and_propose(&mut self, proposal: &ProposeCommand) -> Outcome {
+        let key = Key::new(&proposal.machine, &proposal.id);
+        self.newest(key.machine)?;
+        self.fire_timers(key);
+        let must_create = proposal.create.is_some()
+            && proposal.expect.lease.is_none()
+            && !self.instances.contains_key(&key);
+        if !must_create {
+            return self.propose(key, proposal);
+        }
+        self.atomically(|model| {
+            model.create(key, proposal.create.as_deref(), None)?;
+            model.fire_timers(key);
+            Ok(text::proposed(true, &model.propose(key, proposal)?))
+        })
+    }
+
+    fn propose(&mut self, key: Key, proposal: &ProposeCommand) -> Outcome {
+        let ProposeCommand { trigger, data, expect, .. } = proposal;
+        let instance = self.instances.get(&key).cloned();
+        let lease = instance.as_ref().and_then(|it| Some(it.lease.as_ref()?.lease));
+        if expect.lease.is_some() && expect.lease != lease {
+            return Err(RejectionCode::LeaseLost);
+        }
+        self.count(LEASE_USED, expect.lease.is_some());
+        let instance = instance.ok_or(RejectionCode::InstanceNotFound)?;
+        if expect.state.as_ref().is_some_and(|state| !is_within(&instance.leaf, state))
+            || expect.revision.is_some_and(|revision| revision != instance.revision)
+        {
+            return Err(RejectionCode::Conflict);
+        }
+        let step = match trigger {
+            Trigger::Event(event) => {
+                let data =
+                    data.as_deref().map(|text| serde_json::from_str(text).expect("it is JSON"));
+                let payload = data.and_then(|data: serde_json::Value| data["value"].as_u64());
+                self.select(&instance, event, payload)?
+            }
+            Trigger::Force(state) if instance.chart.has_state(state) => {
+                self.count(REVIVED, instance.has_ended());
+                Some(
+                    Macrostep::new(&Instance { lease: None, ..instance }, self.now_ms).force(state),
+                )
+            }
+            Trigger::Force(_) => return Err(RejectionCode::NoTransition),
+            Trigger::State(_) => unreachable!("clients send only events, or force"),
+        };
+        let Some(step) = step else { return Ok(text::IGNORED.to_owned()) };
+        let moved = self.commit(step);
+        Ok(text::moved(&moved.leaf, moved.revision))
+    }
+
+    /// Takes the first transition for `event` that is permitted. `None` if the event is ignored.
+    fn select(
+        &self,
+        instance: &Instance,
+        event: &str,
+        payload: Option<u64>,
+    ) -> Result<Option<Macrostep>, RejectionCode> {
+        let Instance { chart, leaf, context, .. } = instance;
+        let mut first_failure = None;
+        for (source, transitions) in chart.handlers(leaf, event) {
+            if transitions.is_empty() {
+                return Ok(None);
+            }
+            if event == FINISH && chart.has_key(FINISH) && payload.is_none() {
+                return Err(RejectionCode::PayloadInvalid);
+            }
+            let mut is_full = false;
+            for transition in transitions {
+                if transition.guard.is_some_and(|guard| !guard.holds(context, payload)) {
+                    first_failure.get_or_insert(RejectionCode::GuardFailed);
+                    continue;
+                }
+                // A top-level transition to an active state acts as if that state declared it.
+                let active = transition.target.as_deref().filter(|target| is_within(leaf, target));
+                let source =
+                    active.filter(|_| source == ROOT && !transition.reenter).unwrap_or(source);
+                let step =
+                    Macrostep::new(instance, self.now_ms).take(source, transition, payload)?;
+                if self.admits(Some(instance), &step.instance) {
+                    return Ok(Some(step));
+                }
+                first_failure.get_or_insert(RejectionCode::LimitReached);
+                is_full = true;
+            }
+            // Only false guards lead on to the next handler.
+            if is_full {
+                break;
+            }
+        }
+        Err(match first_failure {
+            Some(code) => code,
+            None if !chart.knows(event) => RejectionCode::UnknownEvent,
+            None if instance.has_ended() => RejectionCode::Final,
+            None => RejectionCode::NoTransition,
+        })
+    }
+
+    /// Whether each limit has room that counts `new` and did not count `old`.
+    fn admits(&self, old: Option<&Instance>, new: &Instance) -> bool {
+        let is_new = |limit: &_| old.is_none_or(|old| old.limits().all(|other| other != *limit));
+        new.limits().filter(is_new).all(|(path, limit, group)| {
+            let counts = |other: &&Instance| match group {
+                None => is_within(&other.leaf, path),
+                Some(_) => other.limits().any(|(at, _, theirs)| at == path && theirs == group),
+            };
+            self.instances_of(new.key.machine).filter(counts).count() < limit.max
+        })
+    }
+
+    fn delete(&mut self, key: Key, force: bool) -> Outcome {
+        self.newest(key.machine)?;
+        self.fire_timers(key);
+        let instance = self.instances.get(&key).ok_or(RejectionCode::InstanceNotFound)?;
+        if !instance.has_ended() && !force {
+            return Err(RejectionCode::Conflict);
+        }
+        self.remove(key);
+        Ok(text::DELETED.to_owned())
+    }
+
+    /// Stores the result of a macrostep as the next revision of its instance.
+    fn commit(&mut self, step: Macrostep) -> &Instance {
+        let mut new = step.instance;
+        let old = self.instances.remove(&new.key);
+        self.changes += 1;
+        new.revision += 1;
+        new.changed = self.changes;
+        if step.has_exited || old.is_none() {
+            new.entered = self.changes;
+            new.since_ms = self.now_ms;
+            new.ended_ms = self.now_ms;
+        }
+        if old.as_ref().is_none_or(|old| self.queues[new.key.machine].joins(old, &new)) {
+            new.joined = self.changes;
+        }
+        if let Some(old) = old.filter(|old| old.leaf != new.leaf) {
+            let is_kept = |it: &RunningTimer| it.state != ROOT && it.start_ms < self.now_ms;
+            self.count(CHILD_MOVED, step.has_exited && new.timers.iter().any(is_kept));
+            let [before, after] = [&old, &new].map(|it| it.lease.as_ref().map(|claim| claim.lease));
+            self.count(LEASE_KEPT, before.is_some() && before == after);
+        }
+        self.events.push(Change::new(new.key, Some(&new.leaf), new.revision));
+        self.instances.entry(new.key).or_insert(new)
+    }
+
+    fn remove(&mut self, key: Key) {
+        let instance = self.instances.remove(&key).expect("the instance exists");
+        self.events.push(Change::new(key, None, instance.revision));
+    }
+
+    fn newest(&self, machine: &str) -> Result<&Arc<Chart>, RejectionCode> {
+        self.versions(machine).last().ok_or(RejectionCode::MachineNotFound)
+    }
+
+    fn instances_of<'a>(&'a self, machine: &'a str) -> impl Iterator<Item = &'a Instance> {
+        self.instances.values().filter(move |instance| instance.key.machine == machine)
+    }
+
+    fn count(&mut self, counter: &'static str, is_hit: bool) {
+        if is_hit {
+            *self.counters.entry(counter).or_default() += 1;
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Replies as text, in which the model states what it expects. The trace shows the same text.
+
+use quorate_machine::{DefineOutcome, Reply};
+
+pub(super) const DEFINED: &str = "defined";
+pub(super) const DELETED: &str = "deleted";
+pub(super) const IGNORED: &str = "ignored";
+pub(super) const NO_MATCH: &str = "nothing";
+pub(super) const UNDECIDED: &str = "undecided";
+
+pub(in crate::declared) fn of_reply(reply: &Reply) -> String {
+    match reply {
+        Reply::Defined(it)
+            if matches!(it.outcome, DefineOutcome::New | DefineOutcome::Unchanged) =>
+        {
+            DEFINED.to_owned()
+        }
+        Reply::Created(it) => created(&it.state, it.version),
+        Reply::Committed(it) => proposed(it.created, &moved(&it.to, it.revision)),
+        Reply::Ignored(it) => proposed(it.created, IGNORED),
+        Reply::Rejected(rejected) => rejected.reason.code().as_str().to_owned(),
+        Reply::Taken(it) => taken(it.instances.iter().map(|instance| instance.id.as_str())),
+        Reply::Undecided { .. } => UNDECIDED.to_owned(),
+        Reply::NoMatch { .. } => NO_MATCH.to_owned(),
+        Reply::Deleted(_) => DELETED.to_owned(),
+        Reply::Transacted(it) => {
+            transacted(it.failed, &it.replies.iter().map(of_reply).collect::<Vec<_>>())
+        }
+        Reply::Migrated(it) => migrated(it.version, it.moved, it.failed, it.next.is_some()),
+        Reply::Bulk(step) => {
+            let counts = &step.counts;
+            bulk(counts.committed, counts.ignored, counts.rejected, step.cursor.is_some())
+        }
+        Reply::Defined(_) | Reply::Table(_) | Reply::Dropped { .. } => format!("{reply:?}"),
+    }
+}
+
+pub(super) fn created(leaf: &str, version: u64) -> String {
+    format!("created in {leaf} of version {version}")
+}
+
+pub(super) fn moved(leaf: &str, revision: u64) -> String {
+    format!("moved to {leaf}, revision {revision}")
+}
+
+pub(super) fn proposed(is_created: bool, result: &str) -> String {
+    if is_created { format!("created and {result}") } else { result.to_owned() }
+}
+
+pub(super) fn taken<'a>(ids: impl Iterator<Item = &'a str>) -> String {
+    format!("took {}", ids.collect::<Vec<_>>().join(" "))
+}
+
+/// `steps` are the results of all steps, or only that of the `failed` one.
+pub(super) fn transacted(failed: Option<u64>, steps: &[String]) -> String {
+    let steps = steps.join("; ");
+    failed.map_or(format!("all done: {steps}"), |step| format!("step {step} failed: {steps}"))
+}
+
+pub(super) fn migrated(version: u64, moved: u64, failed: u64, has_more: bool) -> String {
+    format!("{moved} migrated to version {version}, {failed} failed, more: {has_more}")
+}
+
+pub(super) fn bulk(committed: u64, ignored: u64, rejected: u64, has_more: bool) -> String {
+    format!("{committed} committed, {ignored} ignored, {rejected} rejected, more: {has_more}")
+}

@@ -1,0 +1,111 @@
+//! When timers fire, and what they do.
+
+use std::sync::Arc;
+
+use super::coverage::{ALREADY_PAST, SEVERAL_TIMERS, TIMEOUT_FELL_BACK, TIMER_SPENT, TIMERS_LEFT};
+use super::macrostep::Macrostep;
+use super::{Instance, Model};
+use crate::declared::generated::Key;
+use crate::declared::generated::chart::{RETAIN, TIMEOUT, Timer, Transition};
+
+/// A timer that has neither fired nor been stopped.
+#[derive(Clone, Debug)]
+pub(super) struct RunningTimer {
+    pub(super) state: String,
+    pub(super) name: &'static str,
+    pub(super) start_ms: u64,
+    /// `None` if it never expires, because its time was not set.
+    pub(super) deadline_ms: Option<u64>,
+}
+
+impl RunningTimer {
+    pub(super) fn start(instance: &Instance, state: &str, timer: &Timer, start_ms: u64) -> Self {
+        let deadline_ms = timer.schedule.deadline_ms(instance.key.id, &instance.context, start_ms);
+        RunningTimer { state: state.to_owned(), name: timer.name, start_ms, deadline_ms }
+    }
+}
+
+impl Instance {
+    /// The timers that will expire, in the order in which they fire. On a tie, a parent's timer goes
+    /// before its child's, and `after` before `timeout`.
+    pub(super) fn scheduled(&self) -> Vec<&RunningTimer> {
+        let mut timers: Vec<_> = self.timers.iter().filter(|it| it.deadline_ms.is_some()).collect();
+        timers.sort_by_key(|it| (it.deadline_ms, it.state.len(), it.name == TIMEOUT, it.name));
+        timers
+    }
+
+    /// When the next timer is due. A time in the past counts as the time at which its timer started.
+    pub(super) fn due_ms(&self) -> Option<u64> {
+        self.scheduled().first().and_then(|timer| Some(timer.deadline_ms?.max(timer.start_ms)))
+    }
+}
+
+impl Model {
+    /// When the next timer of any instance is due.
+    pub(in crate::declared::generated) fn due_ms(&self) -> Option<u64> {
+        self.instances.values().filter_map(Instance::due_ms).min()
+    }
+
+    /// Fires the timers of as many instances as one entry may, the most overdue first.
+    pub(in crate::declared::generated) fn fire_all_timers(&mut self) {
+        let due = self.instances.values().filter_map(|it| Some((it.due_ms()?, it.entered, it.key)));
+        let mut due: Vec<_> = due.filter(|(due_ms, ..)| *due_ms <= self.now_ms).collect();
+        due.sort();
+        self.count(TIMERS_LEFT, due.len() > self.limits.max_instances_per_timer_step);
+        due.truncate(self.limits.max_instances_per_timer_step);
+        for (.., key) in due {
+            self.fire_timers(key);
+        }
+    }
+
+    /// Fires the overdue timers of an instance, as every command does before it looks at one.
+    pub(super) fn fire_timers(&mut self, key: Key) {
+        let mut fired = 0;
+        while let Some(instance) = self.instances.get_mut(&key)
+            && let Some(timer) = instance.scheduled().first().copied().cloned()
+            && timer.deadline_ms <= Some(self.now_ms)
+        {
+            instance.timers.retain(|other| other.state != timer.state || other.name != timer.name);
+            if timer.name == RETAIN {
+                return self.remove(key);
+            }
+            let instance = instance.clone();
+            let step = self.expire(&instance, &timer);
+            fired += 1;
+            self.count(SEVERAL_TIMERS, fired == 2);
+            self.count(ALREADY_PAST, timer.deadline_ms < Some(timer.start_ms));
+            self.count(TIMER_SPENT, step.is_none());
+            if let Some(mut step) = step {
+                step.instance.lease.take_if(|_| timer.name == TIMEOUT);
+                self.commit(step);
+            }
+        }
+    }
+
+    /// Takes the first transition of a timer that works. A timeout always takes one.
+    fn expire(&mut self, instance: &Instance, running: &RunningTimer) -> Option<Macrostep> {
+        let chart = Arc::clone(&instance.chart);
+        let timers = &chart.states[&running.state].timers;
+        let timer = timers.iter().find(|it| it.name == running.name).expect("it is declared");
+        let is_timeout = timer.name == TIMEOUT;
+        let now_ms = self.now_ms;
+        let take = |step: Macrostep, transition: &Transition| {
+            let reenter = transition.reenter || is_timeout;
+            step.take(&running.state, &Transition { reenter, ..transition.clone() }, None).ok()
+        };
+        let attempt = |model: &Model, transition: &Transition| {
+            let step = take(Macrostep::new(instance, now_ms), transition);
+            step.filter(|step| model.admits(Some(instance), &step.instance))
+        };
+        let mut enabled = timer.transitions.iter().filter(|transition| {
+            transition.guard.is_none_or(|guard| guard.holds(&instance.context, None))
+        });
+        let step = enabled.find_map(|transition| attempt(self, transition));
+        if step.is_some() || !is_timeout {
+            return step;
+        }
+        self.count(TIMEOUT_FELL_BACK, true);
+        let last = Transition { assign: Vec::new(), ..timer.transitions.last()?.clone() };
+        attempt(self, &last).or_else(|| take(Macrostep::new(instance, now_ms).forced(), &last))
+    }
+}

@@ -1,0 +1,258 @@
+//! The node's side of the checks: reads from a registry what the model is compared with, and audits
+//! the registry's indexes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use quorate_machine::{
+    Command, EventFilter, Filter, HistoryKind, LogPosition, QueryError, Registry, Reply,
+};
+use quorate_replica::state_machine::{self, StateMachine};
+use quorate_sim::check::Violation;
+
+use super::data::{CONDITIONS, Context};
+use super::{Catalog, IDS, Key, MACHINES};
+
+/// Every node audits its indexes and reads its whole feed at the multiples of this index.
+const AUDIT_INTERVAL: u64 = 64;
+
+/// What the model and a node must agree on about an instance.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Summary {
+    pub(super) key: Key,
+    pub(super) version: u64,
+    pub(super) leaf: String,
+    pub(super) revision: u64,
+    pub(super) context: Context,
+    pub(super) since_ms: u64,
+    /// The state, the name and the deadline of each timer, in the order in which they fire.
+    pub(super) timers: Vec<(String, String, u64)>,
+}
+
+/// An event of the feed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Change {
+    pub(super) machine: &'static str,
+    /// `None` for a new version.
+    id: Option<&'static str>,
+    /// `None` for a new version, and for a deletion.
+    leaf: Option<String>,
+    revision: u64,
+}
+
+impl Change {
+    pub(super) fn new(key: Key, leaf: Option<&str>, revision: u64) -> Change {
+        Change { machine: key.machine, id: Some(key.id), leaf: leaf.map(str::to_owned), revision }
+    }
+
+    pub(super) fn definition(machine: &'static str) -> Change {
+        Change { machine, id: None, leaf: None, revision: 0 }
+    }
+}
+
+/// The events of one machine with `after < position <= through`.
+#[derive(Debug)]
+pub(super) struct FeedPart {
+    pub(super) machine: &'static str,
+    pub(super) after: LogPosition,
+    pub(super) through: LogPosition,
+    pub(super) events: Vec<(LogPosition, Change)>,
+}
+
+/// A command or a call of `wake`, and the registry after it.
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) index: u64,
+    pub(super) now_ms: u64,
+    pub(super) command: Option<(Command, Reply)>,
+    pub(super) instances: Vec<Summary>,
+    pub(super) wake_at_ms: Option<u64>,
+    /// The machines whose indexes are complete.
+    pub(super) built: Vec<&'static str>,
+    /// The end of the feed before the entry.
+    pub(super) feed_before: LogPosition,
+    /// The events that it has added, unless they are evicted already.
+    pub(super) feed: Vec<FeedPart>,
+}
+
+#[derive(Debug)]
+pub(super) enum Observation {
+    /// An entry that no node had applied before.
+    Entry(Box<Entry>),
+    /// All that a node's feed has about a machine.
+    Feed(FeedPart),
+    Violation(Violation),
+}
+
+/// Collects the observations of one node.
+#[derive(Debug)]
+pub(in crate::declared) struct Observer {
+    pub(super) catalog: Arc<Catalog>,
+    /// The last entry that was compared with the model. Reading all instances is expensive, so only
+    /// the first node to apply an entry does it; the simulator compares the others with that one.
+    pub(super) compared: Arc<AtomicU64>,
+    pub(super) observations: Vec<Observation>,
+}
+
+impl Observer {
+    /// Observes `registry` after a command for generated machines, or with `None` after `wake`.
+    /// `feed_before` is where its feed ended before that.
+    pub(in crate::declared) fn on_entry(
+        &mut self,
+        registry: &Registry,
+        context: &state_machine::Context,
+        command: Option<(Command, Reply)>,
+        feed_before: LogPosition,
+    ) {
+        let index = context.entry.index.0;
+        if index > self.compared.load(Ordering::Relaxed) {
+            let entry = read_instances(registry).and_then(|instances| {
+                let machines = MACHINES.iter().map(|(machine, _)| *machine);
+                Ok(Entry {
+                    index,
+                    now_ms: context.timestamp_ms,
+                    command,
+                    instances,
+                    wake_at_ms: registry.wake_at_ms(),
+                    built: machines.filter(|it| !registry.is_building_indexes(it)).collect(),
+                    feed_before,
+                    feed: read_feed(registry, feed_before)?,
+                })
+            });
+            self.record(entry.map(|entry| vec![Observation::Entry(Box::new(entry))]));
+        }
+        if index.is_multiple_of(AUDIT_INTERVAL) {
+            self.audit(registry);
+        }
+    }
+
+    /// Checks that the queries of `registry` agree with its instances, and reads its feed.
+    pub(in crate::declared) fn audit(&mut self, registry: &Registry) {
+        let problems = find_problems(registry, &self.catalog).map(|problems| {
+            let violation = |what| Violation::safety("queries agree with the instances", what);
+            problems.into_iter().map(violation).map(Observation::Violation).collect()
+        });
+        self.record(problems);
+        let feed = read_feed(registry, LogPosition::default());
+        self.record(feed.map(|parts| parts.into_iter().map(Observation::Feed).collect()));
+    }
+
+    /// If the simulator has made a read fail, it stops the node and ignores the observations.
+    fn record(&mut self, result: Result<Vec<Observation>, QueryError>) {
+        self.observations.extend(result.unwrap_or_else(|error| {
+            let violation = Violation::safety("an intact store answers queries", error.to_string());
+            vec![Observation::Violation(violation)]
+        }));
+    }
+}
+
+fn defined(registry: &Registry) -> impl Iterator<Item = &'static str> {
+    MACHINES.iter().map(|(machine, _)| *machine).filter(|it| registry.definition(it, None).is_ok())
+}
+
+fn read_instances(registry: &Registry) -> Result<Vec<Summary>, QueryError> {
+    let mut summaries = Vec::new();
+    for key in defined(registry).flat_map(|machine| IDS.map(|id| Key { machine, id })) {
+        let instance = match registry.instance(key.machine, key.id) {
+            Err(QueryError::InstanceNotFound { .. }) => continue,
+            found => found?,
+        };
+        let timers = instance.timers.into_iter();
+        summaries.push(Summary {
+            key,
+            version: instance.version,
+            leaf: instance.state,
+            revision: instance.revision,
+            context: Context::from_json(&instance.context),
+            since_ms: instance.since_ms,
+            timers: timers
+                .map(|it| (it.state.unwrap_or_default(), it.name, it.deadline_ms))
+                .collect(),
+        });
+    }
+    Ok(summaries)
+}
+
+/// Reads the events after `after` that have not been evicted.
+fn read_feed(registry: &Registry, after: LogPosition) -> Result<Vec<FeedPart>, QueryError> {
+    let mut parts = Vec::new();
+    for machine in defined(registry) {
+        let filter = EventFilter { machine: Some(machine.to_owned()), ..EventFilter::default() };
+        let after = registry.feed_start(&filter).map_or(after, |start| start.log.max(after));
+        let page = registry.feed_after(after, &filter, usize::MAX)?;
+        let events = page.events.iter().map(|event| {
+            let record = event.record();
+            let change = |leaf| Change::new(Key::new(machine, &event.id), leaf, record.revision);
+            let change = match &record.kind {
+                HistoryKind::Created { to }
+                | HistoryKind::Committed { to, .. }
+                | HistoryKind::TimedOut { to, .. }
+                | HistoryKind::Forced { to, .. }
+                | HistoryKind::Migrated { to } => change(Some(to.as_str())),
+                HistoryKind::Deleted { .. } => change(None),
+                HistoryKind::Defined => Change::definition(machine),
+                HistoryKind::Rejected { .. } | HistoryKind::Other => {
+                    unreachable!("the feed has only changes")
+                }
+            };
+            (event.position.log, change)
+        });
+        parts.push(FeedPart {
+            machine,
+            after,
+            through: page.through.log,
+            events: events.collect(),
+        });
+    }
+    Ok(parts)
+}
+
+/// Compares counts, lists and histories with what follows from the instances themselves.
+fn find_problems(registry: &Registry, catalog: &Catalog) -> Result<Vec<String>, QueryError> {
+    let all = read_instances(registry)?;
+    let mut problems = Vec::new();
+    for machine in defined(registry) {
+        let instances: Vec<&Summary> = all.iter().filter(|it| it.key.machine == machine).collect();
+        let mut counts = BTreeMap::new();
+        for instance in &instances {
+            *counts.entry(instance.leaf.clone()).or_insert(0) += 1;
+        }
+        let mut found = registry.count(machine)?.states;
+        found.retain(|_, count| *count > 0);
+        if found != counts {
+            problems.push(format!("{machine} counts {found:?}, not {counts:?}"));
+        }
+
+        // The first list reads the index by age, and the others those that the machine declares.
+        let by_age = (Filter { before_ms: Some(u64::MAX), ..Filter::default() }, None);
+        let by_field = CONDITIONS.map(|condition| {
+            (Filter { condition: Some(condition.text()), ..Filter::default() }, Some(condition))
+        });
+        for (filter, condition) in std::iter::once(by_age).chain(by_field) {
+            let (rows, _) = registry.list(machine, &filter, usize::MAX, None)?;
+            let is_sorted = filter.before_ms.is_none() || rows.is_sorted_by_key(|row| row.since_ms);
+            let mut found: Vec<&str> = rows.iter().map(|row| row.id.as_str()).collect();
+            found.sort_unstable();
+            let matches = |it: &&&Summary| condition.is_none_or(|is| is.holds(&it.context, None));
+            let expected: Vec<&str> =
+                instances.iter().filter(matches).map(|it| it.key.id).collect();
+            if found != expected || !is_sorted {
+                problems.push(format!("{machine} lists {rows:?} for {filter:?}, not {expected:?}"));
+            }
+        }
+
+        let kept = catalog[machine][0].chart.history.unwrap_or(u64::MAX);
+        for Summary { key, revision, .. } in instances {
+            let records = registry.history(machine, key.id, None, usize::MAX)?.records;
+            let changes =
+                records.iter().filter(|it| !matches!(it.kind, HistoryKind::Rejected { .. }));
+            let found: Vec<u64> = changes.map(|record| record.revision).collect();
+            if !found.iter().copied().eq(revision.saturating_sub(kept) + 1..=*revision) {
+                problems
+                    .push(format!("{key:?} is at revision {revision}, with the history {found:?}"));
+            }
+        }
+    }
+    Ok(problems)
+}

@@ -18,10 +18,20 @@ pub fn quorate() -> Result<&'static Path> {
     built.as_deref().map_err(|error| anyhow::anyhow!("{error}"))
 }
 
-fn build() -> Result<PathBuf> {
-    // The test binary is in TARGET/PROFILE/deps.
+/// Returns the directory `TARGET/PROFILE` of the running test.
+fn profile_directory() -> Result<PathBuf> {
     let test_binary = std::env::current_exe()?;
-    let profile = test_binary.parent().and_then(Path::parent).context("no profile directory")?;
+    if let Some(deps) = test_binary.parent().filter(|parent| parent.ends_with("deps")) {
+        return Ok(deps.parent().context("no profile directory")?.to_owned());
+    }
+    // A doctest runs from a temporary directory.
+    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
+    Ok(workspace.join(target).join("debug"))
+}
+
+fn build() -> Result<PathBuf> {
+    let profile = profile_directory()?;
     let mut command = Command::new(env!("CARGO"));
     // Select the features that `cargo test --workspace` selects, so that its binary is up to date.
     // `--examples` adds those of dev-dependencies.

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_api::batch::Mutation;
 use quorate_api::definition::MachineDefinition;
 use quorate_api::status_codes::Exit;
-use quorate_client::{Client, ClientError, PageQuery, RetryPolicy};
+use quorate_client::{Accepted, Client, ClientError, RetryPolicy};
 use quorate_machine::{Definition, Format};
 
 use crate::error::CliError;
@@ -37,7 +38,7 @@ impl Context {
         version: Option<u64>,
     ) -> Result<MachineDefinition, ClientError> {
         match version {
-            Some(version) => self.client.machine_version(machine, version).await,
+            Some(version) => self.client.machine(machine).version(version).await,
             None => self.client.machine(machine).await,
         }
     }
@@ -55,23 +56,35 @@ pub(crate) fn monitored_client(
     Ok(client)
 }
 
+/// Sends a batch whose lines may well be rejected, and returns the result of each. Fails only if no
+/// line has received a response.
+pub(crate) async fn propose_each(
+    client: &Client,
+    lines: &[Mutation],
+) -> Result<Vec<Result<Accepted, ClientError>>, ClientError> {
+    match client.propose_all(lines.to_vec()).await {
+        Ok(accepted) => Ok(accepted.into_iter().map(Ok).collect()),
+        Err(ClientError::Batch { results, .. }) => Ok(results),
+        Err(error) => Err(error),
+    }
+}
+
 /// Fetches all versions of a machine; none if it does not exist.
 pub(crate) async fn all_definitions(
     client: &Client,
     machine: &str,
 ) -> Result<BTreeMap<u64, Arc<Definition>>, CliError> {
-    let mut query = PageQuery::default().with_limit(PAGE_LEN);
+    let mut machines = client.machines().page_size(PAGE_LEN).stream();
     let versions = loop {
-        let page = client.raw().machines(&query).await?;
-        let found = page.machines.into_iter().find(|it| it.machine == machine);
-        if found.is_some() || page.cursor.is_none() {
-            break found.map(|it| it.versions).unwrap_or_default();
+        match machines.try_next().await? {
+            Some(found) if found.machine == machine => break found.versions,
+            Some(_) => {}
+            None => break Vec::new(),
         }
-        query.cursor = page.cursor;
     };
     let mut definitions = BTreeMap::new();
     for version in versions {
-        let found = client.machine_version(machine, version).await;
+        let found = client.machine(machine).version(version).await;
         let found = found.map_err(|error| CliError::from_read(error, machine))?;
         definitions.insert(version, parse_definition(&found)?);
     }

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal, Write};
 
-use quorate_api::history::{HistoryKind, HistoryRecord};
-use quorate_api::instance::InstanceSummary;
+use quorate_api::history::{HistoryKind, HistoryList, HistoryRecord};
+use quorate_api::instance::{InstanceSummary, ListPage};
 use quorate_api::status_codes::Exit;
 use quorate_api::text::escape_lines;
-use quorate_client::{Client, ClientError, HistoryQuery, ListQuery};
+use quorate_client::request::List;
+use quorate_client::{Client, ClientError};
 use quorate_machine::{Kind, MAX_DATA_BYTES};
 use serde_json::{Map, Value};
 
@@ -114,12 +115,17 @@ pub(crate) async fn run(context: &mut Context, args: ExportArgs) -> Result<Exit,
     if format == Format::Csv {
         exporter.header().await?;
     }
-    let mut query = ListQuery::default().with_context(true).with_limit(PAGE_LEN);
-    (query.state, query.condition) = (args.state.clone(), args.condition.clone());
+    let mut list = context.client.list(&args.machine).page_size(PAGE_LEN);
+    if let Some(state) = &args.state {
+        list = list.state(state);
+    }
+    if let Some(condition) = &args.condition {
+        list = list.filter(condition);
+    }
     if args.history {
-        exporter.histories(query).await?
+        exporter.histories(list.histories()).await?
     } else {
-        exporter.instances(query).await?
+        exporter.instances(list.summaries(true)).await?
     }
     if exporter.oversized > MAX_NAMED_INSTANCES {
         let more =
@@ -154,9 +160,10 @@ impl Exporter<'_> {
         Ok(())
     }
 
-    async fn instances(&mut self, mut query: ListQuery) -> Result<(), CliError> {
+    async fn instances(&mut self, list: List<ListPage>) -> Result<(), CliError> {
+        let mut cursor = None;
         loop {
-            let page = self.client.raw().list(&self.args.machine, &query).await;
+            let page = list.page(cursor).await;
             let page = page.map_err(|error| self.failure(error))?;
             for row in page.instances {
                 let InstanceSummary {
@@ -172,17 +179,18 @@ impl Exporter<'_> {
                 ];
                 self.row(changed_ms, &cells, version, row.context)?;
             }
-            query.cursor = page.cursor;
-            if !self.flush()? || query.cursor.is_none() {
+            cursor = page.cursor;
+            if !self.flush()? || cursor.is_none() {
                 return Ok(());
             }
         }
     }
 
-    async fn histories(&mut self, mut query: ListQuery) -> Result<(), CliError> {
+    async fn histories(&mut self, histories: List<HistoryList>) -> Result<(), CliError> {
         let (client, machine, mut incomplete) = (self.client, &self.args.machine, 0);
+        let mut cursor = None;
         loop {
-            let list = client.raw().histories(machine, &query).await;
+            let list = histories.page(cursor).await;
             let list = list.map_err(|error| self.failure(error))?;
             for mut page in list.histories {
                 let (mut latest_ms, mut is_complete) = (0, page.oldest_revision == 1);
@@ -194,8 +202,8 @@ impl Exporter<'_> {
                     if !self.flush()? {
                         return Ok(());
                     }
-                    let rest = HistoryQuery::default().with_from(next).with_limit(PAGE_LEN);
-                    page = match client.raw().history(machine, &page.id, &rest).await {
+                    let rest = client.history(machine, &page.id).page_size(PAGE_LEN);
+                    page = match rest.page(Some(next)).await {
                         Ok(page) => page,
                         // The instance was deleted or its history cut since the last page.
                         Err(ClientError::Refused { status: 404 | 410, .. }) => {
@@ -207,8 +215,8 @@ impl Exporter<'_> {
                 }
                 incomplete += u64::from(!is_complete);
             }
-            query.cursor = list.cursor;
-            if !self.flush()? || query.cursor.is_none() {
+            cursor = list.cursor;
+            if !self.flush()? || cursor.is_none() {
                 break;
             }
         }

@@ -23,8 +23,23 @@ use crate::retry::policy::{Jitter, RetryPolicy, may_retry};
 ///
 /// # Errors
 ///
-/// Every operation can fail with a [`ClientError`]. So does a write that the machine rejects,
-/// unless it is made through [`Client::raw`].
+/// A call fails with a [`ClientError`]. Each method lists its own errors by their codes: *rejected
+/// with* `conflict` is [`ClientError::Rejected`] with that code in its
+/// [`rejection`](ClientError::rejection), and *refused with* `compacted` is
+/// [`ClientError::Refused`] with that code in its [`problem`](ClientError::problem). For a method
+/// that returns a builder, they are the errors of awaiting it. These errors are common to all:
+///
+/// - [`ClientError::NotAccepted`] if no node has served the call within its attempts and its
+///   timeout, for example because there is no leader. It was not applied.
+/// - [`ClientError::Unknown`] if a write has received no final response. It may have been applied.
+/// - Refused with `unauthenticated`, or with `forbidden` if the caller lacks a role. Reads of a
+///   machine need `reader`, and writes to its instances `proposer`.
+/// - Refused or rejected with `too_large`, or with `idempotency_conflict` if a key was used for
+///   another request. Refused with `request_id_expired` or `session_unknown` if the cluster can no
+///   longer tell whether it has applied the write.
+/// - [`ClientError::InvalidArgument`], or refused with `invalid_argument`, if an argument is
+///   malformed, such as a name, a key, or a context that is not a JSON object.
+/// - [`ClientError::InvalidResponse`] if the endpoint does not respond like a Quorate node.
 ///
 /// # Cancellation
 ///
@@ -166,6 +181,19 @@ impl Client {
         call: &Operation,
     ) -> Result<T, ClientError> {
         decode(call, &self.send(call).await?)
+    }
+
+    /// Like `call`, for a read whose response `T` has the types of a machine. `Untyped` is the same
+    /// response without them, which tells outdated types from an invalid response.
+    pub(crate) async fn call_typed<T: DeserializeOwned, Untyped: DeserializeOwned>(
+        &self,
+        call: &Operation,
+    ) -> Result<T, ClientError> {
+        let response = self.send(call).await?;
+        serde_json::from_slice(&response.body).or_else(|error| {
+            decode::<Untyped>(call, &response)?;
+            Err(ClientError::mismatch(&error, WasApplied::No))
+        })
     }
 
     /// Like `call`, for a plain-text response.

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use quorate_api::outcome::{Rejection, RejectionCode};
+use quorate_api::outcome::{ExplainStep, Rejection, RejectionCode};
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use quorate_api::status_codes::Exit;
 use quorate_tls::TlsError;
 
 use crate::http::is_transient;
-use crate::request::write::Accepted;
+use crate::operations::write::Accepted;
 
 /// An invalid [`ClientConfig`](crate::ClientConfig), endpoint or token.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -47,16 +47,16 @@ pub enum ConfigError {
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # use quorate_client::{Client, ClientError, ErrorKind};
-/// # async fn example(client: Client) -> Result<(), ClientError> {
-/// match client.propose("order", "7", "ship").revision(2).await {
-///     Ok(order) => println!("now {}", order.state),
-///     Err(error) if error.kind() == ErrorKind::Conflict => println!("somebody else was faster"),
-///     Err(error) => return Err(error),
-/// }
-/// # Ok(())
-/// # }
+/// ```
+#[doc = connect!()]
+/// use quorate_client::ErrorKind;
+///
+/// client.create("lifecycle", ()).id("7").await?;
+/// let error = client.propose("lifecycle", "7", "stop").await.expect_err("it has not started");
+/// assert_eq!(error.kind(), ErrorKind::Rejected);
+/// let rejection = error.rejection().expect("the machine has decided");
+/// assert_eq!(rejection.allowed, Some(vec!["start".to_owned()]));
+/// # Ok(()) }
 /// ```
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -112,6 +112,9 @@ pub enum ClientError {
         rejection: Box<Rejection>,
         /// In a transaction, the position of the rejected step, from 0.
         step: Option<u64>,
+        /// With [`explain`](crate::request::Propose::explain), the proposal's steps through the
+        /// cluster.
+        explain: Option<Vec<ExplainStep>>,
     },
     /// Some lines of a batch have failed, or were rejected. The others were applied.
     #[error("{}", summarize(results))]
@@ -223,6 +226,11 @@ impl ClientError {
             | ClientError::TypeMismatch { applied, .. } => *applied,
             ClientError::Refused { problem, .. } => problem.applied,
         }
+    }
+
+    /// The error for a valid response that the types of a machine cannot hold.
+    pub(crate) fn mismatch(error: &serde_json::Error, applied: WasApplied) -> ClientError {
+        ClientError::TypeMismatch { detail: error.to_string(), applied }
     }
 
     /// The error to report if an earlier attempt of the call may have been applied: it never says
@@ -409,7 +417,7 @@ fn summarize(results: &[Result<Accepted, ClientError>]) -> String {
 
 impl From<Rejection> for ClientError {
     fn from(rejection: Rejection) -> ClientError {
-        ClientError::Rejected { rejection: Box::new(rejection), step: None }
+        ClientError::Rejected { rejection: Box::new(rejection), step: None, explain: None }
     }
 }
 

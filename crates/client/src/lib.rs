@@ -10,15 +10,22 @@
 //!
 //! # Examples
 //!
-//! ```no_run
-//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! let client = quorate_client::Client::from_env()?;
-//! let job = client.create("lifecycle", ()).await?;
-//! let started = client.propose("lifecycle", &job.id, "start").actor("ann").await?;
-//! assert_eq!(started.state, "Running");
-//! # Ok(())
-//! # }
 //! ```
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let cluster = quorate_client::TestCluster::builder().binary(quorate_e2e::quorate()?).start().await?;
+//! # let config = cluster.config();
+//! use quorate_client::Client;
+//!
+//! let client = Client::new(config)?; // or `Client::from_env()`
+//! let job = client.create("lifecycle", ()).await?;
+//! client.propose("lifecycle", &job.id, "start").actor("ann").await?;
+//! assert_eq!(client.get("lifecycle", &job.id).await?.state, "Running");
+//! # Ok(()) }
+//! ```
+//!
+//! Most examples use `lifecycle`, the machine that every cluster has. Its events `start`, `stop`
+//! and `reset` lead from `Init` to `Running`, to `Stopped`, and back.
 //!
 //! # Features
 //!
@@ -28,9 +35,24 @@
 //!
 //! # Source layout
 //!
-//! `worker` builds on the typed builders in `request`, and these on `operations`, which has one
-//! method per API operation. Each builds an `http::Operation` and passes it to the retry loop in
-//! `client`, which picks an `endpoint` and follows the rules in `retry`.
+//! `operations` has one method of [`Client`] for each operation of the API, with its builder. Each
+//! makes an `http::Operation` and passes it to the retry loop in `client`, which picks an `endpoint`
+//! and follows the rules in `retry`. `worker` builds on them.
+
+#![deny(clippy::missing_errors_doc)]
+
+/// The hidden first lines of an example, which give it a `client` for a server of its own.
+macro_rules! connect {
+    () => {
+        concat!(
+            "# #[tokio::main(flavor = \"current_thread\")]\n",
+            "# async fn main() -> Result<(), Box<dyn std::error::Error>> {\n",
+            "# let builder = quorate_client::TestCluster::builder();\n",
+            "# let cluster = builder.binary(quorate_e2e::quorate()?).start().await?;\n",
+            "# let client = cluster.client();",
+        )
+    };
+}
 
 mod auth;
 mod client;
@@ -40,11 +62,23 @@ mod error;
 mod http;
 mod machine;
 mod operations;
-pub mod request;
 mod retry;
 #[cfg(all(unix, feature = "test-util"))]
 mod test_util;
 mod worker;
+
+/// The builders that the methods of [`Client`] return. Their names are rarely needed.
+pub mod request {
+    pub use crate::operations::bulk::BulkOperation;
+    pub use crate::operations::draft::ResponseFuture;
+    pub use crate::operations::list::{Instances, List, Page};
+    pub use crate::operations::read::Query;
+    pub use crate::operations::take::Take;
+    pub use crate::operations::transaction::Transact;
+    pub use crate::operations::wait::Wait;
+    pub use crate::operations::watch::Subscribe;
+    pub use crate::operations::write::{Create, Delete, Propose};
+}
 
 pub use auth::signing::{KeyError, SignedProposal, SigningKey};
 pub use auth::token::Token;
@@ -53,24 +87,21 @@ pub use config::ClientConfig;
 pub use endpoint::Endpoint;
 pub use error::{AttemptError, AttemptErrorKind, ClientError, ConfigError, ErrorKind};
 pub use machine::{AnyEvent, Machine};
-pub use operations::Raw;
 pub use operations::backup::Download;
 pub use operations::batch::{MAX_BATCH_BYTES, MAX_BATCH_LEN};
-pub use operations::options::{
-    DefinitionFormat, DiagramFormat, HistoryQuery, ListQuery, PageQuery, RequestId, WriteOptions,
-    random_id,
-};
+pub use operations::draft::random_id;
+pub use operations::list::{Items, ListedInstance};
+pub use operations::machines::DiagramFormat;
 pub use operations::pipeline::Pipeline;
-pub use operations::wait::WaitQuery;
+pub use operations::take::Job;
+pub use operations::transaction::Write;
 pub use operations::watch::Watch;
+pub use operations::write::{Accepted, Proposed};
 /// Request and response types.
 pub use quorate_api as api;
+pub use quorate_api::instance::Instance;
+pub use quorate_api::wait::WaitOutcome;
 pub use quorate_tls::{ClientTls, TlsError};
-pub use request::batch::Write;
-pub use request::items::Items;
-pub use request::read::{Instance, ListedInstance, Waited};
-pub use request::take::Job;
-pub use request::write::{Accepted, Proposed};
 pub use retry::breaker::BreakerPolicy;
 pub use retry::policy::RetryPolicy;
 // For Quorate's own crates and tests.

@@ -12,16 +12,24 @@ use serde_json::{Map, Value};
 ///
 /// # Examples
 ///
-/// ```no_run
-/// use quorate_client::{Client, ClientError};
+/// ```
+#[doc = connect!()]
 /// use serde_json::json;
 ///
-/// # async fn example(client: Client) -> Result<(), ClientError> {
+/// let definition = r#"
+///     format = 1
+///     machine = "order"
+///     version = 1
+///     initial = "New"
+///     context.amount = { type = "int" }
+///     states.New.on.pay = "Paid"
+///     states.Paid.type = "final"
+/// "#;
+/// client.apply("order", definition).await?;
 /// client.create("order", json!({ "amount": 30 })).id("7").await?;
-/// client.propose("order", "7", ("pay", json!({ "card": "visa" }))).await?;
-/// client.propose("order", "7", "ship").await?;
-/// # Ok(())
-/// # }
+/// client.propose("order", "7", "pay").await?;
+/// assert_eq!(client.get("order", "7").await?.context["amount"], 30);
+/// # Ok(()) }
 /// ```
 pub trait Machine {
     /// A state, as a JSON string with its dotted path.

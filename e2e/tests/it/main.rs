@@ -5,7 +5,6 @@
 #[path = "../../../crates/quorate/tests/it/support/attacker.rs"]
 mod attacker;
 mod clients;
-mod compat;
 mod faults;
 mod features;
 mod harness;

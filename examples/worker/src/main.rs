@@ -41,7 +41,7 @@ async fn main() -> Result<()> {
 mod tests {
     use std::time::Duration;
 
-    use quorate_client::{TestCluster, Waited};
+    use quorate_client::{TestCluster, WaitOutcome};
 
     use super::*;
     use crate::jobs::{DelayData, Event, Input};
@@ -63,8 +63,8 @@ mod tests {
         let end = async |id| {
             let wait = client.wait(Jobs, id).state(State::Done).state(State::Dead);
             let waited = wait.max_wait(Duration::from_secs(180)).await?;
-            let Waited::Reached { context, .. } = waited else { anyhow::bail!("{waited:?}") };
-            Ok(context)
+            let WaitOutcome::Reached(job) = waited else { anyhow::bail!("{waited:?}") };
+            Ok(job.context)
         };
         let ends = async {
             let ends = (end("hello").await, end(&empty.id).await);

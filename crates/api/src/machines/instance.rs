@@ -29,10 +29,12 @@ pub struct CreateInstance {
 }
 
 /// An instance of a machine, with its current state and context.
+// The Rust client sets `S` and `C` to the types of the machine's states and context.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(bound = ""))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
-pub struct Instance {
+pub struct Instance<S = String, C = Map<String, Value>> {
     /// The machine name.
     pub machine: String,
     /// The instance id.
@@ -40,7 +42,8 @@ pub struct Instance {
     /// The definition version that the instance uses.
     pub version: u64,
     /// The instance's current state: the dotted path of a state without children.
-    pub state: String,
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub state: S,
     /// The instance's revision. It starts at 1, and each transition increases it by 1.
     pub revision: u64,
     /// The events and wildcards that have a transition from the current state or its parents,
@@ -50,7 +53,8 @@ pub struct Instance {
     #[serde(rename = "final")]
     pub is_final: bool,
     /// The data of the instance, as its definition declares it.
-    pub context: Map<String, Value>,
+    #[cfg_attr(feature = "openapi", schema(value_type = Map<String, Value>))]
+    pub context: C,
     /// The time at which the first of the `timers` expires, in milliseconds since the Unix epoch;
     /// absent without a timer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -116,16 +120,19 @@ pub struct InstanceSummary {
 
 /// The response to `GET /v1/machines/{machine}/instances`: one page of instances, by default sorted
 /// by id.
+// The Rust client sets `T` to an instance with the types of its machine.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(bound = ""))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
-pub struct ListPage {
+pub struct ListPage<T = InstanceSummary> {
     /// The machine name.
     pub machine: String,
     /// The instances of this page. The server scans only a limited number of instances for each
     /// page. So if few instances match the filter, a page may be short or empty even though more
     /// pages follow.
-    pub instances: Vec<InstanceSummary>,
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<InstanceSummary>))]
+    pub instances: Vec<T>,
     /// The value of `?cursor=` for the next page; absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,

@@ -7,19 +7,25 @@ use crate::feed::Position;
 use crate::status_codes::{Exit, StatusCodes, of};
 
 /// How the wait for an instance has ended.
+// The Rust client sets `S` and `C` to the types of the machine's states and context.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(bound = ""))]
 #[serde(tag = "outcome", rename_all = "snake_case")]
-pub enum WaitOutcome {
+#[must_use = "the instance may not have reached the state"]
+pub enum WaitOutcome<S = String, C = Map<String, Value>> {
     /// The instance has reached one of the states, or a final state if none was named. It may have
     /// moved on since.
-    Reached(Arrival),
+    #[cfg_attr(feature = "openapi", schema(value_type = Arrival))]
+    Reached(Arrival<S, C>),
     /// The instance has reached a final state other than those that were named.
-    Ended(Arrival),
+    #[cfg_attr(feature = "openapi", schema(value_type = Arrival))]
+    Ended(Arrival<S, C>),
     /// The instance was deleted first.
     Deleted {
         /// Its last state.
-        state: String,
+        #[cfg_attr(feature = "openapi", schema(value_type = String))]
+        state: S,
     },
     /// The time was up first.
     TimedOut {
@@ -31,20 +37,23 @@ pub enum WaitOutcome {
 /// An instance as it was in the state that ended a wait.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(bound = ""))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
-pub struct Arrival {
+pub struct Arrival<S = String, C = Map<String, Value>> {
     /// The name of the state.
-    pub state: String,
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub state: S,
     /// Whether the state is final.
     #[serde(rename = "final")]
     pub is_final: bool,
     /// The instance's revision at that time.
     pub revision: u64,
     /// The instance's context at that revision.
-    pub context: Map<String, Value>,
+    #[cfg_attr(feature = "openapi", schema(value_type = Map<String, Value>))]
+    pub context: C,
 }
 
-impl WaitOutcome {
+impl<S, C> WaitOutcome<S, C> {
     /// Returns the HTTP status and the CLI exit code for this outcome.
     pub const fn status_codes(&self) -> StatusCodes {
         match self {

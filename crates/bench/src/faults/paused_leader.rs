@@ -12,8 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
-use quorate_api::instance::CreateInstance;
-use quorate_client::{Client, ClientConfig, Endpoint, WriteOptions};
+use quorate_client::{Accepted, Client, ClientConfig, Endpoint};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
@@ -134,8 +133,8 @@ impl Writer {
             let id = format!("{number}-{count}");
             let outcome = match &mut self {
                 Writer::Rust(client) => {
-                    let create = CreateInstance { id: Some(id), ..CreateInstance::default() };
-                    json!({ "result": runtime.block_on(client.raw().create("lifecycle", &create, &WriteOptions::default()))? })
+                    let create = client.create("lifecycle", ()).id(id);
+                    json!({ "result": Accepted::Created(runtime.block_on(create.into_future())?) })
                 }
                 Writer::Driver(driver) => {
                     let call = json!({ "call": "create", "machine": "lifecycle", "id": id });

@@ -9,11 +9,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use hyper::Method;
 use hyper::body::Bytes;
-use quorate_api::batch::{LineResult, Mutation};
-use quorate_api::instance::CreateInstance;
-use quorate_api::outcome::Outcome;
-use quorate_api::proposal::Propose;
-use quorate_client::{Client, ClientConfig, Endpoint, WriteOptions};
+use quorate_api::batch::Mutation;
+use quorate_client::{Accepted, Client, ClientConfig, Endpoint};
 use quorate_tls::ClientTls;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -327,8 +324,7 @@ async fn wait_ready(server: &Server) -> Result<()> {
 async fn create(client: &Client, window: usize) -> Result<Vec<String>> {
     let ids: Vec<String> = (0..window).map(|n| format!("bench-{n}")).collect();
     for id in &ids {
-        let create = CreateInstance { id: Some(id.clone()), ..CreateInstance::default() };
-        client.raw().create("lifecycle", &create, &WriteOptions::default()).await?;
+        client.create("lifecycle", ()).id(id).await?;
     }
     Ok(ids)
 }
@@ -346,17 +342,9 @@ async fn closed_loop(client: &Client, ids: &[String], load: &Load) -> Result<Vec
                 let mut since = Instant::now();
                 let data = serde_json::Map::from_iter([("filler".to_string(), filler.into())]);
                 for event in EVENTS.iter().cycle() {
-                    let propose = Propose {
-                        event: Some((*event).to_string()),
-                        data: Some(data.clone()),
-                        ..Propose::default()
-                    };
-                    let response = client
-                        .raw()
-                        .propose("lifecycle", &id, &propose, &WriteOptions::default())
-                        .await?;
+                    let response = client.propose("lifecycle", &id, *event).data(&data).await?;
                     ensure!(
-                        matches!(response.outcome, Outcome::Committed(_)),
+                        matches!(response.outcome, Accepted::Committed(_)),
                         "{id}: {:?}",
                         response.outcome
                     );
@@ -427,10 +415,10 @@ async fn batch_loop(
                     ..Mutation::default()
                 };
                 let responses =
-                    client.raw().propose_all(&ids.iter().map(line).collect::<Vec<_>>()).await?;
+                    client.propose_all(ids.iter().map(line).collect::<Vec<_>>()).await?;
                 for response in &responses {
                     ensure!(
-                        matches!(response, LineResult::Outcome(Outcome::Committed(_))),
+                        matches!(response, Accepted::Committed(_)),
                         "{response:?}"
                     );
                 }

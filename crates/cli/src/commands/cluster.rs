@@ -141,10 +141,7 @@ fn print_change(
 
 /// Fails if a node other than the requested one became the leader.
 async fn transfer(context: &mut Context, node: Option<NodeId>) -> Result<Exit, CliError> {
-    let now = match node {
-        Some(node) => context.client.transfer_leadership_to(node).await,
-        None => context.client.transfer_leadership().await,
-    };
+    let now = context.client.transfer_leadership(node).await;
     let now = now.map_err(CliError::from_write)?;
     match context.output.format {
         OutputFormat::Json | OutputFormat::Jsonl => context.output.value(&now)?,

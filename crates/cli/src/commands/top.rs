@@ -6,7 +6,7 @@ use quorate_api::cluster::{ClusterStatus, Member};
 use quorate_api::diagnosis::{best, findings};
 use quorate_api::status_codes::Exit;
 use quorate_api::text::escape;
-use quorate_client::{Client, PageQuery};
+use quorate_client::Client;
 
 use crate::commands::cluster::role;
 use crate::error::CliError;
@@ -63,7 +63,7 @@ pub(crate) async fn run(
                 let mut lines = vec![summary(status, rate), String::new()];
                 lines.extend(output.table_lines(&HEAD, rows(status)));
                 if let Ok(page) =
-                    client.raw().machines(&PageQuery::default().with_limit(MAX_MACHINES)).await
+                    client.machines().page_size(MAX_MACHINES).page(None).await
                 {
                     let rows = page
                         .machines

@@ -2,7 +2,8 @@
 
 use quorate_api::feed::{Event, EventFilter, Start};
 use quorate_api::status_codes::Exit;
-use quorate_client::ClientError;
+use quorate_client::request::ResponseFuture;
+use quorate_client::{ClientError, Watch};
 
 use crate::commands::instance::history::change;
 use crate::context::Context;
@@ -28,17 +29,27 @@ pub(crate) struct WatchArgs {
 
 pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, CliError> {
     let WatchArgs { target, state, from } = args;
-    let filter = filter(target.as_deref(), state)?;
-    let machine = filter.machine.clone();
-    let mut watch = match from {
-        Some(from) => context.client.raw().watch_from(filter, from),
-        None => context.client.raw().watch(filter),
+    let EventFilter { machine, id, state } = filter(target.as_deref(), state)?;
+    let mut request = match machine.clone() {
+        Some(machine) => context.client.watch(machine),
+        None => context.client.watch_all(),
     };
+    if let Some(id) = id {
+        request = request.id(id);
+    }
+    if let Some(state) = state {
+        request = request.state(state);
+    }
+    if let Some(from) = from {
+        request = request.from(from);
+    }
+    let mut request = request.into_future();
+    let mut watch = None;
     let mut is_first = true;
     let mut signals = Signals::new()?;
     let ended = loop {
         let event = tokio::select! {
-            event = watch.next() => match event {
+            event = next(&mut watch, &mut request) => match event {
                 Ok(event) => event,
                 Err(error) => break Err(error),
             },
@@ -55,8 +66,13 @@ pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, 
             context.output.line(&line(&event))?;
         }
     };
+    let position = match (watch, from) {
+        (Some(watch), _) => watch.position(),
+        (None, Some(Start::After(position))) => Some(position),
+        (None, _) => None,
+    };
     let disconnected = matches!(ended, Err(ClientError::NotAccepted { .. }));
-    if let Some(position) = watch.position().filter(|_| ended.is_ok() || disconnected) {
+    if let Some(position) = position.filter(|_| ended.is_ok() || disconnected) {
         if disconnected {
             warn("cannot reconnect to any node");
         }
@@ -66,6 +82,14 @@ pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, 
         Some(machine) => CliError::from_read(error, machine),
         None => error.into(),
     })
+}
+
+/// Returns the next change. The first call connects, and stores the result in `watch`.
+async fn next(watch: &mut Option<Watch>, request: &mut ResponseFuture<Watch>) -> Result<Event, ClientError> {
+    match watch {
+        Some(watch) => watch.next().await,
+        None => watch.insert(request.await?).next().await,
+    }
 }
 
 fn line(event: &Event) -> String {

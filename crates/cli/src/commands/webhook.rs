@@ -125,8 +125,7 @@ pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Resul
             let request = async |context: &Context, limit, cursor: Option<String>| {
                 Ok(context
                     .client
-                    .raw()
-                    .parked_events(&name, Some(limit), cursor.as_deref())
+                    .parked_events(&name).page_size(limit).page(cursor)
                     .await?)
             };
             pages::show::<ParkedPage>(context, None, None, &head, parked_row, request).await?;

@@ -30,7 +30,7 @@ impl EarlierInstances {
     pub(crate) async fn check(&self, session: &Session, attempt: u32) -> Result<(), CliError> {
         let (machine, mut missing) = (&session.machine, Vec::new());
         for (_, id) in &self.0 {
-            match session.client.raw().instance(machine, id).await {
+            match session.client.get(machine, id).await {
                 Ok(_) => {}
                 Err(ClientError::Refused { status: 404, .. }) => missing.push(id),
                 Err(error) => {

@@ -5,14 +5,15 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate_api::batch::{LineResult, Mutation};
+use quorate_api::batch::Mutation;
 use quorate_api::definition::MachineDefinition;
 use quorate_api::header::SessionRequest;
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_api::status_codes::Exit;
-use quorate_client::{Client, ClientError};
+use quorate_client::{Accepted, Client, ClientError};
 
+use crate::context::propose_each;
 use crate::error::CliError;
 use crate::import::row::Row;
 
@@ -67,8 +68,8 @@ impl Session {
         loop {
             let sent = &lines;
             let propose = |client: Client| async move {
-                let result = client.raw().propose_all(sent).await;
-                let is_refused = |response: &LineResult| matches!(response, LineResult::Problem(problem) if problem.applied == WasApplied::No);
+                let result = propose_each(&client, sent).await;
+                let is_refused = |response| failure(response).is_some_and(|it| it.applied() == WasApplied::No);
                 let refused = result.as_ref().map_or_else(
                     |error| error.applied() == WasApplied::No,
                     |responses| responses.iter().all(is_refused),
@@ -83,15 +84,16 @@ impl Session {
                     "unexpected response to a batch: the session has expired",
                 )
             })?;
-            if responses.iter().any(|response| matches!(response, LineResult::Outcome(_))) {
+            if responses.iter().any(|response| failure(response).is_none()) {
                 self.watchdog.reset();
             }
             let mut again = Vec::new();
             for ((response, line), place) in responses.into_iter().zip(lines).zip(places) {
                 match response {
-                    LineResult::Outcome(outcome) => outcomes[place] = Some(outcome),
-                    LineResult::Problem(problem) => {
-                        if self.should_retry(problem.into(), Some(rows[place].line))? {
+                    Ok(accepted) => outcomes[place] = Some(accepted.into()),
+ Err(ClientError::Rejected { rejection, .. }) => outcomes[place] = Some(Outcome::Rejected(*rejection)),
+ Err(error) => {
+                        if self.should_retry(error, Some(rows[place].line))? {
                             again.push((line, place));
                         }
                     }
@@ -192,6 +194,11 @@ impl Session {
             }
         }
     }
+}
+
+/// The error of a line that has no outcome. A rejection is an outcome.
+fn failure(result: &Result<Accepted, ClientError>) -> Option<&ClientError> {
+    result.as_ref().err().filter(|error| error.rejection().is_none())
 }
 
 impl Watchdog {

@@ -1,9 +1,6 @@
 //! Paginated lists, which are printed as the pages arrive.
 
-use quorate_api::definition::{MachineList, MachineSummary};
-use quorate_api::history::{HistoryPage, HistoryRecord};
-use quorate_api::instance::{InstanceSummary, ListPage};
-use quorate_api::webhooks::{ParkedEvent, ParkedPage};
+use quorate_client::request::Page;
 use serde::Serialize;
 
 use crate::context::Context;
@@ -14,24 +11,15 @@ use crate::output::table::Columns;
 /// The number of rows per request.
 pub(crate) const PAGE_LEN: u32 = 1000;
 
-/// One page of a list.
-pub(crate) trait Page: Serialize {
-    type Row: Serialize;
-    /// The cursor or revision at which the next page starts.
-    type Next: Clone;
-    /// The rows of this page, and the position at which the next page starts.
-    fn parts(&mut self) -> (&mut Vec<Self::Row>, &mut Option<Self::Next>);
-}
-
 /// Fetches and prints a list page by page, up to `limit` rows. With the format `json`, all pages
 /// are merged into one document. If the output is a table and more rows remain, returns the
 /// position of the next page.
-pub(crate) async fn show<P: Page>(
+pub(crate) async fn show<P: Page<Item: Serialize> + Serialize>(
     context: &mut Context,
     limit: Option<u64>,
     first: Option<P::Next>,
     head: &[&str],
-    row: impl Fn(&P::Row) -> Vec<String>,
+    row: impl Fn(&P::Item) -> Vec<String>,
     request: impl AsyncFn(&Context, u32, Option<P::Next>) -> Result<P, CliError>,
 ) -> Result<Option<P::Next>, CliError> {
     let mut left = limit.unwrap_or(u64::MAX);
@@ -68,40 +56,4 @@ pub(crate) async fn show<P: Page>(
         context.output.value(&whole)?;
     }
     Ok(next.filter(|_| context.output.is_table() && !context.output.is_closed()))
-}
-
-impl Page for ListPage {
-    type Row = InstanceSummary;
-    type Next = String;
-
-    fn parts(&mut self) -> (&mut Vec<InstanceSummary>, &mut Option<String>) {
-        (&mut self.instances, &mut self.cursor)
-    }
-}
-
-impl Page for ParkedPage {
-    type Row = ParkedEvent;
-    type Next = String;
-
-    fn parts(&mut self) -> (&mut Vec<ParkedEvent>, &mut Option<String>) {
-        (&mut self.parked, &mut self.cursor)
-    }
-}
-
-impl Page for MachineList {
-    type Row = MachineSummary;
-    type Next = String;
-
-    fn parts(&mut self) -> (&mut Vec<MachineSummary>, &mut Option<String>) {
-        (&mut self.machines, &mut self.cursor)
-    }
-}
-
-impl Page for HistoryPage {
-    type Row = HistoryRecord;
-    type Next = u64;
-
-    fn parts(&mut self) -> (&mut Vec<HistoryRecord>, &mut Option<u64>) {
-        (&mut self.records, &mut self.next)
-    }
 }

@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use quorate_api::instance::CreateInstance;
-use quorate_client::{Client, ClientConfig, Endpoint, WriteOptions};
+use quorate_client::{Client, ClientConfig, Endpoint};
 
 use crate::support::dev::{DEADLINE, Dev};
 use crate::support::run::{quorate, write};
@@ -29,10 +28,7 @@ async fn load(
             return;
         }
         let id = format!("{writer}-{number}");
-        let create = CreateInstance { id: Some(id.clone()), ..CreateInstance::default() };
-        client
-            .raw()
-            .create("lifecycle", &create, &WriteOptions::default())
+        client.create("lifecycle", ()).id(&id)
             .await
             .expect("the cluster serves");
         acknowledged.lock().expect("no writer panics").insert(id);

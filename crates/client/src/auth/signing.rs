@@ -1,6 +1,7 @@
 //! Signed proposals. The private key stays with its owner; the cluster only has the public key.
 
 use std::fmt;
+use std::sync::Arc;
 
 use quorate_api::proposal::Propose;
 use quorate_api::signed::{PURPOSE, SignedText};
@@ -19,10 +20,12 @@ pub enum KeyError {
     InvalidFile,
 }
 
-/// An Ed25519 private key for signing proposals. `Debug` omits the secret.
+/// An Ed25519 private key for [signing proposals](crate::request::Propose::sign). `Debug` omits the
+/// secret.
+#[derive(Clone)]
 pub struct SigningKey {
     file: KeyFile,
-    pair: Ed25519KeyPair,
+    pair: Arc<Ed25519KeyPair>,
 }
 
 /// The content of a key file, as JSON.
@@ -40,8 +43,6 @@ struct KeyFile {
 /// A signed proposal. It can be sent any number of times and is applied once.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SignedProposal {
-    pub(crate) machine: String,
-    pub(crate) id: String,
     pub(crate) text: String,
     pub(crate) signature: String,
 }
@@ -94,7 +95,7 @@ impl SigningKey {
         let mut seed = [0; 32];
         hex::decode_to_slice(&file.secret, &mut seed).map_err(|_| KeyError::InvalidFile)?;
         let pair = Ed25519KeyPair::from_seed_unchecked(&seed).map_err(|_| KeyError::InvalidFile)?;
-        Ok(SigningKey { file, pair })
+        Ok(SigningKey { file, pair: Arc::new(pair) })
     }
 
     /// Serializes the key, including its secret.
@@ -117,8 +118,9 @@ impl SigningKey {
         self.file.cluster = cluster;
     }
 
-    /// Signs a proposal. `key` is its idempotency key, and `until_ms` its expiry in milliseconds
-    /// since the Unix epoch.
+    /// Signs a proposal that another program will send; this client sends its own with
+    /// [`Propose::sign`](crate::request::Propose::sign). `key` is the idempotency key, and
+    /// `until_ms` the expiry in milliseconds since the Unix epoch.
     ///
     /// Signing is deterministic, so the cluster treats a proposal signed again with the same
     /// arguments as a retry.
@@ -130,20 +132,19 @@ impl SigningKey {
         key: &str,
         until_ms: u64,
     ) -> SignedProposal {
-        let (machine, id) = (machine.to_owned(), id.to_owned());
         let text = SignedText {
             purpose: PURPOSE.to_owned(),
             cluster: self.file.cluster.clone(),
             by: self.file.name.clone(),
-            machine: machine.clone(),
-            id: id.clone(),
+            machine: machine.to_owned(),
+            id: id.to_owned(),
             proposal: proposal.clone(),
             key: key.to_owned(),
             until_ms,
         };
         let text = serde_json::to_string(&text).expect("a signed text always serializes");
         let signature = hex::encode(self.pair.sign(text.as_bytes()).as_ref());
-        SignedProposal { machine, id, text, signature }
+        SignedProposal { text, signature }
     }
 }
 

@@ -159,12 +159,17 @@ impl Transport {
         time: CallTime,
     ) -> Result<Response<Incoming>, AttemptErrorKind> {
         let mut url = endpoint.url(self.has_tls) + &call.path;
+        let mut separator = '?';
+        for (name, value) in &call.query {
+            let _ = write!(url, "{separator}{name}={value}");
+            separator = '&';
+        }
         if let Some(left) = time.left.filter(|_| call.sends_timeout) {
             // The node times out first, so that its error, which says whether the write was
             // accepted, still arrives.
             let timeout = left.saturating_sub((left / 10).max(MIN_RESPONSE_TIME));
             let _ =
-                write!(url, "{}timeout={}ms", call.query_separator(), timeout.as_millis().max(1));
+                write!(url, "{separator}timeout={}ms", timeout.as_millis().max(1));
         }
         let mut request = Request::builder().method(call.method.clone()).uri(url);
         if !call.is_read() {

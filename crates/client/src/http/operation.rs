@@ -1,16 +1,19 @@
 //! The description of an API call, from which each attempt builds its HTTP request.
 
-use std::fmt::{Display, Write as _};
+use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
 use hyper::header::{HeaderName, HeaderValue};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use quorate_api::header::{IDEMPOTENCY_KEY, check_key};
 use quorate_api::problem::WasApplied;
 use serde::Serialize;
 
 use crate::error::ClientError;
+use crate::operations::draft::random_key;
 
 /// The slowest upload rate that the client plans for, in bytes per second.
 const MIN_UPLOAD_RATE: u64 = 256 << 10;
@@ -20,8 +23,10 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b
 #[derive(Clone, Debug)]
 pub(crate) struct Operation {
     pub(crate) method: Method,
-    /// Path and query, percent-encoded.
+    /// The path, percent-encoded.
     pub(crate) path: String,
+    /// The query parameters, with percent-encoded values.
+    pub(crate) query: BTreeMap<&'static str, String>,
     pub(crate) content_type: &'static str,
     pub(crate) headers: Vec<(HeaderName, HeaderValue)>,
     pub(crate) body: Bytes,
@@ -49,6 +54,7 @@ impl Operation {
             idempotent: method == Method::GET,
             method,
             path,
+            query: BTreeMap::new(),
             content_type: "application/json",
             headers: Vec::new(),
             body: Bytes::new(),
@@ -76,37 +82,37 @@ impl Operation {
         Operation::new(Method::DELETE, segments)
     }
 
-    /// Appends a query parameter, unless `value` is `None`.
-    pub(crate) fn query(mut self, name: &str, value: Option<impl Display>) -> Operation {
-        if let Some(value) = value {
-            let separator = self.query_separator();
-            let _ = write!(
-                self.path,
-                "{separator}{name}={}",
-                utf8_percent_encode(&value.to_string(), RESERVED)
-            );
-        }
+    /// Sets a query parameter, or removes it if `value` is `None`.
+    pub(crate) fn query(mut self, name: &'static str, value: Option<impl Display>) -> Operation {
+        match value.map(|value| utf8_percent_encode(&value.to_string(), RESERVED).to_string()) {
+            Some(value) => self.query.insert(name, value),
+            None => self.query.remove(name),
+        };
         self
     }
 
-    pub(super) fn query_separator(&self) -> char {
-        if self.path.contains('?') { '&' } else { '?' }
+    pub(crate) fn header(mut self, name: &'static str, value: &str) -> Result<Operation, ClientError> {
+        let value = HeaderValue::from_str(value).map_err(|_| {
+            ClientError::InvalidArgument(format!(
+                "invalid {name} header {value:?}: must be printable ASCII"
+            ))
+        })?;
+        self.headers.push((HeaderName::from_static(name), value));
+        Ok(self)
     }
 
-    pub(crate) fn header(
-        mut self,
-        name: &'static str,
-        value: Option<&str>,
-    ) -> Result<Operation, ClientError> {
-        if let Some(value) = value {
-            let value = HeaderValue::from_str(value).map_err(|_| {
-                ClientError::InvalidArgument(format!(
-                    "invalid {name} header {value:?}: must be printable ASCII"
-                ))
-            })?;
-            self.headers.push((HeaderName::from_static(name), value));
-        }
-        Ok(self)
+    /// Adds an idempotency key that was first sent `age` ago, so that a retry is not applied again
+    /// and gets the same response.
+    pub(crate) fn key(self, key: &str, age: Duration) -> Result<Operation, ClientError> {
+        check_key(key).map_err(|reason| {
+            ClientError::InvalidArgument(format!("invalid key {key:?}: {reason}"))
+        })?;
+        Operation { age: Some(age), ..self.idempotent() }.header(IDEMPOTENCY_KEY, key)
+    }
+
+    /// Adds a new idempotency key, whatever the client's `generate_keys`.
+    pub(crate) fn random_key(self) -> Result<Operation, ClientError> {
+        self.key(&random_key(), Duration::ZERO)
     }
 
     pub(crate) fn body(self, content_type: &'static str, body: impl Into<Bytes>) -> Operation {

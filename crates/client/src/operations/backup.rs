@@ -23,6 +23,12 @@ impl Client {
     ///
     /// Choose a generous `idle_timeout`: the node may have to write a snapshot before it sends the
     /// first byte.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::NotAccepted`] if no node can take a backup, for example because each is
+    /// serving another one or has a full disk. See also the [common errors](Client#errors); it
+    /// needs the role `operator`.
     pub async fn backup(&self, idle_timeout: Duration) -> Result<Download, ClientError> {
         let (best, _) = self.best_status().await?;
         let operation = Operation::get(&["v1", "backup"]).without_timeout();

@@ -11,12 +11,12 @@ use tokio::time::Instant;
 use crate::client::{Attempts, Client, unlogged_rejection};
 use crate::error::{AttemptError, AttemptErrorKind, ClientError};
 use crate::http::{Operation, RawResponse, is_transient};
-use crate::operations::Raw;
-use crate::operations::options::random_key;
+use crate::operations::draft::random_key;
+use crate::{Accepted, Write};
 
-/// The maximum number of lines that [`Raw::propose_all`] sends in one request.
+/// The maximum number of lines that [`Client::propose_all`] sends in one request.
 pub const MAX_BATCH_LEN: usize = 1_000;
-/// The maximum body size of a request from [`Raw::propose_all`], in bytes. A longer line is sent
+/// The maximum body size of a request from [`Client::propose_all`], in bytes. A longer line is sent
 /// by itself.
 ///
 /// A node reads a batch in full before it responds, because some proxies drop request bytes once
@@ -25,8 +25,9 @@ pub const MAX_BATCH_LEN: usize = 1_000;
 pub const MAX_BATCH_BYTES: usize = 256 << 10;
 
 /// Batches.
-impl Raw<'_> {
-    /// Sends many creations and proposals, and returns one result per line, in the same order.
+impl Client {
+    /// Sends many creations and proposals, and returns their outcomes in the same order. Each line
+    /// succeeds or fails by itself.
     ///
     /// The lines are split into consecutive requests of at most [`MAX_BATCH_LEN`] lines and
     /// [`MAX_BATCH_BYTES`]; the call timeout applies to each part. Lines that get a transient error
@@ -36,19 +37,43 @@ impl Raw<'_> {
     ///
     /// # Errors
     ///
-    /// The call as a whole fails only if no line received a response.
-    pub async fn propose_all(self, lines: &[Mutation]) -> Result<Vec<LineResult>, ClientError> {
-        self.0.send_lines(lines, None).await
+    /// If any line fails or is rejected, [`ClientError::Batch`] has the result of each, with the
+    /// errors of [`create`](Self::create) and [`propose`](Self::propose). A
+    /// [common error](Client#errors) means that no line has received a response.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    #[doc = connect!()]
+    /// use quorate_client::ClientError;
+    ///
+    /// let lines = ["a", "b", "a"].map(|id| client.create("lifecycle", ()).id(id));
+    /// let Err(ClientError::Batch { results, .. }) = client.propose_all(lines).await else {
+    ///     panic!("the third line is a duplicate");
+    /// };
+    /// assert!(results[0].is_ok() && results[1].is_ok() && results[2].is_err());
+    /// # Ok(()) }
+    /// ```
+    pub fn propose_all(
+        &self,
+        lines: impl IntoIterator<Item = impl Into<Write>>,
+    ) -> impl Future<Output = Result<Vec<Accepted>, ClientError>> + Send {
+        let lines: Result<Vec<_>, _> = lines.into_iter().map(|line| line.into().line).collect();
+        async move {
+            let results = self.send_lines(&lines?, None).await?;
+            if results.iter().any(Result::is_err) {
+                return Err(ClientError::Batch { results });
+            }
+            results.into_iter().collect()
+        }
     }
-}
 
-impl Client {
     /// `first_sent`: the time of the first attempt, if an earlier call has sent any of the lines.
     pub(super) async fn send_lines(
         &self,
         lines: &[Mutation],
         first_sent: Option<Instant>,
-    ) -> Result<Vec<LineResult>, ClientError> {
+    ) -> Result<Vec<Result<Accepted, ClientError>>, ClientError> {
         let lines = lines.iter().map(|line| Line::new(line, self.generates_keys()));
         let mut lines = lines.collect::<Result<Vec<_>, _>>()?;
         let (mut rest, mut has_response) = (&mut lines[..], false);
@@ -70,7 +95,7 @@ impl Client {
             }
             (rest, has_response) = (later, true);
         }
-        Ok(lines.into_iter().map(Line::into_response).collect())
+        Ok(lines.into_iter().map(Line::into_result).collect())
     }
 
     async fn send_part(
@@ -284,7 +309,7 @@ impl<'a> Line<'a> {
         }
     }
 
-    fn into_response(self) -> LineResult {
+    fn into_result(self) -> Result<Accepted, ClientError> {
         let not_sent = || {
             let detail = "this line was not sent, because earlier lines have no outcome";
             LineResult::Problem(Problem::new(
@@ -303,9 +328,10 @@ impl<'a> Line<'a> {
                 );
                 let hint = "read the instance, or retry with the same request id".to_owned();
                 (problem.detail, problem.hint) = (detail, hint);
-                LineResult::Problem(problem.with_applied(WasApplied::Unknown))
+                Err(problem.with_applied(WasApplied::Unknown).into())
             }
-            response @ (LineResult::Problem(_) | LineResult::Outcome(_)) => response,
+            LineResult::Problem(problem) => Err(problem.into()),
+            LineResult::Outcome(outcome) => Accepted::new(outcome, None),
         }
     }
 }

@@ -16,17 +16,30 @@ use crate::http::Operation;
 impl Client {
     /// Returns the status of every member. If the first node cannot reach the leader, the client
     /// asks the other endpoints too and returns the most complete view.
+    ///
+    /// # Errors
+    ///
+    /// The [common errors](Client#errors). A member that does not respond is not an error; it is
+    /// listed in `failed`.
     pub async fn cluster(&self) -> Result<ClusterStatus, ClientError> {
         self.best_status().await.map(|(_, status)| status)
     }
 
     /// Returns the recent elections, newest first.
+    ///
+    /// # Errors
+    ///
+    /// The [common errors](Client#errors); it needs the role `reader`.
     pub async fn elections(&self) -> Result<ElectionList, ClientError> {
         self.call(&Operation::get(&["v1", "cluster", "elections"]).without_timeout()).await
     }
 
     /// Returns what the responding node has measured in the last hour, or only the samples after
     /// `after_ms`, in milliseconds since the Unix epoch.
+    ///
+    /// # Errors
+    ///
+    /// The [common errors](Client#errors); it needs the role `reader`.
     pub async fn recent_metrics(
         &self,
         after_ms: Option<u64>,
@@ -36,32 +49,50 @@ impl Client {
     }
 
     /// Returns the problems that `quorate doctor` would report, as the responding node sees them.
+    ///
+    /// # Errors
+    ///
+    /// The [common errors](Client#errors); it needs the role `reader`.
     pub async fn findings(&self) -> Result<FindingList, ClientError> {
         self.call(&Operation::get(&["v1", "cluster", "findings"]).without_timeout()).await
     }
 
-    /// Transfers leadership to the voter that can take over soonest. Not retried after an unknown
-    /// outcome.
-    pub async fn transfer_leadership(&self) -> Result<LeadershipTransferred, ClientError> {
-        self.call_admin(&transfer(None)?).await
-    }
-
-    /// Transfers leadership to `node`. Check the response: another node may win the election.
-    pub async fn transfer_leadership_to(
+    /// Transfers leadership to a voter. Check the response: another node may win the election.
+    ///
+    /// With `None`, the leader chooses the voter that can take over soonest, and the call is not
+    /// retried after an unknown outcome.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `refused` if the node is not a voter, or no voter can take over. See also the
+    /// [common errors](Client#errors); it needs the role `operator`.
+    pub async fn transfer_leadership(
         &self,
-        node: NodeId,
+        to: Option<NodeId>,
     ) -> Result<LeadershipTransferred, ClientError> {
-        self.call_admin(&transfer(Some(node))?.idempotent()).await
+        let operation = Operation::post(&["v1", "cluster", "transfer"]).json(&Transfer { to })?;
+        self.call_admin(&Operation { idempotent: to.is_some(), ..operation }).await
     }
 
     /// Adds a node. It is retried after an unknown outcome only if `member.id` is set. Adding a
     /// learner again with the same id and address succeeds; adding a voter again is refused.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `invalid_argument` if the address is malformed. Refused with `refused` if the
+    /// id or the address is in use, the cluster is full, or an earlier change is not complete. See
+    /// also the [common errors](Client#errors); it needs the role `operator`.
     pub async fn add_member(&self, member: &AddMember) -> Result<MemberAdded, ClientError> {
         let operation = Operation::post(&["v1", "cluster", "members"]).json(member)?;
         self.call_admin(&Operation { idempotent: member.id.is_some(), ..operation }).await
     }
 
     /// Makes a learner a voter as soon as it has caught up.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `refused` if the node is not a member, or the change is not safe now. See also
+    /// the [common errors](Client#errors); it needs the role `operator`.
     pub async fn promote_member(&self, node: NodeId) -> Result<MemberChanged, ClientError> {
         self.call_admin(
             &Operation::post(&["v1", "cluster", "members", &node.to_string(), "promote"])
@@ -71,32 +102,59 @@ impl Client {
     }
 
     /// Removes a node permanently. Not retried after an unknown outcome.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `refused` if the node is not a member or is the last voter, or if the remaining
+    /// voters would have no quorum. See also the [common errors](Client#errors); it needs the role
+    /// `operator`.
     pub async fn remove_member(&self, node: NodeId) -> Result<MemberChanged, ClientError> {
         self.call_admin(&Operation::delete(&["v1", "cluster", "members", &node.to_string()])).await
     }
 
     /// Returns the settings of the responding node, with secrets masked.
+    ///
+    /// # Errors
+    ///
+    /// The [common errors](Client#errors); it needs the role `operator`.
     pub async fn config(&self) -> Result<NodeConfig, ClientError> {
         self.call(&Operation::get(&["v1", "config"]).without_timeout()).await
     }
 
     /// Sets the log level or filter of the responding node until it restarts, e.g. `debug`.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `invalid_argument` if `level` cannot be parsed. See also the
+    /// [common errors](Client#errors); it needs the role `operator`.
     pub async fn set_log_level(&self, level: &str) -> Result<LogLevelChanged, ClientError> {
         let operation = Operation::put(&["v1", "log-level"]).without_timeout();
         self.call(&operation.json(&LogLevel { level: level.to_owned() })?).await
     }
 
     /// Returns the `version`, the `node` id and the `routes` of the responding node.
+    ///
+    /// # Errors
+    ///
+    /// The [common errors](Client#errors); it needs the role `reader`.
     pub async fn routes(&self) -> Result<Value, ClientError> {
         self.call(&Operation::get(&[""]).without_timeout()).await
     }
 
     /// Returns the OpenAPI document of the responding node.
+    ///
+    /// # Errors
+    ///
+    /// The [common errors](Client#errors); it needs the role `reader`.
     pub async fn openapi(&self) -> Result<Value, ClientError> {
         self.call(&Operation::get(&["openapi.json"]).without_timeout()).await
     }
 
     /// Returns the metrics of the responding node in the Prometheus text format.
+    ///
+    /// # Errors
+    ///
+    /// The [common errors](Client#errors); it needs the role `reader`.
     pub async fn metrics(&self) -> Result<String, ClientError> {
         self.call_text(&Operation::get(&["metrics"]).without_timeout()).await
     }
@@ -118,8 +176,4 @@ impl Client {
     pub async fn ready(&self) -> Result<Health, ClientError> {
         self.call(&Operation::get(&["readyz"]).query("verbose", Some(true)).without_timeout()).await
     }
-}
-
-fn transfer(to: Option<NodeId>) -> Result<Operation, ClientError> {
-    Operation::post(&["v1", "cluster", "transfer"]).json(&Transfer { to })
 }

@@ -4,55 +4,115 @@ use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList}
 use quorate_api::migration::{MigrationBatch, MigrationPlan};
 use quorate_api::simulation::{Simulate, Simulated};
 use quorate_api::statistics::Statistics;
-use quorate_api::take::{DeletedMachine, Deletion};
+use quorate_api::take::DeletedMachine;
 
+use super::draft::Draft;
+use super::list::List;
+use super::read::Query;
+use super::write::Delete;
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::Operation;
 use crate::machine::Machine;
-use crate::operations::Raw;
-use crate::operations::options::{DefinitionFormat, DiagramFormat, PageQuery, WriteOptions};
+
+/// The output format of [`Client::diagram`].
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum DiagramFormat {
+    /// Unicode text for a terminal.
+    Text,
+    /// An SVG image.
+    Svg,
+    /// Mermaid source.
+    Mermaid,
+    /// DOT source for Graphviz.
+    Dot,
+}
 
 /// Machines.
 impl Client {
-    /// Returns the latest definition of a machine.
-    pub async fn machine(&self, machine: impl Machine) -> Result<MachineDefinition, ClientError> {
-        self.call(&Operation::get(&["v1", "machines", machine.name()])).await
-    }
-
-    /// Returns a specific version of a machine's definition.
-    pub async fn machine_version(
+    /// Uploads a definition in TOML or JSON. Uploading the same definition again has no effect. See
+    /// [`Machine`] for an example.
+    ///
+    /// # Errors
+    ///
+    /// - Refused with `invalid_definition`; the `errors` of the problem have the details.
+    /// - Refused with `invalid_argument` if the definition is that of another machine.
+    /// - Refused with `version_conflict` if its version exists with another definition, or is below
+    ///   the latest.
+    /// - Refused with `limit_reached` or `quota_exceeded` if the cluster has no room for it.
+    /// - The [common errors](Client#errors); it needs the role `definer`.
+    pub async fn apply(
         &self,
         machine: impl Machine,
-        version: u64,
-    ) -> Result<MachineDefinition, ClientError> {
-        self.call(
-            &Operation::get(&["v1", "machines", machine.name()]).query("version", Some(version)),
-        )
-        .await
+        definition: &str,
+    ) -> Result<DefinitionApplied, ClientError> {
+        // No TOML document starts with a brace.
+        let is_json = definition.trim_start_matches('\u{feff}').trim_start().starts_with('{');
+        let content_type = if is_json { "application/json" } else { "application/toml" };
+        let operation = Operation::put(&["v1", "machines", machine.name()]);
+        self.call(&operation.body(content_type, definition.to_owned())).await
     }
 
-    /// Draws the latest version of a machine, with the number of instances in each state.
+    /// Lists the machines that the caller may read, sorted by name.
+    ///
+    /// # Errors
+    ///
+    /// See [`List::page`].
+    pub fn machines(&self) -> List<MachineList> {
+        List::new(Draft::new(self, ""), Operation::get(&["v1", "machines"]))
+    }
+
+    /// Returns the definition of a machine.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `machine_not_found` if the machine or the version does not exist. See also the
+    /// [common errors](Client#errors).
+    pub fn machine(&self, machine: impl Machine) -> Query<MachineDefinition> {
+        Query::new(self, &["v1", "machines", machine.name()])
+    }
+
+    /// Deletes a machine that has no instances, with all its versions.
+    ///
+    /// # Errors
+    ///
+    /// Rejected with `machine_not_found`, or `conflict` if the machine is still in use. See also
+    /// the [common errors](Client#errors); it needs the role `definer`.
+    pub fn delete_machine(&self, machine: impl Machine) -> Delete<DeletedMachine> {
+        Delete::new(self, &["v1", "machines", machine.name()])
+    }
+
+    /// Draws a machine, by default its latest version, with the number of instances in each state.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `machine_not_found` if the machine or the version does not exist. See also the
+    /// [common errors](Client#errors).
     pub async fn diagram(
         &self,
         machine: impl Machine,
+        version: Option<u64>,
         format: DiagramFormat,
     ) -> Result<String, ClientError> {
-        self.call_text(&diagram(machine.name(), format)).await
-    }
-
-    /// Like [`diagram`](Self::diagram), for a specific version.
-    pub async fn diagram_of_version(
-        &self,
-        machine: impl Machine,
-        version: u64,
-        format: DiagramFormat,
-    ) -> Result<String, ClientError> {
-        self.call_text(&diagram(machine.name(), format).query("version", Some(version))).await
+        let format = match format {
+            DiagramFormat::Text => "text",
+            DiagramFormat::Svg => "svg",
+            DiagramFormat::Mermaid => "mermaid",
+            DiagramFormat::Dot => "dot",
+        };
+        let operation = Operation::get(&["v1", "machines", machine.name(), "diagram"]);
+        self.call_text(&operation.query("format", Some(format)).query("version", version)).await
     }
 
     /// Runs one instance in the memory of a node, by default with the latest version. Nothing is
     /// stored. Rejected steps are not errors: check `rejections`.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `machine_not_found` if the machine or the version does not exist, or
+    /// `invalid_argument` if the request cannot be simulated. See also the
+    /// [common errors](Client#errors).
     pub async fn simulate(
         &self,
         machine: impl Machine,
@@ -65,12 +125,20 @@ impl Client {
 
     /// Returns the instances in each state, and how often and after how long each transition was
     /// taken.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `machine_not_found`, or a [common error](Client#errors).
     pub async fn statistics(&self, machine: impl Machine) -> Result<Statistics, ClientError> {
         self.call(&Operation::get(&["v1", "machines", machine.name(), "statistics"])).await
     }
 
     /// Shows where [`migrate`](Self::migrate) would move the instances of older versions.
     /// Fetches all pages of the plan.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `machine_not_found`, or a [common error](Client#errors).
     pub async fn migration(&self, machine: impl Machine) -> Result<MigrationPlan, ClientError> {
         let page = || Operation::get(&["v1", "machines", machine.name(), "migration"]);
         let mut plan: MigrationPlan = self.call(&page()).await?;
@@ -82,95 +150,22 @@ impl Client {
         Ok(plan)
     }
 
-    /// Migrates a first batch of instances to the latest version. While the response has a
-    /// `cursor`, pass it to [`continue_migration`](Self::continue_migration).
-    pub async fn migrate(&self, machine: impl Machine) -> Result<MigrationBatch, ClientError> {
-        self.call(&migrate(machine.name())).await
-    }
-
-    /// Migrates the batch of instances after `cursor`.
-    pub async fn continue_migration(
-        &self,
-        machine: impl Machine,
-        cursor: &str,
-    ) -> Result<MigrationBatch, ClientError> {
-        self.call(&migrate(machine.name()).query("cursor", Some(cursor))).await
-    }
-
-    /// Migrates the first batch of instances, or the one after `cursor`, to `version`.
+    /// Migrates a batch of instances to the latest version. While the response has a `cursor`, call
+    /// it again with that. Pass the `version` of the [plan](Self::migration) that you have checked,
+    /// so that a newer definition stops the migration.
     ///
     /// # Errors
     ///
-    /// [`ClientError::Refused`] with `version_conflict` if `version` is not the latest, and with
-    /// `not_supported` below feature level 2.
-    pub async fn migrate_to(
+    /// Refused with `machine_not_found`, or `version_conflict` if `version` is not the latest. See
+    /// also the [common errors](Client#errors); it needs the role `definer`.
+    pub async fn migrate(
         &self,
         machine: impl Machine,
-        version: u64,
+        version: Option<u64>,
         cursor: Option<&str>,
     ) -> Result<MigrationBatch, ClientError> {
-        let operation = migrate(machine.name()).query("version", Some(version));
-        self.call(&operation.query("cursor", cursor)).await
+        // It is idempotent, because no instance is migrated twice.
+        let operation = Operation::post(&["v1", "machines", machine.name(), "migration"]);
+        self.call(&operation.idempotent().query("version", version).query("cursor", cursor)).await
     }
-}
-
-/// Machines.
-impl Raw<'_> {
-    /// Uploads a machine definition. Uploading the same definition again has no effect.
-    ///
-    /// # Errors
-    ///
-    /// An invalid definition is [`ClientError::Refused`], with the details in `problem.errors`.
-    pub async fn apply(
-        self,
-        machine: &str,
-        format: DefinitionFormat,
-        text: String,
-    ) -> Result<DefinitionApplied, ClientError> {
-        let content_type = match format {
-            DefinitionFormat::Toml => "application/toml",
-            DefinitionFormat::Json => "application/json",
-        };
-        self.0.call(&Operation::put(&["v1", "machines", machine]).body(content_type, text)).await
-    }
-
-    /// Lists one page of machines.
-    pub async fn machines(self, page: &PageQuery) -> Result<MachineList, ClientError> {
-        self.0
-            .call(
-                &Operation::get(&["v1", "machines"])
-                    .query("limit", page.limit)
-                    .query("cursor", page.cursor.as_ref()),
-            )
-            .await
-    }
-
-    /// Deletes a machine. The deletion is rejected if the machine has instances.
-    pub async fn delete_machine(
-        self,
-        machine: &str,
-        options: &WriteOptions,
-    ) -> Result<Deletion<DeletedMachine>, ClientError> {
-        self.0
-            .call(
-                &Operation::delete(&["v1", "machines", machine])
-                    .options(&self.0.with_key(options))?,
-            )
-            .await
-    }
-}
-
-fn diagram(machine: &str, format: DiagramFormat) -> Operation {
-    let format = match format {
-        DiagramFormat::Text => "text",
-        DiagramFormat::Svg => "svg",
-        DiagramFormat::Mermaid => "mermaid",
-        DiagramFormat::Dot => "dot",
-    };
-    Operation::get(&["v1", "machines", machine, "diagram"]).query("format", Some(format))
-}
-
-/// Idempotent, because no instance is migrated twice.
-fn migrate(machine: &str) -> Operation {
-    Operation::post(&["v1", "machines", machine, "migration"]).idempotent()
 }

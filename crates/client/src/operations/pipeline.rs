@@ -9,8 +9,7 @@ use tokio::time::Instant;
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::operations::batch::MAX_BATCH_LEN;
-use crate::request::batch::{Write, accepted};
-use crate::request::write::Accepted;
+use crate::{Accepted, Write};
 
 /// The maximum number of batches that one pipeline has in flight.
 const MAX_BATCHES_IN_FLIGHT: usize = 16;
@@ -19,6 +18,17 @@ const MAX_BATCHES_IN_FLIGHT: usize = 16;
 /// request each.
 ///
 /// Cloning is cheap. The background task ends when the last clone is dropped.
+///
+/// # Examples
+///
+/// ```
+#[doc = connect!()]
+/// let pipeline = client.pipeline();
+/// let create = || pipeline.submit(client.create("lifecycle", ()));
+/// // Usually these would be the tasks of a web server.
+/// tokio::try_join!(create(), create())?;
+/// # Ok(()) }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Pipeline {
     submissions: mpsc::Sender<Submission>,
@@ -47,6 +57,11 @@ impl Client {
 impl Pipeline {
     /// Submits a creation or a proposal and waits for its outcome. To keep writes to one instance
     /// in order, await each before submitting the next.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Client::create`] and [`Client::propose`], and [`ClientError::InvalidArgument`] if
+    /// the request cannot be a [`Write`].
     pub async fn submit(&self, write: impl Into<Write>) -> Result<Accepted, ClientError> {
         self.resubmit(write.into().line?, None).await
     }
@@ -91,7 +106,7 @@ async fn run(client: Client, mut submissions: mpsc::Receiver<Submission>) {
             match results {
                 Ok(results) => {
                     for (result, sender) in results.into_iter().zip(senders) {
-                        let _ = sender.send(accepted(result));
+                        let _ = sender.send(result);
                     }
                 }
                 Err(error) => {

@@ -9,11 +9,20 @@ use crate::http::Operation;
 /// Storage.
 impl Client {
     /// Returns the replicated storage settings, and how much the cluster stores.
+    ///
+    /// # Errors
+    ///
+    /// The [common errors](Client#errors); it needs the role `reader`.
     pub async fn storage(&self) -> Result<StorageUsage, ClientError> {
         self.call(&Operation::get(&["v1", "storage"])).await
     }
 
     /// Changes the settings that `change` names, and returns all of them with the usage.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `invalid_argument` if a setting is 0. See also the
+    /// [common errors](Client#errors); it needs the role `operator`.
     pub async fn set_storage(&self, change: &StorageChange) -> Result<StorageUsage, ClientError> {
         self.call(&Operation::put(&["v1", "storage"]).json(change)?).await
     }

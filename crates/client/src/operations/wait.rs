@@ -1,72 +1,124 @@
 //! Waiting until an instance reaches a state.
 
+use std::marker::PhantomData;
 use std::time::{Duration, Instant};
 
 use quorate_api::feed::Start;
 use quorate_api::wait::WaitOutcome;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
-use crate::error::ClientError;
+use super::draft::{Draft, ResponseFuture, Types};
 use crate::http::Operation;
-use crate::operations::Raw;
+use crate::{Client, ClientError, Machine};
 
 /// The longest request. Short ones stay within the request timeout and notice a dead node quickly.
 const MAX_REQUEST_WAIT: Duration = Duration::from_millis(800);
 /// The shortest wait that a node accepts.
 const MIN_REQUEST_WAIT: Duration = Duration::from_millis(1);
 
-/// What [`Raw::wait`] waits for. By default it waits for any final state, without a time limit.
-#[derive(Clone, Default, Debug)]
-#[non_exhaustive]
-pub struct WaitQuery {
-    /// The states that end the wait, with their descendants. If there are none, any final state does.
-    pub states: Vec<String>,
-    /// How long to wait.
-    pub max_wait: Option<Duration>,
-    /// A point in the past from which changes count too, such as the position of a list.
-    pub from: Option<Start>,
-}
-
-impl WaitQuery {
-    /// Adds one of the [`states`](Self::states).
-    #[must_use]
-    pub fn with_state(mut self, state: impl Into<String>) -> WaitQuery {
-        self.states.push(state.into());
-        self
-    }
-
-    /// Sets [`max_wait`](Self::max_wait).
-    #[must_use]
-    pub fn with_max_wait(mut self, max_wait: Duration) -> WaitQuery {
-        self.max_wait = Some(max_wait);
-        self
-    }
-}
-
 /// Waiting.
-impl Raw<'_> {
-    /// Waits until an instance reaches a state, and returns its context at that time. A state that
-    /// it only passes through counts too, even during a failover.
-    pub async fn wait(
-        self,
-        machine: &str,
-        id: &str,
-        query: &WaitQuery,
-    ) -> Result<WaitOutcome, ClientError> {
-        let states = (!query.states.is_empty()).then(|| query.states.join(","));
-        let base = Operation::get(&["v1", "machines", machine, "instances", id, "wait"])
-            .query("state", states);
-        // The first request only fetches a position: until then, a retry could miss a change.
-        let (started, mut wait, mut from) = (Instant::now(), MIN_REQUEST_WAIT, query.from);
-        loop {
-            let text = format!("{}ms", wait.as_millis());
-            let request = base.clone().query("wait", Some(text)).query("from", from);
-            let outcome = self.0.call(&Operation { wait, ..request }).await?;
-            let WaitOutcome::TimedOut { position } = outcome else { return Ok(outcome) };
-            let left = query.max_wait.unwrap_or(Duration::MAX).saturating_sub(started.elapsed());
-            if left.is_zero() {
-                return Ok(outcome);
-            }
-            (wait, from) = (left.clamp(MIN_REQUEST_WAIT, MAX_REQUEST_WAIT), Some(position.into()));
+impl Client {
+    /// Waits until an instance reaches a state, by default any final state, and returns its context
+    /// at that time. A state that it only passes through counts too, even during a failover.
+    ///
+    /// # Errors
+    ///
+    /// - Refused with `machine_not_found`, `instance_not_found`, `invalid_argument` if a state is
+    ///   unknown, or `compacted` if the changes since [`from`](Wait::from) are no longer retained.
+    /// - [`ClientError::TypeMismatch`] if the instance does not fit the types of `M`.
+    /// - The [common errors](Client#errors). Running out of time is an outcome, not an error.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    #[doc = connect!()]
+    /// use std::time::Duration;
+    ///
+    /// use quorate_client::WaitOutcome;
+    ///
+    /// # client.propose("lifecycle", "7", "start").or_create(()).await?;
+    /// let wait = client.wait("lifecycle", "7").state("Running").max_wait(Duration::from_secs(60));
+    /// match wait.await? {
+    ///     WaitOutcome::Reached(instance) => println!("it runs with {:?}", instance.context),
+    ///     other => panic!("it has not started: {other:?}"),
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn wait<M: Machine>(&self, machine: M, id: &str) -> Wait<M::State, M::Context> {
+        Wait {
+            draft: Draft::new(self, machine.name()),
+            id: id.to_owned(),
+            states: Vec::new(),
+            max_wait: Duration::MAX,
+            from: None,
+            types: PhantomData,
         }
+    }
+}
+
+/// A wait for an instance with the state type `S` and the context type `C`; [`Client::wait`] has
+/// its errors.
+#[derive(Debug)]
+#[must_use = "a request does nothing until it is awaited"]
+pub struct Wait<S, C> {
+    draft: Draft,
+    id: String,
+    states: Vec<String>,
+    max_wait: Duration,
+    from: Option<Start>,
+    types: Types<(S, C)>,
+}
+
+impl<S: Serialize, C> Wait<S, C> {
+    /// Adds a state that ends the wait, with its descendants.
+    pub fn state(mut self, state: impl Into<S>) -> Self {
+        self.states.push(self.draft.encode("state", state.into()));
+        self
+    }
+
+    /// Sets how long to wait. Default: without limit.
+    pub fn max_wait(self, max_wait: Duration) -> Self {
+        Wait { max_wait, ..self }
+    }
+
+    /// Also counts the changes since a point in the past, such as the position of a count.
+    pub fn from(self, from: impl Into<Start>) -> Self {
+        Wait { from: Some(from.into()), ..self }
+    }
+}
+
+impl<S, C> IntoFuture for Wait<S, C>
+where
+    S: DeserializeOwned + Send + 'static,
+    C: DeserializeOwned + Send + 'static,
+{
+    type Output = Result<WaitOutcome<S, C>, ClientError>;
+    type IntoFuture = ResponseFuture<WaitOutcome<S, C>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let Wait { draft, id, states, max_wait, mut from, .. } = self;
+        let base = Operation::get(&["v1", "machines", &draft.machine, "instances", &id, "wait"])
+            .query("state", (!states.is_empty()).then(|| states.join(",")));
+        Box::pin(async move {
+            draft.check()?;
+            let started = Instant::now();
+            // The first request only fetches a position: until then, a retry could miss a change.
+            let mut wait = MIN_REQUEST_WAIT;
+            loop {
+                let text = format!("{}ms", wait.as_millis());
+                let request = base.clone().query("wait", Some(text)).query("from", from);
+                let request = Operation { wait, ..request };
+                let outcome = draft.client.call_typed::<_, WaitOutcome>(&request).await?;
+                let left = max_wait.saturating_sub(started.elapsed());
+                match outcome {
+                    WaitOutcome::TimedOut { position } if !left.is_zero() => {
+                        from = Some(position.into());
+                        wait = left.clamp(MIN_REQUEST_WAIT, MAX_REQUEST_WAIT);
+                    }
+                    outcome => return Ok(outcome),
+                }
+            }
+        })
     }
 }

@@ -1,5 +1,6 @@
 //! The change feed: a stream of server-sent events that resumes on another node after a failure.
 
+use std::marker::PhantomData;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
@@ -8,10 +9,11 @@ use hyper::body::Incoming;
 use quorate_api::feed::{Event, EventFilter, Position, RecentEvents, Start};
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 
+use super::draft::{Draft, ResponseFuture, Types};
 use crate::client::Client;
 use crate::error::{AttemptError, AttemptErrorKind, ClientError};
 use crate::http::Operation;
-use crate::operations::Raw;
+use crate::machine::Machine;
 use crate::retry::policy::Jitter;
 
 /// A healthy node sends its position every few seconds, so a stream that is silent this long is
@@ -22,14 +24,16 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn example(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
-/// let mut watch = client.watch("order").state("Paid").await?;
-/// loop {
-///     let event = watch.next().await?;
-///     println!("{} {:?}", event.position, event.id);
-/// }
-/// # }
+/// ```
+#[doc = connect!()]
+/// let mut watch = client.watch("lifecycle").state("Running").await?;
+/// client.propose("lifecycle", "7", "start").or_create(()).await?;
+/// let change = watch.next().await?;
+/// assert_eq!(change.id.as_deref(), Some("7"));
+///
+/// // A program that stores the position can resume there after a restart.
+/// let resumed = client.watch("lifecycle").state("Running").from(change.position).await?;
+/// # Ok(()) }
 /// ```
 #[derive(Debug)]
 pub struct Watch {
@@ -44,16 +48,41 @@ pub struct Watch {
     buffer: BytesMut,
     failed_rounds: u32,
     connecting_since: Option<Instant>,
-    /// Whether the caller relies on getting every change from now on.
-    has_begun: bool,
     /// A change that has arrived while connecting.
     first: Option<Event>,
 }
 
 /// The feed.
 impl Client {
+    /// Watches the changes of a machine. The watch is connected when the request returns, so it has
+    /// every later change. See [`Watch`] for an example.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `machine_not_found`, `invalid_argument` if the state is unknown, or `compacted`
+    /// if the changes since [`from`](Subscribe::from) are no longer retained. See also the
+    /// [common errors](Client#errors).
+    pub fn watch<M: Machine>(&self, machine: M) -> Subscribe<M> {
+        let filter = EventFilter { machine: Some(machine.name().into()), ..EventFilter::default() };
+        Subscribe { draft: Draft::new(self, ""), filter, from: None, types: PhantomData }
+    }
+
+    /// Watches the changes of all machines that the caller may read.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`watch`](Self::watch).
+    pub fn watch_all(&self) -> Subscribe<String> {
+        Subscribe { filter: EventFilter::default(), ..self.watch(String::new()) }
+    }
+
     /// Returns the newest `limit` events (1 to 1,000) that match `filter`, oldest first. Only the
     /// end of the feed is searched. A watch from `position` continues without a gap or a repeat.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `machine_not_found`, or `invalid_argument` if the state is unknown or `limit`
+    /// is out of range. See also the [common errors](Client#errors).
     pub async fn events(
         &self,
         filter: &EventFilter,
@@ -67,39 +96,63 @@ impl Client {
     }
 }
 
-/// The change feed.
-impl Raw<'_> {
-    /// Watches changes from the moment of the first [`Watch::next`].
-    pub fn watch(self, filter: EventFilter) -> Watch {
-        Watch::new(self.0, filter, None)
+/// A request for a [`Watch`]; [`Client::watch`] has its errors.
+#[derive(Debug)]
+#[must_use = "a request does nothing until it is awaited"]
+pub struct Subscribe<M> {
+    draft: Draft,
+    filter: EventFilter,
+    from: Option<Start>,
+    types: Types<M>,
+}
+
+impl<M: Machine> Subscribe<M> {
+    /// Selects the changes of one instance.
+    pub fn id(mut self, id: impl Into<String>) -> Self {
+        self.filter.id = Some(id.into());
+        self
     }
 
-    /// Watches the changes after a [`Position`], or from another [`Start`]. The first
-    /// [`Watch::next`] connects.
-    pub fn watch_from(self, filter: EventFilter, from: impl Into<Start>) -> Watch {
-        Watch::new(self.0, filter, Some(from.into()))
+    /// Selects the changes that lead into this state or one of its descendants.
+    pub fn state(mut self, state: impl Into<M::State>) -> Self {
+        self.filter.state = self.draft.encode("state", state.into());
+        self
+    }
+
+    /// Starts after a [`Position`], or at another [`Start`]. Default: now.
+    pub fn from(mut self, from: impl Into<Start>) -> Self {
+        self.from = Some(from.into());
+        self
     }
 }
 
-impl Watch {
-    pub(crate) fn new(client: &Client, filter: EventFilter, from: Option<Start>) -> Watch {
-        Watch {
-            client: client.clone(),
-            filter,
-            from,
+impl<M> IntoFuture for Subscribe<M> {
+    type Output = Result<Watch, ClientError>;
+    type IntoFuture = ResponseFuture<Watch>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let checked = self.draft.check();
+        let watch = Watch {
+            client: self.draft.client,
+            filter: self.filter,
+            from: self.from,
             stream: None,
             endpoint: None,
             buffer: BytesMut::new(),
             failed_rounds: 0,
             connecting_since: None,
-            has_begun: true,
             first: None,
-        }
+        };
+        Box::pin(async move {
+            checked?;
+            watch.connected().await
+        })
     }
+}
 
+impl Watch {
     /// Connects, and waits until the watch knows where it would resume.
-    pub(crate) async fn connected(mut self) -> Result<Watch, ClientError> {
-        self.has_begun = false;
+    async fn connected(mut self) -> Result<Watch, ClientError> {
         let started = Instant::now();
         while self.stream.is_none() || self.from.is_none() {
             // An endpoint may keep accepting the request without ever sending a position.
@@ -112,12 +165,11 @@ impl Watch {
             }
             self.first = self.step().await?;
         }
-        self.has_begun = true;
         Ok(self)
     }
 
-    /// How far the feed has been read. A watch that starts
-    /// [`from`](crate::request::Subscribe::from) here misses no change.
+    /// How far the feed has been read. A watch that starts [`from`](Subscribe::from) here misses
+    /// no change.
     pub fn position(&self) -> Option<Position> {
         let Some(Start::After(position)) = self.from else { return None };
         self.first.is_none().then_some(position)
@@ -233,8 +285,9 @@ impl Watch {
             }
         }
         self.failed_rounds += 1;
-        // Without a position, a later connection would silently miss the changes in between.
-        if (self.has_begun && self.from.is_none())
+        // The first connection has as many attempts as any call. Later ones outlast an outage.
+        let max_attempts = self.client.retry_policy().max_attempts;
+        if (self.endpoint.is_none() && self.failed_rounds >= max_attempts)
             || since.elapsed() >= self.client.reconnect_timeout()
         {
             let per_round = u32::try_from(endpoints.len()).unwrap_or(u32::MAX);

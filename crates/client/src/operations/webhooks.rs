@@ -8,12 +8,16 @@ use quorate_api::webhooks::{
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::Operation;
-use crate::operations::Raw;
-use crate::operations::options::{RequestId, WriteOptions};
+use crate::operations::draft::Draft;
+use crate::operations::list::List;
 
 /// Webhooks.
 impl Client {
     /// Lists all webhooks with their feed positions and last errors.
+    ///
+    /// # Errors
+    ///
+    /// The [common errors](Client#errors); it needs the role `operator`.
     pub async fn webhooks(&self) -> Result<WebhookList, ClientError> {
         self.call(&Operation::get(&["v1", "webhooks"])).await
     }
@@ -21,9 +25,17 @@ impl Client {
     /// Creates a webhook or replaces its settings. If it is new, the result has its secret, which
     /// cannot be read later.
     ///
+    /// # Errors
+    ///
+    /// Refused with `invalid_argument` if the URL or the filter is invalid, `machine_not_found`,
+    /// `compacted` if the feed no longer has the events at which it would start, or
+    /// `limit_reached`. See also the [common errors](Client#errors); it needs the role `operator`.
+    ///
+    /// # Examples
+    ///
     /// ```no_run
     /// # async fn example(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
-    /// use quorate_api::webhooks::SetWebhook;
+    /// use quorate_client::api::webhooks::SetWebhook;
     ///
     /// let webhook = SetWebhook { url: "https://example.com/events".into(), ..Default::default() };
     /// if let Some(secret) = client.set_webhook("mail", &webhook).await?.secret {
@@ -36,21 +48,42 @@ impl Client {
         name: &str,
         webhook: &SetWebhook,
     ) -> Result<WebhookChanged, ClientError> {
-        self.call(&once(Operation::put(&["v1", "webhooks", name]).json(webhook)?)?).await
+        self.call(&Operation::put(&["v1", "webhooks", name]).json(webhook)?.random_key()?).await
     }
 
     /// Replaces the signing secret of a webhook. The result has the new one.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `refused` if there is no such webhook, or `limit_reached` if too many of its
+    /// secrets still overlap. See also the [common errors](Client#errors); it needs the role
+    /// `operator`.
     pub async fn rotate_webhook_secret(
         &self,
         name: &str,
         rotation: &RotateSecret,
     ) -> Result<WebhookChanged, ClientError> {
         let operation = Operation::post(&["v1", "webhooks", name, "rotate"]);
-        self.call(&once(operation.json(rotation)?)?).await
+        self.call(&operation.json(rotation)?.random_key()?).await
+    }
+
+    /// Lists the parked events of a webhook, oldest first.
+    ///
+    /// # Errors
+    ///
+    /// Reading the list is refused with `refused` if there is no such webhook. See also
+    /// [`List::page`]; it needs the role `operator`.
+    pub fn parked_events(&self, name: &str) -> List<ParkedPage> {
+        List::new(Draft::new(self, ""), Operation::get(&["v1", "webhooks", name, "parked"]))
     }
 
     /// Schedules one more attempt for a parked event, or for all of them if `id` is `None`. An
     /// event that fails again stays parked.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `refused` if there is no such webhook or parked event. See also the
+    /// [common errors](Client#errors); it needs the role `operator`.
     pub async fn redeliver_parked(
         &self,
         name: &str,
@@ -60,6 +93,11 @@ impl Client {
     }
 
     /// Discards a parked event, or all of them if `id` is `None`.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `refused` if there is no such webhook or parked event. See also the
+    /// [common errors](Client#errors); it needs the role `operator`.
     pub async fn discard_parked(
         &self,
         name: &str,
@@ -69,32 +107,17 @@ impl Client {
     }
 
     /// Deletes a webhook. Not retried after an unknown outcome.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `refused` if there is no such webhook. See also the
+    /// [common errors](Client#errors); it needs the role `operator`.
     pub async fn delete_webhook(&self, name: &str) -> Result<WebhookChanged, ClientError> {
         self.call(&Operation::delete(&["v1", "webhooks", name])).await
     }
 }
 
-/// Webhooks.
-impl Raw<'_> {
-    /// Returns up to `limit` parked events of a webhook, oldest first. `cursor` comes from the
-    /// previous page.
-    pub async fn parked_events(
-        self,
-        name: &str,
-        limit: Option<u32>,
-        cursor: Option<&str>,
-    ) -> Result<ParkedPage, ClientError> {
-        let operation = Operation::get(&["v1", "webhooks", name, "parked"]);
-        self.0.call(&operation.query("limit", limit).query("cursor", cursor)).await
-    }
-}
-
 fn change_parked(name: &str, verb: &str, id: Option<MessageId>) -> Result<Operation, ClientError> {
     let operation = Operation::post(&["v1", "webhooks", name, "parked", verb]);
-    once(operation.json(&SelectParked { id, all: id.is_none() })?)
-}
-
-/// Adds a request id, so that a retry is not applied again and gets the same response.
-fn once(operation: Operation) -> Result<Operation, ClientError> {
-    operation.options(&WriteOptions::default().with_request_id(RequestId::random()))
+    operation.json(&SelectParked { id, all: id.is_none() })?.random_key()
 }

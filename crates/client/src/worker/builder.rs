@@ -14,7 +14,7 @@ use serde_json::{Map, Value};
 use tokio_util::sync::CancellationToken;
 
 use super::{Worker, WorkerError};
-use crate::request::{Draft, Types, convert};
+use crate::operations::draft::{Draft, Types, convert};
 use crate::{Client, Job, MAX_BATCH_BYTES, Machine};
 
 /// The user's handler without its types.

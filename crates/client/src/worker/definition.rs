@@ -39,7 +39,7 @@ impl Heartbeats {
             Arc::clone(versions.entry(version).or_default())
         };
         let read = || async {
-            let machine = draft.client.machine_version(&draft.machine, version).await;
+            let machine = draft.client.machine(&draft.machine).version(version).await;
             machine.map(|machine| has_heartbeat(&machine))
         };
         Ok(cell.get_or_try_init(read).await?.then_some(DEFAULT_HEARTBEAT))

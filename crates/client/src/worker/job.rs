@@ -17,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::builder::{Settings, Verdict};
 use super::{LAST_CALL_TIMEOUT, Run, WorkerError, back_off, has_expired, is_temporary};
-use crate::operations::options::random_key;
+use crate::operations::draft::random_key;
 use crate::{Accepted, ClientError, ErrorKind};
 
 /// The longest message in the data of the error event, in characters.
@@ -171,7 +171,7 @@ impl Claim {
 
     async fn outlasts_first_timeout(&self) -> bool {
         let Settings { draft, take, .. } = &self.run.settings;
-        let Ok(instance) = draft.client.raw().instance(&draft.machine, &self.id).await else {
+        let Ok(instance) = draft.client.get(&draft.machine, &self.id).await else {
             return false;
         };
         // Without a transition the timeout is due, and no lease outlasts its top-level state.

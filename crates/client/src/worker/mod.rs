@@ -20,8 +20,9 @@ pub use self::builder::WorkerBuilder;
 use self::builder::{Handler, Settings};
 use self::definition::Heartbeats;
 use self::job::Claim;
+use crate::operations::draft::{RequestId, random_key};
 use crate::operations::take::Poller;
-use crate::{ClientError, Jitter, Pipeline, RequestId, RetryPolicy, WriteOptions};
+use crate::{ClientError, Jitter, Pipeline, RetryPolicy};
 
 /// The most jobs that one `take` can return.
 const MAX_TAKE: u32 = 100;
@@ -156,6 +157,10 @@ impl Worker {
     }
 
     /// Like [`run`](Self::run), and calls [`stop`](Self::stop) when `signal` completes.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`run`](Self::run).
     pub async fn run_until(&self, signal: impl Future) -> Result<(), ClientError> {
         let stop = async {
             signal.await;
@@ -265,9 +270,10 @@ impl Run {
 
     fn poller(&self, free: usize) -> Result<Poller, ClientError> {
         let max = Some(u32::try_from(free).map_or(MAX_TAKE, |free| free.min(MAX_TAKE)));
-        let options = WriteOptions::default().with_request_id(RequestId::random());
+        let mut draft = self.settings.draft.clone();
+        draft.request_id = Some(RequestId::Key(random_key()));
         let take = Take { max, ..self.settings.take.clone() };
-        Poller::new(&self.settings.draft.machine, &take, &options)
+        Poller::new(&draft, &take)
     }
 
     /// `may_be_old`: the jobs may have been taken by an earlier attempt.

@@ -1,7 +1,7 @@
 //! Batches and pipelines, against a scripted server. `clients/retries.toml` has the cases that all
 //! clients share.
 
-use quorate_api::batch::{LineResult, Mutation};
+use quorate_api::batch::Mutation;
 use quorate_api::problem::WasApplied;
 use quorate_client::ClientError;
 
@@ -24,7 +24,7 @@ async fn a_batch_is_retried_only_if_each_line_has_a_key() {
         let fake =
             FakeServer::start(vec![Step::HangUp, reply(200, &(committed(1) + &committed(2)))])
                 .await;
-        let actual = client(&[&fake]).raw().propose_all(&[line(Some("k1")), line(key)]).await;
+        let actual = client(&[&fake]).propose_all([line(Some("k1")), line(key)]).await;
         assert_eq!((fake.seen().len(), actual.is_ok()), (requests, key.is_some()), "{actual:?}");
     }
     // After a cut, the line without a key is not sent again, and the next line of its instance must
@@ -32,14 +32,10 @@ async fn a_batch_is_retried_only_if_each_line_has_a_key() {
     let fake = FakeServer::start(vec![reply(200, &committed(1)), reply(200, &committed(1))]).await;
     let other = Mutation { id: "b".to_owned(), ..line(Some("k4")) };
     let actual = client(&[&fake])
-        .raw()
-        .propose_all(&[line(Some("k1")), line(None), line(Some("k3")), other])
+        .propose_all([line(Some("k1")), line(None), line(Some("k3")), other])
         .await;
-    let fates =
-        actual.expect("some lines have a response").into_iter().map(|response| match response {
-            LineResult::Outcome(_) => WasApplied::Yes,
-            LineResult::Problem(problem) => problem.applied,
-        });
+    let Err(ClientError::Batch { results, .. }) = actual else { panic!("{actual:?}") };
+    let fates = results.iter().map(|line| line.as_ref().map_or_else(ClientError::applied, |_| WasApplied::Yes));
     assert_eq!(
         fates.collect::<Vec<_>>(),
         [WasApplied::Yes, WasApplied::Unknown, WasApplied::Unknown, WasApplied::Yes]

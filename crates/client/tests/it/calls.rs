@@ -3,12 +3,9 @@
 use std::time::Duration;
 
 use quorate_api::cluster::NodeId;
-use quorate_api::outcome::Outcome;
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
-use quorate_api::proposal::Propose;
 use quorate_client::{
-    AttemptError, AttemptErrorKind, Client, ClientConfig, ClientError, Endpoint, PageQuery,
-    RequestId, WriteOptions,
+    AttemptError, AttemptErrorKind, Client, ClientConfig, ClientError, Endpoint,
 };
 
 use crate::fake::{FakeServer, Step, closed_port};
@@ -27,18 +24,14 @@ async fn check(script: Vec<Step>, with_key: bool, expected: &str, requests: usiz
     config.request_timeout = request_timeout;
     let client = Client::new(config);
     let client = client.expect("endpoints are given");
-    let request_id = with_key.then(|| RequestId::Key("k1".to_owned()));
-    let mut options = WriteOptions::default();
-    options.request_id = request_id;
-    let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
-    let result = client.raw().propose("m", "a/ü", &start, &options).await;
+    let mut start = client.propose("m", "a/ü", "start");
+    if with_key {
+        start = start.key("k1");
+    }
+    let result = start.await;
     let word = match &result {
-        Ok(response) => match response.outcome {
-            Outcome::Created(_) => "created",
-            Outcome::Committed(_) => "committed",
-            Outcome::Ignored(_) => "ignored",
-            Outcome::Rejected(_) => "rejected",
-        },
+        Ok(_) => "committed",
+        Err(ClientError::Rejected { .. }) => "rejected",
         Err(ClientError::InvalidArgument(_)) => "invalid",
         Err(ClientError::NotAccepted { .. }) => "not accepted",
         Err(ClientError::Unknown { .. }) => "unknown",
@@ -59,7 +52,7 @@ async fn check(script: Vec<Step>, with_key: bool, expected: &str, requests: usiz
 }
 
 #[tokio::test]
-async fn a_rejection_is_an_outcome_not_an_error() {
+async fn a_rejection_is_not_retried() {
     check(vec![reply(200, COMMITTED)], true, "committed", 1).await;
     check(vec![reply(409, REJECTED)], true, "rejected", 1).await;
 }
@@ -111,11 +104,8 @@ async fn applied_errors_are_reported_and_not_retried() {
     let applied = reply(500, &problem("internal", "yes"));
     check(vec![applied.clone(), applied.clone()], true, "refused", 1).await;
     let fake = FakeServer::start(vec![Step::HangUp, applied]).await;
-    let options = WriteOptions::default().with_request_id(RequestId::Key("k1".to_owned()));
-    let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
     let error = client(&[&fake])
-        .raw()
-        .propose("m", "a", &start, &options)
+        .propose("m", "a", "start").key("k1")
         .await
         .expect_err("no response arrives");
     assert_eq!(
@@ -169,15 +159,13 @@ fn every_error_has_a_commit_status() {
 #[tokio::test]
 async fn an_invalid_response_makes_only_writes_unknown() {
     let html_page = || vec![reply(200, "<html>hello</html>")];
-    let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
     let fake = FakeServer::start(html_page()).await;
-    let written = client(&[&fake]).raw().propose("m", "a", &start, &WriteOptions::default()).await;
+    let written = client(&[&fake]).propose("m", "a", "start").await;
     assert_eq!(written.expect_err("it is none").applied(), WasApplied::Unknown);
     let fake = FakeServer::start(html_page()).await;
     assert_eq!(
         client(&[&fake])
-            .raw()
-            .machines(&PageQuery::default())
+            .machines().all()
             .await
             .expect_err("it is none")
             .applied(),
@@ -212,10 +200,8 @@ async fn the_call_timeout_covers_all_attempts() {
         config.retry.base_delay = Duration::from_secs(3_600);
         config.retry.max_delay = Duration::from_secs(3_600);
         let client = Client::new(config).expect("endpoints are given");
-        let options = WriteOptions::default().with_request_id(RequestId::random());
-        let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
         let actual =
-            tokio::time::timeout(DEADLINE, client.raw().propose("m", "a", &start, &options)).await;
+            tokio::time::timeout(DEADLINE, client.propose("m", "a", "start").key("k1")).await;
         let error = actual.expect("the call has an end").expect_err("nobody serves it");
         assert_eq!(error.applied(), applied, "{error:?}");
         assert!(client.waiting_time().is_none(), "no call is under way");
@@ -236,8 +222,7 @@ async fn timeout_messages_never_say_zero() {
     {
         let error = client
             .with_timeout(call_timeout)
-            .raw()
-            .machines(&PageQuery::default())
+            .machines().all()
             .await
             .expect_err("it is silent")
             .to_string();
@@ -257,7 +242,7 @@ async fn a_late_timeout_does_not_hide_the_error_response() {
     let fake =
         FakeServer::start(vec![reply(503, &problem("timed_out", "no")), Step::Silence]).await;
     let error =
-        client(&[&fake]).with_timeout(SHORT_TIMEOUT).raw().machines(&PageQuery::default()).await;
+        client(&[&fake]).with_timeout(SHORT_TIMEOUT).machines().all().await;
     let error = error.expect_err("it has no quorum").to_string();
     assert!(!error.contains("did not respond"), "{error}");
 }
@@ -272,7 +257,7 @@ async fn connection_errors_name_every_endpoint() {
     // After the first call the circuit breakers are open, and the second call sends nothing.
     for _ in 0..2 {
         let error =
-            client.raw().machines(&PageQuery::default()).await.expect_err("there is no listener");
+            client.machines().all().await.expect_err("there is no listener");
         assert_eq!(error.applied(), WasApplied::No);
         assert_eq!(
             error.to_string(),
@@ -286,11 +271,10 @@ async fn a_dead_endpoint_is_skipped() {
     let (_socket, dead) = closed_port();
     let alive = FakeServer::start(vec![reply(200, r#"{"machines":[]}"#)]).await;
     let list = client_of(&[dead, alive.address])
-        .raw()
-        .machines(&PageQuery::default())
+        .machines().all()
         .await
         .expect("the other one responds");
-    assert!(list.machines.is_empty());
+    assert!(list.is_empty());
 }
 
 /// A node that hangs delays a call only by `hedge_after`, and its circuit breaker opens.
@@ -304,12 +288,8 @@ async fn a_silent_endpoint_is_hedged() {
     config.breaker.base_open_time = Duration::from_secs(3_600);
     config.breaker.max_open_time = Duration::from_secs(3_600);
     let client = Client::new(config).expect("endpoints are given");
-    let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
     for n in 0..6 {
-        let request_id = Some(RequestId::Key(format!("k{n}")));
-        let mut options = WriteOptions::default();
-        options.request_id = request_id;
-        client.raw().propose("m", "a", &start, &options).await.expect("one of two responds");
+        client.propose("m", "a", "start").key(format!("k{n}")).await.expect("one of two responds");
     }
     assert_eq!(lives.seen().len(), 6);
     let (asked, served) = (hung.seen(), lives.seen());
@@ -326,10 +306,8 @@ async fn a_refusal_is_unknown_while_another_attempt_is_in_flight() {
     let mut config = config_of(&[hung.address, refuses.address]);
     config.hedge_after = Duration::from_millis(20);
     let client = Client::new(config).expect("endpoints are given");
-    let options = WriteOptions::default().with_request_id(RequestId::Key("k1".to_owned()));
     let error = client
-        .raw()
-        .propose("m", "a", &Propose::default(), &options)
+        .propose("m", "a", "start").key("k1")
         .await
         .expect_err("it is refused");
     assert!(matches!(error, ClientError::Unknown { .. }), "{error:?}");
@@ -351,11 +329,9 @@ async fn non_idempotent_writes_are_not_hedged() {
     let mut config = config_of(&[hung.address, lives.address]);
     config.hedge_after = Duration::from_millis(1);
     config.request_timeout = SHORT_TIMEOUT;
-    let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
     let client = Client::new(config).expect("endpoints are given");
     let error = client
-        .raw()
-        .propose("m", "a", &start, &WriteOptions::default())
+        .propose("m", "a", "start")
         .await
         .expect_err("it is silent");
     assert!(matches!(error, ClientError::Unknown { attempts: 1, .. }), "{error:?}");
@@ -400,14 +376,12 @@ async fn admin_calls_go_to_a_node_that_reaches_the_leader() {
 async fn reads_are_retried_and_never_unknown() {
     let fake = FakeServer::start(vec![Step::HangUp, reply(200, r#"{"machines":[]}"#)]).await;
     client(&[&fake])
-        .raw()
-        .machines(&PageQuery::default())
+        .machines().all()
         .await
         .expect("the second attempt succeeds");
     let fake = FakeServer::start(vec![Step::HangUp; 3]).await;
     let error = client(&[&fake])
-        .raw()
-        .machines(&PageQuery::default())
+        .machines().all()
         .await
         .expect_err("every attempt fails");
     assert!(matches!(error, ClientError::NotAccepted { .. }), "{error:?}");
@@ -420,13 +394,11 @@ async fn a_removed_node_is_skipped() {
     let member =
         FakeServer::start(vec![reply(200, COMMITTED), reply(200, r#"{"machines":[]}"#)]).await;
     let client = client(&[&removed, &member]);
-    let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
     client
-        .raw()
-        .propose("m", "a", &start, &WriteOptions::default())
+        .propose("m", "a", "start")
         .await
         .expect("the member responds");
-    client.raw().machines(&PageQuery::default()).await.expect("the member responds");
+    client.machines().all().await.expect("the member responds");
     assert_eq!(member.seen().len(), 2);
 }
 
@@ -450,8 +422,7 @@ async fn an_invalid_key_is_refused_before_sending() {
         " k".to_owned(),
     ] {
         let fake = FakeServer::start(vec![reply(200, COMMITTED)]).await;
-        let options = WriteOptions::default().with_request_id(RequestId::Key(key));
-        let result = client(&[&fake]).raw().propose("m", "a", &Propose::default(), &options).await;
+        let result = client(&[&fake]).propose("m", "a", "start").key(key).await;
         let Err(ClientError::InvalidArgument(message)) = result else { panic!("{result:?}") };
         assert!(message.starts_with("invalid key"), "{message}");
         assert!(fake.seen().is_empty());
@@ -466,8 +437,7 @@ async fn writes_get_a_key_by_default() {
     let client = Client::new(ClientConfig::new(endpoints)).expect("endpoints are given");
     for _ in 0..2 {
         client
-            .raw()
-            .propose("m", "a", &Propose::default(), &WriteOptions::default())
+            .propose("m", "a", "start")
             .await
             .expect("a response");
     }
@@ -488,11 +458,10 @@ async fn two_calls(
     let mut config = config_of(&[fake.address]);
     change(&mut config);
     let client = Client::new(config).expect("endpoints are given");
-    let (propose, options) = (Propose::default(), WriteOptions::default());
-    client.raw().propose("m", "a", &propose, &options).await.expect("the first response");
+    client.propose("m", "a", "start").await.expect("the first response");
     // The pool takes the connection back in a background task.
     tokio::time::sleep(Duration::from_millis(50)).await;
-    let second = client.raw().propose("m", "b", &propose, &options).await;
+    let second = client.propose("m", "b", "start").await;
     (second.err().map(|error| error.applied()), fake.seen())
 }
 

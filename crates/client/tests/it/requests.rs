@@ -1,14 +1,16 @@
-//! The typed requests, against a real server.
+//! The requests, against a real server.
 
 use std::time::Duration;
 
+use futures_util::TryStreamExt;
 use quorate_api::bulk::Bulk;
 use quorate_api::outcome::RejectionCode;
 use quorate_api::problem::WasApplied;
-use quorate_client::{Accepted, ClientError, ErrorKind, Machine, TestCluster, Waited, Write};
+use quorate_client::{Accepted, ClientError, ErrorKind, Machine, SigningKey, TestCluster, WaitOutcome, Write};
 use serde_json::json;
 
-use crate::support::cluster;
+use crate::fake::FakeServer;
+use crate::support::{client, cluster};
 
 const ORDER: &str = r#"
 format = 1
@@ -121,7 +123,7 @@ async fn lists_have_all_pages_and_watches_all_later_changes() {
     // More than the default size of a page.
     client.propose_all((0..120).map(add).chain([0; 120].map(add))).await.unwrap();
     let small = || client.list("order").filter("ctx.amount == 1").page_size(50);
-    assert_eq!(small().stream().all().await.unwrap().len(), 119);
+    assert_eq!(small().all().await.unwrap().len(), 119);
     assert_eq!(small().histories().all().await.unwrap().len(), 119);
     assert_eq!(client.history("order", "0").all().await.unwrap().len(), 122);
     assert_eq!(client.machines().all().await.unwrap().len(), 2);
@@ -131,16 +133,74 @@ async fn lists_have_all_pages_and_watches_all_later_changes() {
     let mut paid = client.watch("order").state("Paid").await.unwrap();
     let before = paid.position().expect("a connected watch has a position");
     let bulk = Bulk { all: true, event: Some("pay".into()), limit: Some(50), ..Bulk::default() };
-    let steps = client.bulk("order", bulk).all().await.unwrap();
+    let steps: Vec<_> = client.bulk("order", bulk).stream().try_collect().await.unwrap();
     assert_eq!(steps.iter().map(|step| step.counts.committed).sum::<u64>(), 120);
     assert_eq!(watch.next().await.unwrap(), paid.next().await.unwrap());
 
     let wait = || client.wait("order", "1").max_wait(Duration::ZERO);
-    assert!(matches!(wait().await.unwrap(), Waited::TimedOut { .. }));
+    assert!(matches!(wait().await.unwrap(), WaitOutcome::TimedOut { .. }));
     let waited = wait().state("Paid").from(before).max_wait(Duration::MAX).await.unwrap();
-    assert!(matches!(waited, Waited::Reached { revision: 3, .. }), "{waited:?}");
+    assert!(matches!(&waited, WaitOutcome::Reached(it) if it.revision == 3), "{waited:?}");
 
     assert!(matches!(client.get(Outdated, "1").await, Err(ClientError::TypeMismatch { .. })));
+    assert!(matches!(client.list(Outdated).all().await, Err(ClientError::TypeMismatch { .. })));
+}
+
+#[tokio::test]
+async fn a_list_can_be_read_page_by_page() {
+    let cluster = start().await;
+    let client = cluster.client();
+    client.propose_all(["a", "b"].map(|id| client.create("order", ()).id(id))).await.unwrap();
+    // A setter replaces its earlier value.
+    let list = || client.list("order").page_size(50).page_size(1);
+    let first = list().page(None).await.unwrap();
+    let second = list().summaries(false).page(first.cursor).await.unwrap();
+    assert_eq!((first.instances.len(), &first.instances[0].context["amount"]), (1, &json!(0)));
+    assert_eq!((second.instances[0].id.as_str(), &second.instances[0].context), ("b", &None));
+    assert_eq!(client.count("order").filter("ctx.amount == 1").await.unwrap().total, 0);
+    let by_age = list().older_than(Duration::ZERO).histories().all().await;
+    assert_eq!(kind(by_age), ErrorKind::InvalidArgument);
+    assert_eq!(kind(client.machine("order").version(2).await), ErrorKind::NotFound);
+}
+
+#[tokio::test]
+async fn a_rejection_keeps_the_steps_of_its_proposal() {
+    let cluster = start().await;
+    let client = cluster.client();
+    let paid = client.propose("order", "1", "pay").or_create(()).explain().await.unwrap();
+    assert!(paid.explain.is_some_and(|steps| !steps.is_empty()));
+    let error = client.propose("order", "1", "pay").explain().await.unwrap_err();
+    let ClientError::Rejected { rejection, explain, .. } = error else { panic!("{error}") };
+    assert_eq!(rejection.allowed, Some(vec!["ship".to_owned()]));
+    assert!(explain.is_some_and(|steps| !steps.is_empty()));
+}
+
+#[tokio::test]
+async fn imported_states_and_times_apply_alone_and_in_a_batch() {
+    let cluster = start().await;
+    let client = cluster.client();
+    let create = |id| client.create("order", ()).id(id).state("Paid").original_time_ms(1_000);
+    let ship = |id| client.propose("order", id, "ship").original_time_ms(2_000);
+    create("alone").await.unwrap();
+    ship("alone").await.unwrap();
+    client.propose_all([Write::from(create("line")), Write::from(ship("line"))]).await.unwrap();
+    for id in ["alone", "line"] {
+        let records = client.history("order", id).all().await.unwrap();
+        let times: Vec<_> = records.iter().map(|record| record.original_time_ms).collect();
+        assert_eq!(times, [Some(1_000), Some(2_000)], "{id}");
+    }
+}
+
+#[tokio::test]
+async fn a_line_cannot_have_options_that_it_would_lose() {
+    let fake = FakeServer::start(Vec::new()).await;
+    let client = client(&[&fake]);
+    let key = SigningKey::generate("ann").unwrap();
+    let pay = || client.propose("order", "1", "pay");
+    let age = Duration::from_secs(1);
+    for line in [pay().sign(&key, 1), pay().explain(), pay().age(age), pay().traceparent("t")] {
+        assert!(matches!(client.propose_all([line]).await, Err(ClientError::InvalidArgument(_))));
+    }
 }
 
 struct Outdated;
@@ -166,6 +226,8 @@ fn _requests_are_send(client: quorate_client::Client, name: String) {
         client.pipeline().submit(client.propose(name, "1", "pay")).await?;
         client.get(name, "1").await?;
         client.list_and_watch(name).await?;
+        client.list(name).state("New").page(None).await?;
+        client.wait(name, "1").await.map(drop)?;
         client.take(name, "New", "pay").await?;
         let worker = client.worker(name, "New", "pay", "ship");
         worker.handler(async |_| std::io::Result::Ok(())).run().await

@@ -2,7 +2,6 @@
 
 use opentelemetry::Context;
 use opentelemetry::trace::{FutureExt, SpanContext, TraceContextExt, TraceFlags, TraceState};
-use quorate_client::WriteOptions;
 
 use crate::fake::FakeServer;
 use crate::support::{COMMITTED, client, reply};
@@ -14,13 +13,11 @@ async fn requests_carry_the_current_trace_unless_they_have_their_own() {
     let state = TraceState::from_key_value([("vendor", "x")]).unwrap();
     let span = SpanContext::new(0xab.into(), 0xcd.into(), TraceFlags::SAMPLED, true, state);
     let context = Context::new().with_remote_span_context(span);
-    let mut own = WriteOptions::default();
-    own.traceparent = Some("own".to_owned());
 
     let propose = || client.propose("m", "1", "start");
     propose().await.unwrap();
     propose().into_future().with_context(context.clone()).await.unwrap();
-    propose().options(own).into_future().with_context(context).await.unwrap();
+    propose().traceparent("own").into_future().with_context(context).await.unwrap();
     let headers = |request: &String| {
         request.lines().filter(|line| line.starts_with("trace")).collect::<Vec<_>>().join(" ")
     };

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use quorate_api::feed::EventFilter;
 use quorate_client::ClientError;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -25,7 +24,7 @@ async fn a_truncated_event_is_delivered_once() {
     let broken = broken.strip_suffix('\n').expect("it ends with an empty line");
     let whole = format!("{begin}{}{}", event(5, "a"), event(6, "b"));
     let fake = FakeServer::start(vec![reply(200, broken), reply(200, &whole)]).await;
-    let mut watch = client(&[&fake]).raw().watch(EventFilter::default());
+    let mut watch = client(&[&fake]).watch_all().await.expect("it connects");
     for index in [5, 6] {
         assert_eq!(watch.next().await.expect("an event").position.log.index, index);
     }
@@ -41,23 +40,30 @@ async fn a_watch_fails_over_and_eventually_gives_up() {
     ])
     .await;
     let second = FakeServer::start(vec![reply(200, &event(6, "second"))]).await;
-    let mut watch = client(&[&first, &second]).raw().watch(EventFilter::default());
+    let mut watch = client(&[&first, &second]).watch_all().await.expect("it connects");
     for id in ["a", "second"] {
         assert_eq!(watch.next().await.expect("an event").id.as_deref(), Some(id));
     }
     assert!(second.seen()[0].contains("from=0000000000000007-5.0"), "{:?}", second.seen());
 
-    let (_socket, deaf) = closed_port();
-    let mut watch = client_of(&[deaf])
-        .with_timeout(Duration::from_millis(100))
-        .raw()
-        .watch_from(EventFilter::default(), watch.position().expect("a position"));
+    // This server hangs up on every connection but the first.
+    let dying = FakeServer::start(vec![reply(200, &tick(6))]).await;
+    let client = client(&[&dying]).with_timeout(Duration::from_millis(100));
+    let mut watch = client.watch_all().await.expect("it connects");
     let error = tokio::time::timeout(DEADLINE, watch.next())
         .await
         .expect("it gives up")
         .expect_err("no node runs");
     assert!(matches!(error, ClientError::NotAccepted { .. }), "{error}");
     assert_eq!(watch.position(), "0000000000000007-6.0".parse().ok());
+}
+
+#[tokio::test]
+async fn the_first_connection_has_as_many_attempts_as_any_call() {
+    let (_socket, deaf) = closed_port();
+    let client = client_of(&[deaf]).with_timeout(Duration::MAX);
+    let result = tokio::time::timeout(DEADLINE, client.watch_all()).await.expect("it gives up");
+    assert!(matches!(result, Err(ClientError::NotAccepted { attempts: 3, .. })), "{result:?}");
 }
 
 #[tokio::test]
@@ -74,7 +80,7 @@ async fn a_character_split_across_chunks_stays_whole() {
         stream.write_all(other).await.expect("the client reads");
         tokio::time::sleep(DEADLINE).await;
     });
-    let mut watch = client_of(&[address]).raw().watch(EventFilter::default());
+    let mut watch = client_of(&[address]).watch_all().await.expect("it connects");
     assert_eq!(watch.next().await.expect("an event").id.as_deref(), Some("é"));
 }
 
@@ -85,7 +91,7 @@ async fn a_watch_does_not_skip_an_invalid_event() {
     let feed = format!("{}data: {{\"newer\":1}}\n\n{}", tick(12), tick(14));
     let end = Step::Reply(410, problem("compacted", "no"));
     let fake = FakeServer::start(vec![Step::Reply(200, feed), end]).await;
-    let mut watch = client(&[&fake]).raw().watch(EventFilter::default());
+    let mut watch = client(&[&fake]).watch_all().await.expect("it connects");
     let error = watch.next().await.expect_err("there is no valid event");
     assert!(matches!(error, ClientError::InvalidResponse { .. }), "{error}");
     assert_eq!(watch.position(), "0000000000000007-12.0".parse().ok());
@@ -103,7 +109,7 @@ fn tick(index: u64) -> String {
 async fn changes_are_delivered_before_the_error_that_ends_the_stream() {
     let feed = format!("{}event: end\ndata: {}\n\n", event(5, "a"), problem("compacted", "no"));
     let fake = FakeServer::start(vec![reply(200, &feed)]).await;
-    let mut watch = client(&[&fake]).raw().watch(EventFilter::default());
+    let mut watch = client(&[&fake]).watch_all().await.expect("it connects");
     assert_eq!(watch.next().await.expect("an event").id.as_deref(), Some("a"));
     assert!(matches!(watch.next().await, Err(ClientError::Refused { status: 410, .. })));
 }

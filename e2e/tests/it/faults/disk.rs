@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use quorate_api::instance::CreateInstance;
-use quorate_client::{ClientError, RetryPolicy, WriteOptions};
+use quorate_client::{ClientError, RetryPolicy};
 use quorate_e2e::fault::disk::TestDisk;
 use quorate_e2e::fault::process::pause;
 use quorate_e2e::{Cluster, ClusterOptions, TIMEOUT, http};
@@ -53,8 +52,7 @@ async fn assert_rejects_writes(cluster: &Cluster, node: usize) {
     let client = connect_with(&cluster.endpoint(node), RetryPolicy::never());
     let start = Instant::now();
     let refused = client
-        .raw()
-        .create("lifecycle", &CreateInstance::default(), &WriteOptions::default())
+.create("lifecycle", ())
         .await;
     let took = start.elapsed();
     let Err(error @ ClientError::NotAccepted { .. }) = refused else {

@@ -3,10 +3,9 @@
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_api::feed::{EventFilter, Position};
-use quorate_api::instance::CreateInstance;
+use quorate_api::feed::Position;
 use quorate_api::problem::ProblemCode;
-use quorate_client::{Client, WriteOptions};
+use quorate_client::Client;
 use quorate_e2e::{Cluster, ClusterOptions, http};
 
 use crate::workload::load::{Load, connect_with_retries};
@@ -80,7 +79,7 @@ async fn a_position_that_cold_copies_of_all_nodes_have_undone_is_refused() {
         (0..3).for_each(|node| cluster.wait_ready(node).unwrap());
     };
     let first_event = async |from: Position| {
-        let event = client.raw().watch_from(EventFilter::default(), from).next().await;
+        let event = async { client.watch_all().from(from).await?.next().await }.await;
         event.map(|event| event.id.unwrap()).map_err(|error| error.problem().unwrap().code)
     };
 
@@ -117,20 +116,17 @@ async fn a_node_that_is_behind_accepts_a_position_that_it_has_not_reached() {
     // Alone, the node serves requests but cannot catch up.
     (1..3).for_each(|node| cluster.kill(node).unwrap());
     cluster.start_node(0).unwrap();
-    let mut watch = connect_with_retries(&cluster.endpoint(0))
-        .raw()
-        .watch_from(EventFilter::default(), position);
     quorate_e2e::wait_until("the node listens", || http::is_ok(cluster.api(0), "/livez")).unwrap();
     let response = http::get(cluster.api(0), &format!("/v1/watch?from={position}")).unwrap();
     assert_eq!(http::status(&response), Some(503), "{response}");
     (1..3).for_each(|node| cluster.start_node(node).unwrap());
     cluster.wait_ready(0).unwrap();
-    assert_eq!(watch.next().await.unwrap().id.unwrap(), "next");
+    let watch = connect_with_retries(&cluster.endpoint(0)).watch_all().from(position);
+    assert_eq!(watch.await.unwrap().next().await.unwrap().id.unwrap(), "next");
 }
 
 /// Creates an instance, and returns the position of that event.
 async fn create(client: &Client, id: &str) -> Position {
-    let create = CreateInstance { id: Some(id.to_owned()), ..CreateInstance::default() };
-    client.raw().create("lifecycle", &create, &WriteOptions::default()).await.unwrap();
+    client.create("lifecycle", ()).id(id).await.unwrap();
     client.count("lifecycle").await.unwrap().position.unwrap()
 }

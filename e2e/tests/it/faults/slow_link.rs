@@ -10,15 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate_api::instance::CreateInstance;
-use quorate_api::outcome::Outcome;
-use quorate_api::proposal::Propose;
-use quorate_client::{Client, random_id};
+use quorate_client::{AnyEvent, Client, random_id};
 use quorate_e2e::{Cluster, ClusterOptions, Network, http};
 
 use crate::faults::packet_loss::run_isolated;
 use crate::workload::history::EVENTS;
-use crate::workload::load::{connect_with_retries, with_key};
+use crate::workload::load::connect_with_retries;
 use crate::workload::random::{Random, env_number};
 
 const SETTINGS: &str = "[limits]\nmax_command_bytes = \"64KiB\"\nsegment_bytes = \"1MiB\"\nmin_snapshot_log_bytes = \"2MiB\"\n";
@@ -155,17 +152,8 @@ async fn make_state(cluster: &Cluster, count: usize) {
                     return;
                 }
                 let id = format!("large-{number}");
-                let create = CreateInstance { id: Some(id.clone()), ..CreateInstance::default() };
-                let created = client
-                    .raw()
-                    .create("lifecycle", &create, &with_key(format!("create-{id}")))
-                    .await;
-                created.unwrap();
-                let moved = client
-                    .raw()
-                    .propose("lifecycle", &id, &large(number), &with_key(format!("move-{id}")))
-                    .await;
-                moved.unwrap();
+                client.create("lifecycle", ()).id(&id).key(format!("create-{id}")).await.unwrap();
+                client.propose("lifecycle", &id, large(number)).key(format!("move-{id}")).await.unwrap();
             }
         })
     });
@@ -187,14 +175,9 @@ async fn force_snapshot(cluster: &Cluster, node: usize) {
         let fillers = (0..WRITERS).map(|_| {
             let (client, propose) = (connect_with_retries(&cluster.endpoints()), large(0));
             tokio::spawn(async move {
-                let options = with_key(format!("fill-{:x}", random_id()));
-                let response =
-                    client.raw().propose("lifecycle", "missing", &propose, &options).await;
-                let value = response.unwrap();
-                assert!(
-                    matches!(value.outcome, Outcome::Rejected(_)),
-                    "there is no such instance: {value:?}"
-                );
+                let key = format!("fill-{:x}", random_id());
+let error = client.propose("lifecycle", "missing", propose).key(key).await.unwrap_err();
+                assert!(error.rejection().is_some(), "there is no such instance: {error:?}");
             })
         });
         for filler in fillers.collect::<Vec<_>>() {
@@ -203,14 +186,12 @@ async fn force_snapshot(cluster: &Cluster, node: usize) {
     }
 }
 
-/// Returns a proposal with a random payload, because snapshots are compressed.
-fn large(seed: usize) -> Propose {
+/// Returns an event with a random payload, because snapshots are compressed.
+fn large(seed: usize) -> AnyEvent {
     let mut random = Random::new(seed as u64);
     let letters: Vec<char> = ('0'..='9').chain('A'..='Z').chain('a'..='z').collect();
-    let text = (0..OBJECT_BYTES).map(|_| letters[random.below(letters.len())]).collect();
-    let text = serde_json::Value::String(text);
-    let data = Some([("text".to_owned(), text)].into_iter().collect());
-    Propose { event: Some(EVENTS[0].0.to_owned()), data, ..Propose::default() }
+    let text: String = (0..OBJECT_BYTES).map(|_| letters[random.below(letters.len())]).collect();
+    (EVENTS[0].0, serde_json::json!({ "text": text })).into()
 }
 
 /// Sends one proposal after the other and measures them.
@@ -233,13 +214,11 @@ impl LatencyProbe {
             let (mut latencies, mut number) = (Latencies { took: Vec::new(), failed: 0 }, 0);
             while !stopped.load(Ordering::Relaxed) {
                 number += 1;
-                let create = CreateInstance {
-                    id: Some(format!("{name}-{number}")),
-                    ..CreateInstance::default()
-                };
+                let id = format!("{name}-{number}");
                 // The request has a key, so that the client can retry it if its node is killed.
-                let (start, options) = (Instant::now(), with_key(format!("{name}-{number}")));
-                let response = client.raw().create("lifecycle", &create, &options).await;
+                let create = client.create("lifecycle", ()).id(&id).key(&id);
+                let start = Instant::now();
+                let response = create.await;
                 latencies.took.push(start.elapsed());
                 latencies.failed += usize::from(response.is_err());
                 tokio::time::sleep(Duration::from_millis(10)).await;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use quorate_api::history::HistoryRecord;
-use quorate_client::{ClientError, HistoryQuery, RetryPolicy};
+use quorate_client::{ClientError, RetryPolicy};
 use quorate_e2e::fault::disk::TestDisk;
 use quorate_e2e::{Cluster, ClusterOptions, TIMEOUT, http};
 
@@ -193,7 +193,7 @@ fn remove_files(directory: &Path) {
 /// Reads the history of an instance from `node`, which reaches the oldest blocks of events.
 async fn read_history(cluster: &Cluster, node: usize) -> Result<Vec<HistoryRecord>, ClientError> {
     let client = connect_with(&cluster.endpoint(node), RetryPolicy::never());
-    Ok(client.raw().history("lifecycle", "job-0-0", &HistoryQuery::default()).await?.records)
+    Ok(client.history("lifecycle", "job-0-0").page(None).await?.records)
 }
 
 /// Writes until the event log has full blocks, and no node can rebuild its state from its own log.
@@ -207,7 +207,7 @@ async fn fill(cluster: &Cluster) -> (LoadResult, Vec<HistoryRecord>) {
     result.verify(cluster).await;
     let client = connect_with_retries(&cluster.endpoints());
     let history =
-        client.raw().history("lifecycle", "job-0-0", &HistoryQuery::default()).await.unwrap();
+        client.history("lifecycle", "job-0-0").page(None).await.unwrap();
     (result, history.records)
 }
 

@@ -6,14 +6,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use quorate_api::batch::{LineResult, Mutation};
-use quorate_api::feed::{EventFilter, Start};
+use quorate_api::batch::Mutation;
+use quorate_api::feed::Start;
 use quorate_api::history::HistoryKind;
 use quorate_api::outcome::{Outcome, RejectionCode};
 use quorate_api::proposal::Expect;
-use quorate_api::take::{Take, TakeOutcome};
 use quorate_api::token::Lease;
-use quorate_client::{Client, DefinitionFormat, RequestId, WriteOptions};
+use quorate_client::{Accepted, Client, ClientError};
 use quorate_e2e::{Cluster, TIMEOUT};
 use tokio::task::JoinSet;
 
@@ -63,10 +62,14 @@ impl Progress {
 async fn send(client: &Client, lines: &[Mutation]) -> Vec<Outcome> {
     let start = Instant::now();
     loop {
-        let results = client.raw().propose_all(lines).await;
-        let outcome = |result: &LineResult| match result {
-            LineResult::Outcome(outcome) => Some(outcome.clone()),
-            LineResult::Problem(_) => None,
+        let results = match client.propose_all(lines.to_vec()).await {
+            Ok(accepted) => return accepted.into_iter().map(Outcome::from).collect(),
+            Err(ClientError::Batch { results, .. }) => Ok(results),
+            Err(error) => Err(error),
+        };
+        let outcome = |result: &Result<Accepted, ClientError>| match result {
+            Ok(accepted) => Some(Outcome::from(accepted.clone())),
+            Err(error) => error.rejection().cloned().map(Outcome::Rejected),
         };
         if let Some(outcomes) =
             results.as_ref().ok().and_then(|it| it.iter().map(outcome).collect())
@@ -103,17 +106,15 @@ async fn finish(client: &Client, progress: &Progress, jobs: Vec<(String, Lease)>
 }
 
 async fn work(client: Client, progress: Arc<Progress>, number: u64, jobs: usize) {
-    let (state, event) = ("Queued".to_owned(), "start".to_owned());
-    let take = Take { state, event, max: Some(BATCH), ..Take::default() };
     let (mut random, mut late) = (Random::new(number), JoinSet::new());
     let mut is_first = true;
     while progress.finished() < jobs {
-        let options = WriteOptions::default().with_request_id(RequestId::random());
+        let take = client.take("job", "Queued", "start").max(BATCH).wait(Duration::from_secs(1));
         // After an error, any jobs that the call has taken return with their timeout.
-        let taken = match client.raw().take("job", &take, Duration::from_secs(1), &options).await {
-            Ok(TakeOutcome::Taken { instances }) => instances,
-            Ok(TakeOutcome::None { .. }) | Err(_) => continue,
-            Ok(TakeOutcome::Rejected(rejection)) => panic!("{rejection:?}"),
+        let taken = match take.await {
+            Ok(jobs) if !jobs.is_empty() => jobs,
+            Err(error) if error.rejection().is_some() => panic!("{error:?}"),
+            Ok(_) | Err(_) => continue,
         };
         let held: Vec<_> = taken.into_iter().map(|job| (job.id, job.lease)).collect();
 
@@ -163,7 +164,7 @@ async fn every_job_finishes_once_despite_stalled_workers_and_killed_leaders() {
     let jobs = usize::try_from(env_number("E2E_JOBS").unwrap_or(1_000)).unwrap();
     let mut cluster = Cluster::start(3).unwrap();
     let client = connect_with_retries(&cluster.endpoints());
-    client.raw().apply("job", DefinitionFormat::Toml, DEFINITION.to_owned()).await.unwrap();
+    client.apply("job", DEFINITION).await.unwrap();
     let (progress, mut tasks) = (Arc::new(Progress::default()), JoinSet::new());
     tasks.spawn(produce(client.clone(), jobs));
     for number in 1..=WORKERS {
@@ -188,8 +189,7 @@ async fn every_job_finishes_once_despite_stalled_workers_and_killed_leaders() {
     tasks.join_all().await;
 
     // The feed must tell the same story as the workers.
-    let filter = EventFilter { machine: Some("job".to_owned()), ..EventFilter::default() };
-    let mut watch = client.raw().watch_from(filter, Start::Oldest);
+    let mut watch = client.watch("job").from(Start::Oldest).await.unwrap();
     let (mut unseen, mut timeouts) = (progress.finished.lock().unwrap().clone(), 0);
     while !unseen.is_empty() {
         let event = tokio::time::timeout(TIMEOUT, watch.next()).await.unwrap().unwrap();

@@ -4,13 +4,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use quorate_api::instance::CreateInstance;
-use quorate_api::proposal::Propose;
 use quorate_e2e::{Cluster, ClusterOptions, http};
 use tokio::task::JoinHandle;
 
 use crate::workload::history::EVENTS;
-use crate::workload::load::{connect_with_retries, with_key};
+use crate::workload::load::connect_with_retries;
 use crate::workload::random::env_number;
 
 /// The number of clients.
@@ -37,21 +35,14 @@ impl Writers {
             );
             tokio::spawn(async move {
                 let id = format!("writer-{number}");
-                let create = CreateInstance { id: Some(id.clone()), ..CreateInstance::default() };
-                let created = client
-                    .raw()
-                    .create("lifecycle", &create, &with_key(format!("create-{id}")))
-                    .await;
-                created.unwrap();
+                client.create("lifecycle", ()).id(&id).key(format!("create-{id}")).await.unwrap();
                 for (position, (event, _)) in EVENTS.iter().cycle().enumerate() {
                     if stop.load(Ordering::Relaxed) {
                         return;
                     }
-                    let propose =
-                        Propose { event: Some((*event).to_owned()), ..Propose::default() };
                     let start = Instant::now();
-                    let key = with_key(format!("{id}-{position}"));
-                    client.raw().propose("lifecycle", &id, &propose, &key).await.unwrap();
+                    let key = format!("{id}-{position}");
+ client.propose("lifecycle", &id, *event).key(key).await.unwrap();
                     writes.lock().unwrap().push((Instant::now(), start.elapsed()));
                 }
             })

@@ -9,15 +9,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_api::header::SessionRequest;
 use quorate_api::history::HistoryKind;
-use quorate_api::instance::CreateInstance;
-use quorate_api::proposal::{Expect, Propose};
-use quorate_client::{Client, ListQuery, RequestId, RetryPolicy, WriteOptions, random_id};
+use quorate_client::{Client, RetryPolicy, random_id};
 use quorate_sim::check::linearizable::history::{Call, Output};
 
 use crate::workload::history::{
     EVENTS, Process, Recorder, creation_output, instance_state, proposal_output,
 };
-use crate::workload::load::{connect, connect_with, pause, with_key};
+use crate::workload::load::{connect, connect_with, pause};
 use crate::workload::random::Random;
 
 /// How many instances the clients share. The number is small, so that clients often change the same
@@ -45,28 +43,41 @@ impl Shared {
     }
 }
 
-/// The kind of request id by which the cluster recognises a retry.
-#[derive(Copy, Clone)]
-enum IdKind {
-    Key,
-    Session,
-    No,
+/// The request id by which the cluster recognises a retry.
+enum RequestId {
+    Key(String),
+    Session(SessionRequest),
+    None,
 }
 
 /// A write on a shared instance: a creation or a proposal.
 enum Write {
-    Create(CreateInstance),
-    Propose(Propose),
+    Create,
+    Propose { event: &'static str, revision: Option<u64> },
 }
 
 impl Write {
-    async fn send(&self, client: &Client, id: &str, options: &WriteOptions) -> Option<Output> {
-        match self {
-            Write::Create(create) => {
-                creation_output(&client.raw().create("lifecycle", create, options).await)
+    async fn send(&self, client: &Client, id: &str, request_id: &RequestId) -> Option<Output> {
+        macro_rules! identified {
+            ($request:expr) => {
+                match request_id {
+                    RequestId::Key(key) => $request.key(key),
+                    RequestId::Session(number) => $request.session(*number),
+                    RequestId::None => $request,
+                }
+            };
+        }
+        match *self {
+            Write::Create => {
+                let create = client.create("lifecycle", ()).id(id);
+                creation_output(&identified!(create).await)
             }
-            Write::Propose(propose) => {
-                proposal_output(&client.raw().propose("lifecycle", id, propose, options).await)
+            Write::Propose { event, revision } => {
+                let mut propose = client.propose("lifecycle", id, event);
+                if let Some(revision) = revision {
+                    propose = propose.revision(revision);
+                }
+                proposal_output(&identified!(propose).await)
             }
         }
     }
@@ -75,21 +86,20 @@ impl Write {
     /// `ATTEMPTS` attempts. Returns `None` if the result stays unknown.
     async fn send_with_retry(
         &self,
-        id_kind: IdKind,
         client: &Client,
         id: &str,
-        options: &WriteOptions,
+        request_id: &RequestId,
     ) -> Option<Output> {
-        let mut output = self.send(client, id, options).await;
+        let mut output = self.send(client, id, request_id).await;
         for _ in 1..ATTEMPTS {
-            match (id_kind, &output) {
-                (IdKind::Key | IdKind::Session, None) => pause().await,
-                (IdKind::No, _) | (_, Some(_)) => break,
+            match (request_id, &output) {
+                (RequestId::Key(_) | RequestId::Session(_), None) => pause().await,
+                (RequestId::None, _) | (_, Some(_)) => break,
             }
             // If a retry is refused, the result stays unknown, because an earlier attempt may have
             // been applied.
             output =
-                self.send(client, id, options).await.filter(|output| *output != Output::Refused);
+                self.send(client, id, request_id).await.filter(|output| *output != Output::Refused);
         }
         output
     }
@@ -160,13 +170,12 @@ impl Worker {
         }
     }
 
-    /// Returns the options for the next write request. The kind of request id is random: a key, a
-    /// session, or none.
-    async fn options(&mut self) -> (IdKind, WriteOptions) {
-        let id_kind = [IdKind::Key, IdKind::Session, IdKind::No][self.random.below(3)];
+    /// Returns the request id of the next write. Its kind is random: a key, a session, or none.
+    async fn request_id(&mut self) -> RequestId {
         self.requests += 1;
-        match id_kind {
-            IdKind::Session => {
+        match self.random.below(3) {
+            0 => RequestId::Key(format!("all-{}-{}", self.number, self.requests)),
+            1 => {
                 if !self.session_is_open {
                     self.session_is_open = self.retrying.open_session(self.session).await.is_ok();
                 }
@@ -174,35 +183,26 @@ impl Worker {
                 // responses or has given up on them.
                 let (session, sequence) = (self.session, self.requests);
                 let request = SessionRequest { session, sequence, acknowledged: sequence - 1 };
-                let options = WriteOptions::default().with_request_id(RequestId::Session(request));
-                if self.session_is_open {
-                    (id_kind, options)
-                } else {
-                    (IdKind::No, WriteOptions::default())
-                }
+                if self.session_is_open { RequestId::Session(request) } else { RequestId::None }
             }
-            IdKind::Key => (id_kind, with_key(format!("all-{}-{}", self.number, self.requests))),
-            IdKind::No => (id_kind, WriteOptions::default()),
+            _ => RequestId::None,
         }
     }
 
     async fn create(&mut self, client: &Client, id: &str) {
-        let (id_kind, options) = self.options().await;
-        let create = CreateInstance { id: Some(id.to_owned()), ..CreateInstance::default() };
+        let request_id = self.request_id().await;
         self.process.call(id, Call::Create);
-        let output = Write::Create(create).send_with_retry(id_kind, client, id, &options).await;
+        let output = Write::Create.send_with_retry(client, id, &request_id).await;
         self.process.complete(output);
     }
 
     async fn propose(&mut self, client: &Client, id: &str) {
-        let (id_kind, options) = self.options().await;
+        let request_id = self.request_id().await;
         let (name, event) = EVENTS[self.random.below(EVENTS.len())];
         let revision = (self.random.below(3) == 0).then_some(self.seen);
-        let expect =
-            revision.map(|revision| Expect { revision: Some(revision), ..Expect::default() });
-        let propose = Propose { event: Some(name.to_owned()), expect, ..Propose::default() };
         self.process.call(id, Call::Propose { event, revision });
-        let output = Write::Propose(propose).send_with_retry(id_kind, client, id, &options).await;
+        let write = Write::Propose { event: name, revision };
+ let output = write.send_with_retry(client, id, &request_id).await;
         if let Some(Output::Moved(instance_state) | Output::Rejected(Some(instance_state))) =
             &output
         {
@@ -216,8 +216,7 @@ impl Worker {
     async fn read_history(&mut self, client: &Client, id: &str) {
         self.process.call(id, Call::Read);
         let page = client
-            .raw()
-            .history("lifecycle", id, &quorate_client::HistoryQuery::default().with_limit(1_000))
+.history("lifecycle", id).page_size(1_000).page(None)
             .await;
         let last = page.ok().filter(|page| page.next.is_none()).and_then(|page| {
             page.records.iter().rev().find_map(|record| match &record.kind {
@@ -243,7 +242,7 @@ impl Worker {
         for (process, id) in self.listed.iter().zip(&ids) {
             process.call(id, Call::Read);
         }
-        let page = client.raw().list("lifecycle", &ListQuery::default().with_limit(1_000)).await;
+        let page = client.list("lifecycle").page_size(1_000).page(None).await;
         for (process, id) in self.listed.iter().zip(&ids) {
             let output = page.as_ref().ok().and_then(|page| {
                 let found = page.instances.iter().find(|instance| instance.id == *id);

@@ -11,9 +11,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use quorate_api::history::HistoryKind;
-use quorate_api::outcome::{self, Outcome};
+use quorate_api::outcome::{Created, Rejection};
 use quorate_api::problem::{ProblemCode, WasApplied};
-use quorate_client::{Client, ClientError};
+use quorate_client::{Accepted, Client, ClientError, Proposed};
 use quorate_sim::check::linearizable::history::{
     Call, Event, History, InstanceState, Kind, Object, Operation, Output, Phase,
 };
@@ -124,7 +124,7 @@ impl Process {
     /// Reads an instance through this client, and records the read.
     pub(crate) async fn read(&self, client: &Client, id: &str) -> Option<Output> {
         self.call(id, Call::Read);
-        let output = match client.raw().instance("lifecycle", id).await {
+        let output = match client.get("lifecycle", id).await {
             Ok(instance) => {
                 Output::InstanceState(Some(instance_state(&instance.state, instance.revision)))
             }
@@ -266,9 +266,7 @@ pub(crate) async fn changes_so_far(client: &Client, id: &str) -> Option<(Vec<Cha
     let (mut changes, mut rejected) = (Vec::new(), 0);
     let mut from = Some(1);
     while from.is_some() {
-        let mut query = quorate_client::HistoryQuery::default().with_limit(500);
-        query.from = from;
-        let page = match client.raw().history("lifecycle", id, &query).await {
+        let page = match client.history("lifecycle", id).page_size(500).page(from).await {
             Err(ClientError::Refused { problem, .. })
                 if problem.code == ProblemCode::InstanceNotFound =>
             {
@@ -301,46 +299,40 @@ pub(crate) async fn changes_so_far(client: &Client, id: &str) -> Option<(Vec<Cha
 
 /// Converts the result of a request to create an instance into an `Output` for the linearizability
 /// check. Returns `None` if the request's effect is unknown.
-pub(crate) fn creation_output(result: &Result<Outcome, ClientError>) -> Option<Output> {
+pub(crate) fn creation_output(result: &Result<Created, ClientError>) -> Option<Output> {
     match result {
-        Ok(Outcome::Created(created)) => {
-            Some(Output::Moved(instance_state(&created.state, created.revision)))
-        }
-        Ok(Outcome::Rejected(rejection)) => Some(rejected(rejection)),
-        Ok(other) => panic!("not the outcome of a creation: {other:?}"),
-        Err(error) => refused(error),
+        Ok(created) => Some(Output::Moved(instance_state(&created.state, created.revision))),
+        Err(error) => failed(error),
     }
 }
 
 /// Converts the result of a proposal for the linearizability check; `None` if its effect is
 /// unknown.
 pub(crate) fn proposal_output(
-    result: &Result<outcome::ProposalResponse, ClientError>,
+    result: &Result<Proposed, ClientError>,
 ) -> Option<Output> {
     match result {
-        Ok(result) => match &result.outcome {
-            Outcome::Committed(moved) => {
-                Some(Output::Moved(instance_state(&moved.to, moved.revision)))
-            }
-            Outcome::Rejected(rejection) => Some(rejected(rejection)),
-            other @ (Outcome::Created(_) | Outcome::Ignored(_)) => {
-                panic!("unexpected for `lifecycle`: {other:?}")
-            }
-        },
-        Err(error) => refused(error),
+        Ok(Proposed { outcome: Accepted::Committed(moved), .. }) => {
+            Some(Output::Moved(instance_state(&moved.to, moved.revision)))
+        }
+        Ok(other) => panic!("unexpected for `lifecycle`: {other:?}"),
+        Err(error) => failed(error),
     }
 }
 
-fn rejected(rejection: &outcome::Rejection) -> Output {
+fn rejected(rejection: &Rejection) -> Output {
     let state = rejection.state.as_deref();
     Output::Rejected(
         state.zip(rejection.revision).map(|(state, revision)| instance_state(state, revision)),
     )
 }
 
-/// Converts a client error for the linearizability check: `Refused` if the call was not accepted,
-/// `None` if it may take effect or has done so.
-fn refused(error: &ClientError) -> Option<Output> {
+/// Converts a client error for the linearizability check: the rejection if it is one, `Refused` if
+/// the call was not accepted, and `None` if it may take effect or has done so.
+fn failed(error: &ClientError) -> Option<Output> {
+    if let Some(rejection) = error.rejection() {
+        return Some(rejected(rejection));
+    }
     match error.applied() {
         WasApplied::No => Some(Output::Refused),
         WasApplied::Unknown | WasApplied::Yes => None,

@@ -8,10 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate_api::instance::CreateInstance;
-use quorate_api::outcome::Outcome;
-use quorate_api::proposal::Propose;
-use quorate_client::{Client, ClientConfig, Endpoint, RequestId, RetryPolicy, WriteOptions};
+use quorate_client::{Accepted, Client, ClientConfig, Endpoint, RetryPolicy};
 use quorate_e2e::{Cluster, TIMEOUT};
 use quorate_sim::check::linearizable::history::{Call, Event};
 use tokio::task::JoinHandle;
@@ -197,12 +194,11 @@ impl Writer {
 
     async fn create(&self, id: &str) {
         self.process.call(id, Call::Create);
-        let create = CreateInstance { id: Some(id.to_owned()), ..CreateInstance::default() };
-        let options = with_key(format!("create-{id}"));
+        let key = format!("create-{id}");
         let start = Instant::now();
         loop {
-            let response = self.client.raw().create("lifecycle", &create, &options).await;
-            if response.is_ok() {
+            let response = self.client.create("lifecycle", ()).id(id).key(&key).await;
+            if response.as_ref().err().is_none_or(|error| error.rejection().is_some()) {
                 self.process.complete(creation_output(&response));
                 return self.record_latency(start);
             }
@@ -214,19 +210,16 @@ impl Writer {
     /// event is applied once even if a node is killed.
     async fn propose(&self, id: &str, key: &str, (name, event): (&str, Event)) {
         self.process.call(id, Call::Propose { event, revision: None });
-        let propose = Propose { event: Some(name.to_owned()), ..Propose::default() };
-        let options = with_key(key.to_owned());
         let start = Instant::now();
         loop {
-            let response = self.client.raw().propose("lifecycle", id, &propose, &options).await;
+            let response = self.client.propose("lifecycle", id, name).key(key).await;
             match &response {
-                Ok(reply) => {
-                    let legal = matches!(reply.outcome, Outcome::Committed(_));
-                    assert!(legal, "{id}: {name} should be allowed at {key}: {response:?}");
+                Ok(reply) if matches!(reply.outcome, Accepted::Committed(_)) => {
                     self.process.complete(proposal_output(&response));
                     return self.record_latency(start);
                 }
-                Err(_) => self.failed().await,
+                Err(error) if error.rejection().is_none() => self.failed().await,
+                Ok(_) | Err(_) => panic!("{id}: {name} should be allowed at {key}: {response:?}"),
             }
         }
     }
@@ -246,10 +239,6 @@ impl Writer {
 /// loop.
 pub(crate) async fn pause() {
     tokio::time::sleep(Duration::from_millis(20)).await;
-}
-
-pub(crate) fn with_key(key: String) -> WriteOptions {
-    WriteOptions::default().with_request_id(RequestId::Key(key))
 }
 
 /// Creates a client. `endpoints` is a comma-separated list of server addresses.

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_api::bulk::{Bulk, BulkCounts, BulkOutcome, BulkRejection, MAX_BULK_STEP};
+use quorate_api::bulk::{Bulk, BulkCounts, BulkRejection, MAX_BULK_STEP};
 use quorate_api::status_codes::Exit;
-use quorate_client::WriteOptions;
 use serde::Serialize;
 
 use crate::context::Context;
@@ -112,14 +111,12 @@ pub(crate) async fn run(context: &mut Context, command: BulkCommand) -> Result<E
     let older_than = older_than.map(|age| format!("{}ms", age.as_millis()));
     let limit = Some(args.step_size);
     let bulk = Bulk { state, condition, older_than, all, dry_run, limit, ..action };
-    let mut options = WriteOptions::default();
-    options.actor = args.actor;
 
     let mut summary = Summary { dry_run, cursor, ..Summary::default() };
     let mut signals = Signals::new()?;
     // A step that is abandoned may still be applied, but resuming will not repeat its changes.
     let result = tokio::select! {
-        result = run_steps(context, &machine, bulk, &options, &mut summary) => result,
+        result = run_steps(context, &machine, bulk, args.actor.as_deref(), &mut summary) => result,
         () = signals.stop_or_hang_up() => Err(CliError::new(Exit::Error, "interrupted")),
     };
     if result.is_ok() || summary.counts.scanned > 0 {
@@ -145,7 +142,7 @@ async fn run_steps(
     context: &Context,
     machine: &str,
     mut bulk: Bulk,
-    options: &WriteOptions,
+    actor: Option<&str>,
     summary: &mut Summary,
 ) -> Result<(), CliError> {
     let (step_size, mut total) = (bulk.limit, None);
@@ -153,13 +150,11 @@ async fn run_steps(
         // The first step only fetches a cursor, so that there is one before anything changes.
         bulk.limit = if summary.cursor.is_some() { step_size } else { Some(0) };
         bulk.cursor.clone_from(&summary.cursor);
-        let step = match context.client.raw().bulk(machine, &bulk, options).await? {
-            BulkOutcome::Processed(step) => step,
-            BulkOutcome::Rejected(rejection) => {
-                let message = format!("{}: {}", rejection.code.as_str(), rejection.detail);
-                return Err(CliError::new(rejection.code.status_codes().exit, message));
-            }
-        };
+        let mut operation = context.client.bulk(machine, bulk.clone());
+        if let Some(actor) = actor {
+            operation = operation.actor(actor);
+        }
+        let step = operation.step().await?;
         summary.counts += step.counts;
         summary.rejections.extend(step.rejections);
         summary.rejections.truncate(MAX_SHOWN_REJECTIONS);

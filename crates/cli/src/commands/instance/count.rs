@@ -18,7 +18,7 @@ pub(crate) struct CountArgs {
 pub(crate) async fn run(context: &mut Context, args: CountArgs) -> Result<Exit, CliError> {
     let machine = &args.machine;
     let count = match &args.condition {
-        Some(condition) => context.client.count_where(machine, condition).await,
+        Some(condition) => context.client.count(machine).filter(condition).await,
         None => context.client.count(machine).await,
     };
     let count = count.map_err(|error| CliError::from_read(error, machine))?;

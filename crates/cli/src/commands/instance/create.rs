@@ -1,11 +1,10 @@
 //! `quorate create`: creates an instance.
 
-use quorate_api::instance::CreateInstance;
 use quorate_api::outcome::{Outcome, RejectionCode};
 use quorate_api::status_codes::Exit;
 
 use crate::commands::instance::write::{
-    NEW_KEY_HINT, WriteArgs, print_rejection, report_rejection,
+    NEW_KEY_HINT, WriteArgs, decision, print_rejection, report_rejection, with_args,
 };
 use crate::context::Context;
 use crate::error::CliError;
@@ -29,13 +28,15 @@ pub(crate) struct CreateArgs {
 pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit, CliError> {
     let CreateArgs { target, initial, write } = args;
     let (machine, id) = target::split(&target)?;
-    let (key, options) = write.options();
+    let key = write.choose_key();
     let initial = initial.map(|text| json_object("--context", &text)).transpose()?;
-    let body = CreateInstance { id, context: initial, ..CreateInstance::default() };
-    let creation = match context.client.raw().create(&machine, &body, &options).await {
-        Ok(creation) => creation,
-        Err(error) => {
-            let failure = CliError::from_write(error);
+    let mut request = context.client.create(&machine, initial);
+    if let Some(id) = id {
+        request = request.id(id);
+    }
+    let creation = match decision(with_args!(request, write, &key).await) {
+        Ok(creation) => creation.map_or_else(Outcome::Rejected, Outcome::Created),
+        Err(failure) => {
             if failure.exit != Exit::Unknown {
                 return Err(failure);
             }

@@ -1,10 +1,10 @@
 //! `quorate delete`: deletes an instance or a machine.
 
 use quorate_api::status_codes::Exit;
-use quorate_api::take::Deletion;
-use quorate_client::WriteOptions;
+use quorate_api::take::{DeletedMachine, Deletion};
+use quorate_client::request::Delete;
 
-use crate::commands::instance::write::{WriteArgs, print_rejection, report_rejection, with_key};
+use crate::commands::instance::write::{WriteArgs, decision, print_rejection, report_rejection, with_args, with_key};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::entry;
@@ -28,7 +28,7 @@ pub(crate) struct DeleteArgs {
 pub(crate) async fn run(context: &mut Context, args: DeleteArgs) -> Result<Exit, CliError> {
     let DeleteArgs { target, force, reason, write } = args;
     let (machine, id) = target::split(&target)?;
-    let (key, options) = write.options();
+    let key = write.choose_key();
     let Some(id) = id else {
         if force {
             let hint = format!(
@@ -39,15 +39,17 @@ pub(crate) async fn run(context: &mut Context, args: DeleteArgs) -> Result<Exit,
             ))
             .hint(hint));
         }
-        return delete_machine(context, &machine, &options)
+        let request = with_args!(context.client.delete_machine(&machine), write, &key);
+        return delete_machine(context, &machine, request)
             .await
             .map_err(|failure| with_key(failure, &key));
     };
-    let result = match &reason {
-        Some(reason) => context.client.raw().force_delete(&machine, &id, reason, &options).await,
-        None => context.client.raw().delete(&machine, &id, &options).await,
-    };
-    let deletion = result.map_err(|error| with_key(CliError::from_write(error), &key))?;
+    let mut request = with_args!(context.client.delete(&machine, &id), write, &key);
+    if let Some(reason) = reason {
+        request = request.force(reason);
+    }
+    let deletion = decision(request.await).map_err(|failure| with_key(failure, &key))?;
+    let deletion = deletion.map_or_else(Deletion::Rejected, Deletion::Deleted);
     if !context.output.is_table() {
         context.output.value(&deletion).map_err(CliError::after_applied)?;
     }
@@ -74,14 +76,9 @@ pub(crate) async fn run(context: &mut Context, args: DeleteArgs) -> Result<Exit,
 async fn delete_machine(
     context: &mut Context,
     machine: &str,
-    options: &WriteOptions,
+    request: Delete<DeletedMachine>,
 ) -> Result<Exit, CliError> {
-    let deletion = context
-        .client
-        .raw()
-        .delete_machine(machine, options)
-        .await
-        .map_err(CliError::from_write)?;
+    let deletion = decision(request.await)?.map_or_else(Deletion::Rejected, Deletion::Deleted);
     if !context.output.is_table() {
         context.output.value(&deletion).map_err(CliError::after_applied)?;
     }

@@ -20,8 +20,7 @@ pub(crate) async fn run(context: &mut Context, args: GetArgs) -> Result<Exit, Cl
     let Target { machine, id } = Target::parse(&target)?;
     let instance = context
         .client
-        .raw()
-        .instance(&machine, &id)
+        .get(&machine, &id)
         .await
         .map_err(|error| CliError::from_read(error, &machine))?;
     if !context.output.is_table() {

@@ -4,7 +4,6 @@ use std::cell::Cell;
 
 use quorate_api::history::{HistoryKind, HistoryRecord};
 use quorate_api::status_codes::Exit;
-use quorate_client::HistoryQuery;
 
 use crate::commands::auth::key;
 use crate::context::Context;
@@ -36,12 +35,7 @@ pub(crate) async fn run(context: &mut Context, args: HistoryArgs) -> Result<Exit
     let head = ["REVISION", "OUTCOME", "EVENT", "FROM", "TO", "TIME", "ENTRY", last];
     let invalid = Cell::new(0);
     let request = async |context: &Context, page_len, from| {
-        let mut query = HistoryQuery::default().with_limit(page_len);
-        query.from = from;
-        let page = context
-            .client
-            .raw()
-            .history(&machine, &id, &query)
+        let page = context.client.history(&machine, &id).page_size(page_len).page(from)
             .await
             .map_err(|error| CliError::from_read(error, &machine))?;
         if verify {

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use quorate_api::instance::InstanceSummary;
 use quorate_api::status_codes::Exit;
-use quorate_client::ListQuery;
 
 use crate::context::Context;
 use crate::error::CliError;
@@ -36,19 +35,21 @@ pub(crate) struct ListArgs {
 pub(crate) async fn run(context: &mut Context, args: ListArgs) -> Result<Exit, CliError> {
     let ListArgs { machine, state, older_than, condition, with_context, limit } = args;
     let machine = &machine;
-    let mut query = ListQuery::default().with_context(with_context);
-    (query.state, query.older_than, query.condition) = (state, older_than, condition);
     let mut head = vec!["ID", "STATE", "REVISION", "VERSION", "SINCE"];
     head.extend(with_context.then_some("CONTEXT"));
     let request = async |context: &Context, page_len, cursor| {
-        let mut page = query.clone().with_limit(page_len);
-        page.cursor = cursor;
-        context
-            .client
-            .raw()
-            .list(machine, &page)
-            .await
-            .map_err(|error| CliError::from_read(error, machine))
+        let mut list = context.client.list(machine).page_size(page_len);
+        if let Some(state) = &state {
+            list = list.state(state);
+        }
+        if let Some(age) = older_than {
+            list = list.older_than(age);
+        }
+        if let Some(condition) = &condition {
+            list = list.filter(condition);
+        }
+        let page = list.summaries(with_context).page(cursor).await;
+        page.map_err(|error| CliError::from_read(error, machine))
     };
     if pages::show(context, limit, None, &head, list_row, request).await?.is_some() {
         note("more instances are available; raise --limit to see them");

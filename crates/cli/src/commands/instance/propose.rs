@@ -7,14 +7,14 @@ use std::time::Duration;
 use quorate_api::outcome::{
     ExplainStep, Outcome, ProposalResponse, Rejection, RejectionCode, StepKind,
 };
-use quorate_api::proposal::{Expect, Propose};
 use quorate_api::status_codes::Exit;
 use quorate_api::token::{Etag, Lease};
-use quorate_client::random_id;
+use quorate_client::request::Propose;
+use quorate_client::{Client, ClientError, random_id};
 
 use crate::commands::auth::key;
 use crate::commands::instance::write::{
-    NEW_KEY_HINT, WriteArgs, outcome_name, print_rejection, report_rejection,
+    NEW_KEY_HINT, WriteArgs, outcome_name, print_rejection, report_rejection, with_args,
 };
 use crate::context::{Context, Vocabulary};
 use crate::error::CliError;
@@ -84,24 +84,22 @@ pub(crate) struct ProposeArgs {
 
 pub(crate) async fn run(context: &mut Context, args: ProposeArgs) -> Result<Exit, CliError> {
     let target = Target::parse(&args.target)?;
-    let propose = body(&args)?;
-    let (key, mut options) = args.write.options();
-    let traceparent =
-        args.trace.clone().map(|given| if given.is_empty() { new_trace() } else { given });
-    (options.explain, options.traceparent) = (args.explain, traceparent);
-    let Target { machine, id } = &target;
-    // A retry must sign the same expiry, so the hint includes `--until`.
-    let (sent, key) = match &args.sign {
-        None => (context.client.raw().propose(machine, id, &propose, &options).await, key),
-        Some(file) => {
-            let until_ms = args.until.unwrap_or_else(key::default_until_ms);
-            let signed = key::read(file)?.sign(machine, id, &propose, &key, until_ms);
-            let sent = context.client.raw().propose_signed(&signed, &options).await;
-            (sent, format!("{key} --until {until_ms}"))
+    let mut key = args.write.choose_key();
+    let mut request = with_args!(request(&context.client, &target, &args)?, args.write, &key);
+    if let Some(given) = args.trace.clone() {
+        request = request.traceparent(if given.is_empty() { new_trace() } else { given });
+    }
+    if let Some(file) = &args.sign {
+        let until_ms = args.until.unwrap_or_else(key::default_until_ms);
+        request = request.sign(&key::read(file)?, until_ms);
+        // A retry must sign the same expiry, so the hint includes `--until`.
+        key = format!("{key} --until {until_ms}");
+    }
+    let response = match request.await {
+        Ok(proposed) => ProposalResponse { outcome: proposed.outcome.into(), explain: proposed.explain },
+        Err(ClientError::Rejected { rejection, explain, .. }) => {
+            ProposalResponse { outcome: Outcome::Rejected(*rejection), explain }
         }
-    };
-    let response = match sent {
-        Ok(response) => response,
         Err(error) => {
             let failure = CliError::from_write(error);
             return Err(if failure.exit == Exit::Unknown {
@@ -124,7 +122,7 @@ pub(crate) async fn run(context: &mut Context, args: ProposeArgs) -> Result<Exit
                     .to_owned(),
             )
         } else {
-            rejection_hint(context, &target, &propose, rejection).await
+            rejection_hint(context, &target, &args, rejection).await
         };
         report_rejection(rejection, hint);
     }
@@ -143,24 +141,37 @@ fn retry_hint(target: &Target, key: &str) -> String {
     format!("check with `quorate get {machine}/{id}`, or {}", WriteArgs::retry_hint(key))
 }
 
-fn body(args: &ProposeArgs) -> Result<Propose, CliError> {
-    let expect = Expect {
-        revision: args.expect_revision,
-        state: args.expect_state.clone(),
-        lease: args.lease,
-        etag: args.expect_etag,
+fn request(client: &Client, target: &Target, args: &ProposeArgs) -> Result<Propose<String>, CliError> {
+    let data = args.data.as_deref().map(|text| json_object("--data", text)).transpose()?;
+    let context = args.context.as_deref().map(|text| json_object("--context", text)).transpose()?;
+    let machine = target.machine.clone();
+    let mut request = match &args.to {
+        Some(state) => client.propose_to(machine, &target.id, state),
+        None => client.propose(machine, &target.id, args.event.clone().unwrap_or_default()),
     };
-    let expects = expect != Expect::default();
-    Ok(Propose {
-        event: args.event.clone(),
-        to: args.to.clone(),
-        force: args.reason.clone(),
-        data: args.data.as_deref().map(|text| json_object("--data", text)).transpose()?,
-        expect: expects.then_some(expect),
-        create: args.create,
-        context: args.context.as_deref().map(|text| json_object("--context", text)).transpose()?,
-        original_time_ms: None,
-    })
+    request = request.data(data);
+    if args.create {
+        request = request.or_create(context);
+    }
+    if let Some(reason) = &args.reason {
+        request = request.force(reason);
+    }
+    if let Some(revision) = args.expect_revision {
+        request = request.revision(revision);
+    }
+    if let Some(state) = &args.expect_state {
+        request = request.state(state);
+    }
+    if let Some(etag) = args.expect_etag {
+        request = request.etag(etag);
+    }
+    if let Some(lease) = args.lease {
+        request = request.lease(lease);
+    }
+    if args.explain {
+        request = request.explain();
+    }
+    Ok(request)
 }
 
 fn print_outcome(context: &mut Context, response: &ProposalResponse) -> Result<(), CliError> {
@@ -225,7 +236,7 @@ fn milliseconds(us: u64) -> String {
 async fn rejection_hint(
     context: &Context,
     target: &Target,
-    propose: &Propose,
+    args: &ProposeArgs,
     rejection: &Rejection,
 ) -> Option<String> {
     let Target { machine, id } = target;
@@ -235,7 +246,7 @@ async fn rejection_hint(
     } else if code == RejectionCode::InstanceNotFound {
         Some(format!("create it with `quorate create {machine}/{id}`"))
     } else if code == RejectionCode::UnknownEvent || code == RejectionCode::NoTransition {
-        known_names(context, machine, propose, rejection).await.or_else(|| allowed(rejection))
+        known_names(context, machine, args, rejection).await.or_else(|| allowed(rejection))
     } else if code == RejectionCode::Conflict {
         Some(format!("run `quorate get {machine}/{id}` to see the current state"))
     } else if code == RejectionCode::IdempotencyConflict {
@@ -250,15 +261,15 @@ async fn rejection_hint(
 async fn known_names(
     context: &Context,
     machine: &str,
-    propose: &Propose,
+    args: &ProposeArgs,
     rejection: &Rejection,
 ) -> Option<String> {
     let definition =
         tokio::time::timeout(HINT_TIMEOUT, context.definition(machine, rejection.version));
     let Vocabulary { states, events } = Vocabulary::of(&definition.await.ok()?.ok()?);
-    let (kind, name, known) = match &propose.event {
+    let (kind, name, known) = match &args.event {
         Some(event) => ("events", event, events),
-        None => ("states", propose.to.as_ref()?, states),
+        None => ("states", args.to.as_ref()?, states),
     };
     let listed = &known[..known.len().min(MAX_LISTED_NAMES)];
     (!listed.is_empty() && !known.contains(name))

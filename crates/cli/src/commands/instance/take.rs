@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use quorate_api::outcome::Rejection;
 use quorate_api::status_codes::Exit;
-use quorate_api::take::{Take, TakeOutcome, Taken};
+use quorate_client::Job;
 use quorate_machine::MAX_TAKE;
+use serde::Serialize;
 
-use crate::commands::instance::write::{WriteArgs, report_rejection, with_key};
+use crate::commands::instance::write::{WriteArgs, decision, report_rejection, with_args, with_key};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::options::{duration, json_object};
@@ -37,26 +39,41 @@ pub(crate) struct TakeArgs {
     write: WriteArgs,
 }
 
+/// The result, as it is printed in JSON.
+#[derive(Serialize)]
+#[serde(tag = "outcome", rename_all = "snake_case")]
+enum TakeOutcome {
+    Taken { instances: Vec<Job> },
+    None,
+    Rejected(Rejection),
+}
+
 pub(crate) async fn run(context: &mut Context, args: TakeArgs) -> Result<Exit, CliError> {
     let TakeArgs { machine, state, event, condition, data, max, wait, write } = args;
     let data = data.as_deref().map(|text| json_object("--data", text)).transpose()?;
-    let (key, options) = write.options();
-    let take = Take { state, event, condition, data, max };
-    let outcome = context
-        .client
-        .raw()
-        .take(&machine, &take, wait.unwrap_or_default(), &options)
-        .await
-        .map_err(|error| with_key(CliError::from_write(error), &key))?;
+    let key = write.choose_key();
+    let mut request = context.client.take(&machine, &state, (event, serde_json::Value::from(data)));
+    if let Some(condition) = condition {
+        request = request.filter(condition);
+    }
+    if let Some(max) = max {
+        request = request.max(max);
+    }
+    let request = with_args!(request.wait(wait.unwrap_or_default()), write, &key);
+    let outcome = match decision(request.await).map_err(|failure| with_key(failure, &key))? {
+        Ok(instances) if instances.is_empty() => TakeOutcome::None,
+        Ok(instances) => TakeOutcome::Taken { instances },
+        Err(rejection) => TakeOutcome::Rejected(rejection),
+    };
     if !context.output.is_table() {
         context.output.value(&outcome).map_err(CliError::after_applied)?;
     }
     match &outcome {
         TakeOutcome::Taken { instances } if context.output.is_table() => {
-            let row = |taken: &Taken| {
+            let row = |taken: &Job| {
                 vec![
                     format!("{machine}/{}", taken.id),
-                    taken.committed.to.clone(),
+                    taken.transition.to.clone(),
                     taken.lease.to_string(),
                     serde_json::Value::Object(taken.context.clone()).to_string(),
                 ]
@@ -66,10 +83,14 @@ pub(crate) async fn run(context: &mut Context, args: TakeArgs) -> Result<Exit, C
             shown.map_err(CliError::after_applied)?;
         }
         TakeOutcome::Taken { .. } => {}
-        TakeOutcome::None { .. } => {
-            note(&format!("no instance in state {} accepts this event", take.state))
+        TakeOutcome::None => {
+            note(&format!("no instance in state {state} accepts this event"));
+            return Ok(Exit::Empty);
         }
-        TakeOutcome::Rejected(rejection) => report_rejection(rejection, None),
+        TakeOutcome::Rejected(rejection) => {
+            report_rejection(rejection, None);
+            return Ok(rejection.code.status_codes().exit);
+        }
     }
-    Ok(outcome.status_codes().exit)
+    Ok(Exit::Ok)
 }

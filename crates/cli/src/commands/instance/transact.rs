@@ -6,8 +6,9 @@ use quorate_api::batch::Mutation;
 use quorate_api::outcome::Outcome;
 use quorate_api::status_codes::Exit;
 use quorate_api::transaction::{Transaction, TransactionOutcome};
+use quorate_client::ClientError;
 
-use crate::commands::instance::write::{WriteArgs, outcome_name, report_rejection, with_key};
+use crate::commands::instance::write::{WriteArgs, outcome_name, report_rejection, with_args, with_key};
 use crate::context::Context;
 use crate::error::CliError;
 
@@ -32,13 +33,15 @@ pub(crate) async fn run(context: &mut Context, args: TransactArgs) -> Result<Exi
         CliError::usage(format!("{} is not a valid transaction: {error}", file.display()))
             .hint(r#"for example: {"steps":[{"machine":"job","id":"1","event":"start"}]}"#)
     })?;
-    let (key, options) = write.options();
-    let outcome = context
-        .client
-        .raw()
-        .transact(&transaction, &options)
-        .await
-        .map_err(|error| with_key(CliError::from_write(error), &key))?;
+    let key = write.choose_key();
+    let request = context.client.transact(transaction.steps.clone());
+    let outcome = match with_args!(request, write, &key).await {
+        Ok(steps) => TransactionOutcome::Committed { steps: steps.into_iter().map(Outcome::from).collect() },
+        Err(ClientError::Rejected { rejection, step, .. }) => {
+            TransactionOutcome::Rejected { step, rejection: *rejection }
+        }
+        Err(error) => return Err(with_key(CliError::from_write(error), &key)),
+    };
     if !context.output.is_table() {
         context.output.value(&outcome).map_err(CliError::after_applied)?;
     }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use quorate_api::feed::Start;
 use quorate_api::status_codes::Exit;
 use quorate_api::wait::WaitOutcome;
-use quorate_client::WaitQuery;
 
 use crate::context::Context;
 use crate::error::CliError;
@@ -31,10 +30,14 @@ pub(crate) struct WaitArgs {
 pub(crate) async fn run(context: &mut Context, args: WaitArgs) -> Result<Exit, CliError> {
     let WaitArgs { target, states, max_wait, from } = args;
     let Target { machine, id } = Target::parse(&target)?;
-    let mut query = WaitQuery::default();
-    (query.states, query.max_wait, query.from) = (states, max_wait, from);
-    let outcome = context.client.raw().wait(&machine, &id, &query).await;
-    let outcome = outcome.map_err(|error| CliError::from_read(error, &machine))?;
+    let mut request = context.client.wait(&machine, &id).max_wait(max_wait.unwrap_or(Duration::MAX));
+    for state in states {
+        request = request.state(state);
+    }
+    if let Some(from) = from {
+        request = request.from(from);
+    }
+    let outcome = request.await.map_err(|error| CliError::from_read(error, &machine))?;
     if !context.output.is_table() {
         context.output.value(&outcome)?;
     } else if let WaitOutcome::Reached(arrival) | WaitOutcome::Ended(arrival) = &outcome {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_api::header::{IdempotencyKeyError, check_key};
 use quorate_api::outcome::Rejection;
 use quorate_api::status_codes::Exit;
-use quorate_client::{RequestId, WriteOptions, random_id};
+use quorate_client::{ClientError, random_id};
 
 use crate::context::Context;
 use crate::error::CliError;
@@ -20,10 +20,10 @@ pub(crate) struct WriteArgs {
     key: Option<String>,
     /// Time since the first attempt with this key, e.g. 5m
     #[arg(long, value_name = "DURATION", requires = "key", value_parser = duration)]
-    age: Option<Duration>,
+    pub(super) age: Option<Duration>,
     /// The user you are acting for, recorded in the history
     #[arg(long, value_name = "NAME")]
-    actor: Option<String>,
+    pub(super) actor: Option<String>,
 }
 
 fn key(text: &str) -> Result<String, IdempotencyKeyError> {
@@ -31,19 +31,36 @@ fn key(text: &str) -> Result<String, IdempotencyKeyError> {
 }
 
 impl WriteArgs {
-    /// Returns the idempotency key, which is random without `--key`, and the write options.
-    pub(crate) fn options(&self) -> (String, WriteOptions) {
-        let key = self.key.clone().unwrap_or_else(|| format!("{:032x}", random_id()));
-        let mut options = WriteOptions::default()
-            .with_request_id(RequestId::Key(key.clone()))
-            .with_age(self.age.unwrap_or_default());
-        options.actor.clone_from(&self.actor);
-        (key, options)
+    /// Returns the key of `--key`, or else a new random one.
+    pub(crate) fn choose_key(&self) -> String {
+        self.key.clone().unwrap_or_else(|| format!("{:032x}", random_id()))
     }
 
     /// How to retry safely after an unknown outcome.
     pub(crate) fn retry_hint(key: &str) -> String {
         format!("retry with --key {key}, adding --age if more than 30 s have passed")
+    }
+}
+
+/// Sets the key and the other [`WriteArgs`] on a request. It is a macro because the client's
+/// builders have the same setters, but share no trait.
+macro_rules! with_args {
+    ($request:expr, $args:expr, $key:expr) => {{
+        let request = $request.key($key).age($args.age.unwrap_or_default());
+        match &$args.actor {
+            Some(actor) => request.actor(actor),
+            None => request,
+        }
+    }};
+}
+pub(super) use with_args;
+
+/// Separates a rejection from the other errors of a write, because it is printed as a result.
+pub(crate) fn decision<T>(result: Result<T, ClientError>) -> Result<Result<T, Rejection>, CliError> {
+    match result {
+        Ok(accepted) => Ok(Ok(accepted)),
+        Err(ClientError::Rejected { rejection, .. }) => Ok(Err(*rejection)),
+        Err(error) => Err(CliError::from_write(error)),
     }
 }
 

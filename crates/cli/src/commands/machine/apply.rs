@@ -4,8 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use quorate_api::status_codes::Exit;
-use quorate_client::DefinitionFormat;
-use quorate_machine::{Definition, Format};
+use quorate_machine::Definition;
 
 use super::{lost_fields, short};
 use crate::commands::machine::file::DefinitionFile;
@@ -33,14 +32,9 @@ pub(crate) async fn run(context: &mut Context, args: ApplyArgs) -> Result<Exit, 
     };
     let mut all = Vec::new();
     for (source, definition) in sources.into_iter().zip(definitions) {
-        let format = match source.format {
-            Format::Toml => DefinitionFormat::Toml,
-            Format::Json => DefinitionFormat::Json,
-        };
         let applied = context
             .client
-            .raw()
-            .apply(definition.name(), format, source.text)
+            .apply(definition.name(), &source.text)
             .await
             .map_err(|error| CliError::from_write(error).context(source.path.display()))?;
         if applied.created && applied.version > 1 {

@@ -60,11 +60,7 @@ pub(super) async fn print_diagram(
     version: Option<u64>,
     format: quorate_client::DiagramFormat,
 ) -> Result<Exit, CliError> {
-    let result = match version {
-        Some(version) => context.client.diagram_of_version(name, version, format).await,
-        None => context.client.diagram(name, format).await,
-    };
-    match result {
+    match context.client.diagram(name, version, format).await {
         Ok(print_diagram) => context.output.line(print_diagram.trim_end())?,
         Err(error) => return Err(CliError::from_read(error, name)),
     }

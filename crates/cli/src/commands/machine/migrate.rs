@@ -47,11 +47,8 @@ pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit
     // Only the version of the plan has been checked, so a newer one must stop the migration.
     let mut is_pinned = true;
     loop {
-        let result = match (is_pinned, cursor.as_deref()) {
-            (true, cursor) => context.client.migrate_to(machine, plan.version, cursor).await,
-            (false, Some(cursor)) => context.client.continue_migration(machine, cursor).await,
-            (false, None) => context.client.migrate(machine).await,
-        };
+        let version = is_pinned.then_some(plan.version);
+        let result = context.client.migrate(machine, version, cursor.as_deref()).await;
         let batch = match result {
             Ok(batch) => batch,
             Err(error) if is_pinned && cannot_pin(&error) => {

@@ -14,7 +14,7 @@ pub(crate) mod statistics;
 
 use quorate_api::definition::MachineSummary;
 use quorate_api::status_codes::Exit;
-use quorate_client::{DiagramFormat, PageQuery};
+use quorate_client::DiagramFormat;
 
 use crate::commands::machine::diagram::print_diagram;
 use crate::context::Context;
@@ -50,9 +50,7 @@ pub(crate) async fn run(context: &mut Context, command: MachineCommand) -> Resul
 async fn list(context: &mut Context, limit: Option<u64>) -> Result<Exit, CliError> {
     let head = ["MACHINE", "VERSION", "INSTANCES", "HASH", "DESCRIPTION"];
     let request = async |context: &Context, page_len, cursor| {
-        let mut page = PageQuery::default().with_limit(page_len);
-        page.cursor = cursor;
-        Ok(context.client.raw().machines(&page).await?)
+        Ok(context.client.machines().page_size(page_len).page(cursor).await?)
     };
     if pages::show(context, limit, None, &head, machine_row, request).await?.is_some() {
         note("more machines are available; raise --limit to see them");

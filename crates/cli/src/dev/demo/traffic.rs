@@ -3,10 +3,11 @@
 use std::time::{Duration, SystemTime};
 
 use fastrand::Rng;
-use quorate_api::batch::{LineResult, Mutation};
-use quorate_client::{Accepted, Client, ClientError, ListQuery};
+use quorate_api::batch::Mutation;
+use quorate_client::{Client, ClientError};
 
 use super::model::{Model, Wait};
+use crate::context::propose_each;
 
 /// The time step of the live traffic.
 pub(super) const TICK_MS: u32 = 250;
@@ -62,8 +63,8 @@ impl Traffic {
     pub(super) async fn refresh(&mut self, client: &Client) -> Result<(), ClientError> {
         self.waiting.clear();
         for wait in self.model.waits {
-            let query = ListQuery::default().with_state(wait.0).with_limit(MAX_INSTANCES_PER_STATE);
-            let rows = client.raw().list(self.model.machine, &query).await?.instances.into_iter();
+            let list = client.list(self.model.machine).state(wait.0).summaries(false);
+            let rows = list.page_size(MAX_INSTANCES_PER_STATE).page(None).await?.instances.into_iter();
             let current = rows.filter(|row| row.version >= self.model.versions.len() as u64);
             self.waiting.extend(current.map(|row| Waiting { id: row.id, wait, since_ms: None }));
         }
@@ -109,10 +110,9 @@ impl Traffic {
         if lines.is_empty() {
             return Ok(());
         }
-        let results = client.raw().propose_all(&lines).await?;
+        let results = propose_each(client, &lines).await?;
         for (line, result) in lines.into_iter().zip(results) {
-            if let LineResult::Outcome(outcome) = result
-                && let Ok(accepted) = Accepted::try_from(outcome)
+            if let Ok(accepted) = result
                 && let Some(wait) = self.model.wait_in(accepted.state())
             {
                 self.waiting.push(Waiting { id: line.id, wait, since_ms: line.original_time_ms });

@@ -9,8 +9,8 @@ use std::time::Duration;
 use quorate_api::batch::Mutation;
 use quorate_api::feed::Start;
 use quorate_client::{
-    Accepted, Client, ClientConfig, ClientError, ClientTls, Endpoint, Job, RequestId, Token, Watch,
-    Worker, WriteOptions,
+    Accepted, Client, ClientConfig, ClientError, ClientTls, Endpoint, Job, Token, Watch,
+    Worker,
 };
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
@@ -80,12 +80,11 @@ impl RustDriver {
         }
         let client = self.client.lock().unwrap().clone().unwrap();
         let (machine, id) = (text("machine"), text("id"));
-        let mut options = WriteOptions::default();
-        options.request_id = args["key"].as_str().map(|key| RequestId::Key(key.to_owned()));
         Ok(match text("call") {
             "apply" => json!(client.apply(machine, text("definition")).await?),
             "create" => {
-                let mut create = client.create(machine, args["context"].clone()).options(options);
+                let mut create = client.create(machine, args["context"].clone());
+ if let Some(key) = args["key"].as_str() { create = create.key(key); }
                 if !id.is_empty() {
                     create = create.id(id);
                 }
@@ -93,7 +92,8 @@ impl RustDriver {
             }
             "propose" => {
                 let event = (text("event"), args["data"].clone());
-                let mut propose = client.propose(machine, id, event).options(options);
+                let mut propose = client.propose(machine, id, event);
+ if let Some(key) = args["key"].as_str() { propose = propose.key(key); }
                 if let Some(revision) = args["revision"].as_u64() {
                     propose = propose.revision(revision);
                 }
@@ -115,7 +115,7 @@ impl RustDriver {
                 if let Some(state) = args["state"].as_str() {
                     list = list.state(state);
                 }
-                json!(list.stream().all().await?)
+                json!(list.all().await?)
             }
             "count" => json!(client.count(machine).await?.states),
             "histories" => {

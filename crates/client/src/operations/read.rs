@@ -1,0 +1,78 @@
+//! Reads that have a single response.
+
+use std::marker::PhantomData;
+
+use quorate_api::definition::MachineDefinition;
+use quorate_api::instance::{Count, Instance};
+use serde::de::DeserializeOwned;
+
+use super::draft::{ResponseFuture, Types};
+use crate::http::Operation;
+use crate::{Client, ClientError, Machine};
+
+/// Reads.
+impl Client {
+    /// Reads an instance. See the [crate documentation](crate) for an example.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `machine_not_found` or `instance_not_found`, [`ClientError::TypeMismatch`] if
+    /// the instance does not fit the types of `M`, or a [common error](Client#errors).
+    pub async fn get<M: Machine>(
+        &self,
+        machine: M,
+        id: &str,
+    ) -> Result<Instance<M::State, M::Context>, ClientError> {
+        let operation = Operation::get(&["v1", "machines", machine.name(), "instances", id]);
+        self.call_typed::<_, Instance>(&operation).await
+    }
+
+    /// Counts the instances of a machine by state. The count is exact at its `position`.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `machine_not_found`, or `invalid_argument` if the filter is not a valid
+    /// expression. See also the [common errors](Client#errors).
+    pub fn count(&self, machine: impl Machine) -> Query<Count> {
+        Query::new(self, &["v1", "machines", machine.name(), "count"])
+    }
+}
+
+/// A read with options; [`Client::count`] and [`Client::machine`] have its errors.
+#[derive(Debug)]
+#[must_use = "a request does nothing until it is awaited"]
+pub struct Query<T> {
+    client: Client,
+    operation: Operation,
+    response: Types<T>,
+}
+
+impl<T> Query<T> {
+    pub(super) fn new(client: &Client, path: &[&str]) -> Self {
+        Query { client: client.clone(), operation: Operation::get(path), response: PhantomData }
+    }
+}
+
+impl Query<Count> {
+    /// Counts only the instances that match an expression, e.g. `ctx.customer == "c7"`. Unless it
+    /// has an equality on an indexed field, the server reads every instance, and may time out.
+    pub fn filter(self, condition: impl Into<String>) -> Self {
+        Query { operation: self.operation.query("where", Some(condition.into())), ..self }
+    }
+}
+
+impl Query<MachineDefinition> {
+    /// Selects a version. Default: the latest.
+    pub fn version(self, version: u64) -> Self {
+        Query { operation: self.operation.query("version", Some(version)), ..self }
+    }
+}
+
+impl<T: DeserializeOwned + Send + 'static> IntoFuture for Query<T> {
+    type Output = Result<T, ClientError>;
+    type IntoFuture = ResponseFuture<T>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move { self.client.call(&self.operation).await })
+    }
+}

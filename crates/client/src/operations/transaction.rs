@@ -1,0 +1,149 @@
+//! Transactions, and the [`Write`]s of which they and batches consist.
+
+use quorate_api::batch::Mutation;
+use quorate_api::instance::CreateInstance;
+use quorate_api::proposal;
+use quorate_api::transaction::{Transaction, TransactionOutcome};
+use ring::digest::{SHA256, digest};
+
+use super::draft::{Draft, RequestId, ResponseFuture, random_key};
+use super::write::{Create, Propose};
+use crate::http::Operation;
+use crate::{Accepted, Client, ClientError};
+
+const LINE: &str = "a line of a batch or a transaction";
+
+/// A line of a batch, or a step of a transaction.
+///
+/// Convert it from the request that [`Client::create`] or [`Client::propose`] returns, instead of
+/// awaiting that. Such a request cannot be forced, signed or explained, and cannot have an actor,
+/// an age or a trace; the batch or the transaction then fails with
+/// [`ClientError::InvalidArgument`].
+#[derive(Debug)]
+#[must_use = "a write does nothing until it is sent"]
+pub struct Write {
+    pub(crate) line: Result<Mutation, ClientError>,
+    has_random_id: bool,
+}
+
+impl Write {
+    fn new(mut draft: Draft, line: Mutation) -> Write {
+        if !draft.headers.is_empty() || !draft.age.is_zero() {
+            draft.fail(format!("{LINE} cannot have an actor, an age or a trace"));
+        }
+        let checked = draft.check();
+        let line = Mutation { machine: draft.machine, ..line };
+        let line = checked.map(|()| match draft.request_id {
+            Some(RequestId::Key(key)) => Mutation { key: Some(key), ..line },
+            Some(RequestId::Session(id)) => Mutation { request: Some(id.to_string()), ..line },
+            None => line,
+        });
+        Write { line, has_random_id: false }
+    }
+}
+
+impl From<Mutation> for Write {
+    fn from(line: Mutation) -> Write {
+        Write { line: Ok(line), has_random_id: false }
+    }
+}
+
+impl From<Create> for Write {
+    fn from(Create { draft, body }: Create) -> Write {
+        let CreateInstance { id, context, state, original_time_ms } = body;
+        let id = id.or_else(|| draft.request_id.as_ref().map(|it| derive_id(it, "")));
+        let has_random_id = id.is_none();
+        let id = id.unwrap_or_else(random_key);
+        let line = Mutation { id, context, state, original_time_ms, ..Mutation::default() };
+        Write { has_random_id, ..Write::new(draft, line) }
+    }
+}
+
+/// A creation that is repeated with its request id must name the same instance.
+fn derive_id(request_id: &RequestId, suffix: &str) -> String {
+    let text = match request_id {
+        RequestId::Key(key) => format!("{key}{suffix}"),
+        RequestId::Session(id) => format!("{}/{}{suffix}", id.session, id.sequence),
+    };
+    hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..16])
+}
+
+impl<M> From<Propose<M>> for Write {
+    fn from(Propose { mut draft, id, body, explain, signer, .. }: Propose<M>) -> Write {
+        let proposal::Propose { event, to, data, expect, create, context, force, original_time_ms } = body;
+        if force.is_some() || signer.is_some() || explain {
+            draft.fail(format!("{LINE} cannot be forced, signed or explained"));
+        }
+        let line = Mutation { id, event, to, data, expect, create, context, original_time_ms, ..Mutation::default() };
+        Write::new(draft, line)
+    }
+}
+
+/// Transactions.
+impl Client {
+    /// Applies several creations and proposals atomically, and returns the outcome of each.
+    ///
+    /// # Errors
+    ///
+    /// If a step is rejected, as in [`create`](Self::create) or [`propose`](Self::propose), none is
+    /// applied, and [`ClientError::Rejected`] has its position. Refused with `invalid_argument` if
+    /// a step has a key of its own. See also the [common errors](Client#errors).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    #[doc = connect!()]
+    /// use quorate_client::Write;
+    ///
+    /// # client.propose("lifecycle", "old", "start").or_create(()).await?;
+    /// let stop = client.propose("lifecycle", "old", "stop");
+    /// let replace = client.create("lifecycle", ()).id("new");
+    /// let steps = client.transact([Write::from(stop), Write::from(replace)]).await?;
+    /// assert_eq!(steps[0].state(), "Stopped");
+    /// # Ok(()) }
+    /// ```
+    pub fn transact(&self, steps: impl IntoIterator<Item = impl Into<Write>>) -> Transact {
+        Transact { draft: Draft::new(self, ""), steps: steps.into_iter().map(Into::into).collect() }
+    }
+}
+
+/// A transaction; [`Client::transact`] has its errors.
+#[derive(Debug)]
+#[must_use = "a request does nothing until it is awaited"]
+pub struct Transact {
+    draft: Draft,
+    steps: Vec<Write>,
+}
+
+impl Transact {
+    write_options!();
+}
+
+impl IntoFuture for Transact {
+    type Output = Result<Vec<Accepted>, ClientError>;
+    type IntoFuture = ResponseFuture<Vec<Accepted>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let Transact { draft, steps } = self;
+        Box::pin(async move {
+            let steps = steps.into_iter().enumerate().map(|(position, step)| {
+                step.line.map(|line| match &draft.request_id {
+                    // No key contains a line break.
+                    Some(request_id) if step.has_random_id => {
+                        Mutation { id: derive_id(request_id, &format!("\n{position}")), ..line }
+                    }
+                    Some(_) | None => line,
+                })
+            });
+            let transaction = Transaction { steps: steps.collect::<Result<_, _>>()? };
+            match draft.send(Operation::post(&["v1", "transactions"]).json(&transaction)?).await? {
+                TransactionOutcome::Committed { steps } => {
+                    steps.into_iter().map(|step| Accepted::new(step, None)).collect()
+                }
+                TransactionOutcome::Rejected { step, rejection } => {
+                    Err(ClientError::Rejected { rejection: Box::new(rejection), step, explain: None })
+                }
+            }
+        })
+    }
+}

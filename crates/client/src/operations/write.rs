@@ -1,0 +1,437 @@
+//! Writes to single instances.
+
+use std::marker::PhantomData;
+
+use quorate_api::cluster::{OpenSession, SessionOpened};
+use quorate_api::header::{QUORATE_ACTOR, QUORATE_SIGNATURE, format_session};
+use quorate_api::instance::CreateInstance;
+use quorate_api::outcome::{Committed, Created, ExplainStep, Ignored, Outcome, ProposalResponse};
+use quorate_api::problem::WasApplied;
+use quorate_api::proposal::{self, Expect};
+use quorate_api::take::{Deleted, Deletion};
+use quorate_api::token::{Etag, Lease};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::draft::{Draft, EventFields, RequestId, ResponseFuture, Types, convert, random_key};
+use crate::http::Operation;
+use crate::{Client, ClientError, Machine, SigningKey};
+
+/// The outcome of a write that was not rejected.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[serde(tag = "outcome", rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Accepted {
+    /// The instance was created.
+    Created(Created),
+    /// The instance has made a transition.
+    Committed(Committed),
+    /// The definition says to ignore the event in this state.
+    Ignored(Ignored),
+}
+
+impl Accepted {
+    /// The path of the instance's state after the write.
+    pub fn state(&self) -> &str {
+        self.instance().0
+    }
+
+    /// The revision of the instance after the write.
+    pub fn revision(&self) -> u64 {
+        self.instance().1
+    }
+
+    /// The etag of the instance after the write.
+    pub fn etag(&self) -> Etag {
+        self.instance().2
+    }
+
+    fn instance(&self) -> (&str, u64, Etag) {
+        match self {
+            Accepted::Created(Created { state, revision, etag, .. })
+            | Accepted::Committed(Committed { to: state, revision, etag, .. })
+            | Accepted::Ignored(Ignored { state, revision, etag, .. }) => (state, *revision, *etag),
+        }
+    }
+
+    /// Turns a rejection into an error, which keeps the steps of [`Propose::explain`].
+    pub(super) fn new(
+        outcome: Outcome,
+        explain: Option<&[ExplainStep]>,
+    ) -> Result<Accepted, ClientError> {
+        match outcome {
+            Outcome::Created(created) => Ok(Accepted::Created(created)),
+            Outcome::Committed(committed) => Ok(Accepted::Committed(committed)),
+            Outcome::Ignored(ignored) => Ok(Accepted::Ignored(ignored)),
+            Outcome::Rejected(rejection) => Err(ClientError::Rejected {
+                rejection: Box::new(rejection),
+                step: None,
+                explain: explain.map(<[_]>::to_vec),
+            }),
+        }
+    }
+}
+
+impl From<Accepted> for Outcome {
+    fn from(accepted: Accepted) -> Outcome {
+        match accepted {
+            Accepted::Created(created) => Outcome::Created(created),
+            Accepted::Committed(committed) => Outcome::Committed(committed),
+            Accepted::Ignored(ignored) => Outcome::Ignored(ignored),
+        }
+    }
+}
+
+/// An instance after a proposal.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Proposed<S = String> {
+    /// Its state.
+    pub state: S,
+    /// Its revision.
+    pub revision: u64,
+    /// Identifies its last change, for [`Propose::etag`].
+    pub etag: Etag,
+    /// The transition, or the fact that the event was ignored.
+    pub outcome: Accepted,
+    /// With [`Propose::explain`], the steps of the proposal through the cluster.
+    pub explain: Option<Vec<ExplainStep>>,
+}
+
+/// Writes.
+impl Client {
+    /// Creates an instance, with a random id unless you set one. For a machine without types,
+    /// `context` is a JSON object or `()`. See the [crate documentation](crate) for an example.
+    ///
+    /// # Errors
+    ///
+    /// Rejected with `machine_not_found`, `already_exists`, `payload_invalid` if the context does
+    /// not match its declaration, `limit_reached` or `quota_exceeded`. See also the
+    /// [common errors](Client#errors).
+    pub fn create<M: Machine>(&self, machine: M, context: impl Into<M::Input>) -> Create {
+        let mut draft = Draft::new(self, machine.name());
+        let context = draft.encode("context", context.into());
+        Create { draft, body: CreateInstance { context, ..CreateInstance::default() } }
+    }
+
+    /// Proposes an event to an instance.
+    ///
+    /// # Errors
+    ///
+    /// - Rejected with `machine_not_found` or `instance_not_found`.
+    /// - Rejected with `lease_lost` or `conflict` if a precondition does not hold.
+    /// - Rejected with `unknown_event`, `no_transition`, `final`, `forbidden`, `payload_invalid`,
+    ///   `guard_failed` or `invariant_violated` if the definition does not allow the transition.
+    /// - Rejected with `limit_reached`, `cost_exceeded` or `quota_exceeded` at a limit.
+    /// - [`ClientError::TypeMismatch`] if `M` lacks the new state. The proposal was applied.
+    /// - The [common errors](Client#errors).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    #[doc = connect!()]
+    /// use serde_json::json;
+    ///
+    /// let start = ("start", json!({ "host": "db-7" }));
+    /// let started = client.propose("lifecycle", "7", start).or_create(()).await?;
+    /// // Stop it only if nobody else has changed it since.
+    /// let stopped = client.propose("lifecycle", "7", "stop").etag(started.etag).await?;
+    /// assert_eq!(stopped.state, "Stopped");
+    /// # Ok(()) }
+    /// ```
+    pub fn propose<M: Machine>(
+        &self,
+        machine: M,
+        id: &str,
+        event: impl Into<M::Event>,
+    ) -> Propose<M> {
+        let mut propose = Propose::new(self, &machine, id);
+        let EventFields { event, data } = propose.draft.encode("event", event.into());
+        propose.body.event = Some(event);
+        propose.body.data = data;
+        propose
+    }
+
+    /// Proposes the event that leads to a state. If several do, the first by name is chosen.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`propose`](Self::propose); `no_transition` if no event leads to the state.
+    pub fn propose_to<M: Machine>(
+        &self,
+        machine: M,
+        id: &str,
+        state: impl Into<M::State>,
+    ) -> Propose<M> {
+        let mut propose = Propose::new(self, &machine, id);
+        propose.body.to = propose.draft.encode("state", state.into());
+        propose
+    }
+
+    /// Deletes an instance that is in a final state, and its history.
+    ///
+    /// # Errors
+    ///
+    /// Rejected with `machine_not_found`, `instance_not_found`, or `conflict` if the state is not
+    /// final. See also the [common errors](Client#errors).
+    pub fn delete(&self, machine: impl Machine, id: &str) -> Delete {
+        Delete::new(self, &["v1", "machines", machine.name(), "instances", id])
+    }
+
+    /// Opens a session for [`Propose::session`]. Opening it again has no effect.
+    ///
+    /// # Errors
+    ///
+    /// The [common errors](Client#errors); it needs the role `proposer`.
+    pub async fn open_session(&self, session: u128) -> Result<SessionOpened, ClientError> {
+        let body = OpenSession { id: format_session(session) };
+        self.call(&Operation::post(&["v1", "sessions"]).json(&body)?.idempotent()).await
+    }
+}
+
+/// A creation; [`Client::create`] has its errors.
+#[derive(Debug)]
+#[must_use = "a request does nothing until it is awaited"]
+pub struct Create {
+    pub(super) draft: Draft,
+    pub(super) body: CreateInstance,
+}
+
+impl Create {
+    /// Sets the id. If it exists, the creation is rejected with `already_exists`.
+    pub fn id(mut self, id: impl Into<String>) -> Self {
+        self.body.id = Some(id.into());
+        self
+    }
+
+    /// Imports the instance in this state, without running any assignment. Requires the operator
+    /// role.
+    pub fn state(mut self, state: impl Serialize) -> Self {
+        self.body.state = self.draft.encode("state", state);
+        self
+    }
+
+    /// Records when the instance was created in the system from which it is imported, in
+    /// milliseconds since the Unix epoch. Requires the operator role.
+    pub fn original_time_ms(mut self, time_ms: u64) -> Self {
+        self.body.original_time_ms = Some(time_ms);
+        self
+    }
+
+    write_options!();
+}
+
+impl IntoFuture for Create {
+    type Output = Result<Created, ClientError>;
+    type IntoFuture = ResponseFuture<Created>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let Create { draft, body } = self;
+        Box::pin(async move {
+            let operation = Operation::post(&["v1", "machines", &draft.machine, "instances"]);
+            match draft.send(operation.json(&body)?).await? {
+                Outcome::Created(created) => Ok(created),
+                Outcome::Rejected(rejection) => Err(rejection.into()),
+                other @ (Outcome::Committed(_) | Outcome::Ignored(_)) => {
+                    Err(ClientError::InvalidResponse {
+                        endpoint: "the cluster".to_owned(),
+                        detail: format!("a creation was {}", other.label()),
+                        applied: WasApplied::Unknown,
+                    })
+                }
+            }
+        })
+    }
+}
+
+/// A proposal; [`Client::propose`] has its errors.
+#[derive(Debug)]
+#[must_use = "a request does nothing until it is awaited"]
+pub struct Propose<M> {
+    pub(super) draft: Draft,
+    pub(super) id: String,
+    pub(super) body: proposal::Propose,
+    pub(super) explain: bool,
+    /// The key, and the expiry of the signature.
+    pub(super) signer: Option<(SigningKey, u64)>,
+    types: Types<M>,
+}
+
+impl<M: Machine> Propose<M> {
+    fn new(client: &Client, machine: &M, id: &str) -> Self {
+        Propose {
+            draft: Draft::new(client, machine.name()),
+            id: id.to_owned(),
+            body: proposal::Propose::default(),
+            explain: false,
+            signer: None,
+            types: PhantomData,
+        }
+    }
+
+    /// Sets or replaces the data of the event, a JSON object, also for [`Client::propose_to`].
+    pub fn data(mut self, data: impl Serialize) -> Self {
+        self.body.data = self.draft.encode("data", data);
+        self
+    }
+
+    /// Rejects the proposal with `lease_lost` if this lease has ended.
+    pub fn lease(mut self, lease: Lease) -> Self {
+        self.expect().lease = Some(lease);
+        self
+    }
+
+    /// Rejects the proposal with `conflict` unless the instance has this revision. With
+    /// [`or_create`](Self::or_create), 0 means that it must not exist.
+    pub fn revision(mut self, revision: u64) -> Self {
+        self.expect().revision = Some(revision);
+        self
+    }
+
+    /// Rejects the proposal with `conflict` unless the instance has this etag.
+    pub fn etag(mut self, etag: Etag) -> Self {
+        self.expect().etag = Some(etag);
+        self
+    }
+
+    /// Rejects the proposal with `conflict` unless the instance is within this state.
+    pub fn state(mut self, state: impl Into<M::State>) -> Self {
+        let state = self.draft.encode("state", state.into());
+        self.expect().state = state;
+        self
+    }
+
+    /// Creates the instance first if it does not exist. If the proposal is then rejected, nothing
+    /// is created.
+    pub fn or_create(mut self, context: impl Into<M::Input>) -> Self {
+        self.body.create = true;
+        self.body.context = self.draft.encode("context", context.into());
+        self
+    }
+
+    /// After [`Client::propose_to`]: enters the state even if no transition leads there. Requires
+    /// the operator role; the history keeps `reason`.
+    pub fn force(mut self, reason: impl Into<String>) -> Self {
+        self.body.force = Some(reason.into());
+        self
+    }
+
+    /// Records when the event happened in the system from which it is imported, in milliseconds
+    /// since the Unix epoch. Requires the operator role.
+    pub fn original_time_ms(mut self, time_ms: u64) -> Self {
+        self.body.original_time_ms = Some(time_ms);
+        self
+    }
+
+    /// Asks for the steps of the proposal through the cluster, with timings. They are in
+    /// [`Proposed::explain`], or in [`ClientError::Rejected`].
+    pub fn explain(mut self) -> Self {
+        self.explain = true;
+        self
+    }
+
+    /// Signs the proposal, so that its history proves who made it. The owner of `key` replaces the
+    /// [`actor`](Self::actor). The signature expires at `until_ms`, in milliseconds since the Unix
+    /// epoch. To repeat the call safely, use the same expiry and the same [`key`](Self::key).
+    pub fn sign(mut self, key: &SigningKey, until_ms: u64) -> Self {
+        self.signer = Some((key.clone(), until_ms));
+        self
+    }
+
+    write_options!();
+
+    fn expect(&mut self) -> &mut Expect {
+        self.body.expect.get_or_insert_default()
+    }
+
+    fn operation(&mut self) -> Result<Operation, ClientError> {
+        let Propose { draft, id, body, .. } = self;
+        let path = ["v1", "machines", &draft.machine, "instances", id, "proposals"];
+        let operation = Operation::post(&path).query("explain", self.explain.then_some(true));
+        let Some((signer, until_ms)) = &self.signer else {
+            return draft.prepare(operation.json(body)?);
+        };
+        // The signed text has the key and the actor, so the headers must not.
+        let key = match &draft.request_id {
+            Some(RequestId::Key(key)) => key.clone(),
+            Some(RequestId::Session(_)) => {
+                let detail = "a signed proposal cannot be part of a session";
+                return Err(ClientError::InvalidArgument(detail.to_owned()));
+            }
+            None => random_key(),
+        };
+        draft.headers.remove(QUORATE_ACTOR);
+        let signed = signer.sign(&draft.machine, id, body, &key, *until_ms);
+        let operation = operation
+            .header(QUORATE_SIGNATURE, &signed.signature)?
+            .body("application/json", signed.text);
+        draft.add_headers(Operation { age: Some(draft.age), ..operation.idempotent() })
+    }
+}
+
+impl<M: Machine> IntoFuture for Propose<M> {
+    type Output = Result<Proposed<M::State>, ClientError>;
+    type IntoFuture = ResponseFuture<Proposed<M::State>>;
+
+    fn into_future(mut self) -> Self::IntoFuture {
+        let operation = self.operation();
+        Box::pin(propose(self.draft.client, operation))
+    }
+}
+
+/// Not a method, so that the future does not depend on `M`, which may borrow a name.
+async fn propose<S: DeserializeOwned>(
+    client: Client,
+    operation: Result<Operation, ClientError>,
+) -> Result<Proposed<S>, ClientError> {
+    let ProposalResponse { outcome, explain, .. } = client.call(&operation?).await?;
+    let outcome = Accepted::new(outcome, explain.as_deref())?;
+    let state =
+        convert(outcome.state()).map_err(|error| ClientError::mismatch(&error, WasApplied::Yes))?;
+    Ok(Proposed { state, revision: outcome.revision(), etag: outcome.etag(), outcome, explain })
+}
+
+/// A deletion; [`Client::delete`] and [`Client::delete_machine`] have its errors.
+#[derive(Debug)]
+#[must_use = "a request does nothing until it is awaited"]
+pub struct Delete<T = Deleted> {
+    draft: Draft,
+    operation: Operation,
+    response: Types<T>,
+}
+
+impl Delete {
+    /// Rejects the deletion with `conflict` unless the instance has this etag.
+    pub fn etag(self, etag: Etag) -> Self {
+        Delete { operation: self.operation.query("etag", Some(etag)), ..self }
+    }
+
+    /// Deletes the instance in any state. Requires the operator role; the node logs `reason`.
+    pub fn force(self, reason: impl Into<String>) -> Self {
+        let operation = self.operation.query("force", Some(true));
+        Delete { operation: operation.query("reason", Some(reason.into())), ..self }
+    }
+}
+
+impl<T> Delete<T> {
+    pub(super) fn new(client: &Client, path: &[&str]) -> Self {
+        let draft = Draft::new(client, "");
+        Delete { draft, operation: Operation::delete(path), response: PhantomData }
+    }
+
+    write_options!();
+}
+
+impl<T: DeserializeOwned + Send + 'static> IntoFuture for Delete<T> {
+    type Output = Result<T, ClientError>;
+    type IntoFuture = ResponseFuture<T>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move {
+            match self.draft.send(self.operation).await? {
+                Deletion::Deleted(deleted) => Ok(deleted),
+                Deletion::Rejected(rejection) => Err(rejection.into()),
+            }
+        })
+    }
+}

@@ -128,6 +128,9 @@ pub(crate) struct Report {
     /// Whether to search for similar names. Off in `apply`, where nobody reads the hints.
     pub(crate) suggests: bool,
     errors: DiagnosticList,
+    /// The errors that go with a `TODO` mark which the user only has to fill in. A converted chart
+    /// can have hundreds, so they have their own list, and cannot crowd out other errors.
+    todos: DiagnosticList,
     warnings: DiagnosticList,
 }
 
@@ -147,7 +150,7 @@ struct PendingDiagnostic {
     hint: Option<String>,
 }
 
-/// The maximum number of errors, and of warnings, that a check reports.
+/// The maximum number of errors, of `TODO` marks, and of warnings that a check reports.
 const MAX_DIAGNOSTICS: usize = 100;
 
 impl Report {
@@ -156,6 +159,7 @@ impl Report {
             format,
             suggests: true,
             errors: DiagnosticList::default(),
+            todos: DiagnosticList::default(),
             warnings: DiagnosticList::default(),
         }
     }
@@ -170,6 +174,24 @@ impl Report {
         self.errors.add(span, path, message, hint);
     }
 
+    /// Reports an error that goes with a `TODO` mark which the user only has to fill in.
+    pub(crate) fn todo(
+        &mut self,
+        span: Span,
+        path: &str,
+        message: impl Into<String>,
+        hint: Option<String>,
+    ) {
+        self.todos.add(span, path, message, hint);
+    }
+
+    /// Runs `check`, and keeps all that it reports except for `TODO` marks.
+    pub(crate) fn ignoring_todos(&mut self, check: impl FnOnce(&mut Report)) {
+        let known = std::mem::take(&mut self.todos);
+        check(self);
+        self.todos = known;
+    }
+
     pub(crate) fn warning(
         &mut self,
         span: Span,
@@ -181,6 +203,11 @@ impl Report {
     }
 
     pub(crate) fn has_faults(&self) -> bool {
+        self.error_count() > 0
+    }
+
+    /// Whether there is an error other than a `TODO` mark.
+    pub(crate) fn is_blocked(&self) -> bool {
         !self.errors.kept.is_empty()
     }
 
@@ -190,7 +217,7 @@ impl Report {
     }
 
     pub(crate) fn error_count(&self) -> usize {
-        self.errors.kept.len() + self.errors.omitted
+        self.errors.len() + self.todos.len()
     }
 
     /// Returns a "did you mean" hint for `word`.
@@ -217,20 +244,24 @@ impl Report {
 
     /// Returns the first error as `path: message`.
     pub(crate) fn first_error(&self) -> Option<String> {
-        let PendingDiagnostic { path, message, .. } = self.errors.kept.first()?;
+        let PendingDiagnostic { path, message, .. } = self.errors.kept.iter().chain(&self.todos.kept).next()?;
         Some(if path.is_empty() { message.clone() } else { format!("{path}: {message}") })
     }
 
     /// The errors and the warnings, in the order of the source.
     pub(crate) fn finish(self, source: &str) -> (Vec<Diagnostic>, Vec<Diagnostic>) {
-        (
-            self.errors.finish(Severity::Error, source),
-            self.warnings.finish(Severity::Warning, source),
-        )
+        let mut errors = self.errors;
+        errors.kept.extend(self.todos.kept);
+        errors.omitted += self.todos.omitted;
+        (errors.finish(Severity::Error, source), self.warnings.finish(Severity::Warning, source))
     }
 }
 
 impl DiagnosticList {
+    fn len(&self) -> usize {
+        self.kept.len() + self.omitted
+    }
+
     fn add(&mut self, span: Span, path: &str, message: impl Into<String>, hint: Option<String>) {
         if self.kept.len() >= MAX_DIAGNOSTICS {
             self.omitted += 1;

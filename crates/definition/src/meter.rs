@@ -8,7 +8,7 @@
 
 use std::cell::Cell;
 
-/// The budget of one log entry.
+/// The budget of one command, or of the timers in one log entry.
 const ENTRY_BUDGET: usize = 100_000;
 /// The budget of the expressions that are evaluated for one instance.
 const EXPRESSION_BUDGET: usize = 10_000;
@@ -22,7 +22,7 @@ pub const COPY_BYTES_PER_UNIT: usize = 256;
 /// The list items or counters that one unit scans.
 pub const ITEMS_PER_UNIT: usize = 16;
 
-/// Counts the work of one log entry or one query.
+/// Counts the work of one command, one timer entry or one query.
 ///
 /// There are two budgets. The budget of the entry is checked only between steps (events, instances,
 /// steps of a transaction), so an entry can exceed it by one step, and the result of a step never

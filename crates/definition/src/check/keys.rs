@@ -229,7 +229,7 @@ pub(crate) fn check_keys(members: &[Member], path: &str, keys: &Keys, report: &m
 /// Reports a `TODO` mark of the converter.
 pub(crate) fn unfinished(span: Span, path: &str, report: &mut Report) {
     let hint = Some("`quorate convert` could not translate this; replace it".into());
-    report.error(span, path, "unfinished conversion", hint);
+    report.todo(span, path, "unfinished conversion", hint);
 }
 
 fn list(names: &[&str]) -> String {

@@ -18,7 +18,7 @@ use crate::xstate::table::{
     is_blank, text,
 };
 use crate::xstate::tree::{Names, ROOT, Tree};
-use crate::xstate::{context, too_large};
+use crate::xstate::{Version, context, too_large};
 
 /// The keys of a state that are converted.
 const STATE_KEYS: [&str; 16] = [
@@ -47,7 +47,7 @@ const V4_OPTIONS: [&str; 2] = ["predictableActionArguments", "preserveActionOrde
 const TYPE_KEYS: [&str; 4] = ["types", "schemas", "schema", "tsTypes"];
 
 /// Converts a config. Returns `None` if it is refused.
-pub(super) fn definition(mut root: Item, name: &str, report: &mut Report) -> Option<Item> {
+pub(super) fn definition(mut root: Item, name: &str, version: Option<Version>, report: &mut Report) -> Option<Item> {
     let had_timer_lists = key_timers_by_delay(&mut root);
     let root = &root;
     let members = object(root, "", report)?;
@@ -70,7 +70,7 @@ pub(super) fn definition(mut root: Item, name: &str, report: &mut Report) -> Opt
     let delays = get_object(saved, "delays").iter().map(|delay| (delay.key.as_str(), &delay.item));
     let mut importer = Importer {
         tree: &tree,
-        is_v4: had_timer_lists || is_v4(&tree),
+        version: version.or(had_timer_lists.then_some(Version::V4)).or_else(|| detect_version(&tree)),
         events: Names::new(events.map(|event| event.key.as_str()), is_descriptor),
         fields: field_names,
         delays: delays.collect(),
@@ -133,13 +133,26 @@ enum Trigger {
     Other,
 }
 
+/// The parts of a transition that decide which states it enters again.
+#[derive(Copy, Clone)]
+struct Edge {
+    source: usize,
+    target: usize,
+    trigger: Trigger,
+    /// The value of `reenter`, or the opposite of `internal`.
+    asked: Option<bool>,
+    /// Whether the target starts with a dot.
+    is_relative: bool,
+}
+
 /// The copies that `export` made of the transitions with `from` for one event. By position in the
 /// list and content: the transition, and the paths of the states that have a copy.
 type Copies = BTreeMap<(usize, String), (Table, Vec<Item>)>;
 
 struct Importer<'a, 'r> {
     tree: &'a Tree<'a>,
-    is_v4: bool,
+    /// `None` if neither the user nor the config says which it is.
+    version: Option<Version>,
     events: Names,
     fields: Names,
     delays: BTreeMap<&'a str, &'a Item>,
@@ -272,7 +285,13 @@ impl Importer<'_, '_> {
             }
             (key, _) => (format!("cannot convert {}", quoted(key)), "it is kept under `TODO`"),
         };
-        self.report.error(member.key_span, &join(place, &member.key), message, Some(hint.into()));
+        let place = join(place, &member.key);
+        // These keys determine the shape of the chart, so they are more than a gap to fill in.
+        if ["type", "history", "initial", "states"].contains(&member.key.as_str()) {
+            self.report.error(member.key_span, &place, message, Some(hint.into()));
+        } else {
+            self.report.todo(member.key_span, &place, message, Some(hint.into()));
+        }
         todo.members.push(member.clone());
     }
 
@@ -408,7 +427,7 @@ impl Importer<'_, '_> {
             taken.extend(events(&actor));
             let hint =
                 format!("let a worker do this, and propose \"{actor}.done\" or \"{actor}.error\"");
-            self.report.error(item.span, &place, "`invoke` is not supported", Some(hint));
+            self.report.todo(item.span, &place, "`invoke` is not supported", Some(hint));
             let mut kept = Table::new(item.span);
             for member in members {
                 let result = match member.key.as_str() {
@@ -585,31 +604,29 @@ impl Importer<'_, '_> {
             out.list("assign", self.actions(actions, place));
         }
         let asked = get_bool(members, "reenter").or(get_bool(members, "internal").map(|is| !is));
+        if source == ROOT
+            && target.is_some()
+            && asked == Some(true)
+            && self.tree.declares(ROOT, &["entry", "exit", "after"])
+        {
+            let message = "the machine itself cannot be entered again";
+            let hint = Some("move its actions and timers to a parent state".to_owned());
+            self.report.error(item.span, place, message, hint);
+            todo.set("reenter", Value::Bool(true));
+        }
         let reenter = match target {
-            // XState leaves every state in a transition of the root, even the target.
-            Some(target) if source == ROOT => {
-                if asked == Some(true) && self.tree.declares(ROOT, &["entry", "exit", "after"]) {
-                    let message = "the machine itself cannot be entered again";
-                    let hint = Some("move its actions and timers to a parent state".to_owned());
-                    self.report.error(item.span, place, message, hint);
-                    todo.set("reenter", Value::Bool(true));
-                }
-                !self.tree.ends_the_instance(target)
-            }
-            Some(target) if trigger == Trigger::Timeout => {
+            Some(target) if trigger == Trigger::Timeout && source != ROOT => {
                 if asked != Some(true) && self.tree.is_within(target, source) {
                     let message = "in Quorate, `onTimeout` always enters its state again";
                     self.report.warning(item.span, place, message, None);
                 }
                 false
             }
-            // In XState 4, only a target that starts with a dot is internal by default.
-            Some(target) if self.is_v4 => {
+            Some(target) => {
                 let first = written.and_then(|written| as_str(as_list(written).first()?));
-                let is_external = first.is_some_and(|target| !target.starts_with('.'));
-                asked.unwrap_or(is_external) && self.tree.is_within(target, source)
+                let is_relative = first.is_some_and(|target| target.starts_with('.'));
+                self.reenters(Edge { source, target, trigger, asked, is_relative }, item.span, place)
             }
-            Some(_) => asked == Some(true),
             None => false,
         };
         if get_bool(saved(members), "reenter").unwrap_or(reenter) {
@@ -620,6 +637,56 @@ impl Importer<'_, '_> {
         self.meta(members, place, special, &mut out);
         out.nest("TODO", todo);
         out
+    }
+
+    /// Returns whether a transition needs `reenter`. Warns if that is a guess, or if no definition
+    /// can behave as XState 4 does.
+    fn reenters(&mut self, edge: Edge, span: Span, place: &str) -> bool {
+        let Edge { source, target, asked, .. } = edge;
+        let tree = self.tree;
+        // In XState 4, only a target that starts with a dot is internal by default.
+        let is_external_in_v4 = asked.unwrap_or(!edge.is_relative);
+        let (in_v4, in_v5) = if source == ROOT {
+            // XState 5 leaves every state in a transition of the root, even the target.
+            let can_be_active = !tree.ends_the_instance(target);
+            (can_be_active && is_external_in_v4, can_be_active)
+        } else {
+            (is_external_in_v4 && tree.is_within(target, source), asked == Some(true))
+        };
+        let restarted = if is_external_in_v4 { None } else { self.restarted_descendant(edge) };
+        match (self.version, restarted) {
+            (Some(Version::V4), Some(state)) => {
+                let message = format!(
+                    "if {} is already active, XState 4 stays in it, but Quorate enters it again",
+                    quoted(&tree.nodes[state].path)
+                );
+                let hint = "to stay, give that state a transition for this case without a target";
+                self.report.warning(span, place, message, Some(hint.to_owned()));
+            }
+            (None, _) if in_v4 != in_v5 || restarted.is_some() => {
+                let message = "assumed XState 5; in XState 4, this transition restarts other \
+                               timers and actions";
+                let hint = "pass `--xstate-version 4` or `--xstate-version 5`";
+                self.report.warning(span, place, message, Some(hint.to_owned()));
+            }
+            _ => {}
+        }
+        if self.version == Some(Version::V4) { in_v4 } else { in_v5 }
+    }
+
+    /// Finds a state with timers or actions that a transition without `reenter` enters even if it
+    /// is active. An internal transition of XState 4 does not.
+    fn restarted_descendant(&self, edge: Edge) -> Option<usize> {
+        let Edge { source, target, trigger, .. } = edge;
+        let tree = self.tree;
+        if !tree.is_within(target, source) || tree.ends_the_instance(target) {
+            return None;
+        }
+        // An event of the root leaves its target alone if that is active.
+        let spared = (source == ROOT && trigger == Trigger::Event).then_some(target);
+        let entered = tree.ancestors(tree.initial_leaf(target)).take_while(|state| *state != source);
+        let keys = ["entry", "exit", "onEntry", "onExit", "after", "invoke"];
+        entered.filter(|state| Some(*state) != spared).find(|state| tree.declares(*state, &keys))
     }
 
     fn target(&mut self, source: usize, written: &Item, place: &str) -> Option<usize> {
@@ -673,14 +740,14 @@ impl Importer<'_, '_> {
         let name = as_str(item).or(get_str(members, "type"));
         if let Some(source) = as_str(item).and_then(|text| text.strip_prefix(FUNCTION_MARKER)) {
             let message = format!("this {what} is an inline JavaScript function");
-            self.report.error(item.span, place, message, Some(hint.to_owned()));
+            self.report.todo(item.span, place, message, Some(hint.to_owned()));
             return format!("{what} {source}");
         }
         let message = match name {
             Some(name) => format!("the {what} {} is implemented in JavaScript", quoted(name)),
             None => format!("this {what} has no name; JSON cannot hold an inline function"),
         };
-        self.report.error(item.span, place, message, Some(hint.to_owned()));
+        self.report.todo(item.span, place, message, Some(hint.to_owned()));
         let rest = members.iter().filter(|it| it.key != "type" && !is_empty_object(&it.item));
         let rest = rest.map(|it| format!(", {} {}", it.key, canonical(&it.item.value)));
         format!("{what} {}{}", name.unwrap_or("without a name"), rest.collect::<String>())
@@ -761,23 +828,31 @@ fn handler(own: Vec<Table>, copies: Copies, report: &mut Report) -> Vec<Item> {
     }
 }
 
-/// Whether the config has keys that only XState 4 knows.
-fn is_v4(tree: &Tree<'_>) -> bool {
+/// Tells the version from keys that only one version knows.
+fn detect_version(tree: &Tree<'_>) -> Option<Version> {
     let has =
         |members: &[Member], keys: &[&str]| keys.iter().any(|key| get(members, key).is_some());
-    let root = tree.nodes[ROOT].members;
-    has(root, &V4_OPTIONS)
-        || has(root, &["schema", "tsTypes"])
-        || tree.nodes.iter().any(|node| {
+    let a_transition_has = |keys: &[&str]| {
+        tree.nodes.iter().any(|node| {
             let (on, after) = (get_object(node.members, "on"), get_object(node.members, "after"));
             let others = ["always", "onDone"].into_iter().filter_map(|key| find(node.members, key));
             let transitions = on.iter().chain(after).chain(others);
-            let mut transitions = transitions.flat_map(|member| as_list(&member.item));
-            has(node.members, &["onEntry", "onExit"])
-                || has(on, &[""])
-                || transitions
-                    .any(|item| as_object(item).is_some_and(|all| has(all, &["cond", "internal"])))
+            let transitions = transitions.flat_map(|member| as_list(&member.item));
+            transitions.filter_map(as_object).any(|members| has(members, keys))
         })
+    };
+    let has_v4_keys = |members: &[Member]| {
+        has(members, &["onEntry", "onExit"]) || has(get_object(members, "on"), &[""])
+    };
+    let root = tree.nodes[ROOT].members;
+    if has(root, &V4_OPTIONS)
+        || has(root, &["schema", "tsTypes"])
+        || tree.nodes.iter().any(|node| has_v4_keys(node.members))
+        || a_transition_has(&["cond", "internal"])
+    {
+        return Some(Version::V4);
+    }
+    (has(root, &["types"]) || a_transition_has(&["guard", "reenter"])).then_some(Version::V5)
 }
 
 fn is_descriptor(key: &str) -> bool {

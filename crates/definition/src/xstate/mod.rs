@@ -1,5 +1,5 @@
 //! Converts between definitions and the JSON form of [XState 5](https://stately.ai/docs/machines)
-//! machine configs. `docs/xstate.md` describes the mapping.
+//! machine configs, and reads those of XState 4 too. `docs/xstate.md` describes the mapping.
 //!
 //! ```
 //! use quorate_definition::{Format, xstate};
@@ -12,7 +12,7 @@
 //!         "red": { "on": { "GO": "green" } }
 //!     }
 //! }"#;
-//! let converted = xstate::import(config, "unnamed", Format::Toml);
+//! let converted = xstate::import(config, "unnamed", Some(xstate::Version::V5), Format::Toml);
 //! assert!(converted.errors.is_empty());
 //! assert!(converted.text.is_some_and(|text| text.contains(r#"after."30s" = "red""#)));
 //! ```
@@ -40,6 +40,15 @@ use crate::syntax::{json, toml};
 /// The maximum size of an XState config, in bytes. It is more verbose than a definition.
 pub const MAX_CONFIG_BYTES: usize = 4 * MAX_SOURCE_BYTES;
 
+/// A major version of XState. The same config can behave differently in the two.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum Version {
+    /// XState 4: a transition enters its source again, unless its target starts with a dot.
+    V4,
+    /// XState 5: a transition enters its source again only with `reenter`.
+    V5,
+}
+
 /// The result of a conversion. The positions of the diagnostics refer to its input.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Converted {
@@ -56,12 +65,15 @@ pub struct Converted {
 /// Converts an XState config of at most [`MAX_CONFIG_BYTES`] to a definition. `name` names the
 /// machine if the config has no `id`.
 ///
+/// Without a `version`, keys that only one version knows decide. If there are none, the config is
+/// read as XState 5, with a warning at each transition that would differ in XState 4.
+///
 /// What has no equivalent, such as a named guard or an `invoke`, is reported as an error and marked
 /// with `TODO` in the definition, which is invalid at that place until the mark is replaced. Never
 /// panics, whatever the input.
-pub fn import(config: &str, name: &str, format: Format) -> Converted {
+pub fn import(config: &str, name: &str, version: Option<Version>, format: Format) -> Converted {
     let mut report = Report::new(Format::Json);
-    let (text, definition) = import_text(config, name, format, &mut report).unzip();
+    let (text, definition) = import_text(config, name, version, format, &mut report).unzip();
     let (errors, warnings) = report.finish(config);
     Converted { text, definition: definition.flatten(), errors, warnings }
 }
@@ -69,6 +81,7 @@ pub fn import(config: &str, name: &str, format: Format) -> Converted {
 fn import_text(
     config: &str,
     name: &str,
+    version: Option<Version>,
     format: Format,
     report: &mut Report,
 ) -> Option<(String, Option<Arc<Definition>>)> {
@@ -76,7 +89,7 @@ fn import_text(
         return too_large("the config", MAX_CONFIG_BYTES, report);
     }
     let root = json::read(config, report).filter(|_| !report.has_faults())?;
-    let mut definition = import::definition(root, name, report)?;
+    let mut definition = import::definition(root, name, version, report)?;
     if format == Format::Toml {
         remove_nulls(&mut definition, report);
     }
@@ -84,6 +97,10 @@ fn import_text(
         return too_large("the definition", MAX_SOURCE_BYTES, report);
     };
     if report.has_faults() {
+        if !report.is_blocked() {
+            // Nobody should fill in all marks only to learn that the chart cannot run anyway.
+            report.ignoring_todos(|report| drop(document::draft(&definition, report)));
+        }
         return Some((text, None));
     }
     let checked = parse(&text, format);

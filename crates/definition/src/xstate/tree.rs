@@ -106,6 +106,15 @@ impl<'a> Tree<'a> {
         self.subtree(ancestor).contains(&state)
     }
 
+    /// The leaf that is entered together with `state`.
+    pub(super) fn initial_leaf(&self, mut state: usize) -> usize {
+        let initial = |node: &Node<'_>| node.by_key.get(get_str(node.members, "initial")?).copied();
+        while let Some(child) = initial(&self.nodes[state]) {
+            state = child;
+        }
+        state
+    }
+
     pub(super) fn is_final(&self, state: usize) -> bool {
         get_str(self.nodes[state].members, "type") == Some("final")
     }

@@ -44,7 +44,7 @@ pub(crate) fn definitions() -> Vec<(String, String)> {
         all.extend(blocks.filter(valid).map(|block| (name.clone(), block.to_owned())));
     }
     for (name, config) in configs() {
-        all.push((name, xstate::import(&config, "m", Format::Toml).text.unwrap()));
+        all.push((name, xstate::import(&config, "m", None, Format::Toml).text.unwrap()));
     }
     all
 }

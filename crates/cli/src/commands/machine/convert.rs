@@ -18,6 +18,17 @@ pub(crate) struct ConvertArgs {
     /// What to write to stdout [default: xstate for a .toml file, otherwise toml]
     #[arg(long, value_enum, value_name = "FORMAT")]
     to: Option<Target>,
+    /// The version of XState that the config was written for [default: told from its keys]
+    #[arg(long, value_enum, value_name = "VERSION")]
+    xstate_version: Option<XstateVersion>,
+}
+
+#[derive(Copy, Clone, Debug, clap::ValueEnum)]
+enum XstateVersion {
+    #[value(name = "4")]
+    V4,
+    #[value(name = "5")]
+    V5,
 }
 
 #[derive(Copy, Clone, Debug, clap::ValueEnum)]
@@ -31,7 +42,11 @@ enum Target {
 }
 
 pub(crate) fn run(output: &mut Output, args: ConvertArgs) -> Result<Exit, CliError> {
-    let ConvertArgs { file, to } = args;
+    let ConvertArgs { file, to, xstate_version } = args;
+    let version = xstate_version.map(|version| match version {
+        XstateVersion::V4 => xstate::Version::V4,
+        XstateVersion::V5 => xstate::Version::V5,
+    });
     let (name, mut source) = (file.to_string_lossy(), String::new());
     // Read a little more than the limit, so that the converter reports a file that is too large.
     let limit = xstate::MAX_CONFIG_BYTES as u64 + 1;
@@ -45,10 +60,13 @@ pub(crate) fn run(output: &mut Output, args: ConvertArgs) -> Result<Exit, CliErr
             return Err(CliError::usage(message));
         }
         (format @ Format::Toml, None) | (format, Some(Target::Xstate)) => {
+            if version == Some(xstate::Version::V4) {
+                return Err(CliError::usage("a definition can only be converted to XState 5"));
+            }
             xstate::export(&source, format)
         }
-        (Format::Json, None | Some(Target::Toml)) => xstate::import(&source, &stem, Format::Toml),
-        (Format::Json, Some(Target::Json)) => xstate::import(&source, &stem, Format::Json),
+        (Format::Json, None | Some(Target::Toml)) => xstate::import(&source, &stem, version, Format::Toml),
+        (Format::Json, Some(Target::Json)) => xstate::import(&source, &stem, version, Format::Json),
     };
     if let Some(text) = &converted.text {
         output.line(text.trim_end())?;

@@ -152,7 +152,7 @@ fn the_documented_export_loses_no_function() {
     let page = include_str!("../../../../../docs/xstate.md");
     let export = page.split("```js\n").nth(1).unwrap().split("```").next().unwrap();
     let configs = node(&format!("{export}{}", include_str!("export.js")), &Value::Null);
-    let converted = xstate::import(configs[0].as_str().unwrap(), "m", Format::Toml);
+    let converted = xstate::import(configs[0].as_str().unwrap(), "m", None, Format::Toml);
     assert_eq!((converted.errors.len(), converted.warnings), (8, vec![]));
     let text = converted.text.unwrap();
     for expected in [

@@ -7,7 +7,7 @@ use quorate_definition::{Format, MAX_SOURCE_BYTES, parse};
 pub(crate) fn check(input: &str) -> bool {
     let mut is_valid = false;
     for format in [Format::Toml, Format::Json] {
-        let imported = import(input, "m", format);
+        let imported = import(input, "m", None, format);
         check_report(&imported, input, MAX_SOURCE_BYTES);
         if let Some(text) = &imported.text {
             let errors = parse(text, format).errors;
@@ -24,7 +24,7 @@ fn check_export(source: &str, format: Format) -> bool {
     let exported = export(source, format);
     check_report(&exported, source, MAX_CONFIG_BYTES);
     let Some(config) = exported.text else { return false };
-    let imported = import(&config, "m", Format::Json);
+    let imported = import(&config, "m", None, Format::Json);
     if imported.errors.first().is_some_and(|error| is_at_a_limit(&error.message)) {
         return true;
     }

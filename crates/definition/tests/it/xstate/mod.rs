@@ -3,7 +3,7 @@
 mod invariants;
 
 use proptest::prelude::*;
-use quorate_definition::xstate::{Converted, export, import};
+use quorate_definition::xstate::{Converted, Version, export, import};
 use quorate_definition::{Diagnostic, Format, parse};
 use serde_json::{Value, json};
 
@@ -11,7 +11,7 @@ use crate::examples;
 
 /// Converts a config. Returns the definition as JSON.
 fn imported(config: &Value) -> (Value, Converted) {
-    let converted = import(&config.to_string(), "m", Format::Json);
+    let converted = import(&config.to_string(), "m", None, Format::Json);
     invariants::check(&config.to_string());
     (serde_json::from_str(converted.text.as_ref().unwrap()).unwrap(), converted)
 }
@@ -141,6 +141,68 @@ fn transitions_of_xstate_4_are_external_unless_they_start_with_a_dot() {
     assert_eq!(a["entry"], json!({ "n": "1" }));
 }
 
+/// Converts a config for a version. Returns the definition as JSON, and the warnings.
+fn imported_as(config: &Value, version: Option<Version>) -> (Value, Vec<String>) {
+    let converted = import(&config.to_string(), "m", version, Format::Json);
+    (serde_json::from_str(&converted.text.unwrap()).unwrap(), messages(&converted.warnings))
+}
+
+/// Regression test: the config was silently read as XState 5, in which the timer runs on.
+#[test]
+fn a_version_that_matters_is_not_guessed_silently() {
+    let mut config = machine(&json!({ "after": { "100": "b" }, "on": { "ping": "a" } }));
+    for (version, expected, warnings_len) in [
+        (Some(Version::V4), json!({ "target": "a", "reenter": true }), 0),
+        (Some(Version::V5), json!("a"), 0),
+        (None, json!("a"), 1),
+    ] {
+        let (definition, warnings) = imported_as(&config, version);
+        assert_eq!(definition["states"]["a"]["on"]["ping"], expected);
+        assert_eq!(warnings.len(), warnings_len, "{warnings:?}");
+        assert!(warnings.iter().all(|it| it.starts_with("states.a.on.ping: assumed XState 5")));
+    }
+    config["states"]["b"] = json!({ "on": { "e": { "target": "b", "reenter": true } } });
+    assert_eq!(imported_as(&config, None).1, [""; 0], "only XState 5 has `reenter`");
+}
+
+/// Regression test: it got `reenter`, which restarted the timer.
+#[test]
+fn a_root_handler_of_xstate_4_stays_in_an_active_child() {
+    let mut config = machine(&json!({ "after": { "100": "b" } }));
+    config["on"] = json!({ "ping": ".a", "reset": { "target": ".a", "internal": false } });
+    let (definition, warnings) = imported_as(&config, None);
+    let on = json!({ "ping": "a", "reset": { "target": "a", "reenter": true } });
+    assert_eq!((&definition["on"], warnings), (&on, vec![]));
+}
+
+#[test]
+fn an_internal_transition_of_xstate_4_that_would_restart_a_child_gets_a_warning() {
+    let warnings = |x: Value| {
+        let a = json!({ "initial": "x", "states": { "x": x }, "on": { "ping": ".x", "e": "b" } });
+        imported_as(&machine(&a), Some(Version::V4)).1
+    };
+    assert_eq!(warnings(json!({})), [""; 0]);
+    assert_eq!(
+        warnings(json!({ "after": { "100": "#(machine).b" } })),
+        [r#"states.a.on.ping: if "a.x" is already active, XState 4 stays in it, but Quorate enters it again"#]
+    );
+}
+
+/// Regression test: only the first 100 errors were shown, and none of the checker's.
+#[test]
+fn references_to_javascript_do_not_hide_the_error_that_blocks_a_chart() {
+    let errors = |key: &str, value: Value| {
+        let mut config = machine(&json!({ "on": { "e": "b" }, "entry": vec!["track"; 150] }));
+        config["states"]["b"][key] = value;
+        messages(&imported(&config).1.errors)
+    };
+    let parallel = errors("type", json!("parallel"));
+    assert!(parallel.contains(&"states.b.type: parallel states are not supported".to_owned()));
+    assert_eq!(parallel.last().unwrap(), ": 50 more not shown");
+    let no_initial = errors("states", json!({ "x": {} }));
+    assert!(no_initial.iter().any(|error| error.contains("initial")), "{no_initial:?}");
+}
+
 #[test]
 fn a_stringified_machine_is_refused() {
     let config = json!({
@@ -148,7 +210,7 @@ fn a_stringified_machine_is_refused() {
         "initial": { "target": ["#m.a"], "source": "#m", "actions": [], "eventType": null },
         "states": { "a": { "id": "m.a", "key": "a", "order": 1, "transitions": [] } },
     });
-    let converted = import(&config.to_string(), "m", Format::Toml);
+    let converted = import(&config.to_string(), "m", None, Format::Toml);
     assert_eq!((converted.text, converted.errors.len()), (None, 1));
     assert!(converted.errors[0].hint.as_ref().unwrap().contains("machine.config"));
 }
@@ -294,7 +356,7 @@ fn the_types_of_the_context_are_inferred() {
         "count": 0, "ratio": 1.0, "name": "", "on": true, "error": null, "items": [], "ids": [1],
         "prices": [1, 2.5], "user": {"name": "ann", "token": null}, "headers": {"a-b": 1}
     }}"#;
-    let converted = import(config, "m", Format::Toml);
+    let converted = import(config, "m", None, Format::Toml);
     assert_eq!((converted.errors, converted.warnings.len()), (vec![], 2));
     insta::assert_snapshot!(converted.text.unwrap());
     assert!(invariants::check(config));
@@ -325,7 +387,7 @@ fn what_cannot_be_converted_is_reported_and_fails_the_check() {
     "c": { "type": "parallel", "initial": "x", "states": { "x": {}, "y": {} } }
   }
 }"##;
-    let converted = import(config, "m", Format::Toml);
+    let converted = import(config, "m", None, Format::Toml);
     let text = converted.text.unwrap();
     let place =
         |it: &Diagnostic| format!("{}:{} {}: {}\n", it.line, it.column, it.path, it.message);
@@ -348,7 +410,7 @@ fn an_error_of_the_checker_points_into_the_config() {
 #[test]
 fn null_is_reported_when_toml_cannot_hold_it() {
     let config = machine(&json!({ "meta": { "x": null, "y": "\u{7f}\u{e0001}\n" } })).to_string();
-    let converted = import(&config, "m", Format::Toml);
+    let converted = import(&config, "m", None, Format::Toml);
     assert_eq!((converted.errors.len(), converted.warnings.len()), (0, 1));
     assert!(converted.text.unwrap().contains(r#"meta = { y = "\u007f\U000e0001\n" }"#));
 }
@@ -414,7 +476,7 @@ fn an_edited_copy_of_a_transition_with_from_keeps_its_change() {
 #[test]
 fn handwritten_charts_convert_without_errors() {
     for (name, config) in examples::configs() {
-        let converted = import(&config, "m", Format::Toml);
+        let converted = import(&config, "m", None, Format::Toml);
         assert_eq!(converted.errors, [], "{name}");
         if name == "checkout.json" {
             insta::assert_snapshot!(converted.text.unwrap());
@@ -439,7 +501,7 @@ fn short_references_cannot_multiply_the_size() {
         |state: Value| (0..1_000).map(|n| (format!("s{n}"), state.clone())).collect::<Value>();
     let delays = json!({ "quorate": { "delays": { "d": { "delay": "1".repeat(100_000) } } } });
     let config = json!({ "initial": "s0", "meta": delays, "states": states(json!({ "after": { "d": "s0" } })) });
-    assert!(is_refused(import(&config.to_string(), "m", Format::Toml)));
+    assert!(is_refused(import(&config.to_string(), "m", None, Format::Toml)));
     let from: Vec<_> = (0..1_000).map(|n| format!("s{n}")).collect();
     let on = json!({ "e": { "from": from, "target": "s0", "description": "x".repeat(4_096) } });
     let source = json!({ "format": 1, "machine": "m", "version": 1, "initial": "s0", "on": on, "states": states(json!({})) });

@@ -80,7 +80,7 @@ fn random_run(seed: u64, is_xstate: bool) -> Option<(String, Vec<Value>, Vec<Val
     let random = &mut Random::new(2 * seed + u64::from(is_xstate));
     let chart = generate::chart(random, is_xstate).to_string();
     let converted = match is_xstate {
-        true => xstate::import(&chart, "m", Format::Json),
+        true => xstate::import(&chart, "m", None, Format::Json),
         false => xstate::export(&chart, Format::Json),
     };
     let is_cycle = converted.errors.iter().all(|error| error.message.contains("never end"));
@@ -110,7 +110,7 @@ fn handwritten_charts_behave_as_in_xstate_after_conversion_in_both_directions() 
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../definition/tests/xstate");
     for file in std::fs::read_dir(dir).unwrap() {
         let config = std::fs::read_to_string(file.unwrap().path()).unwrap();
-        let source = xstate::import(&config, "m", Format::Toml).text.unwrap();
+        let source = xstate::import(&config, "m", None, Format::Toml).text.unwrap();
         let (exported, definition) = round_trip(&source, Format::Toml);
         let mut visited = BTreeSet::new();
         for seed in 1..=RUNS {
@@ -137,7 +137,7 @@ fn handwritten_charts_behave_as_in_xstate_after_conversion_in_both_directions() 
 /// Converts a definition to a config, and that to a definition.
 fn round_trip(source: &str, format: Format) -> (String, Arc<Definition>) {
     let config = xstate::export(source, format).text.unwrap();
-    let back = xstate::import(&config, "m", Format::Toml);
+    let back = xstate::import(&config, "m", None, Format::Toml);
     assert_eq!(back.errors, [], "{config}");
     (config, back.definition.unwrap())
 }

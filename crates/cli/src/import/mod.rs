@@ -142,13 +142,20 @@ pub(crate) async fn run(
         session: format_session(found.session),
         rows: found.rows,
         counts: Counts::default(),
+        remaining: 0,
         rejected_file: None,
         elapsed_ms: 0,
         rows_per_s: 0,
     };
-    propose_all(&args, &source, session, progress, &mut report).await?;
+    let over_quota = propose_all(&args, &source, session, progress, &mut report).await?;
     report.write(&mut context.output)?;
-    Ok(Exit::Ok)
+    let Some(detail) = over_quota else { return Ok(Exit::Ok) };
+    let remaining = pluralize(report.remaining, "row", "rows");
+    let what = format!("stopped with {remaining} remaining: {detail}");
+    Err(CliError::new(Exit::Rejected, what).hint(
+        "raise the quota with `quorate storage set --quota SIZE`, or delete other instances; then \
+         run the same command again to resume; no row is applied twice",
+    ))
 }
 
 /// Converts every cell once, so that none fails after the first row has been proposed.
@@ -185,14 +192,15 @@ fn suggest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
     did_you_mean(name, known).map(|name| format!("; did you mean `{name}`?")).unwrap_or_default()
 }
 
-/// The last pass over the file: proposes all rows. It fills in `report` even if it fails.
+/// The last pass over the file: proposes all rows. It fills in `report` even if it fails. Returns
+/// the detail of the rejection if the storage quota has stopped the import.
 async fn propose_all(
     args: &ImportArgs,
     source: &Source,
     session: Arc<Session>,
     mut progress: Progress,
     report: &mut Report,
-) -> Result<(), CliError> {
+) -> Result<Option<String>, CliError> {
     let columns = source.rows()?.columns;
     session.open().await?;
     let start_index = session.committed().await;
@@ -209,9 +217,11 @@ async fn propose_all(
     let ran = runner.run(source, &mut progress).await;
     let completed = runner.completed();
     let earlier = std::mem::take(&mut runner.earlier);
+    let over_quota = runner.over_quota.take();
     drop(runner);
+    report.remaining = report.rows - report.counts.rows();
     report.set_time(progress.finish());
-    if ran.is_err() {
+    if report.remaining > 0 {
         rejected.keep_rest(source, completed)?;
     }
     report.rejected_file = rejected.finish()?.map(|path| path.to_string_lossy().into_owned());
@@ -229,7 +239,8 @@ async fn propose_all(
             CliError::new(Exit::Error, what).hint("import a copy of the file that does not change")
         );
     }
-    earlier.check(&session, args.attempt).await
+    earlier.check(&session, args.attempt).await?;
+    Ok(over_quota)
 }
 
 /// Warns about events and states that the machine lacks, and returns the number of rows that use

@@ -40,6 +40,8 @@ pub(crate) struct Report {
     pub(crate) rows: u64,
     #[serde(flatten)]
     pub(crate) counts: Counts,
+    /// The rows without an outcome, because the import has stopped at the storage quota.
+    pub(crate) remaining: u64,
     /// The file of the rejected rows, if there are any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) rejected_file: Option<String>,
@@ -125,6 +127,9 @@ impl Report {
             row("instances existing", counts.existed),
         ];
         rows.extend(counts.outcome_rows());
+        if self.remaining > 0 {
+            rows.push(row("remaining", self.remaining));
+        }
         if counts.reply_expired > 0 {
             rows.push(row("imported earlier (reply expired)", counts.reply_expired));
         }

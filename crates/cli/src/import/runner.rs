@@ -23,7 +23,7 @@ use crate::import::progress::Progress;
 use crate::import::rejected::{RejectedFile, RejectedRow};
 use crate::import::report::Counts;
 use crate::import::row::Row;
-use crate::import::session::Session;
+use crate::import::session::{Session, quota_rejection};
 use crate::import::source::Source;
 use crate::import::window::Window;
 
@@ -53,6 +53,8 @@ pub(crate) struct Runner<'a> {
     /// The rows for the next batch: at most one of each id.
     ready: VecDeque<Row>,
     running: JoinSet<Result<CompletedBatch, CliError>>,
+    /// The detail of the first rejection by the storage quota. No batch is started after it.
+    pub(crate) over_quota: Option<String>,
 }
 
 /// The rows of a batch and their outcomes, in the same order.
@@ -83,10 +85,12 @@ impl<'a> Runner<'a> {
             queues: HashMap::new(),
             ready: VecDeque::new(),
             running: JoinSet::new(),
+            over_quota: None,
         }
     }
 
-    /// Sends all rows of the imported file to the cluster. Succeeds when every row has a reply.
+    /// Sends all rows of the imported file to the cluster. Succeeds when every row has a reply, or
+    /// when the import is [over the quota](Self::over_quota) and no batch is in flight any more.
     ///
     /// # Errors
     /// Returns the first failure immediately, even if other rows are still in flight. A repeated
@@ -106,7 +110,9 @@ impl<'a> Runner<'a> {
             {
                 self.admit(row);
             }
-            self.start();
+            if self.over_quota.is_none() {
+                self.start();
+            }
             tokio::select! {
                 done = self.running.join_next() => {
                     let Some(done) = done else { return Ok(()) };
@@ -161,8 +167,9 @@ impl<'a> Runner<'a> {
                 rows.push(row);
             }
             let session = Arc::clone(&self.session);
+            let start_index = self.start_index;
             self.running.spawn(async move {
-                session.send_batch(&rows, lines).await.map(|outcomes| (rows, outcomes))
+                session.propose(&rows, lines, start_index).await.map(|outcomes| (rows, outcomes))
             });
         }
     }
@@ -170,6 +177,12 @@ impl<'a> Runner<'a> {
     /// Records the outcome of a request for one row of the imported file. Then queues the next
     /// request for the same instance, if there is one.
     fn settle(&mut self, mut row: Row, outcome: Option<Outcome>) -> Result<(), CliError> {
+        if let Some(rejection) = quota_rejection(outcome.as_ref()) {
+            // The row stays incomplete, so that no later row of its instance overtakes it, and the
+            // cluster keeps the reply for the next run.
+            self.over_quota.get_or_insert_with(|| rejection.detail.clone());
+            return Ok(());
+        }
         let queue = self.queues.get_mut(&row.fields.id).expect("each row in flight has a lane");
         if std::mem::take(&mut row.creates) && !outcome.as_ref().is_some_and(is_refused) {
             // A repeated import gets the stored reply `Created` again. Count the instance as new

@@ -1,14 +1,20 @@
 //! Builds and sends the requests of an import: one creation for each instance id, and one proposal
 //! for each row. Request ids are derived from the file's content, the machine and the row number,
 //! so a retried request is applied only once.
+//!
+//! The cluster replays a rejection by the storage quota even after the quota has been raised, so
+//! each request has a range of sequence numbers. The import moves on to the next number only if the
+//! current one has that rejection as its stored reply. At most one of them is therefore applied,
+//! however often the import is interrupted and repeated.
 
+use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_api::batch::{LineResult, Mutation};
 use quorate_api::definition::MachineDefinition;
 use quorate_api::header::SessionRequest;
-use quorate_api::outcome::Outcome;
+use quorate_api::outcome::{Outcome, Rejection, RejectionCode};
 use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_api::status_codes::Exit;
 use quorate_client::{Client, ClientError};
@@ -21,6 +27,23 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The minimum timeout of a request, so that it has time to connect even if the import's own
 /// timeout has almost expired.
 const MIN_CALL_TIME: Duration = Duration::from_secs(1);
+
+/// The number of sequence numbers that are reserved for each request. Each run of an import uses at
+/// most one of them for a request that the quota still rejects.
+const SEQUENCES_PER_REQUEST: u64 = 1 << 16;
+
+/// One line of a batch, with its request id.
+#[derive(Clone, Debug)]
+pub(crate) struct Request {
+    id: SessionRequest,
+    mutation: Mutation,
+}
+
+/// Returns the rejection if the storage quota has caused `outcome`.
+pub(crate) fn quota_rejection(outcome: Option<&Outcome>) -> Option<&Rejection> {
+    let Outcome::Rejected(rejection) = outcome? else { return None };
+    (rejection.code == RejectionCode::QuotaExceeded).then_some(rejection)
+}
 
 /// State shared by all requests of an import.
 #[derive(Debug)]
@@ -45,27 +68,69 @@ pub(crate) struct Watchdog {
 
 impl Session {
     /// Takes the next request out of `row`: its creation if it `creates`, or else its proposal.
-    /// `acknowledged` is the sequence number up to which the cluster may drop stored replies.
-    pub(crate) fn request(&self, row: &mut Row, acknowledged: u64) -> Mutation {
-        let (line, sequence) = match row.creates {
-            true => (row.take_creation(), 2 * row.number - 1),
-            false => (row.take_proposal(), 2 * row.number),
+    /// The cluster may drop its stored replies to the first `acknowledged` requests; each row has
+    /// two.
+    pub(crate) fn request(&self, row: &mut Row, acknowledged: u64) -> Request {
+        let (line, requests_before) = match row.creates {
+            true => (row.take_creation(), 2 * row.number - 2),
+            false => (row.take_proposal(), 2 * row.number - 1),
         };
-        let request = SessionRequest { session: self.id, sequence, acknowledged };
-        Mutation { machine: self.machine.clone(), request: Some(request.to_string()), ..line }
+        let id = SessionRequest {
+            session: self.id,
+            sequence: requests_before * SEQUENCES_PER_REQUEST + 1,
+            acknowledged: acknowledged * SEQUENCES_PER_REQUEST,
+        };
+        let machine = self.machine.clone();
+        Request { id, mutation: Mutation { machine, request: Some(id.to_string()), ..line } }
+    }
+
+    /// Sends one request for each of `rows`, and returns the outcomes like
+    /// [`send_batch`](Self::send_batch). Requests that the quota has rejected in an earlier run, up
+    /// to the log index `start_index`, are sent again under new ids.
+    ///
+    /// These go one by one, and only until the quota rejects one anew. Otherwise, a script that
+    /// keeps repeating the import would fill the session with rejections, and evict the replies
+    /// that say which rows are missing.
+    pub(crate) async fn propose(
+        &self,
+        rows: &[Row],
+        requests: Vec<Request>,
+        start_index: u64,
+    ) -> Result<Vec<Option<Outcome>>, CliError> {
+        let (ids, mut lines): (Vec<_>, Vec<_>) =
+            requests.into_iter().map(|request| (request.id, request.mutation)).unzip();
+        let mut outcomes = self.send_batch(rows, &lines).await?;
+        for (place, mut id) in ids.into_iter().enumerate() {
+            while let Some(rejection) = quota_rejection(outcomes[place].as_ref()) {
+                if rejection.index.is_none_or(|index| index > start_index) {
+                    return Ok(outcomes);
+                }
+                if id.sequence.is_multiple_of(SEQUENCES_PER_REQUEST) {
+                    let what = "the storage quota has rejected this row too often";
+                    let error = CliError::new(Exit::Error, what);
+                    return Err(error.context(format_args!("line {}", rows[place].line)));
+                }
+                id.sequence += 1;
+                lines[place].request = Some(id.to_string());
+                let again = self.send_batch(&rows[place..=place], &lines[place..=place]).await?;
+                outcomes[place] = again.into_iter().next().flatten();
+            }
+        }
+        Ok(outcomes)
     }
 
     /// Sends `lines`, one for each of `rows`, and retries until all have a response. An outcome is
     /// `None` if an earlier import sent the line and its reply has expired.
-    pub(crate) async fn send_batch(
+    async fn send_batch(
         &self,
         rows: &[Row],
-        mut lines: Vec<Mutation>,
+        lines: &[Mutation],
     ) -> Result<Vec<Option<Outcome>>, CliError> {
+        let mut lines = Cow::Borrowed(lines);
         let mut outcomes = vec![None; lines.len()];
         let mut places: Vec<usize> = (0..lines.len()).collect();
         loop {
-            let sent = &lines;
+            let sent = &*lines;
             let propose = |client: Client| async move {
                 let result = client.raw().propose_all(sent).await;
                 let is_refused = |response: &LineResult| matches!(response, LineResult::Problem(problem) if problem.applied == WasApplied::No);
@@ -87,12 +152,12 @@ impl Session {
                 self.watchdog.reset();
             }
             let mut again = Vec::new();
-            for ((response, line), place) in responses.into_iter().zip(lines).zip(places) {
+            for ((response, line), place) in responses.into_iter().zip(&*lines).zip(places) {
                 match response {
                     LineResult::Outcome(outcome) => outcomes[place] = Some(outcome),
                     LineResult::Problem(problem) => {
                         if self.should_retry(problem.into(), Some(rows[place].line))? {
-                            again.push((line, place));
+                            again.push((line.clone(), place));
                         }
                     }
                 }
@@ -100,7 +165,9 @@ impl Session {
             if again.is_empty() {
                 return Ok(outcomes);
             }
-            (lines, places) = again.into_iter().unzip();
+            let failed_lines;
+            (failed_lines, places) = again.into_iter().unzip();
+            lines = Cow::Owned(failed_lines);
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
@@ -264,8 +331,8 @@ mod tests {
             Session { client, machine: "m".to_owned(), id: 1, watchdog: Watchdog::new(timeout) };
         let fields = Mutation { id: "a".to_owned(), ..Mutation::default() };
         let mut row = Row { number: 1, line: 1, creates: true, fields, cells: Vec::new() };
-        let lines = vec![session.request(&mut row, 0); 2];
-        session.send_batch(&[row.clone(), row], lines).await
+        let lines = vec![session.request(&mut row, 0).mutation; 2];
+        session.send_batch(&[row.clone(), row], &lines).await
     }
 
     #[tokio::test]

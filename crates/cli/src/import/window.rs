@@ -75,9 +75,8 @@ impl<T> Window<T> {
         self.frontier
     }
 
-    /// Returns the sequence number up to which the cluster may drop its stored replies. Each row of
-    /// the imported file uses two sequence numbers: one to create the instance, and one for the
-    /// proposal.
+    /// Returns the number of requests whose stored replies the cluster may drop. Each row of the
+    /// imported file counts as two: one to create the instance, and one for the proposal.
     pub(crate) fn acknowledged(&self) -> u64 {
         self.frontier.saturating_sub(KEPT_ROWS) * 2
     }

@@ -327,9 +327,10 @@ fn rejections_with_expired_replies_stay_in_the_file() {
     let address = dev.endpoints.trim_start_matches("http://");
     let session = report["session"].as_str().expect("its session");
     let mut stream = TcpStream::connect(address).expect("the node listens");
+    // Each row has two requests, and each request 65,536 sequence numbers.
     let request = format!(
         "POST /v1/machines/lifecycle/instances HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n\
-         quorate-request: {session}:100:4\r\ncontent-length: 2\r\nconnection: close\r\n\r\n{{}}"
+         quorate-request: {session}:1000000:262144\r\ncontent-length: 2\r\nconnection: close\r\n\r\n{{}}"
     );
     stream.write_all(request.as_bytes()).expect("it reads");
     let mut response = String::new();
@@ -406,6 +407,44 @@ fn importing_deleted_instances_again_needs_a_new_attempt() {
             assert_eq!(found["revision"], if machine == "log" { 2 } else { 1 });
         }
     }
+}
+
+/// Regression test: both runs reported success, and the second replayed the rejections.
+#[test]
+fn an_import_stops_at_the_quota_and_resumes_without_applying_a_row_twice() {
+    const IDS: u64 = 20;
+    const EVENTS: u64 = 5;
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start(1, &dir.path().join("data"));
+    // An event is rejected if it is out of order or repeated.
+    let text = "format = 1\nmachine = 'm'\nversion = 1\ninitial = 'A'\n\
+        context.n = { type = 'int', default = 0 }\n\
+        events.go.payload = { n = { type = 'int' }, text = { type = 'string' } }\n\
+        states.A.on.go = { guard = 'event.n == ctx.n', assign.n = 'ctx.n + 1' }";
+    dev.run(&["apply", &write(dir.path(), "m.toml", text)]).check(0, &[]);
+    let padding = "x".repeat(1_000);
+    let row = |row| format!("{},go,{},{padding}\n", row / EVENTS, row % EVENTS);
+    let rows: String = (0..IDS * EVENTS).map(row).collect();
+    let file = write(dir.path(), "rows.csv", format!("id,event,data.n,text\n{rows}"));
+    let run = ["import", &file, "--machine", "m", "--inflight", "8", "-o", "json"];
+    let set_quota = |size: &str| drop(dev.run(&["storage", "set", "--quota", size]).check(0, &[]));
+
+    // The quota rejects first creations, then the same ones again, and then events too.
+    for quota in ["1KiB", "1KiB", "20KiB", "60KiB"] {
+        set_quota(quota);
+        let stopped = dev.run(&run);
+        let report = stopped.check(3, &["err:remaining", "err:run the same command again"]).json();
+        let remaining = report["remaining"].as_u64().expect("a number");
+        assert!(remaining > 0 && report["committed"] == IDS * EVENTS - remaining, "{report:#}");
+    }
+    set_quota("1GiB");
+    for _ in 0..2 {
+        let report = dev.run(&run).check(0, &[]).json();
+        let counts = [&report["committed"], &report["rejected"], &report["remaining"]];
+        assert_eq!(counts, [IDS * EVENTS, 0, 0], "{report:#}");
+    }
+    let complete = dev.run(&["count", "m", "--where", &format!("ctx.n == {EVENTS}"), "-o", "json"]);
+    assert_eq!(complete.json()["total"], IDS);
 }
 
 #[test]

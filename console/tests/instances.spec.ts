@@ -205,6 +205,20 @@ test("a bulk action changes only what its dry run has counted", async ({ page, c
   expect((await client.count(machine)).states).toMatchObject({ New: 6, Paid: 1, Cancelled: 19 });
 });
 
+test("a bulk action says how many instances it has left out", async ({ page, cluster }) => {
+  const machine = await orders(cluster, "1", "2");
+  await page.goto(cluster.url(routes.instances(machine, {})));
+  await button(page, "Bulk action…").click();
+  await page.getByRole("combobox", { name: "Action" }).selectOption("cancel");
+  await button(page, "Dry run").click();
+  await expect(button(page, "Change 2 instances")).toBeVisible();
+  await cluster.client.propose(machine, "2", "pay", { data: { cents: 500 } });
+  await button(page, "Change 2 instances").click();
+  const dialog = page.getByRole("dialog");
+  await expect(dialog).toContainText("Run of “cancel” is incomplete. 1 matched: 1 changed");
+  await expect(dialog).toContainText("Left out 1 matching instance that changed");
+});
+
 test("a deletion is refused if the instance changes meanwhile", async ({ page, cluster }) => {
   const machine = await orders(cluster, "1");
   await page.goto(cluster.url(routes.instance(machine, "1")));

@@ -82,6 +82,17 @@ def use_instances(client: Client) -> None:
     assert client.count("q", where="ctx.text == ''")["states"]["Running"] == 2
 
 
+def test_bulk_adds_up_the_instances_that_it_skips(client: Client) -> None:
+    states = {"A": {"on": {"tick": "A"}}}
+    client.apply("m", {"format": 1, "machine": "m", "version": 1, "initial": "A", "states": states})
+    for name in "ab":
+        client.create("m", id=name)
+    cursor = client.bulk_step("m", {"all": True, "event": "tick", "limit": 0})["cursor"]
+    client.propose("m", "a", "tick")
+    total = client.bulk("m", {"all": True, "event": "tick", "limit": 1, "cursor": cursor})
+    assert (total["committed"], total["skipped"]) == (1, 1)
+
+
 def use_machines(client: Client) -> None:
     assert client.apply("q", {**client.get_machine("q")["definition"], "version": 2})["created"]
     assert client.get_machine("q", version=1)["version"] == 1

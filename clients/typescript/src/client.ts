@@ -326,8 +326,9 @@ export class Client {
 
   /**
    * Proposes an event to, or deletes, all instances that match a filter and have not changed since
-   * the call began. It is not atomic, and rejections do not stop it: check `rejected`. The timeout
-   * applies to each step.
+   * the call began. It is not atomic, and rejections do not stop it: check `rejected`. Check
+   * `skipped` too: it counts the matches that were left out because something else changed them
+   * during the call. Another call covers them. The timeout applies to each step.
    */
   async bulk<T extends MachineTypes = MachineTypes>(
     machine: MachineRef<T>,
@@ -335,7 +336,7 @@ export class Client {
   ): Promise<BulkResult> {
     const { onStep, ...rest } = options;
     const url = path`/v1/machines/${machine}/bulk`;
-    const counts = { scanned: 0, matched: 0, committed: 0, ignored: 0, rejected: 0 };
+    const counts = { scanned: 0, matched: 0, committed: 0, ignored: 0, rejected: 0, skipped: 0 };
     let rejections: Schemas["BulkRejection"][] = [];
     for (let next = {}; ; ) {
       const step = await this.#api.write<Schemas["BulkOutcome"]>("POST", url, rest, next);

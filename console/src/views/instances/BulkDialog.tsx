@@ -33,7 +33,7 @@ interface Run {
 }
 
 const NO_PROGRESS = {
-  counts: { scanned: 0, matched: 0, committed: 0, ignored: 0, rejected: 0 },
+  counts: { scanned: 0, matched: 0, committed: 0, ignored: 0, rejected: 0, skipped: 0 },
   rejections: [],
 };
 
@@ -197,11 +197,13 @@ function Progress({ machine, run, isRunning }: { machine: string; run: Run; isRu
   const { request, isDry, counts } = run;
   const isDone = !run.cursor;
   const action = request.delete ? "delete" : request.to ? `force ${request.to}` : request.event;
-  const stage = isDone ? "finished" : isRunning ? "running" : "stopped before the end";
+  const hasSkipped = !isDry && counts.skipped > 0;
+  const end = hasSkipped ? "is incomplete" : "finished";
+  const stage = isDone ? end : isRunning ? "running" : "stopped before the end";
   const be = isDry ? "would be " : "";
   return (
     <>
-      <Notice tone={isDry ? "accent" : isDone ? "ok" : "warn"}>
+      <Notice tone={isDry ? "accent" : isDone && !hasSkipped ? "ok" : "warn"}>
         <b>
           {isDry ? "Dry run" : "Run"} of “{action}” {stage}.
         </b>{" "}
@@ -210,6 +212,13 @@ function Progress({ machine, run, isRunning }: { machine: string; run: Run; isRu
         {formatCount(counts.rejected)} {be}rejected.
         {!isDone && ` ${formatCount(counts.scanned)} examined.`}
       </Notice>
+      {hasSkipped && (
+        <p>
+          Left out {plural(counts.skipped, "matching instance")} that changed after the dry run
+          began. To finish, start a new bulk action, with a filter that excludes the instances that
+          are done.
+        </p>
+      )}
       {run.rejections.length > 0 && (
         <>
           <h3>{counts.rejected > run.rejections.length ? "Some rejections" : "Rejections"}</h3>

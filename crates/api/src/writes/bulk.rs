@@ -13,7 +13,8 @@ pub const MAX_BULK_STEP: u32 = 1_000;
 /// One step of a bulk operation. It needs a filter or `all`, and one of `event`, `to` and `delete`.
 ///
 /// Repeat the request with the `cursor` of each response until there is none. The operation covers
-/// the instances that have not changed since its first step, so it changes none of them twice.
+/// the instances that have not changed since its first step, so it changes none of them twice. It is
+/// complete only if no step reports `skipped` instances.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -53,7 +54,7 @@ pub struct Bulk {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
     /// The most instances to examine in this step: at most 1,000, which is the default. With 0, the
-    /// step only returns a cursor.
+    /// step changes nothing and returns a cursor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u32>,
     /// The `cursor` of an earlier step with the same filter and action.
@@ -109,6 +110,10 @@ pub struct BulkCounts {
     pub ignored: u64,
     /// Those that rejected the event or the deletion.
     pub rejected: u64,
+    /// The instances that match the filter, but were left out because something else changed them
+    /// after the operation began. They are not part of `matched`. One that keeps changing may be
+    /// counted more than once. A new operation covers them.
+    pub skipped: u64,
 }
 
 /// An instance that a bulk operation could not change.
@@ -131,6 +136,7 @@ impl std::ops::AddAssign for BulkCounts {
         self.committed += other.committed;
         self.ignored += other.ignored;
         self.rejected += other.rejected;
+        self.skipped += other.skipped;
     }
 }
 

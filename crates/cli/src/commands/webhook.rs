@@ -13,6 +13,7 @@ use quorate_api::webhooks::{
 use crate::commands::watch::filter;
 use crate::context::Context;
 use crate::error::CliError;
+use crate::output::stderr::warn;
 use crate::output::{number, pages, pluralize, timestamp};
 
 #[derive(clap::Subcommand, Debug)]
@@ -136,6 +137,7 @@ pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Resul
             let changed = context.client.redeliver_parked(&name, id).await;
             let changed = changed.map_err(CliError::from_write)?;
             let events = pluralize(changed.events, "parked change", "parked changes");
+            warn_unless_active(context, &name).await;
             return print_result(context, &format!("redelivering {events}"), &changed);
         }
         WebhookCommand::Discard(Selection { name, id, .. }) => {
@@ -168,6 +170,16 @@ pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Resul
     let changed = context.client.set_webhook(&name, &set).await.map_err(CliError::from_write)?;
     let what = if set.paused { "is paused" } else { "is active" };
     print_change(context, &format!("{name} {what}"), &changed)
+}
+
+/// Warns if redeliveries have to wait. They are already queued, so a failed lookup is no error.
+async fn warn_unless_active(context: &Context, name: &str) {
+    let Ok(list) = context.client.webhooks().await else { return };
+    if list.webhooks.iter().any(|it| it.name == name && it.state != WebhookState::Active) {
+        warn(&format!(
+            "{name} is not active, so nothing is sent until you run `quorate webhook resume {name}`"
+        ));
+    }
 }
 
 fn read_secret(path: &Path) -> Result<Secret, CliError> {

@@ -113,6 +113,25 @@ fn an_interrupted_operation_resumes_and_changes_no_instance_twice() {
     }
 }
 
+/// Regression test: the command reported success.
+#[test]
+fn an_operation_that_leaves_out_a_changed_instance_fails() {
+    let (_dir, dev) = start();
+    let run = |line: &str| run(&dev, line);
+    for id in 1..=3 {
+        run(&format!("create job/{id}")).check(0, &[]);
+    }
+    // The cursor after the first step stands for an operation that is still running.
+    let first = run("bulk propose job close --all --step-size 1");
+    let progress = first.stderr.lines().next().expect("it reports progress");
+    let cursor = progress.rsplit(' ').next().expect("the line ends with the cursor");
+    run("propose job/3 touch").check(0, &[]);
+    let rest = run(&format!("bulk propose job close --all --cursor {cursor} -o json"));
+    rest.check(4, &["err:left out 1 matching instance that", "err:run the command again"]);
+    assert_eq!(rest.json()["skipped"], 1);
+    run("bulk propose job close --where ctx.n>0").check(0, &["out:SKIPPED"]);
+}
+
 #[test]
 fn counts_and_hints_name_nested_states() {
     let (dir, dev) = start();

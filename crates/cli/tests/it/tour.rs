@@ -384,6 +384,8 @@ fn parked_changes_are_listed_and_redelivered() {
     dev.run(&["webhook", "parked", "h"]).check(0, &[&format!("out:{id}"), "out:lifecycle/a"]);
     dev.run(&["webhook", "redeliver", "h", "--all"]).check(0, &["out:redelivering 1 parked"]);
     wait_for_attempts(2);
+    dev.run(&["webhook", "pause", "h"]).check(0, &[]);
+    dev.run(&["webhook", "redeliver", "h", &id]).check(0, &["err:quorate webhook resume h"]);
     dev.run(&["webhook", "discard", "h"]).check(2, &[]);
     dev.run(&["webhook", "discard", "h", &id]).check(0, &["out:discarded 1 parked change"]);
 }

@@ -140,6 +140,8 @@ impl Client {
     /// let mut steps = client.bulk("jobs", Bulk { state, event, ..Bulk::default() });
     /// while let Some(step) = steps.try_next().await? {
     ///     println!("redrove {}; {} were rejected", step.counts.committed, step.counts.rejected);
+    ///     // Something else has changed these meanwhile. A new operation covers them.
+    ///     println!("{} were left out", step.counts.skipped);
     /// }
     /// # Ok(())
     /// # }

@@ -1,5 +1,9 @@
 //! `Bulk`: one step of proposing an event to, or deleting, all instances that match a filter
 //! (ADR 50).
+//!
+//! An operation walks the instances in the order in which they entered their states. It acts on
+//! those that have not changed since it began. It then walks on through the instances that have
+//! entered a state since then, only to count the matches that it has left out.
 
 use quorate_api::bulk::BulkCounts;
 use quorate_api::proposal::Expect;
@@ -55,30 +59,42 @@ impl Registry {
             term: context.entry.term.0,
         };
         let payload = Payload::new(bulk.action.data());
-        for (entered, id) in self.bulk_candidates(machine, bulk, cursor, &condition, meter) {
+        // One more than fit in the step, to learn whether another step is needed.
+        let candidates: Vec<_> = self
+            .bulk_candidates(machine, bulk, cursor.next, &condition, meter)
+            .take_while(|(entered, _)| *entered < cursor.start)
+            .take(bulk.limit as usize + 1)
+            .collect();
+        for (entered, id) in candidates {
             let counts = &mut reply.counts;
             // The first instance is exempt from the budget, so that every step makes progress.
             if counts.scanned == u64::from(bulk.limit) || counts.scanned > 0 && meter.is_exhausted()
             {
                 reply.cursor = Some(cursor.to_string());
-                break;
+                return Reply::Bulk(reply);
             }
             counts.scanned += 1;
             cursor.next = EventId(entered.0 + 1);
             meter.charge(LOOKUP_COST);
+            // A timer may just have deleted the instance, or moved it to the end of the walk.
             let loaded = self.load_current(context, name, &id, meter);
-            let Some(loaded) = loaded.filter(|it| it.instance.history.last() < cursor.start) else {
+            let Some(mut loaded) = loaded.filter(|it| it.instance.entered == entered) else {
                 continue;
             };
             // All further instances are younger.
             if cursor.start_ms.saturating_sub(loaded.instance.since_ms) < bulk.min_age_ms {
                 break;
             }
+            if loaded.instance.history.last() >= cursor.start {
+                counts.skipped += u64::from(is_skipped(&loaded, cursor, &mut condition, meter));
+                continue;
+            }
             meter.start_instance();
             if !condition.holds(&loaded, meter) {
                 continue;
             }
             counts.matched += 1;
+            loaded.instance.bulk_operation = Some(cursor.index);
             match self.apply_action(context, loaded, bulk, &payload, meter) {
                 Ok(Effect::Committed) => counts.committed += 1,
                 Ok(Effect::Ignored) => counts.ignored += 1,
@@ -89,6 +105,10 @@ impl Registry {
                     }
                 }
             }
+        }
+        // An instance that has entered its state since the start is too young for any minimum age.
+        if bulk.min_age_ms == 0 {
+            self.count_skipped(bulk, cursor, &mut condition, &mut reply, meter);
         }
         Reply::Bulk(reply)
     }
@@ -163,26 +183,53 @@ impl View {
         Ok((cursor, Condition::new(text, machine, cursor.start_ms, meter).map_err(invalid)?))
     }
 
-    /// Returns one more instance than fits in the step, to learn whether another step is needed.
-    fn bulk_candidates(
+    /// Counts the skipped instances among those that have entered their state since the operation
+    /// began. Gives the reply a cursor if the budget ends first.
+    ///
+    /// This goes on to the newest instance, because one that changes again moves there. Only the
+    /// budget limits a step, so that the walk is faster than the writers that it has to catch up to.
+    fn count_skipped(
         &self,
-        machine: &Machine,
         bulk: &BulkCommand,
-        cursor: BulkCursor,
-        condition: &Condition<'_>,
+        mut cursor: BulkCursor,
+        condition: &mut Condition<'_>,
+        reply: &mut BulkReply,
         meter: &Meter,
-    ) -> Vec<(EventId, String)> {
+    ) {
+        let machine = &self.head.machines[bulk.machine.as_str()];
+        let from = cursor.next.max(cursor.start);
+        let changed = self.bulk_candidates(machine, bulk, from, condition, meter);
+        for (number, (entered, id)) in changed.enumerate() {
+            if number > 0 && meter.is_exhausted() {
+                reply.cursor = Some(cursor.to_string());
+                return;
+            }
+            cursor.next = EventId(entered.0 + 1);
+            meter.charge(LOOKUP_COST);
+            let loaded = self.load_indexed(machine, &id, meter);
+            reply.counts.skipped += u64::from(is_skipped(&loaded, cursor, condition, meter));
+        }
+    }
+
+    /// Iterates over the instances that may match and entered their state with the event `from` or
+    /// later, oldest first.
+    fn bulk_candidates<'a>(
+        &'a self,
+        machine: &'a Machine,
+        bulk: &BulkCommand,
+        from: EventId,
+        condition: &Condition<'_>,
+        meter: &'a Meter,
+    ) -> Box<dyn Iterator<Item = (EventId, String)> + 'a> {
         if let Some(mut found) = self.find_few(machine, bulk, condition, meter) {
-            found.retain(|(entered, _)| (cursor.next..cursor.start).contains(entered));
+            found.retain(|(entered, _)| *entered >= from);
             found.sort_unstable();
-            return found;
+            return Box::new(found.into_iter());
         }
         let state = bulk.state.as_deref();
         let slots = state.map_or_else(|| machine.all_occupied(), |state| machine.occupied(state));
-        let after = cursor.next.0.checked_sub(1).map(EventId);
-        let oldest = self.by_age(machine, &slots, after, meter);
-        let covered = oldest.take_while(|(entered, _)| *entered < cursor.start);
-        covered.take(bulk.limit as usize + 1).collect()
+        let after = from.0.checked_sub(1).map(EventId);
+        Box::new(self.by_age(machine, &slots, after, meter))
     }
 
     /// Looks up an equality of the condition in an index. Returns `None` unless all its instances
@@ -221,6 +268,20 @@ impl BulkAction {
             BulkAction::Delete { .. } => None,
         }
     }
+}
+
+/// Whether an instance that has changed since the start of an operation is a match that the
+/// operation leaves out. It is not if it is new, or if the operation itself has changed it.
+fn is_skipped(
+    loaded: &Loaded<'_>,
+    cursor: BulkCursor,
+    condition: &mut Condition<'_>,
+    meter: &Meter,
+) -> bool {
+    meter.start_instance();
+    loaded.instance.history.created < cursor.start
+        && loaded.instance.bulk_operation != Some(cursor.index)
+        && condition.holds(loaded, meter)
 }
 
 /// Fails if no version has the state of the filter, or the event or the target state.

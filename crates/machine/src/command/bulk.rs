@@ -15,7 +15,8 @@ use crate::store::to_slice;
 /// One step of an operation on all instances that match a filter.
 ///
 /// The operation covers the instances that have not changed since its first step. So it ends even
-/// while new matches arrive, and repeating a step that has a cursor changes no instance twice.
+/// while new matches arrive, and repeating a step that has a cursor changes no instance twice. The
+/// matches that it leaves out for this reason are [counted](BulkCounts::skipped).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BulkCommand {
     /// The machine's name.
@@ -83,7 +84,8 @@ pub(crate) struct BulkCursor {
     pub(crate) start_ms: u64,
     /// The first event after the start of the operation.
     pub(crate) start: EventId,
-    /// All instances that entered their state before this event have been examined.
+    /// All instances that entered their state before this event have been examined. Beyond
+    /// `start`, they are only counted.
     pub(crate) next: EventId,
 }
 

@@ -23,7 +23,7 @@ const LANDMARK_INTERVAL: u64 = 32;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct History {
     /// The event that created the instance.
-    pub(super) created: EventId,
+    pub(crate) created: EventId,
     /// The event with the current revision.
     last: EventId,
     /// The oldest revision that the `history` limit of the definition keeps.

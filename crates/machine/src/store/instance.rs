@@ -55,6 +55,8 @@ pub(crate) struct Instance {
     pub(crate) index: u64,
     pub(crate) sub: u32,
     pub(crate) lease: Option<Claim>,
+    /// The last bulk operation that has changed the instance, as the log index of its first step.
+    pub(crate) bulk_operation: Option<u64>,
     pub(crate) history: History,
     /// The values of the fields that the definition declares.
     #[serde(with = "super::values")]
@@ -258,6 +260,7 @@ impl Registry {
             index: 0,
             sub: 0,
             lease: None,
+            bulk_operation: None,
             history: History::starting_at(event),
             context: change.context.unwrap_or_default().into(),
         };

@@ -55,6 +55,8 @@ pub(super) struct BulkReplyProto {
     total: u64,
     #[prost(string, optional, tag = "8")]
     cursor: Option<String>,
+    #[prost(uint64, tag = "9")]
+    skipped: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -110,18 +112,18 @@ impl TryFrom<BulkProto> for BulkCommand {
 
 impl From<BulkReply> for BulkReplyProto {
     fn from(BulkReply { counts, rejections, total, cursor, .. }: BulkReply) -> BulkReplyProto {
-        let BulkCounts { scanned, matched, committed, ignored, rejected } = counts;
+        let BulkCounts { scanned, matched, committed, ignored, rejected, skipped } = counts;
         let rejections = (rejections.into_iter())
             .map(|(id, reason)| SampleProto { id, reason: Some(reason.into()) })
             .collect();
-        BulkReplyProto { scanned, matched, committed, ignored, rejected, rejections, total, cursor }
+        BulkReplyProto { scanned, matched, committed, ignored, rejected, rejections, total, cursor, skipped }
     }
 }
 
 impl BulkReplyProto {
     pub(super) fn at(self, index: u64, term: u64) -> Result<BulkReply, DecodeError> {
-        let BulkReplyProto { scanned, matched, committed, ignored, rejected, total, .. } = self;
-        let counts = BulkCounts { scanned, matched, committed, ignored, rejected };
+        let BulkReplyProto { scanned, matched, committed, ignored, rejected, skipped, total, .. } = self;
+        let counts = BulkCounts { scanned, matched, committed, ignored, rejected, skipped };
         let sample = |SampleProto { id, reason }| Ok((id, required(reason, "reason")?.try_into()?));
         let rejections = self.rejections.into_iter().map(sample);
         let rejections = rejections.collect::<Result<_, DecodeError>>()?;

@@ -344,7 +344,7 @@ impl From<BulkOutcome> for pb::BulkOutcome {
                 };
             }
         };
-        let BulkCounts { scanned, matched, committed, ignored, rejected } = counts;
+        let BulkCounts { scanned, matched, committed, ignored, rejected, skipped } = counts;
         let sample = |BulkRejection { id, code, detail }| pb::bulk_outcome::Rejection {
             id,
             code: code.as_str().to_owned(),
@@ -359,6 +359,7 @@ impl From<BulkOutcome> for pb::BulkOutcome {
             committed,
             ignored,
             rejected,
+            skipped,
             rejections: rejections.into_iter().map(sample).collect(),
             total,
             cursor,

@@ -125,6 +125,10 @@ pub(super) struct Jobs {
     /// The time of the first step of each bulk operation, by its entry.
     bulk_starts_ms: BTreeMap<Index, u64>,
     continuations: Vec<bulk::Continuation>,
+    /// The entry that created each job.
+    created: BTreeMap<String, Index>,
+    /// The first step of the bulk operation that last changed each job.
+    changed_by_bulk: BTreeMap<String, Index>,
 }
 
 /// The ids of all jobs that ever existed, in two orders.
@@ -306,6 +310,7 @@ impl Jobs {
         self.changes.push(job.text());
         job.move_to_end(&mut self.queue.entered);
         job.move_to_end(&mut self.queue.joined);
+        self.created.insert(job.id.clone(), self.through);
         self.jobs.push(job);
         self.jobs.sort_by(|a, b| a.id.cmp(&b.id));
         Ok("created".to_owned())
@@ -577,7 +582,8 @@ pub(super) fn reply_text(reply: &Reply) -> String {
         Reply::Defined(_) => "defined".to_owned(),
         Reply::Created(_) => "created".to_owned(),
         Reply::Bulk(step) => {
-            bulk::step_text(step.counts.committed, step.counts.rejected, step.cursor.is_some())
+            let counts = step.counts;
+            bulk::step_text(counts.committed, counts.rejected, counts.skipped, step.cursor.is_some())
         }
         Reply::Committed(it) if it.created => format!("created, moved to {}", it.to),
         Reply::Committed(committed) => format!("moved to {}", committed.to),

@@ -393,7 +393,9 @@ class AsyncOperations:
     async def bulk(self, machine: AnyMachine, operation: types.Bulk) -> types.BulkOutcomeProcessed:
         """Proposes an event to, or deletes, all matching instances. Returns the sum of all steps.
 
-        Rejections of single instances are counted, not raised, and the first few are listed.
+        Rejections of single instances are counted, not raised, and the first few are listed. Check
+        `skipped` too: it counts the matches that were left out because something else changed them
+        during the call. Another call covers them.
 
         Args:
             machine: The machine.
@@ -404,7 +406,7 @@ class AsyncOperations:
         total = await self.bulk_step(machine, operation)
         while cursor := total.get("cursor"):
             step = await self.bulk_step(machine, {**operation, "cursor": cursor})
-            for name in ("scanned", "matched", "committed", "ignored", "rejected"):
+            for name in ("scanned", "matched", "committed", "ignored", "rejected", "skipped"):
                 step[name] += total[name]
             step["rejections"] = (total["rejections"] + step["rejections"])[:3]
             total = step

@@ -311,7 +311,9 @@ class Operations:
     def bulk(self, machine: AnyMachine, operation: types.Bulk) -> types.BulkOutcomeProcessed:
         """Proposes an event to, or deletes, all matching instances. Returns the sum of all steps.
 
-        Rejections of single instances are counted, not raised, and the first few are listed.
+        Rejections of single instances are counted, not raised, and the first few are listed. Check
+        `skipped` too: it counts the matches that were left out because something else changed them
+        during the call. Another call covers them.
 
         Args:
             machine: The machine.

@@ -10,8 +10,8 @@ use serde::Serialize;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::options::{duration, json_object};
-use crate::output::number;
 use crate::output::stderr::note;
+use crate::output::{number, pluralize};
 use crate::signals::Signals;
 
 const MAX_SHOWN_REJECTIONS: usize = 10;
@@ -126,15 +126,30 @@ pub(crate) async fn run(context: &mut Context, command: BulkCommand) -> Result<E
         show(context, &summary)?;
     }
     match (result, summary.cursor) {
+        (Ok(()), _) if summary.counts.skipped > 0 && !dry_run => Err(incomplete(summary.counts)),
         (Ok(()), _) => Ok(if summary.counts.rejected == 0 { Exit::Ok } else { Exit::Rejected }),
         (Err(failure), Some(cursor)) if is_resumable(failure.exit) => {
             // The other exit codes would say that nothing was changed.
             let exit = if summary.counts.committed > 0 { Exit::Error } else { failure.exit };
+            if summary.counts.skipped > 0 && !dry_run {
+                // The resumed command will not count these again.
+                incomplete(summary.counts).report();
+            }
             let hint = format!("to resume, repeat the command with --cursor {cursor}");
             Err(CliError { exit, ..failure }.hint(hint))
         }
         (Err(failure), _) => Err(failure),
     }
+}
+
+/// The error of an operation that has left out some matches.
+fn incomplete(counts: BulkCounts) -> CliError {
+    let instances = pluralize(counts.skipped, "matching instance", "matching instances");
+    let what = format!("left out {instances} that changed while the operation ran");
+    CliError::new(Exit::Conflict, what).hint(
+        "to finish, run the command again without --cursor, with a filter that excludes the \
+         instances that are done; if workers keep changing the others, stop them first",
+    )
 }
 
 fn is_resumable(exit: Exit) -> bool {
@@ -180,9 +195,10 @@ fn show(context: &mut Context, summary: &Summary) -> Result<(), CliError> {
     if !context.output.is_table() {
         return context.output.value(summary);
     }
-    let BulkCounts { scanned, matched, committed, ignored, rejected } = summary.counts;
-    let row = [scanned, matched, committed, ignored, rejected].map(number).to_vec();
-    context.output.table(&["SCANNED", "MATCHED", "COMMITTED", "IGNORED", "REJECTED"], vec![row])?;
+    let BulkCounts { scanned, matched, committed, ignored, rejected, skipped } = summary.counts;
+    let head = ["SCANNED", "MATCHED", "COMMITTED", "IGNORED", "REJECTED", "SKIPPED"];
+    let row = [scanned, matched, committed, ignored, rejected, skipped].map(number).to_vec();
+    context.output.table(&head, vec![row])?;
     for BulkRejection { id, code, detail } in &summary.rejections {
         note(&format!("{id}: {}: {detail}", code.as_str()));
     }

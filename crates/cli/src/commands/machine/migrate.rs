@@ -8,8 +8,8 @@ use quorate_client::ClientError;
 use super::lost_fields;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::output::number;
 use crate::output::stderr::note;
+use crate::output::{number, pluralize};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct MigrateArgs {
@@ -98,7 +98,14 @@ pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit
         let row = vec![machine.to_owned(), plan.version.to_string(), number(moved), number(failed)];
         context.output.table(&["MACHINE", "VERSION", "MOVED", "FAILED"], vec![row])?;
     }
-    Ok(if failed == 0 { Exit::Ok } else { Exit::Error })
+    if failed > 0 {
+        let what = format!("{} not migrated", pluralize(failed, "instance was", "instances were"));
+        return Err(CliError::new(Exit::Error, what).hint(
+            "change those instances, or apply a version whose `migrate` section handles them; \
+             then run the command again",
+        ));
+    }
+    Ok(Exit::Ok)
 }
 
 /// Whether the cluster is below feature level 2, or the node is of release 0.1.0, which refuses

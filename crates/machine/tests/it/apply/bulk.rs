@@ -72,17 +72,23 @@ fn step(driver: &mut Driver, bulk: &BulkCommand) -> BulkReply {
 
 /// Runs an operation to its end, with `meanwhile` between the steps. Returns the numbers of
 /// scanned, matched, committed, ignored and rejected instances.
-fn run_with(
+fn run_with(driver: &mut Driver, bulk: BulkCommand, meanwhile: impl FnMut(&mut Driver)) -> [u64; 5] {
+    let sum = sum_of_steps(driver, bulk, meanwhile);
+    assert_eq!(sum.skipped, 0);
+    [sum.scanned, sum.matched, sum.committed, sum.ignored, sum.rejected]
+}
+
+fn sum_of_steps(
     driver: &mut Driver,
     mut bulk: BulkCommand,
     mut meanwhile: impl FnMut(&mut Driver),
-) -> [u64; 5] {
+) -> BulkCounts {
     let mut sum = BulkCounts::default();
     for _ in 0..100 {
         let reply = step(driver, &bulk);
         sum += reply.counts;
         let Some(cursor) = reply.cursor else {
-            return [sum.scanned, sum.matched, sum.committed, sum.ignored, sum.rejected];
+            return sum;
         };
         bulk.cursor = Some(cursor);
         meanwhile(driver);
@@ -149,6 +155,51 @@ fn an_operation_ends_while_jobs_die_again_and_new_ones_arrive() {
     });
     assert_eq!(counts, [10, 10, 10, 0, 0]);
     assert_eq!(revisions(driver, 10), [4, 4, 4, 4, 4, 4, 4, 4, 4, 3]);
+}
+
+/// Begins an operation without changing anything.
+fn begin(driver: &mut Driver, bulk: BulkCommand) -> BulkCommand {
+    let cursor = step(driver, &BulkCommand { limit: 0, ..bulk.clone() }).cursor;
+    BulkCommand { cursor, ..bulk }
+}
+
+/// Regression test: the counts did not mention them.
+#[test]
+fn matches_that_others_have_changed_are_counted_as_skipped() {
+    for indexes in ["", "indexes = ['ctx.n']\n"] {
+        let driver = &mut Driver::new(Limits::default());
+        driver.define(&JOB.replace("[states.Queued]", &format!("{indexes}[states.Queued]")));
+        let touch = |driver: &mut Driver, id: &str, n: u64| {
+            driver.line(&format!(r#"propose job/{id} touch create={{"n":{n}}}"#));
+        };
+        ["idle", "touched", "dead"].into_iter().for_each(|id| touch(driver, id, 0));
+        touch(driver, "no-match", 1);
+        let bulk = BulkCommand { condition: Some("ctx.n == 0".into()), ..propose("touch") };
+        let bulk = begin(driver, bulk);
+        touch(driver, "touched", 0);
+        touch(driver, "new", 0);
+        driver.line("propose job/dead die");
+        driver.line("propose job/no-match die");
+        let sum = sum_of_steps(driver, bulk, |_| ());
+        assert_eq!((sum.matched, sum.committed, sum.skipped), (1, 1, 2), "{indexes}");
+    }
+}
+
+#[test]
+fn counting_skipped_instances_is_metered_and_finds_one_that_moves_on() {
+    let driver = &mut Driver::new(Limits::default());
+    let text = format!("context.text = {{ type = 'string', default = '{}' }}", "x".repeat(200_000));
+    driver.define(&JOB.replace("[states.Queued]", &format!("{text}\n[states.Queued]")));
+    (0..150).for_each(|n| create(driver, n));
+    let bulk = BulkCommand { condition: Some("ctx.n == 149".into()), ..propose("finish") };
+    let bulk = begin(driver, bulk);
+    (0..150).for_each(|n| drop(driver.line(&format!("propose job/{n} die"))));
+    let mut steps = 1;
+    let sum = sum_of_steps(driver, bulk, |driver| {
+        steps += 1;
+        driver.line("propose job/149 redrive");
+    });
+    assert_eq!((steps, sum.scanned, sum.skipped), (2, 0, 1));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use quorate_machine::{BulkAction, BulkCommand, Command, Reply, Trigger};
 use quorate_raft::types::Index;
 use quorate_sim::rng::Rng;
 
-use super::{Jobs, MACHINE, STATES};
+use super::{Job, Jobs, MACHINE, STATES};
 
 /// A command that continues an operation.
 #[derive(Clone, Debug)]
@@ -71,17 +71,22 @@ impl Jobs {
         self.queue.entered.insert(stop, format!("after {}", self.through));
 
         let (mut committed, mut rejected, mut has_more) = (0, 0, step.len() < candidates.len());
+        let mut skipped = 0;
         for id in step {
             let changes = self.changes.len();
             self.time_out(id, now_ms);
-            if self.changes.len() > changes || self.changed[id] >= start {
+            let has_changed = self.changes.len() > changes || self.changed[id] >= start;
+            let Some(place) = self.place(id).filter(|_| !self.entered_since(start).contains(id)) else {
                 continue;
-            }
-            let place = self.place(id).expect("the job has not changed");
+            };
             let job = &self.jobs[place];
             if job.since_ms + bulk.min_age_ms > self.bulk_starts_ms[&start] {
                 has_more = false;
                 break;
+            }
+            if has_changed {
+                skipped += u64::from(self.is_skipped(job, bulk, start));
+                continue;
             }
             if bulk.condition.is_some() && job.tries >= 1 {
                 continue;
@@ -92,8 +97,29 @@ impl Jobs {
                 self.act(place, &bulk.action, now_ms)
             };
             *(if is_committed { &mut committed } else { &mut rejected }) += 1;
+            if is_committed && !bulk.dry_run {
+                self.changed_by_bulk.insert(id.clone(), start);
+            }
         }
-        step_text(committed, rejected, has_more)
+        if !has_more && bulk.min_age_ms == 0 {
+            let moved = self.jobs.iter().filter(|job| self.entered_since(start).contains(&job.id));
+            skipped += moved.filter(|job| self.is_skipped(job, bulk, start)).count() as u64;
+        }
+        step_text(committed, rejected, skipped, has_more)
+    }
+
+    /// The ids and markers after the start of an operation.
+    fn entered_since(&self, start: Index) -> &[String] {
+        let marker = format!("start {start}");
+        self.queue.entered.rsplit(|it| *it == marker).next().unwrap_or_default()
+    }
+
+    /// Whether a job that has changed since `start` counts as left out.
+    fn is_skipped(&self, job: &Job, bulk: &BulkCommand, start: Index) -> bool {
+        self.created[&job.id] < start
+            && self.changed_by_bulk.get(&job.id) != Some(&start)
+            && bulk.state.as_ref().is_none_or(|state| *state == job.state)
+            && (bulk.condition.is_none() || job.tries < 1)
     }
 
     fn act(&mut self, place: usize, action: &BulkAction, now_ms: u64) -> bool {
@@ -126,6 +152,6 @@ impl Jobs {
     }
 }
 
-pub(super) fn step_text(committed: u64, rejected: u64, has_more: bool) -> String {
-    format!("{committed} committed, {rejected} rejected, more: {has_more}")
+pub(super) fn step_text(committed: u64, rejected: u64, skipped: u64, has_more: bool) -> String {
+    format!("{committed} committed, {rejected} rejected, {skipped} skipped, more: {has_more}")
 }

@@ -25,6 +25,9 @@ pub struct Limits {
     pub event_block_bytes: usize,
     /// The maximum number of instances that one log entry adds to a new index. At least 1.
     pub max_instances_per_build_step: usize,
+    /// The work after which no further command of a group is applied in the same log entry, in
+    /// the units of [`quorate_definition::meter`].
+    pub max_units_per_group: usize,
     /// The maximum number of edges in the statistics of a machine. Transitions along further edges
     /// are counted as dropped.
     pub max_edges_per_machine: usize,
@@ -42,6 +45,7 @@ impl Default for Limits {
             max_rejection_bytes_per_instance: 1 << 20,
             event_block_bytes: 16 << 10,
             max_instances_per_build_step: 1_000,
+            max_units_per_group: 100_000,
             max_edges_per_machine: 1_000,
             max_edges: 20_000,
         }

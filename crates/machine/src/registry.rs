@@ -48,7 +48,23 @@ pub struct Registry {
     /// The definitions of deleted machines. Freeing thousands of large ones at once would take
     /// seconds, so each command frees one.
     pub(crate) dropped: Vec<Arc<Definition>>,
+    entry_work: EntryWork,
     observers: Observers,
+}
+
+/// The work that the commands of one log entry have done so far. It is not saved, because
+/// checkpoints and snapshots are taken between entries.
+#[derive(Copy, Clone, Debug)]
+struct EntryWork {
+    entry: EntryId,
+    units: usize,
+}
+
+impl EntryWork {
+    fn add(&mut self, entry: EntryId, units: usize) {
+        let before = if self.entry == entry { self.units } else { 0 };
+        *self = EntryWork { entry, units: before.saturating_add(units) };
+    }
 }
 
 /// Sees each command being applied, for example to time it. It must not block.
@@ -121,6 +137,7 @@ impl Registry {
             next_deadlines: RefCell::default(),
             buffer: Vec::new(),
             dropped: Vec::new(),
+            entry_work: EntryWork { entry: EntryId::ZERO, units: 0 },
             observers: Observers::default(),
         }
     }
@@ -167,13 +184,13 @@ impl Registry {
     }
 
     /// Counts from the reply, because a rollback would also undo the count of its own rejection.
-    fn dispatch_and_count(&mut self, context: &Context, command: Command) -> Reply {
+    fn dispatch_and_count(&mut self, context: &Context, command: Command, meter: &Meter) -> Reply {
         let source = if let Command::Take(take) = &command {
             self.head.take_source(&take.machine, &take.state)
         } else {
             None
         };
-        let reply = self.dispatch(context, command, &Meter::default());
+        let reply = self.dispatch(context, command, meter);
         let head = &mut self.view.head;
         if let Some(source) = source {
             let len = if let Reply::Taken(taken) = &reply { taken.instances.len() } else { 0 };
@@ -186,10 +203,24 @@ impl Registry {
         reply
     }
 
-    fn finish(&mut self) {
-        self.view.evict();
-        self.view.expire_signatures();
+    fn finish(&mut self, meter: &Meter) {
+        self.view.evict(meter);
+        self.view.expire_signatures(meter);
     }
+}
+
+/// Whether a command charges all its work to its meter. The others have separate budgets or are
+/// bounded by their size, so each of them counts as a whole entry.
+fn is_fully_metered(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Create { .. }
+            | Command::Propose(_)
+            | Command::Signed(_)
+            | Command::Import(_)
+            | Command::Transact(_)
+            | Command::Delete { .. }
+    )
 }
 
 impl StateMachine for Registry {
@@ -211,12 +242,21 @@ impl StateMachine for Registry {
             observer.before();
         }
         self.begin(context);
-        let reply = self.dispatch_and_count(context, command);
+        // Each command has a meter of its own, so its reply does not depend on its place in a group.
+        let meter = Meter::default();
+        let is_fully_metered = is_fully_metered(&command);
+        let reply = self.dispatch_and_count(context, command, &meter);
         if let Some(observer) = &mut self.observers.apply {
             observer.after(context);
         }
-        self.finish();
+        self.finish(&meter);
+        let units = if is_fully_metered { meter.spent() } else { usize::MAX };
+        self.entry_work.add(context.entry, units);
         reply
+    }
+
+    fn is_entry_full(&self) -> bool {
+        self.entry_work.units >= self.limits.max_units_per_group
     }
 
     fn wake_at_ms(&self) -> Option<u64> {
@@ -228,7 +268,7 @@ impl StateMachine for Registry {
     fn wake(&mut self, context: &Context) {
         self.begin(context);
         self.fire_due_timeouts(context);
-        self.finish();
+        self.finish(&Meter::default());
         self.view.sweep();
         self.view.maintain_indexes();
     }

@@ -79,6 +79,11 @@ pub enum ProposeError {
     /// The command was applied, but its reply is unavailable. Do not retry without a request id.
     #[error("the proposal was applied, but this node cannot return its reply: {0}")]
     InvalidReply(ReplyError),
+    /// The command was not applied, because the commands before it in its group used up the budget
+    /// of their log entry. Propose it again, with the same request id if it has one. The first
+    /// command of a group never gets this error.
+    #[error("the log entry of its group was full: the command was not applied")]
+    EntryFull,
     /// The node is shutting down or has failed.
     #[error("the node has stopped{}", if *.sent { ": the outcome is unknown" } else { "" })]
     Stopped {
@@ -98,6 +103,7 @@ impl ProposeError {
             | ProposeError::TooLarge { .. }
             | ProposeError::IdempotencyConflict
             | ProposeError::InvalidCommand(_)
+            | ProposeError::EntryFull
             | ProposeError::Stopped { sent: false } => WasApplied::No,
             ProposeError::TimedOut
             | ProposeError::RequestIdExpired

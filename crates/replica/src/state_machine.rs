@@ -106,6 +106,20 @@ pub trait StateMachine: Send + 'static {
     /// binary that handles the command, or call `NodeBuilder::skip_entry` on all nodes.
     fn apply(&mut self, context: &Context, command: Self::Command) -> Self::Reply;
 
+    /// Returns whether the commands of the current entry have done as much work as one entry may.
+    ///
+    /// It is called after each [`apply`](Self::apply). If it returns true, the remaining commands
+    /// of a group (`Node::submit_group`) are not applied, and fail with
+    /// [`ProposeError::EntryFull`](crate::error::ProposeError::EntryFull). Override it if a small
+    /// command can take much time or memory, because a node cannot pause within an entry, not even
+    /// for a checkpoint.
+    ///
+    /// All nodes must give the same answer. Add up a deterministic cost of the commands that share
+    /// a [`Context::entry`]; never measure time or memory. Snapshots need not contain the sum.
+    fn is_entry_full(&self) -> bool {
+        false
+    }
+
     /// Returns when the earliest timer is due, in milliseconds since the Unix epoch on the log's
     /// clock ([`Context::timestamp_ms`]).
     ///

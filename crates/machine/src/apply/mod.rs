@@ -170,7 +170,7 @@ pub(crate) fn instance_not_found(context: &Context, machine: &str, id: String) -
 }
 
 /// Describes an instance for a rejection. This is not metered: it looks at each event once, and at
-/// most once per log entry.
+/// most once per command.
 pub(crate) fn state_of(Loaded { definition, instance, .. }: &Loaded<'_>) -> InstanceState {
     let allowed: Vec<&str> = definition.allowed(instance.state).collect();
     let is_small = allowed.iter().map(|event| event.len()).sum::<usize>() <= MAX_ALLOWED_BYTES;

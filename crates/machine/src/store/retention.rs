@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
+use quorate_definition::meter::{COPY_BYTES_PER_UNIT, ITEMS_PER_UNIT, Meter};
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 
@@ -16,8 +16,8 @@ use super::log::{Block, Frame};
 use super::{View, damaged, key};
 use crate::apply::cost::{LOOKUP_COST, SEEK_COST};
 
-/// The most segments that one entry evicts.
-const MAX_EVICTIONS_PER_ENTRY: usize = 64;
+/// The most segments that are evicted after one command, or in one timer entry.
+const MAX_EVICTIONS: usize = 64;
 /// The budget for sweeping in one entry: about 2,000 events.
 const SWEEP_BUDGET: usize = 20_000;
 /// A sweep starts when garbage is this fraction of the log.
@@ -43,13 +43,14 @@ impl View {
     }
 
     /// Evicts the segments that the feed's settings no longer cover.
-    pub(crate) fn evict(&mut self) {
+    pub(crate) fn evict(&mut self, meter: &Meter) {
         // In a quiet cluster, the open block may not fill up for a long time.
         if self.head.log.opened_ms.is_some_and(|opened_ms| self.is_too_old(opened_ms)) {
             self.close_block();
         }
-        for _ in 0..MAX_EVICTIONS_PER_ENTRY {
+        for _ in 0..MAX_EVICTIONS {
             let Some(machine) = self.next_victim().map(str::to_owned) else { return };
+            meter.charge(SEEK_COST + self.head.feed.shares.len() / ITEMS_PER_UNIT);
             self.evict_segment(&machine);
         }
     }

@@ -39,6 +39,12 @@ impl<S: StateMachine> GroupCommand<S> {
     }
 }
 
+impl<S> Clone for GroupCommand<S> {
+    fn clone(&self) -> Self {
+        GroupCommand { encoded: self.encoded.clone(), machine: PhantomData }
+    }
+}
+
 impl<S> fmt::Debug for GroupCommand<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("GroupCommand").field("bytes", &self.encoded.len()).finish()
@@ -78,6 +84,11 @@ impl<S: StateMachine> Node<S> {
     /// cost much less than separate proposals. `apply` is called for each with the same
     /// [`Context::entry`](crate::Context::entry), and they share the options of `proposal`. A group
     /// is not a transaction: each command has its own result, whatever the results before it.
+    ///
+    /// A group ends early if the state machine reports that its
+    /// [entry is full](StateMachine::is_entry_full), or once the replies take 256 KiB. The remaining
+    /// commands then have the result [`ProposeError::EntryFull`]; submit them again in a new group.
+    /// The first command is always applied, so this makes progress.
     ///
     /// # Errors
     ///

@@ -53,6 +53,8 @@ pub struct Applier<S: StateMachine> {
     /// The encoded reply to the last command. The buffer is reused, and copied only for a waiter or
     /// the session table.
     reply: Vec<u8>,
+    /// Whether the state machine has reported that the current entry has used up its budget.
+    is_entry_full: bool,
     /// Entries that an operator wants skipped.
     skipped: Vec<SkippedEntry>,
     /// Set once a state machine on disk is opened.
@@ -154,6 +156,7 @@ impl<S: StateMachine> Applier<S> {
             supported,
             checksums: Vec::new(),
             reply: Vec::new(),
+            is_entry_full: false,
             skipped: Vec::new(),
             storage: None,
         }
@@ -272,6 +275,7 @@ impl<S: StateMachine> Applier<S> {
             Payload::Command(bytes) => {
                 self.reply.clear();
                 self.reply.shrink_to(REPLY_BUFFER_BYTES);
+                self.is_entry_full = false;
                 let applied = self.apply_command(bytes);
                 let outcome = applied.as_ref().map(|()| &self.reply[..]);
                 self.state_hash = mix_outcome(mix(self.state_hash, entry.id.index.0), outcome);
@@ -363,11 +367,17 @@ impl<S: StateMachine> Applier<S> {
         result::<S>(&cached, &body)
     }
 
-    /// Applies the commands of a group in order. Each inherits the fields of `shared`.
+    /// Applies the commands of a group in order, until their entry is full (ADR 71). Each inherits
+    /// the fields of `shared`.
     fn apply_group(&mut self, body: &Bytes, shared: &CommandEnvelope) -> CachedReply {
         let Ok(commands) = group::decode_commands(body) else { return CachedReply::Malformed };
         let mut results = Writer(BytesMut::with_capacity(body.len()));
         for (request_id, body) in commands {
+            if self.is_entry_full || results.0.len() >= group::MAX_GROUP_REPLY_BYTES {
+                // Nothing is cached under the command's id, so a later entry can apply it.
+                group::put_result(&mut results, Err(ProposeError::EntryFull));
+                continue;
+            }
             let result =
                 self.apply_envelope(CommandEnvelope { request_id, body, ..shared.clone() });
             group::put_result(&mut results, result.map(|()| &self.reply[..]));
@@ -437,6 +447,7 @@ impl<S: StateMachine> Applier<S> {
             let Ok(command) = S::Command::decode(body) else { return CachedReply::Malformed };
             let context = self.context(actor, request_id);
             self.machine.apply(&context, command).encode(&mut self.reply);
+            self.is_entry_full = self.machine.is_entry_full();
             CachedReply::Reply(self.reply.as_slice().into())
         }));
         applied.unwrap_or_else(|panic| {
@@ -624,7 +635,8 @@ impl<S: StateMachine> Applier<S> {
         self.storage.as_ref().is_some_and(|storage| storage.is_full)
     }
 
-    /// Whether further entries should wait until a checkpoint has finished.
+    /// Whether further entries must wait until a checkpoint has finished. That bounds the memory of
+    /// unsaved changes, so it also holds while the disk is full.
     pub fn is_held(&mut self) -> bool {
         self.has_unsaved(2)
     }

@@ -493,6 +493,7 @@ impl Replica {
             | ProposeError::IdempotencyConflict
             | ProposeError::InvalidCommand(_)
             | ProposeError::InvalidReply(_)
+            | ProposeError::EntryFull
             | ProposeError::Stopped { .. } => &mut self.metrics.rejected_other,
         };
         *counter += 1;

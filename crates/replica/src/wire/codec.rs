@@ -136,6 +136,7 @@ wire! { enum ProposeError {
     9 => InvalidReply(error),
     10 => DiskFull,
     11 => Removed,
+    12 => EntryFull,
 } }
 
 wire! { enum CommandError {

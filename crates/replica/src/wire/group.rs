@@ -13,8 +13,11 @@ use crate::state_machine::DecodeError;
 use crate::wire::MAX_KEY_BYTES;
 use crate::wire::fixed::{Reader, Wire, Writer};
 
-/// The maximum number of commands in a group. It bounds the time that one entry takes to apply.
+/// The maximum number of commands in a group.
 pub const MAX_GROUP_LEN: usize = 128;
+/// No further command of a group is applied once the results so far have this size, in bytes. The
+/// reply to a group is cached, and even a retry, which does no work, adds its old reply to it.
+pub const MAX_GROUP_REPLY_BYTES: usize = 256 << 10;
 
 /// Encodes one command of a group. The body of the group is the concatenation of its commands.
 ///

@@ -5,6 +5,9 @@
 //! Many groups are in flight at once, and a leader change may reorder them. A line therefore waits
 //! while another group holds a line of its instance. If that group gets no outcome, the line is
 //! refused, because it would otherwise overtake the retry.
+//!
+//! An entry has a budget of work, so only the first lines of an expensive group may be applied. The
+//! others wait again, and go into a new group (ADR 71).
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -72,7 +75,7 @@ pub(crate) struct Batch {
 /// The valid lines that have no response yet.
 #[derive(Default)]
 struct Pipeline {
-    /// The lines that are not submitted yet, in order.
+    /// The lines that are not submitted yet or must be submitted again, in order.
     waiting: Vec<ValidLine>,
     /// The submitted groups, oldest first.
     groups: VecDeque<Group>,
@@ -80,7 +83,7 @@ struct Pipeline {
     busy: HashSet<u64>,
     /// The instances that have a line without an outcome. Their later lines are refused.
     failed: HashSet<u64>,
-    /// The results by line number. `None` if the line was never submitted.
+    /// The results by line number. `None` if the line was refused while it was waiting.
     results: HashMap<u64, Option<Result<Reply, Failure>>>,
 }
 
@@ -92,8 +95,7 @@ struct ValidLine {
 }
 
 struct Group {
-    /// The number and the instance of each line.
-    lines: Vec<(u64, u64)>,
+    lines: Vec<ValidLine>,
     submitted: Result<Submitted<PendingGroup<Reply>>, ProposeError>,
 }
 
@@ -251,10 +253,9 @@ impl Batch {
         (options.age, options.bytes) =
             (options.age.saturating_add(oldest.arrived.elapsed()), bytes);
         pipeline.busy.extend(group.iter().map(|line| line.instance));
-        let (lines, commands) =
-            group.into_iter().map(|line| ((line.number, line.instance), line.command)).unzip();
+        let commands = group.iter().map(|line| line.command.clone()).collect();
         let submitted = self.service.submit_group(options, commands);
-        pipeline.groups.push_back(Group { lines, submitted });
+        pipeline.groups.push_back(Group { lines: group, submitted });
     }
 
     /// Waits for the outcome of a line. `cutoff` is when an interrupted batch stops waiting.
@@ -298,24 +299,27 @@ impl Batch {
             Err(error) => Err(Failure::Propose(error)),
         };
         let mut pipeline = self.pipeline();
-        for (_, instance) in &lines {
-            pipeline.busy.remove(instance);
+        for line in &lines {
+            pipeline.busy.remove(&line.instance);
         }
         match replies {
             Ok(proposed) => {
-                let results = lines.iter().zip(proposed.reply);
-                pipeline.results.extend(
-                    results.map(|((number, _), reply)| {
-                        (*number, Some(reply.map_err(Failure::Propose)))
-                    }),
-                );
+                for (line, reply) in lines.into_iter().zip(proposed.reply) {
+                    if matches!(reply, Err(ProposeError::EntryFull)) {
+                        pipeline.waiting.push(line);
+                    } else {
+                        pipeline.results.insert(line.number, Some(reply.map_err(Failure::Propose)));
+                    }
+                }
+                // A line that was left out must stay ahead of the later lines of its instance.
+                pipeline.waiting.sort_by_key(|line| line.number);
             }
             Err(failure) => {
                 // A line that is too large is rejected for good, and is alone in its group.
                 if !matches!(failure, Failure::Propose(ProposeError::TooLarge { .. })) {
-                    pipeline.failed.extend(lines.iter().map(|(_, instance)| instance));
+                    pipeline.failed.extend(lines.iter().map(|line| line.instance));
                 }
-                let results = lines.iter().map(|(number, _)| (*number, Some(Err(failure.clone()))));
+                let results = lines.iter().map(|line| (line.number, Some(Err(failure.clone()))));
                 pipeline.results.extend(results);
             }
         }

@@ -77,6 +77,7 @@ const CONSEQUENCES: [&str; 95] = [
     "client sent a refused write as a new request",
     "client's request id expired",
     "client's write was applied in a group",
+    "client's write was left out of a full entry",
     "client retried a request",
     "client retried after its key could expire",
     "clock: skew resolved",

@@ -352,6 +352,8 @@ impl Client {
             let outcome = group::unwrap(outcome)?;
             if outcome.is_ok() {
                 env.count("client's write was applied in a group");
+            } else if outcome == Err(ProposeError::EntryFull) {
+                env.count("client's write was left out of a full entry");
             }
             let kind = ResponseKind::Proposed(outcome);
             return self.on_response(env, Response { kind, ..response });
@@ -448,6 +450,7 @@ impl Client {
             | ProposeError::Overloaded
             | ProposeError::DiskFull
             | ProposeError::Removed
+            | ProposeError::EntryFull
             | ProposeError::Stopped { sent: false } => {
                 assert!(error.applied() == WasApplied::No, "the documented status of {error:?}");
                 self.on_not_accepted(env);

@@ -118,6 +118,10 @@ impl StateMachine for CombinedMachine {
         Combined { builtin: self.ledger.apply(context, command.builtin), user }
     }
 
+    fn is_entry_full(&self) -> bool {
+        self.ledger.is_entry_full()
+    }
+
     fn wake_at_ms(&self) -> Option<u64> {
         let user = self.user.as_ref().and_then(|user| user.wake_at_ms);
         self.ledger.wake_at_ms().into_iter().chain(user).min()

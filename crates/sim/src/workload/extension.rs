@@ -91,6 +91,11 @@ pub trait ExtensionMachine: Any + Send + fmt::Debug {
     /// Applies a command and returns its reply, which must not be empty.
     fn apply(&mut self, context: &Context, command: &Bytes) -> Bytes;
 
+    /// Whether the commands of the current entry have used up its budget.
+    fn is_entry_full(&self) -> bool {
+        false
+    }
+
     /// When the next timer is due, in milliseconds since 1970.
     fn wake_at_ms(&self) -> Option<u64>;
 

@@ -3,6 +3,9 @@
 //! The group holds the write between two *markers*, which are appends without a request id to a
 //! list of their own. The markers show whether the commands were applied in order, and once. A
 //! short write is in the group twice, as in a batch that repeats a line.
+//!
+//! Any command may fill the entry, which must leave out exactly the commands after it (ADR 71). A
+//! client treats a write that was left out like any other that was not accepted.
 
 use std::collections::BTreeSet;
 
@@ -59,9 +62,14 @@ pub(crate) fn unwrap(outcome: ProposeResult) -> Result<ProposeResult, Violation>
     };
     let results = decode_results(&reply).unwrap_or_default();
     let appended = |reply: &Bytes| Some(Combined::<Appended>::decode(reply).ok()?.builtin);
-    if let [Ok(first), write, repeats @ .., Ok(last)] = &results[..]
-        && let (Some(first), Some(last)) = (appended(first), appended(last))
-        && (first.entry, first.position + 1) == (last.entry, last.position)
+    let is_left_out = |result: &ProposeResult| *result == Err(ProposeError::EntryFull);
+    let follows = |first: &Appended, last: &ProposeResult| {
+        let last = last.as_ref().ok().and_then(appended);
+        last.is_some_and(|last| (first.entry, first.position + 1) == (last.entry, last.position))
+    };
+    if let [Ok(first), write, repeats @ .., last] = &results[..]
+        && results.is_sorted_by_key(is_left_out)
+        && appended(first).is_some_and(|first| is_left_out(last) || follows(&first, last))
         && repeats.iter().all(|repeat| repeat.is_err() || repeat == write)
     {
         return Ok(write.clone());

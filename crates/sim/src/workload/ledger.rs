@@ -26,6 +26,8 @@ pub struct Ledger {
     /// command that set the timer.
     timers: BTreeSet<(u64, u64)>,
     last: EntryId,
+    /// Whether the last command has used up the budget of its entry.
+    is_entry_full: bool,
     fingerprint: u64,
     /// The log index and the hash of the state after each applied command, for the comparison
     /// between nodes.
@@ -126,6 +128,7 @@ impl Ledger {
             extension,
             timers: BTreeSet::new(),
             last: EntryId::ZERO,
+            is_entry_full: false,
             fingerprint: HASH_START,
             fingerprints: Vec::new(),
         }
@@ -209,6 +212,10 @@ impl StateMachine for Ledger {
             context.entry.index > self.last.index || context.entry == self.last,
             "commands are applied in the order of the log"
         );
+        assert!(
+            context.entry != self.last || !self.is_entry_full,
+            "no command is applied in a full entry"
+        );
         self.last = context.entry;
         let words = [
             context.entry.term.0,
@@ -230,14 +237,21 @@ impl StateMachine for Ledger {
             .as_mut()
             .zip(command.command)
             .map(|(machine, command)| machine.apply(context, &command));
+        // The hash covers the entry, so a command that is proposed again fares differently.
+        self.is_entry_full = self.fingerprint.is_multiple_of(FULL_ENTRY_EVERY);
         if let Some(reply) = &reply {
             self.fingerprint = hash_bytes(self.fingerprint, reply);
+            self.is_entry_full |= self.extension().is_some_and(ExtensionMachine::is_entry_full);
         }
         self.set_timer(context.timestamp_ms, command.value);
         // Nodes are compared after the last command of a group.
         self.fingerprints.pop_if(|(index, _)| *index == context.entry.index);
         self.fingerprints.push((context.entry.index, self.fingerprint));
         Appended { entry: context.entry, position, reply }
+    }
+
+    fn is_entry_full(&self) -> bool {
+        self.is_entry_full
     }
 
     fn wake_at_ms(&self) -> Option<u64> {
@@ -400,6 +414,8 @@ fn words<const N: usize>(bytes: &Bytes) -> Result<([u64; N], Bytes), DecodeError
 /// The simulator's state machine sets a timer for some client commands: on average, for one command
 /// in this many.
 const TIMER_EVERY: u64 = 8;
+/// On average, one command in this many uses up the budget of its entry.
+const FULL_ENTRY_EVERY: u64 = 7;
 const HEAD_KEY: &[u8] = b"head";
 /// What each command and timer counts as unsaved.
 const CHANGE_BYTES: u64 = 100;

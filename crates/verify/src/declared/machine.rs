@@ -44,7 +44,12 @@ impl ObservedRegistry {
 }
 
 pub(super) fn limits() -> Limits {
-    Limits { event_block_bytes: 400, max_instances_per_build_step: 1, ..Limits::default() }
+    Limits {
+        event_block_bytes: 400,
+        max_instances_per_build_step: 1,
+        max_units_per_group: 100,
+        ..Limits::default()
+    }
 }
 
 impl ExtensionMachine for ObservedRegistry {
@@ -65,6 +70,10 @@ impl ExtensionMachine for ObservedRegistry {
             self.observe(context, Some((job, reply)));
         }
         encoded.into()
+    }
+
+    fn is_entry_full(&self) -> bool {
+        self.registry.is_entry_full()
     }
 
     fn wake_at_ms(&self) -> Option<u64> {

@@ -7,6 +7,7 @@ mod create_if_missing;
 mod data;
 mod edge_cases;
 mod fire;
+mod groups;
 mod import;
 mod indexes;
 mod json_features;

@@ -9,7 +9,7 @@ use std::time::Instant;
 use quorate_raft::types::{EntryId, Term};
 use quorate_replica::apply::{Applier, PendingCheckpoint};
 use quorate_replica::effect::{ApplyBatch, ProposalResponse};
-use quorate_replica::error::ReadError;
+use quorate_replica::error::{ProposeError, ReadError};
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::state_machine::StateMachine;
 use quorate_wal::{LogError, RealDisk, SnapshotFile, SnapshotOptions, StateStorage};
@@ -73,7 +73,6 @@ impl<S: StateMachine> ApplierWorker<S> {
                 ApplierJob::ReadStale(_)
                 | ApplierJob::TakeCheckpoint { .. }
                 | ApplierJob::CheckpointFinished { .. } => self.execute(job)?,
-                ApplierJob::Read { read, .. } if self.is_stuck() => read.fail(ReadError::DiskFull),
                 ApplierJob::Apply { .. }
                 | ApplierJob::Read { .. }
                 | ApplierJob::TakeSnapshot { .. }
@@ -86,21 +85,30 @@ impl<S: StateMachine> ApplierWorker<S> {
         Ok(())
     }
 
-    /// Whether the backlog waits for a checkpoint that has no space.
-    fn is_stuck(&self) -> bool {
-        !self.backlog.is_empty() && self.applier.is_full()
+    /// Responds to the callers in the backlog, who would otherwise wait until the disk has space
+    /// for a checkpoint. Their entries stay in the backlog, and are applied then.
+    fn fail_waiting_callers(&mut self) {
+        for mut job in std::mem::take(&mut self.backlog) {
+            if let ApplierJob::Read { read, .. } = job {
+                read.fail(ReadError::DiskFull);
+                continue;
+            }
+            if let ApplierJob::Apply { batch, callers } = &mut job {
+                batch.waiters.retain(|waiter| waiter.forwarded);
+                for (_, caller) in callers.drain(..) {
+                    let outcome = Err(ProposeError::TimedOut);
+                    let _ = caller.send(ProposalResponse { outcome, trace: None });
+                }
+            }
+            self.backlog.push_back(job);
+        }
     }
 
     fn next_in_backlog(&mut self) -> Option<ApplierJob> {
-        let has_caller = |job: &ApplierJob| {
-            matches!(job, ApplierJob::Read { .. })
-                || matches!(job, ApplierJob::Apply { callers, .. } if !callers.is_empty())
-        };
-        let is_held = matches!(self.backlog.front()?, ApplierJob::Apply { .. })
-            && self.applier.is_held()
-            // Callers must not wait until there is space. A paused node takes no new ones.
-            && !(self.is_stuck() && self.backlog.iter().any(has_caller));
-        if is_held {
+        if matches!(self.backlog.front()?, ApplierJob::Apply { .. }) && self.applier.is_held() {
+            if self.applier.is_full() {
+                self.fail_waiting_callers();
+            }
             self.held_since.get_or_insert_with(Instant::now);
             return None;
         }

@@ -12,7 +12,7 @@ use quorate::recovery::{RestoreOptions, Survey, restore};
 use quorate::testing::TestCluster;
 use quorate::{
     Checkpoint, Context, EntryId, Node, NodeError, NodeId, OnDisk, Proposal, ReadError, RequestId,
-    Snapshot, StateMachine, storage_failed,
+    Snapshot, StateMachine, WasApplied, storage_failed,
 };
 
 use super::recovery::copy;
@@ -236,6 +236,31 @@ async fn commands_wait_while_too_many_changes_are_unsaved() {
     assert_eq!(count(&node).await, 200);
     assert_eq!(probe.max_unsaved_bytes.load(SeqCst), 2 * MAX_UNSAVED_BYTES);
     assert!(node.metrics().checkpoint_wait.count() > 0);
+    shutdown(&node).await;
+}
+
+/// Regression test: a full disk lifted the limit for as long as a caller was waiting.
+#[tokio::test(flavor = "multi_thread")]
+async fn unsaved_changes_stay_bounded_while_callers_wait_for_a_full_disk() {
+    let cluster = new_cluster(1);
+    let (node, probe) = start_all(&cluster).await.remove(0);
+    let gate = probe.checkpoint_gate.lock().await;
+    let submit = |_| node.submit(Proposal::new("x".to_owned())).expect("the node accepts it");
+    propose(&node, 2 * MAX_UNSAVED_BYTES / CHANGE_BYTES).await;
+    let is_quiet = node.wait(|status| status.applied_index >= 40 && status.applied_index == status.commit_index);
+    let commit_index = bounded(is_quiet).await.expect("it runs").commit_index;
+    let waiting: Vec<_> = (0..5).map(submit).collect();
+    bounded(node.wait(|status| status.commit_index >= commit_index + 5)).await.expect("it runs");
+    probe.fail_writes(Some(ErrorKind::StorageFull));
+    drop(gate);
+    for pending in waiting {
+        let error = bounded(pending).await.expect_err("there is no room for its changes");
+        assert_eq!(error.applied(), WasApplied::Unknown);
+    }
+    probe.fail_writes(None);
+    bounded(node.wait(|status| !status.disk_full && status.is_leader())).await.expect("it runs");
+    assert_eq!(count(&node).await, 45);
+    assert_eq!(probe.max_unsaved_bytes.load(SeqCst), 2 * MAX_UNSAVED_BYTES);
     shutdown(&node).await;
 }
 

@@ -28,6 +28,9 @@ pub(crate) struct Tally {
     pub(crate) woken: Vec<Context>,
 }
 
+/// A command that brings the sum to a multiple of this uses up the budget of its entry.
+pub(crate) const FULL_ENTRY_SUM: u64 = 7_000;
+
 impl StateMachine for Tally {
     type Command = u64;
     type Reply = u64;
@@ -41,6 +44,10 @@ impl StateMachine for Tally {
         self.sum += amount;
         self.seen.push(context.clone());
         self.sum
+    }
+
+    fn is_entry_full(&self) -> bool {
+        self.sum.is_multiple_of(FULL_ENTRY_SUM)
     }
 
     fn wake_at_ms(&self) -> Option<u64> {

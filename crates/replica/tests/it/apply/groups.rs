@@ -10,10 +10,10 @@ use quorate_replica::error::{CommandError, ProposeError};
 use quorate_replica::input::Ticket;
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 use quorate_replica::session::SessionLimits;
-use quorate_replica::state_machine::Codec;
-use quorate_replica::wire::group::{MAX_GROUP_LEN, decode_results, encode_command};
+use quorate_replica::state_machine::{Codec, Context, Snapshot, StateMachine};
+use quorate_replica::wire::group::{MAX_GROUP_LEN, MAX_GROUP_REPLY_BYTES, decode_results, encode_command};
 
-use super::applier::{Tally, envelope};
+use super::applier::{FULL_ENTRY_SUM, Tally, envelope};
 
 const NODE_SESSION: u128 = 7;
 
@@ -42,7 +42,7 @@ fn group(sequence: u64, commands: &[Bytes]) -> CommandEnvelope {
     }
 }
 
-fn apply(applier: &mut Applier<Tally>, command: &CommandEnvelope) -> ProposeResult {
+fn apply<S: StateMachine>(applier: &mut Applier<S>, command: &CommandEnvelope) -> ProposeResult {
     let id = EntryId::new(1, applier.applied().index.0 + 1);
     let payload = Payload::Command(command.encode().unwrap());
     let batch = ApplyBatch {
@@ -121,4 +121,51 @@ fn no_command_of_a_truncated_or_overlong_group_is_applied() {
     assert_eq!(applier.state().sum, 0);
     let longest = group(3, &vec![add(None, 1); MAX_GROUP_LEN]);
     assert_eq!(sums(&mut applier, &longest).len(), MAX_GROUP_LEN);
+}
+
+#[test]
+fn commands_that_do_not_fit_in_their_entry_are_neither_applied_nor_cached() {
+    const FULL: u64 = FULL_ENTRY_SUM;
+    let mut applier = with_open_session();
+    let commands = [add(key("a"), FULL), add(key("b"), 1), add(None, 2)];
+    let expected = [Ok(FULL), Err(ProposeError::EntryFull), Err(ProposeError::EntryFull)];
+    // A copy of the group must not apply the rest, which its sender may have proposed again.
+    for _ in 0..2 {
+        assert_eq!(sums(&mut applier, &group(1, &commands)), expected);
+    }
+    // The machine still reports a full entry, but that was an earlier one.
+    assert_eq!(sums(&mut applier, &group(2, &commands)), [Ok(FULL), Ok(FULL + 1), Ok(FULL + 3)]);
+}
+
+/// Replies with as many bytes as the command says.
+struct Verbose;
+
+impl StateMachine for Verbose {
+    type Command = u64;
+    type Reply = Vec<u8>;
+
+    fn apply(&mut self, _: &Context, bytes: u64) -> Vec<u8> {
+        vec![0; bytes.try_into().unwrap()]
+    }
+
+    fn snapshot(&self, _level: u16) -> Snapshot {
+        Box::new(|_| Ok(()))
+    }
+
+    fn restore(&mut self, _: &mut dyn std::io::Read) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn the_reply_to_a_group_is_bounded_even_if_its_commands_are_retries() {
+    const REPLY_BYTES: usize = 100_000;
+    let mut applier = Applier::new(Verbose, Level::FIRST, SessionLimits::default());
+    let commands = vec![add(key("same"), REPLY_BYTES as u64); MAX_GROUP_LEN];
+    let group = CommandEnvelope { request_id: None, ..group(1, &commands) };
+    let reply = apply(&mut applier, &group).unwrap();
+    assert!(reply.len() < MAX_GROUP_REPLY_BYTES + REPLY_BYTES, "{} bytes", reply.len());
+    let results = decode_results(&reply).unwrap();
+    assert!(results[..3].iter().all(Result::is_ok));
+    assert_eq!(results[3..], vec![Err(ProposeError::EntryFull); MAX_GROUP_LEN - 3]);
 }

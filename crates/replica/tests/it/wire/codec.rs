@@ -88,6 +88,7 @@ fn responses() -> Vec<ForwardResponse> {
         ProposeError::Stopped { sent: false },
         ProposeError::DiskFull,
         ProposeError::Removed,
+        ProposeError::EntryFull,
     ];
     let mut responses = vec![
         ForwardResponse::NotLeader,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, get, send};
+use crate::support::{Cluster, get, put_toml, send};
 
 /// The creation of an instance of `lifecycle`, and events that are only valid in this order.
 fn life(id: &str, events: usize) -> impl Iterator<Item = Value> + use<> {
@@ -49,6 +49,42 @@ async fn the_lines_of_one_instance_share_log_entries() {
         let entries: BTreeSet<_> =
             responses.iter().map(|response| response["index"].as_u64().unwrap()).collect();
         assert!(entries.len() <= 16, "{entries:?}");
+    }
+}
+
+#[tokio::test]
+async fn lines_that_do_not_fit_in_one_entry_are_applied_in_order_and_once() {
+    const INSTANCES: usize = 2;
+    let cluster = Cluster::one().await;
+    // Each event costs some thousand units, but little time.
+    let source = format!(
+        "format = 1\nmachine = 'm'\nversion = 1\ninitial = 'A'\nstates.A.on.go = 'A'\n\
+         context.text = {{ type = 'string', default = '{}' }}",
+        "x".repeat(40_000)
+    );
+    assert_eq!(cluster.check(put_toml("/v1/machines/m", &source)).await.0, 201);
+    // More lines than a group holds, so that some are waiting when others are left out.
+    let line = |number: usize| {
+        let id = (number % INSTANCES).to_string();
+        let mut line = json!({ "machine": "m", "id": id, "event": "go", "create": true });
+        // A line without a key must be applied once too.
+        if id == "0" {
+            line["key"] = format!("key-{number}").into();
+        }
+        line
+    };
+    let lines: Vec<_> = (0..140).map(line).collect();
+    let responses = run(&cluster, 0, &lines).await;
+    for (number, response) in responses.iter().enumerate() {
+        assert_eq!(response["revision"], 2 + number / INSTANCES, "{response}");
+    }
+    let first = responses.iter().filter(|response| response["index"] == responses[0]["index"]);
+    assert!(first.count() < 100, "the budget has not ended the first entry");
+
+    let retries: Vec<_> = lines.into_iter().step_by(INSTANCES).collect();
+    let replayed = run(&cluster, 0, &retries).await;
+    for (replayed, first) in replayed.iter().zip(responses.iter().step_by(INSTANCES)) {
+        assert_eq!(replayed["etag"], first["etag"]);
     }
 }
 

@@ -23,6 +23,7 @@ use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term, WriteNumber};
 use quorate_replica::admin::AdminRequest;
 use quorate_replica::apply::{Applier, Divergence, PendingCheckpoint};
 use quorate_replica::effect::{ApplyBatch, Effect, FetchPurpose};
+use quorate_replica::error::ProposeError;
 use quorate_replica::input::{Input, Now, Ticket};
 use quorate_replica::replica::Replica;
 use quorate_replica::request::CommandKind;
@@ -664,15 +665,33 @@ impl Process {
         Ok(stopped)
     }
 
+    /// Responds to the callers behind a batch that waits for a checkpoint while the disk is full.
+    fn fail_waiting_callers(&mut self, env: &mut Env) {
+        if !self.applier.is_full() || !self.is_apply_held() {
+            return;
+        }
+        for mut task in std::mem::take(&mut self.to_apply) {
+            if let ToApply::Read { ticket } = task {
+                self.respond(env, ticket, ResponseKind::Refused);
+                continue;
+            }
+            if let ToApply::Batch(batch) = &mut task {
+                for waiter in batch.waiters.extract_if(.., |waiter| !waiter.forwarded) {
+                    let timed_out = ResponseKind::Proposed(Err(ProposeError::TimedOut));
+                    self.respond(env, waiter.ticket, timed_out);
+                }
+            }
+            self.to_apply.push_back(task);
+        }
+    }
+
+    fn is_apply_held(&mut self) -> bool {
+        matches!(self.to_apply.front(), Some(ToApply::Batch(_))) && self.applier.is_held()
+    }
+
     /// The position of the applier's next task. Only checkpoints overtake a batch that is held back.
     fn next_to_apply(&mut self) -> Option<usize> {
-        let has_caller = |task: &ToApply| {
-            matches!(task, ToApply::Read { .. })
-                || matches!(task, ToApply::Batch(batch) if batch.waiters.iter().any(|w| !w.forwarded))
-        };
-        let is_held = matches!(self.to_apply.front()?, ToApply::Batch(_))
-            && self.applier.is_held()
-            && !(self.applier.is_full() && self.to_apply.iter().any(has_caller));
+        let is_held = self.is_apply_held();
         self.to_apply.iter().position(|task| {
             !is_held
                 || matches!(
@@ -818,6 +837,7 @@ impl Process {
     }
 
     fn wake_applier(&mut self, env: &mut Env) {
+        self.fail_waiting_callers(env);
         if !self.applier_is_busy && self.next_to_apply().is_some() {
             self.applier_is_busy = true;
             let delay = env.delays.between(1, 100);

@@ -6,7 +6,9 @@ test("a read-only token shows its machines, and no way to change them", async ({
   const cluster = await startCluster(1, "--tls");
   try {
     await cluster.run("token", "create", "dev", "--role=operator", "--certificate");
-    const created = await cluster.run("token", "create", "ann", "--role=reader:life", "-o", "json");
+    // Without a star, the second role is for a machine named `life`, and not for `lifecycle`.
+    const roles = ["--role=reader:life*", "--role=proposer:life"];
+    const created = await cluster.run("token", "create", "ann", ...roles, "-o", "json");
     const { token } = JSON.parse(created);
     await cluster.run("apply", join(ROOT, "clients/typescript/examples/jobs.toml"));
     await cluster.run("create", "lifecycle/1");

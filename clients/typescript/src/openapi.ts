@@ -947,7 +947,7 @@ export interface components {
              *     callers.
              */
             name?: string | null;
-            /** @description The roles, each as `ROLE` or `ROLE:PREFIX`. */
+            /** @description The roles, each as `ROLE`, `ROLE:MACHINE` or `ROLE:PREFIX*`. */
             roles: string[];
         };
         /** @description The body of `PUT /v1/principals/{name}/key`. */
@@ -981,7 +981,7 @@ export interface components {
         };
         /** @description The body of `PUT /v1/principals/{name}`. */
         AddPrincipal: {
-            /** @description The roles, each as `ROLE` or `ROLE:PREFIX`. */
+            /** @description The roles, each as `ROLE`, `ROLE:MACHINE` or `ROLE:PREFIX*`. */
             roles: string[];
             /**
              * @description The SHA-256 of the token as 64 hex digits. If it is absent, the principal authenticates with
@@ -4207,7 +4207,7 @@ export interface components {
             name: string;
             /** @description The public key for signed proposals, in hex. */
             public_key?: string | null;
-            /** @description The roles, each as `ROLE` or `ROLE:PREFIX`. */
+            /** @description The roles, each as `ROLE`, `ROLE:MACHINE` or `ROLE:PREFIX*`. */
             roles: string[];
         };
         /** @description An error response. It never holds a path of the server, a secret or a panic message. */

@@ -28,8 +28,9 @@ const ROLES = ["reader", "proposer", "definer", "operator"] as const;
  */
 export function useRole(role: (typeof ROLES)[number], machine = ""): boolean {
   return useSession().access.roles.some((grant) => {
-    const [name, prefix = ""] = grant.split(":");
+    const [name, scope = "*"] = grant.split(":");
     const rank = (ROLES as readonly unknown[]).indexOf(name);
-    return rank >= ROLES.indexOf(role) && machine.startsWith(prefix);
+    const covers = scope.endsWith("*") ? machine.startsWith(scope.slice(0, -1)) : machine === scope;
+    return rank >= ROLES.indexOf(role) && covers;
   });
 }

@@ -28,7 +28,7 @@ class Access(TypedDict):
     """
     roles: list[str]
     """
-    The roles, each as `ROLE` or `ROLE:PREFIX`.
+    The roles, each as `ROLE`, `ROLE:MACHINE` or `ROLE:PREFIX*`.
     """
 
 
@@ -50,7 +50,7 @@ class AddPrincipal(TypedDict):
 
     roles: list[str]
     """
-    The roles, each as `ROLE` or `ROLE:PREFIX`.
+    The roles, each as `ROLE`, `ROLE:MACHINE` or `ROLE:PREFIX*`.
     """
     token_sha256: NotRequired[str | None]
     """
@@ -1181,7 +1181,7 @@ class PrincipalRow(TypedDict):
     """
     roles: list[str]
     """
-    The roles, each as `ROLE` or `ROLE:PREFIX`.
+    The roles, each as `ROLE`, `ROLE:MACHINE` or `ROLE:PREFIX*`.
     """
 
 

@@ -35,23 +35,59 @@ impl Role {
     }
 }
 
-/// A role granted to a principal, for all machines or for some of them. Written as `ROLE` or
-/// `ROLE:PREFIX`.
+/// A role granted to a principal, for all machines or for some of them. Written as `ROLE`,
+/// `ROLE:MACHINE` or `ROLE:PREFIX*`.
 ///
 /// The name need not be one of [`Role::ALL`]: an application may have roles of its own.
+///
+/// # Examples
+///
+/// ```
+/// use quorate_api::access::{Grant, Role};
+///
+/// let one: Grant = "reader:acme".parse()?;
+/// assert!(one.allows(Role::Reader, Some("acme")));
+/// assert!(!one.allows(Role::Reader, Some("acme_orders")));
+///
+/// let many: Grant = "reader:acme_*".parse()?;
+/// assert!(many.allows(Role::Reader, Some("acme_orders")));
+/// assert!(!many.allows(Role::Reader, Some("acmecorp_orders")));
+/// # Ok::<(), quorate_api::access::NameError>(())
+/// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Grant {
     /// The role name.
     pub role: String,
-    /// The name prefix of the machines that the role covers. If empty, it covers all machines and
-    /// the cluster.
-    pub machines: String,
+    /// The machines for which the principal has the role.
+    pub scope: Scope,
+}
+
+/// The machines that a [`Grant`] covers.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Scope {
+    /// All machines, and the cluster itself.
+    All,
+    /// The machine with exactly this name.
+    Machine(String),
+    /// The machines whose names start with this text, which is not empty.
+    Prefix(String),
+}
+
+impl Scope {
+    /// Whether the machine with this name is in the scope.
+    pub fn covers(&self, machine: &str) -> bool {
+        match self {
+            Scope::All => true,
+            Scope::Machine(name) => machine == name,
+            Scope::Prefix(prefix) => machine.starts_with(prefix),
+        }
+    }
 }
 
 impl Grant {
     /// The role `operator` for all machines and for the cluster.
     pub fn operator() -> Grant {
-        Grant { role: Role::Operator.name().to_owned(), machines: String::new() }
+        Grant { role: Role::Operator.name().to_owned(), scope: Scope::All }
     }
 
     /// Whether this grant permits a request that needs `role`. `machine` is the machine that the
@@ -61,16 +97,20 @@ impl Grant {
         let has_role = Role::ALL.into_iter().any(|own| own >= role && own.name() == self.role);
         has_role
             && match machine {
-                Some(machine) => machine.starts_with(&self.machines),
-                None => role < Role::Operator || self.machines.is_empty(),
+                Some(machine) => self.scope.covers(machine),
+                None => role < Role::Operator || self.scope == Scope::All,
             }
     }
 }
 
 impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let separator = if self.machines.is_empty() { "" } else { ":" };
-        write!(f, "{}{separator}{}", self.role, self.machines)
+        let role = &self.role;
+        match &self.scope {
+            Scope::All => write!(f, "{role}"),
+            Scope::Machine(name) => write!(f, "{role}:{name}"),
+            Scope::Prefix(prefix) => write!(f, "{role}:{prefix}*"),
+        }
     }
 }
 
@@ -78,16 +118,23 @@ impl FromStr for Grant {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Grant, NameError> {
-        let (role, machines) = match text.split_once(':') {
-            Some((_, "")) => return Err(NameError::EmptyPrefix { grant: text.to_owned() }),
-            Some((role, machines)) => (role, Some(machines)),
-            None => (text, None),
-        };
+        let (role, machines) = text.split_once(':').unwrap_or((text, "*"));
         check_name("role", role)?;
-        if let Some(prefix) = machines {
-            check_name("prefix", prefix)?;
-        }
-        Ok(Grant { role: role.to_owned(), machines: machines.unwrap_or_default().to_owned() })
+        let scope = match machines.strip_suffix('*') {
+            Some("") => Scope::All,
+            Some(prefix) => {
+                check_name("prefix", prefix)?;
+                Scope::Prefix(prefix.to_owned())
+            }
+            None if machines.is_empty() => {
+                return Err(NameError::EmptyScope { grant: text.to_owned() });
+            }
+            None => {
+                check_name("machine", machines)?;
+                Scope::Machine(machines.to_owned())
+            }
+        };
+        Ok(Grant { role: role.to_owned(), scope })
     }
 }
 
@@ -95,7 +142,7 @@ impl FromStr for Grant {
 /// principal's role assignments.
 pub fn roles_for(grants: &[Grant], machine: &str) -> Vec<String> {
     let mut roles = BTreeSet::new();
-    for grant in grants.iter().filter(|grant| machine.starts_with(&grant.machines)) {
+    for grant in grants.iter().filter(|grant| grant.scope.covers(machine)) {
         roles.insert(grant.role.clone());
         let included = Role::ALL.into_iter().filter(|role| grant.allows(*role, Some(machine)));
         roles.extend(included.map(|role| role.name().to_owned()));
@@ -129,7 +176,7 @@ pub enum NameError {
     /// A name is empty or too long.
     #[error("the {kind} {name:?} must have 1 to {MAX_NAME_BYTES} characters")]
     Length {
-        /// `name`, `role` or `prefix`.
+        /// `name`, `role`, `machine` or `prefix`.
         kind: &'static str,
         /// The invalid name.
         name: String,
@@ -137,20 +184,20 @@ pub enum NameError {
     /// A name contains a character that is not allowed.
     #[error("the {kind} {name:?} may contain only ASCII letters, digits, `.`, `-` and `_`")]
     Character {
-        /// `name`, `role` or `prefix`.
+        /// `name`, `role`, `machine` or `prefix`.
         kind: &'static str,
         /// The invalid name.
         name: String,
     },
     /// A grant ends with its colon.
-    #[error("{grant:?} has no prefix after the colon; omit the colon to cover all machines")]
-    EmptyPrefix {
+    #[error("{grant:?} has no machine after the colon; omit the colon to cover all machines")]
+    EmptyScope {
         /// The invalid grant.
         grant: String,
     },
 }
 
-/// The maximum length of a principal name, role name or prefix, in bytes.
+/// The maximum length of a principal name, role name, machine name or prefix, in bytes.
 const MAX_NAME_BYTES: usize = 64;
 
 /// The response to `GET /v1/access`: what the caller may do.
@@ -162,7 +209,7 @@ pub struct Access {
     /// callers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// The roles, each as `ROLE` or `ROLE:PREFIX`.
+    /// The roles, each as `ROLE`, `ROLE:MACHINE` or `ROLE:PREFIX*`.
     pub roles: Vec<String>,
 }
 
@@ -171,7 +218,7 @@ pub struct Access {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AddPrincipal {
-    /// The roles, each as `ROLE` or `ROLE:PREFIX`.
+    /// The roles, each as `ROLE`, `ROLE:MACHINE` or `ROLE:PREFIX*`.
     pub roles: Vec<String>,
     /// The SHA-256 of the token as 64 hex digits. If it is absent, the principal authenticates with
     /// a client certificate.
@@ -209,7 +256,7 @@ pub struct PrincipalRow {
     pub name: String,
     /// How the principal authenticates: `token` or `certificate`.
     pub auth_method: String,
-    /// The roles, each as `ROLE` or `ROLE:PREFIX`.
+    /// The roles, each as `ROLE`, `ROLE:MACHINE` or `ROLE:PREFIX*`.
     pub roles: Vec<String>,
     /// The public key for signed proposals, in hex.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -218,7 +265,7 @@ pub struct PrincipalRow {
 
 #[cfg(test)]
 mod tests {
-    use super::{Grant, Role};
+    use super::{Grant, Role, roles_for};
 
     #[test]
     fn a_grant_includes_lower_roles_and_only_its_machines() {
@@ -233,8 +280,8 @@ mod tests {
                 && !allows("support", Role::Reader, None)
         );
         assert!(
-            allows("definer:do", Role::Definer, Some("door"))
-                && !allows("definer:do", Role::Reader, Some("job"))
+            allows("definer:do*", Role::Definer, Some("door"))
+                && !allows("definer:do*", Role::Reader, Some("job"))
         );
         assert!(
             allows("reader:do", Role::Reader, None),
@@ -245,6 +292,26 @@ mod tests {
                 && !allows("operator:do", Role::Operator, None)
         );
         for wrong in ["", ":a", "reader:", "a b", "reader:a/b", "reader:a:b"] {
+            assert!(wrong.parse::<Grant>().is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_grant_covers_a_prefix_only_with_a_star() {
+        let machines = ["acme", "acme_orders", "acmecorp_orders"];
+        for (text, expected) in [
+            ("support:acme", [true, false, false]),
+            ("support:acme_*", [false, true, false]),
+            ("support:acme*", [true, true, true]),
+            ("support", [true, true, true]),
+        ] {
+            let grants = [text.parse::<Grant>().expect(text)];
+            let covered = machines.map(|machine| !roles_for(&grants, machine).is_empty());
+            assert_eq!(covered, expected, "{text}");
+            assert_eq!(grants[0].to_string(), text);
+        }
+        assert_eq!("operator:*".parse(), Ok(Grant::operator()));
+        for wrong in ["*", "reader*", "reader:*a", "reader:a*b", "reader:a**"] {
             assert!(wrong.parse::<Grant>().is_err(), "{wrong}");
         }
     }

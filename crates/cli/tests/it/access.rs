@@ -51,11 +51,11 @@ fn revocation_takes_effect_on_all_nodes_immediately() {
     // An operator may have other roles too.
     token(&["create", "dev", "--role", "operator", "--role", "support", "--certificate"])
         .check(0, &["out:operator"]);
-    let made = token(&["create", "ci", "--role", "proposer:life"]);
+    let made = token(&["create", "ci", "--role", "proposer:life*"]);
     let secret = made.check(0, &["err:cannot be shown again"]).stdout.trim().to_owned();
     token(&["create", "ci", "--role", "proposer"])
         .check(3, &["err:already exists", "err:token revoke ci"]);
-    token(&["list"]).check(0, &["out:proposer:life", "out:certificate"]);
+    token(&["list"]).check(0, &["out:proposer:life*", "out:certificate"]);
     for (node, id) in nodes.iter().zip(["a", "b", "c"]) {
         let target = format!("lifecycle/{id}");
         with_token(&secret, node, &ca, &["create", &target]).check(0, &["out:Init"]);

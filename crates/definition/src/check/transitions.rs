@@ -229,7 +229,7 @@ impl StateReader<'_, '_> {
         for item in items {
             let Some(role) = string(item, &path, self.report) else { continue };
             match role.parse::<quorate_api::access::Grant>() {
-                Ok(grant) if grant.machines.is_empty() => roles.push(role.to_owned()),
+                Ok(grant) if grant.scope == Scope::All => roles.push(role.to_owned()),
                 Ok(_) => self.report.error(
                     item.span,
                     &path,

@@ -78,7 +78,7 @@ pub(crate) fn has_lost_events(view: &View, filter: &EventFilter, position: LogPo
 }
 
 /// The machine whose readers may see the health of `webhook`, because its lag counts their events.
-/// For a webhook of all machines it is the empty name, which only a role without a prefix covers.
+/// For a webhook of all machines it is the empty name, which only a role for all machines covers.
 fn machine_of(webhook: &WebhookStatus) -> &str {
     webhook.filter.machine.as_deref().unwrap_or_default()
 }

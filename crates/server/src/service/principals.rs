@@ -66,7 +66,7 @@ impl Service {
         let grants = grants.map_err(|error| {
             ApiError::invalid_argument(
                 error.to_string(),
-                "use ROLE or ROLE:PREFIX, such as reader:order",
+                "use ROLE, ROLE:MACHINE or ROLE:PREFIX*, such as reader:order",
             )
         })?;
         let token = request.token_sha256.as_deref().map(parse_token_hash).transpose()?;

@@ -77,7 +77,7 @@ const OPERATIONS: &str = r#"
     operator DELETE /v1/webhooks/{name}                             DeleteWebhook"#;
 
 const GRANTS: [&str; 7] =
-    ["support", "reader:do", "definer:do", "reader", "proposer", "definer", "operator"];
+    ["support", "reader:door", "definer:do*", "reader", "proposer", "definer", "operator"];
 
 #[derive(Debug)]
 struct Operation {
@@ -211,7 +211,7 @@ async fn each_operation_admits_exactly_the_roles_that_it_requires() {
 
 #[tokio::test]
 async fn each_step_and_each_forced_change_is_authorized_separately() {
-    let server = TestServer::start(&["proposer:life"]).await;
+    let server = TestServer::start(&["proposer:lifecycle"]).await;
     let token = ("authorization", "Bearer p0");
     let (own, other) = (r#"{"machine":"lifecycle","id":"a"}"#, r#"{"machine":"job","id":"a"}"#);
     let steps = format!(r#"{{"steps":[{own},{other}]}}"#);
@@ -239,6 +239,32 @@ async fn each_step_and_each_forced_change_is_authorized_separately() {
         server.send("DELETE", &format!("{instance}?force&reason=x"), &[token], "").await.0,
         403
     );
+}
+
+/// Regression test: a role for `acme` also read `acmecorp_orders`.
+#[tokio::test]
+async fn a_role_for_one_machine_reveals_no_machine_with_a_longer_name() {
+    let server = TestServer::start(&["reader:acme", "reader:acme*", "operator"]).await;
+    let operator = [("authorization", "Bearer p2")];
+    for machine in ["acme", "acmecorp_orders"] {
+        let path = format!("/v1/machines/{machine}");
+        let definition = format!(
+            r#"{{"format":1,"machine":"{machine}","version":1,"initial":"A","states":{{"A":{{}}}}}}"#
+        );
+        assert_eq!(server.send("PUT", &path, &operator, &definition).await.0, 201);
+        assert_eq!(server.send("POST", &format!("{path}/instances"), &operator, "{}").await.0, 201);
+    }
+    for (token, may_read) in [("Bearer p0", false), ("Bearer p1", true)] {
+        let headers = [("authorization", token)];
+        let (status, _) =
+            server.send("GET", "/v1/machines/acmecorp_orders/instances", &headers, "").await;
+        assert_eq!(status, if may_read { 200 } else { 403 }, "{token}");
+        for path in ["/v1/machines", "/v1/events"] {
+            let (_, body) = server.send("GET", path, &headers, "").await;
+            assert!(body.contains(r#""machine":"acme""#), "{path} with {token}: {body}");
+            assert_eq!(body.contains("acmecorp"), may_read, "{path} with {token}: {body}");
+        }
+    }
 }
 
 #[tokio::test]
@@ -287,7 +313,7 @@ async fn recent_events_and_metrics_reveal_nothing_of_a_machine_that_the_caller_m
 /// Regression test: the lag of a webhook told any reader how many events its machine had.
 #[tokio::test]
 async fn a_webhook_is_reported_only_to_those_who_may_read_its_events() {
-    let server = TestServer::start(&["reader:life", "reader:door", "reader", "operator"]).await;
+    let server = TestServer::start(&["reader:life*", "reader:door", "reader", "operator"]).await;
     let operator = [("authorization", "Bearer p3")];
     for (name, filter) in [("hook-one", r#"{"machine":"lifecycle"}"#), ("hook-all", "{}")] {
         let body = format!(r#"{{"url":"http://127.0.0.1:1/","filter":{filter}}}"#);

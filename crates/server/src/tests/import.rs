@@ -11,7 +11,7 @@ const INSTANCES: &str = "/v1/machines/lifecycle/instances";
 
 #[tokio::test]
 async fn every_http_path_of_an_import_needs_an_operator_of_the_machine() {
-    let server = TestServer::start(&["definer", "operator:job", "operator:life"]).await;
+    let server = TestServer::start(&["definer", "operator:job", "operator:lifecycle"]).await;
     let creations = [r#""state":"Running""#, r#""original_time_ms":5"#];
     let proposal = r#""event":"start","create":true,"original_time_ms":5"#;
     let mut requests = vec![(format!("{INSTANCES}/p/proposals"), format!("{{{proposal}}}"))];

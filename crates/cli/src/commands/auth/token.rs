@@ -18,8 +18,8 @@ pub(crate) enum TokenCommand {
         /// The principal's name, as recorded in histories
         name: String,
         /// reader, proposer, definer or operator (each includes the previous ones), optionally
-        /// limited to machines whose names start with PREFIX
-        #[arg(long = "role", required = true, value_name = "ROLE[:PREFIX]")]
+        /// limited to one machine (`reader:order`) or to a prefix of names (`reader:shop_*`)
+        #[arg(long = "role", required = true, value_name = "ROLE[:MACHINE]")]
         roles: Vec<String>,
         /// Grant the roles to the client certificate with this name instead of creating a token
         #[arg(long)]
@@ -70,7 +70,7 @@ async fn create(
     for role in &roles {
         let grant = role.parse::<Grant>().map_err(|reason| {
             CliError::usage(reason.to_string())
-                .hint("use --role ROLE or --role ROLE:PREFIX, e.g. --role proposer:order")
+                .hint("use ROLE, ROLE:MACHINE or ROLE:PREFIX*, e.g. --role proposer:order")
         })?;
         let is_known = |role: &String| {
             Role::ALL.iter().any(|known| role.split(':').next() == Some(known.name()))

@@ -82,7 +82,7 @@ fn change_key(driver: &mut Driver, name: &str, key: Option<u8>) -> String {
 /// a reader and signs with key 2.
 fn cluster() -> Driver {
     let mut driver = Driver::new(Limits::default());
-    for (name, seed, role) in [("ann", 1, "proposer:life"), ("bob", 2, "reader")] {
+    for (name, seed, role) in [("ann", 1, "proposer:lifecycle"), ("bob", 2, "reader")] {
         let token = Some(Hash([seed; 32]));
         let principal = Principal { token, grants: vec![role.parse().unwrap()], key: None };
         driver.apply(&Command::Access(AccessChange::Add { name: name.to_owned(), principal }));

@@ -55,7 +55,7 @@ fn a_snapshot_has_the_principals() {
     let mut restored = Registry::new();
     restored.restore(&mut &old[..]).unwrap();
     assert!(restored.principals().is_empty());
-    add(&mut driver, "ann", 1, "proposer:do");
+    add(&mut driver, "ann", 1, "proposer:do*");
     add(&mut driver, "bob", 0, "support");
     // Cover all combinations: principals with and without a token, and with and without a key.
     for (name, token) in [("cat", 2), ("dan", 0)] {

@@ -51,6 +51,8 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
+      # After SIGTERM a node keeps serving for timeouts.drain (5 s) while the Services drop its pod, so
+      # it needs no preStop hook. The grace period must also cover timeouts.shutdown (10 s).
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true

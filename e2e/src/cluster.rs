@@ -176,6 +176,7 @@ impl Cluster {
         let child = command
             .args(["server", "--config"])
             .arg(self.config_path(node))
+            .env("QUORATE_TIMEOUTS__DRAIN", "0s")
             .envs(self.options.env.iter().cloned())
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)

@@ -63,8 +63,9 @@ impl Signals {
     }
 }
 
-/// Exits after a second signal. This is safe, because acknowledged writes are already on disk.
+/// Exits after a signal during the shutdown. This is safe, because acknowledged writes are already
+/// on disk.
 pub(crate) fn exit_now() -> ! {
-    note("received a second signal; exiting immediately");
+    note("received another signal; exiting immediately");
     std::process::exit(i32::from(Exit::Error.code()))
 }

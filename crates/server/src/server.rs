@@ -172,7 +172,20 @@ impl RunningServer {
         self.node().stopped().await.err().unwrap_or(NodeError::Stopped)
     }
 
-    /// Stops the server gracefully, and returns when the data directory is free.
+    /// Announces a shutdown, and gives load balancers `timeouts.drain` to notice it. From now on
+    /// `/readyz` and the gRPC health check fail, while all other requests are served as usual.
+    ///
+    /// Returns early if the node fails. Call [`RunningServer::shutdown`] next; to shorten the wait,
+    /// drop the future.
+    pub async fn drain(&self) {
+        let period = self.service.timeouts.drain;
+        self.service.draining.cancel();
+        tracing::info!(?period, "draining before shutdown; another signal ends the wait");
+        let _ = tokio::time::timeout(period, self.failed()).await;
+    }
+
+    /// Stops the server gracefully, and returns when the data directory is free. Behind a load
+    /// balancer, call [`RunningServer::drain`] first.
     ///
     /// 1. The server stops accepting connections, and ends the requests that wait or stream.
     /// 2. A leader transfers its leadership, which takes at most an election timeout.

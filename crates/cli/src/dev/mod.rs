@@ -299,6 +299,8 @@ fn write_settings(
         "{SETTINGS_HEADER}\n\n[node]\nid = {id}\ndata_dir = {}\n\n[limits]\nsegment_bytes = \"8MiB\"\n",
         path(&node_dir(&args.data_dir, id))?
     );
+    // No load balancer needs time to notice that a node is stopping.
+    text.push_str("\n[timeouts]\ndrain = \"0s\"\n");
     if let Some(certs) = certs {
         let certs = path(&certs.join(format!("node-{id}")))?;
         text.push_str(&format!("\n[tls]\ncerts = {certs}\n"));

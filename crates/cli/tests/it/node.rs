@@ -86,6 +86,25 @@ fn a_server_takes_its_settings_from_file_and_flags_and_stops_at_a_signal() {
     damage_is_named(&data);
 }
 
+/// Regression test: SIGTERM closed the port before a load balancer could notice.
+#[test]
+fn after_sigterm_a_server_is_not_ready_but_serves_until_a_second_signal() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let data = dir.path().to_string_lossy().into_owned();
+    let server = Server::start(&["--data-dir", &data, "--set", "timeouts.drain=1h"]);
+    server.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
+
+    server.terminate();
+    server.until(|line| line.contains("draining"));
+    let response = server.get("/readyz");
+    assert!(response.contains(" 503 ") && response.contains("about to shut down"), "{response}");
+    server.run(&["propose", "lifecycle/a", "start"]).check(0, &["out:Running"]);
+
+    server.terminate();
+    server.until(|line| line.contains("server stopped"));
+    assert_eq!(server.wait(), Some(0));
+}
+
 /// Damages the files of a stopped node, one after the other. `log inspect` must report each of
 /// them.
 fn damage_is_named(data: &str) {

@@ -270,7 +270,11 @@ pub struct TimeoutSettings {
     /// How long a client has to read each MiB of a response.
     #[serde(with = "Time")]
     pub response: Duration,
-    /// How long shutdown waits for requests in progress.
+    /// How long a node keeps serving after SIGTERM or SIGINT while `/readyz` fails, so that load
+    /// balancers can stop sending requests before the port closes. With `0s` it stops at once.
+    #[serde(with = "Time")]
+    pub drain: Duration,
+    /// How long shutdown waits for requests in progress, after `timeouts.drain`.
     #[serde(with = "Time")]
     pub shutdown: Duration,
 }
@@ -286,6 +290,8 @@ impl Default for TimeoutSettings {
             header: Duration::from_secs(30),
             body: Duration::from_secs(30),
             response: Duration::from_secs(30),
+            // Covers a load balancer that checks every second and needs three failures.
+            drain: Duration::from_secs(5),
             shutdown: Duration::from_secs(10),
         }
     }

@@ -18,18 +18,23 @@ use crate::error::Result;
 use crate::middleware::Interruptible;
 use crate::service::{RequestContext, Service};
 
-/// The node is serving while it is a member and knows a leader.
+/// The node is serving while it is a member, knows a leader, and is not draining.
 pub(super) async fn health(service: &Service) -> HealthServer<impl Health + use<>> {
     let is_serving = |status: &NodeStatus| status.leader.is_some() && !status.removed;
     let ((reporter, server), node) =
         (tonic_health::server::health_reporter(), service.node.clone());
     let mut serving = node.inspect(is_serving);
     report(&reporter, serving).await;
+    let draining = service.draining.clone();
     service.spawn(async move {
-        while node.wait(|status| is_serving(status) != serving).await.is_ok() {
-            serving = !serving;
-            report(&reporter, serving).await;
-        }
+        let follow_status = async {
+            while node.wait(|status| is_serving(status) != serving).await.is_ok() {
+                serving = !serving;
+                report(&reporter, serving).await;
+            }
+        };
+        draining.run_until_cancelled(follow_status).await;
+        report(&reporter, false).await;
     });
     server
 }

@@ -49,7 +49,7 @@ async fn livez(
 
 /// Readiness probe
 ///
-/// Fails with 503 while requests to this node would wait or fail.
+/// Fails with 503 while requests to this node would wait or fail, and before it shuts down.
 #[utoipa::path(
     get, path = "/readyz", tag = "probes", security(()), params(ProbeParams),
     responses((status = 200, description = "The node can serve requests.", body = Health)),

@@ -20,7 +20,7 @@ impl Service {
         report(vec![self.check_loop().await], exclude)
     }
 
-    /// Fails while requests to this node would wait or fail.
+    /// Fails while requests to this node would wait or fail, and when it is about to shut down.
     pub(crate) async fn readiness(&self, exclude: &str) -> Result<Health> {
         let (event_loop, applied) = tokio::join!(self.check_loop(), self.check_applied());
         let status = self.node.status();
@@ -48,6 +48,11 @@ impl Service {
                 ),
             )
         };
+        let shutdown = if self.draining.is_cancelled() {
+            fail("shutdown", "this node is about to shut down")
+        } else {
+            pass("shutdown", "no shutdown was requested")
+        };
         let checks = vec![
             event_loop,
             unless(&[FindingCode::Removed], pass("member", "this node is a member of the cluster")),
@@ -58,6 +63,7 @@ impl Service {
                 &[FindingCode::Damaged, FindingCode::Rejoining],
                 pass("damage", "no data needs repair"),
             ),
+            shutdown,
         ];
         report(checks, exclude)
     }

@@ -95,6 +95,9 @@ pub(crate) struct ServiceState {
     pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) limits: LimitSettings,
     pub(crate) timeouts: TimeoutSettings,
+    /// Cancelled when the server announces its shutdown. It then fails its readiness checks, but
+    /// still serves requests.
+    pub(crate) draining: CancellationToken,
     /// Cancelled when the server begins to shut down.
     pub(crate) stopping: CancellationToken,
     /// The memory for requests and unread responses, in bytes.
@@ -150,6 +153,7 @@ impl Service {
             node,
             limits: config.limits.clone(),
             timeouts: config.timeouts.clone(),
+            draining: CancellationToken::new(),
             stopping: CancellationToken::new(),
             memory,
             requests: Quota::new(config.limits.max_requests),

@@ -101,6 +101,12 @@ pub(crate) async fn run(global: &GlobalArgs, args: &ServerArgs) -> Result<Exit, 
             cause = running.failed() => break Some(cause),
         }
     };
+    if failed.is_none() {
+        tokio::select! {
+            () = running.drain() => {}
+            () = signals.stop() => {}
+        }
+    }
     tokio::select! {
         () = running.shutdown() => {}
         () = signals.stop() => exit_now(),

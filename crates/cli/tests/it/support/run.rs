@@ -13,13 +13,14 @@ pub(crate) struct Run {
 }
 
 /// The command that runs `quorate` with `arguments`. Its environment sets only a small segment
-/// size, because each node preallocates a segment.
+/// size, because each node preallocates a segment, and lets nodes stop without draining.
 pub(crate) fn binary<A: AsRef<OsStr>>(arguments: &[A]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     command
         .args(arguments)
         .env_clear()
         .env("QUORATE_LIMITS__SEGMENT_BYTES", "4MiB")
+        .env("QUORATE_TIMEOUTS__DRAIN", "0s")
         .stdin(Stdio::null());
     command
 }

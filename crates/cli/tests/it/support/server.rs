@@ -1,7 +1,8 @@
 //! A `quorate server` process for one test.
 
-use std::io::{BufRead, BufReader};
-use std::process::{Child, ChildStderr, Stdio};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::process::{Child, ChildStderr, Command, Stdio};
 use std::sync::mpsc;
 
 use crate::support::dev::DEADLINE;
@@ -32,7 +33,7 @@ impl Server {
     }
 
     /// Runs a command that starts a node, and waits until the node listens.
-    pub(crate) fn spawn(command: &mut std::process::Command) -> Server {
+    pub(crate) fn spawn(command: &mut Command) -> Server {
         let mut child = command.stderr(Stdio::piped()).spawn().expect("the binary runs");
         let lines = lines(child.stderr.take().expect("stderr is piped"));
         let output = until(&lines, |line| line.contains("clients http"));
@@ -58,6 +59,24 @@ impl Server {
     pub(crate) fn run(&self, arguments: &[&str]) -> Run {
         let at = ["--endpoint", self.api.as_str()];
         quorate(&[&at[..], arguments].concat())
+    }
+
+    /// Sends a GET request without TLS, and returns the whole response.
+    pub(crate) fn get(&self, path: &str) -> String {
+        let mut stream = TcpStream::connect(&self.api).expect("the node listens");
+        write!(stream, "GET {path} HTTP/1.0\r\n\r\n").expect("the node reads");
+        std::io::read_to_string(stream).expect("the node responds")
+    }
+
+    /// Sends SIGTERM to the process.
+    pub(crate) fn terminate(&self) {
+        let sent = Command::new("kill").args(["-TERM", &self.child.id().to_string()]).status();
+        assert!(sent.expect("kill runs").success(), "the signal was not sent");
+    }
+
+    /// Waits for the end of the process, and returns its exit code.
+    pub(crate) fn wait(mut self) -> Option<i32> {
+        self.child.wait().expect("the child can be waited for").code()
     }
 
     /// Waits for the next line on the server's stderr for which `predicate` is true.

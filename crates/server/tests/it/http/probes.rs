@@ -1,8 +1,15 @@
 //! Tests of the health probes `/livez` and `/readyz`.
 
-use serde_json::{Value, json};
+use std::time::Duration;
 
-use crate::support::Cluster;
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioExecutor;
+use serde_json::{Value, json};
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
+
+use crate::support::{Cluster, DEADLINE};
 
 #[tokio::test]
 async fn a_node_that_serves_is_live_and_ready() {
@@ -13,10 +20,11 @@ async fn a_node_that_serves_is_live_and_ready() {
     let health = cluster.get_until("/readyz?verbose", |status, _| status == 200).await;
     let names: Vec<_> =
         health["checks"].as_array().unwrap().iter().map(|check| &check["name"]).collect();
-    assert_eq!(names, ["loop", "member", "leader", "applied", "disk", "damage"], "{health}");
+    let expected = ["loop", "member", "leader", "applied", "disk", "damage", "shutdown"];
+    assert_eq!(names, expected, "{health}");
     let health =
         cluster.get_until("/readyz?verbose&exclude=disk,applied", |status, _| status == 200).await;
-    assert_eq!(health["checks"].as_array().unwrap().len(), 4);
+    assert_eq!(health["checks"].as_array().unwrap().len(), 5);
     let (status, problem) = cluster.get("/readyz?exclude=nothing").await;
     assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")));
 }
@@ -34,4 +42,24 @@ async fn a_node_without_a_quorum_is_live_and_not_ready() {
         problem["checks"].as_array().unwrap().iter().map(|check| &check["name"]).collect();
     assert!(failed.contains(&&json!("applied")), "{problem}");
     cluster.get_until("/readyz?exclude=applied,leader", |status, _| status == 200).await;
+}
+
+#[tokio::test]
+async fn a_draining_node_fails_both_readiness_checks_and_still_serves() {
+    let cluster = Cluster::one_with(|config| config.timeouts.drain = Duration::ZERO).await;
+    let client = Client::builder(TokioExecutor::new()).http2_only(true).build_http();
+    let origin = format!("http://{}", cluster.address()).parse().unwrap();
+    let mut health = HealthClient::with_origin(client, origin);
+    let mut updates = health.watch(HealthCheckRequest::default()).await.unwrap().into_inner();
+    let mut wait_for = async |wanted| {
+        while updates.message().await.unwrap().expect("the watch is open").status() != wanted {}
+    };
+    tokio::time::timeout(DEADLINE, wait_for(ServingStatus::Serving)).await.unwrap();
+
+    cluster.servers[0].drain().await;
+    tokio::time::timeout(DEADLINE, wait_for(ServingStatus::NotServing)).await.unwrap();
+    assert_eq!(cluster.get("/readyz").await.0, 503);
+    cluster.get_until("/readyz?exclude=shutdown", |status, _| status == 200).await;
+    cluster.get_until("/livez", |status, _| status == 200).await;
+    assert_eq!(cluster.post("/v1/machines/lifecycle/instances", "{}").await.0, 201);
 }

@@ -1,5 +1,6 @@
 # syntax=docker/dockerfile:1
 # Build from the repository root: docker build -f deploy/Dockerfile -t quorate .
+# A new cluster is formed once, with: docker exec CONTAINER quorate cluster init
 FROM node:22-bookworm-slim AS console
 WORKDIR /src/console
 COPY console/package.json console/package-lock.json ./

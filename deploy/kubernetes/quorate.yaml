@@ -1,4 +1,7 @@
 # Three nodes. Build the image and create the secrets first; see docs/operations.md.
+#
+# After the first `kubectl apply`, form the cluster once: `kubectl exec quorate-0 -- quorate cluster init`.
+# This is deliberately not a Job or an init container, which would run again after volumes are lost.
 
 # DNS names for the pods. They are published early, because a node becomes ready only after it has found its peers.
 apiVersion: v1

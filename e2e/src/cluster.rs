@@ -85,7 +85,7 @@ impl Cluster {
         Cluster::start_with(ClusterOptions { size, ..ClusterOptions::default() })
     }
 
-    /// Starts a cluster with these options and waits until each node is ready.
+    /// Starts and initializes a cluster with these options, and waits until each node is ready.
     pub fn start_with(options: ClusterOptions) -> Result<Cluster> {
         let size = options.size;
         let net = (options.network == Network::Net)
@@ -112,6 +112,11 @@ impl Cluster {
             cluster.write_config(node)?;
             cluster.start_node(node)?;
         }
+        // Status 409 means that the given data directories already hold a cluster.
+        cluster.wait_until(0, "initialized", |api| {
+            let response = http::request(api, "POST", "/v1/cluster/init", &[], "");
+            response.is_ok_and(|response| matches!(http::status(&response), Some(200 | 409)))
+        })?;
         for node in 0..size {
             cluster.wait_ready(node)?;
         }
@@ -272,9 +277,15 @@ impl Cluster {
 
     /// Waits until a node reports that it is ready.
     pub fn wait_ready(&mut self, node: usize) -> Result<()> {
+        self.wait_until(node, "ready", |api| http::is_ok(api, "/readyz"))
+    }
+
+    /// Calls `check` with the API address of a node until it returns true. `state` names what is
+    /// awaited.
+    fn wait_until(&mut self, node: usize, state: &str, check: impl Fn(&str) -> bool) -> Result<()> {
         let start = Instant::now();
         loop {
-            if http::is_ok(&self.addresses[node].1, "/readyz") {
+            if check(&self.addresses[node].1) {
                 return Ok(());
             }
             let has_exited = match &mut self.processes[node] {
@@ -283,7 +294,7 @@ impl Cluster {
             };
             if has_exited || start.elapsed() > TIMEOUT {
                 let log = std::fs::read_to_string(self.log_path(node)).unwrap_or_default();
-                bail!("node {} is not ready (exited: {has_exited}); its log:\n{log}", node + 1);
+                bail!("node {} is not {state} (exited: {has_exited}); its log:\n{log}", node + 1);
             }
             std::thread::sleep(Duration::from_millis(20));
         }

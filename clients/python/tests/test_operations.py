@@ -155,6 +155,8 @@ def use_cluster(client: Client) -> None:
     assert all(finding["severity"] == "warning" for finding in client.list_findings()["findings"])
     with pytest.raises(quorate.QuorateError, match="refused"):
         client.transfer_leadership(9)
+    with pytest.raises(quorate.QuorateError, match="already initialized"):
+        client.init_cluster()
     with unused_address() as peer:
         node = client.add_member({"peer": peer, "voter": False, "id": 2})["id"]
         with pytest.raises(quorate.QuorateError, match="refused"):

@@ -98,6 +98,7 @@ test("the cluster and the node", async () => {
   assert.equal((await cluster.elections()).elections[0]?.leader, 1);
   assert.deepEqual((await cluster.metrics({ afterMs: Date.now() + 600_000 })).samples, []);
   assert((await cluster.findings()).findings.every((finding) => finding.severity === "warning"));
+  await assert.rejects(cluster.init(), { code: "refused" });
   assert.equal((await cluster.transferLeadership({ to: 1 })).leader, 1);
   const { id } = await cluster.addMember({ peer: "127.0.0.1:1", voter: false });
   assert.equal((await cluster.removeMember(id)).id, id);

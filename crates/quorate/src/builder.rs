@@ -14,6 +14,7 @@ use quorate_tls::Tls;
 use crate::config::Config;
 use crate::error::{ConfigError, StartError};
 use crate::node::Node;
+use crate::recovery::RECOVERED_TOKEN_PREFIX;
 use crate::runtime;
 
 /// Configures and starts a [`Node`]. Created by [`Node::builder`].
@@ -61,6 +62,7 @@ pub(crate) struct NodeOptions {
     pub(crate) cluster_token: String,
     peers: Vec<(NodeId, String)>,
     pub(crate) join: Option<ClusterId>,
+    init: Option<bool>,
     /// Taken when the node binds its socket.
     pub(crate) listen: Listen,
     pub(crate) api_address: Option<String>,
@@ -80,6 +82,19 @@ pub(crate) enum Listen {
     Default,
 }
 
+/// When a node with an empty data directory asks for a new cluster.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(crate) enum InitPolicy {
+    /// At every start, because the application has not said otherwise.
+    Implicit,
+    /// At this start, because the application says that it is the first.
+    AtStart,
+    /// Only during a call of [`Node::init_cluster`].
+    OnRequest,
+    /// Never, because a restore or a recovery created its cluster.
+    Never,
+}
+
 /// The address of a node that has no list of peers.
 pub(crate) const ANY_LOCAL_PORT: &str = "127.0.0.1:0";
 
@@ -91,6 +106,7 @@ impl<S: StateMachine> NodeBuilder<S> {
             cluster_token: "quorate".to_owned(),
             peers: Vec::new(),
             join: None,
+            init: None,
             listen: Listen::Default,
             api_address: None,
             advertise: None,
@@ -111,7 +127,8 @@ impl<S: StateMachine> NodeBuilder<S> {
     ///
     /// A node only forms or adopts a cluster that has the same token, which keeps nodes from
     /// joining the wrong cluster by accident. The token does not authenticate peers; use
-    /// [`tls`](Self::tls) for that.
+    /// [`tls`](Self::tls) for that. Tokens that start with `recovered-` are reserved for
+    /// [`recovery`](crate::recovery).
     pub fn cluster_token(mut self, token: impl Into<String>) -> Self {
         self.options.cluster_token = token.into();
         self
@@ -123,9 +140,45 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// Every initial member needs the same ids. Host names are resolved on each connection attempt.
     ///
     /// A new cluster forms once *all* of these nodes are running. From then on a majority is
-    /// enough, and a node that loses its data directory rejoins automatically.
+    /// enough, and a node that loses its data directory rejoins automatically. To add members
+    /// later, also call [`init`](Self::init).
     pub fn peers<A: Into<String>>(mut self, peers: impl IntoIterator<Item = (NodeId, A)>) -> Self {
         self.options.peers = peers.into_iter().map(|(id, address)| (id, address.into())).collect();
+        self
+    }
+
+    /// Says whether this start may form a new cluster. Pass `true` only for the very first start of
+    /// the cluster, for example when an operator gives a flag, and `false` from then on. It is
+    /// enough that one initial member gets `true`. Alternatively, always pass `false`, and call
+    /// [`Node::init_cluster`] once.
+    ///
+    /// A node with an empty data directory cannot tell its first start from a lost disk. With
+    /// `false` it never guesses: it waits until it finds its cluster, or is contacted by it.
+    ///
+    /// Without this call, a new cluster forms whenever all [initial members](Self::peers) are
+    /// empty. That is safe only while there are no other members, so [`Node::add_member`] is then
+    /// refused. A node with the token of a [restored or recovered](crate::recovery) cluster never
+    /// forms a new one, whatever is passed here.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use quorate::{Node, testing::Counter};
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let data_dir = tempfile::tempdir()?;
+    /// let is_first_start = std::env::args().any(|argument| argument == "--init");
+    /// let node =
+    ///     Node::builder(data_dir.path()).init(is_first_start).start(Counter::default()).await?;
+    ///
+    /// // Without the flag, an empty node waits for its cluster.
+    /// assert!(node.status().bootstrapping);
+    /// # node.stop().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn init(mut self, init: bool) -> Self {
+        self.options.init = Some(init);
         self
     }
 
@@ -218,6 +271,18 @@ impl<S: StateMachine> NodeBuilder<S> {
 }
 
 impl NodeOptions {
+    pub(crate) fn init_policy(&self) -> InitPolicy {
+        // The token is all that a restored node still knows after it has lost its disk.
+        if self.cluster_token.starts_with(RECOVERED_TOKEN_PREFIX) {
+            return InitPolicy::Never;
+        }
+        match self.init {
+            Some(true) => InitPolicy::AtStart,
+            None if self.join.is_none() => InitPolicy::Implicit,
+            Some(false) | None => InitPolicy::OnRequest,
+        }
+    }
+
     /// Returns this node's address in the list of peers, or [`ANY_LOCAL_PORT`].
     pub(crate) fn own_address(&self) -> &str {
         let own = self.peers.iter().find(|(id, _)| *id == self.id && self.join.is_none());
@@ -265,6 +330,7 @@ impl<S> fmt::Debug for NodeBuilder<S> {
             .field("id", &self.options.id)
             .field("peers", &self.options.peers)
             .field("join", &self.options.join)
+            .field("init", &self.options.init)
             .field("listen", &self.options.listen)
             .field("config", &self.options.config)
             .finish_non_exhaustive()

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use quorate_raft::types::{EntryId, Index, NodeId};
+use quorate_raft::types::{ClusterId, EntryId, Index, NodeId};
 use quorate_replica::error::ReadError;
 use quorate_replica::state_machine::DecodeError;
 use quorate_transport::LinkStatus;
@@ -177,6 +177,25 @@ impl NodeError {
     pub(crate) fn bootstrap(error: StartError) -> NodeError {
         NodeError::Bootstrap(Arc::new(error))
     }
+}
+
+/// Why [`Node::init_cluster`](crate::Node::init_cluster) formed no cluster.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum InitError {
+    /// The node already belongs to a cluster, or has found one while it probed its peers.
+    #[error("the cluster is already initialized, with the id {cluster}")]
+    AlreadyInitialized {
+        /// The id of the existing cluster.
+        cluster: ClusterId,
+    },
+    /// The node's token is that of a [restored or recovered](crate::recovery) cluster. So the node
+    /// has lost its disk, and must wait for the other members, or be restored again.
+    #[error("the token of this node belongs to a cluster that was restored or recovered")]
+    Recovered,
+    /// The node stopped before it had a cluster. The other initial members may have formed one.
+    #[error("the node has stopped")]
+    Stopped,
 }
 
 /// Why the connection to a peer failed or ended. It may have been reported by another node, so it

@@ -100,7 +100,7 @@ pub use quorate_wal::error::LogError;
 pub use crate::builder::NodeBuilder;
 pub use crate::config::{Config, ReadMode};
 pub use crate::error::{
-    BackupError, ConfigError, ConnectionError, NodeError, StartError, StatusError,
+    BackupError, ConfigError, ConnectionError, InitError, NodeError, StartError, StatusError,
 };
 #[cfg(feature = "json")]
 pub use crate::json::Json;

@@ -1,5 +1,5 @@
 //! Bootstrap: how a node with an empty data directory forms a new cluster, or finds the one that it
-//! belongs to (ADR 37).
+//! belongs to (ADR 69).
 //!
 //! An empty node cannot tell a first start from a lost disk, so it probes the other initial
 //! members:
@@ -7,8 +7,12 @@
 //! - If one of them belongs to a cluster, the node adopts that cluster. It starts as a voter only
 //!   if its own incarnation is among the founders. Otherwise it has lost its data, and rejoins as a
 //!   [rolled back](crate::entry::HardState::rolled_back) node.
-//! - If all of them are empty, the member with the lowest id (the coordinator) forms a cluster with
-//!   a random id. The others adopt it.
+//! - If all of them are empty, and one was [asked to initialize](Bootstrap::request_init) a
+//!   cluster, the member with the lowest id (the coordinator) forms one with a random id. The
+//!   others adopt it.
+//! - Otherwise the node waits. That all initial members are empty does not prove that there is no
+//!   cluster: it may have grown, and live on in members whose addresses this node does not know.
+//!   The node adopts it when one of them [connects](Bootstrap::on_inbound_connection).
 //!
 //! The coordinator probes every member twice. An incarnation never becomes empty again, so two
 //! equal replies from each member prove that all were empty at one moment between the two rounds
@@ -72,6 +76,8 @@ pub enum ProbeReply {
     Empty {
         /// The [`fingerprint`] of its incarnation.
         incarnation: u64,
+        /// Whether the node is being asked to initialize a cluster.
+        init_requested: bool,
     },
     /// The node belongs to this cluster.
     Member(ClusterRecord),
@@ -111,7 +117,7 @@ pub struct BootstrapConfig {
 ///     let incarnation = node.get().into();
 ///     Bootstrap::new(BootstrapConfig { node, incarnation, token: 7, members: ids.into(), random: 42 })
 /// });
-/// one.allow_forming();
+/// two.request_init();
 /// while let Some(probe) = one.probe() {
 ///     one.on_reply(ids[1], &probe, two.on_probe(&probe));
 /// }
@@ -131,7 +137,10 @@ enum State {
 struct Search {
     config: BootstrapConfig,
     round: u64,
-    may_form: bool,
+    /// The number of open requests to this node to initialize a cluster.
+    init_requests: usize,
+    /// The other members that had such a request when they last replied.
+    requesting_peers: BTreeSet<NodeId>,
     /// The members that were seen empty, with their incarnations.
     empty: BTreeMap<NodeId, u64>,
     /// The members that have replied to the second probe. `None` until the coordinator has seen all
@@ -150,7 +159,8 @@ impl Bootstrap {
         Bootstrap(State::Searching(Search {
             config,
             round: 0,
-            may_form: false,
+            init_requests: 0,
+            requesting_peers: BTreeSet::new(),
             empty,
             confirmed: None,
         }))
@@ -161,9 +171,14 @@ impl Bootstrap {
         Bootstrap(State::Member(record))
     }
 
+    /// The node's cluster, once it is durable.
+    pub fn record(&self) -> Option<&ClusterRecord> {
+        if let State::Member(record) = &self.0 { Some(record) } else { None }
+    }
+
     /// The id of the node's cluster, once it is durable.
     pub fn cluster(&self) -> Option<ClusterId> {
-        if let State::Member(record) = &self.0 { Some(record.id) } else { None }
+        self.record().map(|record| record.id)
     }
 
     /// The cluster that the caller must persist now.
@@ -179,11 +194,23 @@ impl Bootstrap {
         self.0 = State::Member(self.decision().expect("only a decision is persisted").clone());
     }
 
-    /// Allows this node to form a new cluster. The caller should first give an existing cluster
-    /// time to connect ([`Bootstrap::on_inbound_connection`]).
-    pub fn allow_forming(&mut self) {
+    /// Asks for a new cluster, which forms if all initial members turn out to be empty. Any initial
+    /// member may be asked. The caller vouches that no cluster with later members exists.
+    ///
+    /// The request stays open until it is [withdrawn](Bootstrap::withdraw_init). It has no effect
+    /// on a node that has found its cluster.
+    pub fn request_init(&mut self) {
         if let State::Searching(search) = &mut self.0 {
-            search.may_form = true;
+            search.init_requests += 1;
+            self.advance();
+        }
+    }
+
+    /// Withdraws one [request](Bootstrap::request_init). A cluster may still form if this node has
+    /// already replied to the coordinator's second probe.
+    pub fn withdraw_init(&mut self) {
+        if let State::Searching(search) = &mut self.0 {
+            search.init_requests = search.init_requests.saturating_sub(1);
             self.advance();
         }
     }
@@ -204,7 +231,10 @@ impl Bootstrap {
         match &mut self.0 {
             State::Searching(search) if agrees => {
                 search.round += u64::from(probe.confirm);
-                ProbeReply::Empty { incarnation: fingerprint(search.config.incarnation) }
+                ProbeReply::Empty {
+                    incarnation: fingerprint(search.config.incarnation),
+                    init_requested: search.init_requests > 0,
+                }
             }
             // The members may have changed since the bootstrap, so only the token must match.
             State::Member(record) if record.id.has_token(probe.token) => {
@@ -225,7 +255,12 @@ impl Bootstrap {
             ProbeReply::Member(record) if record.id.has_token(search.config.token) => {
                 self.0 = State::Decided(record);
             }
-            ProbeReply::Empty { incarnation } => {
+            ProbeReply::Empty { incarnation, init_requested } => {
+                if init_requested {
+                    search.requesting_peers.insert(from);
+                } else {
+                    search.requesting_peers.remove(&from);
+                }
                 let is_unchanged = search.empty.insert(from, incarnation) == Some(incarnation);
                 match &mut search.confirmed {
                     Some(confirmed) if is_unchanged => _ = confirmed.insert(from),
@@ -251,12 +286,15 @@ impl Bootstrap {
         }
     }
 
-    /// On the coordinator: begins the second round once all members were seen empty, and forms the
-    /// cluster once all have confirmed.
+    /// On the coordinator: begins the second round once a cluster is requested and all members were
+    /// seen empty, and forms the cluster once all have confirmed.
     fn advance(&mut self) {
         let State::Searching(search) = &mut self.0 else { return };
         let BootstrapConfig { node, token, members, random, .. } = &search.config;
-        if !search.may_form || members.first() != Some(node) || search.empty.len() < members.len() {
+        let is_requested = search.init_requests > 0 || !search.requesting_peers.is_empty();
+        if !is_requested || members.first() != Some(node) || search.empty.len() < members.len() {
+            // A later request needs fresh confirmations.
+            search.confirmed = None;
             return;
         }
         let confirmed = search.confirmed.get_or_insert_with(|| {

@@ -52,8 +52,8 @@
 //! # Beyond the thesis
 //!
 //! - **Storage faults.** Nodes survive a full disk, repair damaged entries from their peers, and
-//!   detect a wiped or rolled back data directory. A new cluster forms only if all initial members
-//!   confirm that they are empty ([`bootstrap`]).
+//!   detect a wiped or rolled back data directory. A new cluster forms only on request, and only if
+//!   all initial members confirm that they are empty ([`bootstrap`]).
 //! - **Availability.** Followers start an early election when the leader's process dies, voters
 //!   help an outdated candidate catch up, and a leader with a slow disk or a low priority yields.
 //! - **Time.** Each entry has a timestamp that never decreases and stays close to the clocks of a

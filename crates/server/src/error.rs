@@ -1,6 +1,6 @@
 //! [`ApiError`], the error of every operation, and its conversions from the errors of the node.
 
-use quorate::{AdminRefusal, BackupError, ClusterError, ProposeError, ReadError};
+use quorate::{AdminRefusal, BackupError, ClusterError, InitError, ProposeError, ReadError};
 use quorate_api::problem::{HintCode, Location, Problem, ProblemCode, WasApplied};
 use quorate_machine::QueryError;
 
@@ -178,6 +178,24 @@ impl From<ClusterError> for ApiError {
             _ => UNEXPECTED,
         };
         ApiError::from_node(&error, mapping).with_applied(was_applied(error.applied()))
+    }
+}
+
+impl From<InitError> for ApiError {
+    fn from(error: InitError) -> Self {
+        let mapping = match &error {
+            InitError::AlreadyInitialized { .. } => {
+                (ProblemCode::Refused, "a cluster is initialized only once; nothing was changed")
+            }
+            InitError::Recovered => (
+                ProblemCode::Refused,
+                "wait for the other members to contact this node, or restore a backup again. For a \
+                 new, empty cluster, choose another `cluster.token`",
+            ),
+            InitError::Stopped => return ApiError::stopping().with_applied(WasApplied::Unknown),
+            _ => UNEXPECTED,
+        };
+        ApiError::from_node(&error, mapping)
     }
 }
 

@@ -3,8 +3,12 @@
 //! ```no_run
 //! use quorate_server::{Server, ServerConfig};
 //!
-//! # async fn run() -> Result<(), quorate_server::StartError> {
+//! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+//! # let is_new_cluster = true;
 //! let server = Server::start(ServerConfig::default()).await?;
+//! if is_new_cluster {
+//!     server.node().init_cluster().await?;
+//! }
 //! println!("listening on {}", server.api_address());
 //! server.shutdown().await;
 //! # Ok(())

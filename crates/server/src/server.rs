@@ -78,6 +78,9 @@ pub enum StartError {
 impl Server {
     /// Starts a server on the current tokio runtime.
     ///
+    /// A node with an empty data directory waits for its cluster. To create a new one, call
+    /// [`Node::init_cluster`] on [`RunningServer::node`], or send `POST /v1/cluster/init`.
+    ///
     /// This raises the process's soft limit on open files to the hard limit.
     ///
     /// # Errors
@@ -147,6 +150,12 @@ pub(crate) fn start(
             connections.clone(),
         ));
         tracing::info!(node = config.node.id, api = %api_address, peer = %peer_address, "server started");
+        if service.node.cluster_id().is_none() {
+            tracing::info!(
+                "waiting for this node's cluster. If the cluster is new, start all initial members \
+                 and run `quorate cluster init`"
+            );
+        }
         Ok(RunningServer { service, api_address, peer_address, connections, acceptor })
     })
 }
@@ -255,6 +264,7 @@ fn node_builder(
         .id(id)
         .cluster_token(config.cluster.token.clone())
         .peers(members)
+        .init(false)
         .config(config.node_config());
     if let Some(address) = config.advertised_api(api_address) {
         builder = builder.api_address(address);

@@ -47,6 +47,16 @@ export class Cluster {
   }
 
   /**
+   * Forms a new cluster from the initial members, once all of them are running and empty. Fails
+   * with the code `refused` if the cluster exists already.
+   */
+  async init(options: CallOptions = {}) {
+    const waitMs = this.#timeoutMs(options);
+    const request = { method: "POST", path: "/v1/cluster/init", waitMs, once: true } as const;
+    return this.#api.send<Schemas["ClusterInitialized"]>(request, options);
+  }
+
+  /**
    * Transfers leadership to the node `to`, or else to the voter that can take over soonest. Without
    * `to`, the call is not retried after an unknown outcome.
    */

@@ -240,6 +240,15 @@ pub struct MemberFailure {
     pub rejected: bool,
 }
 
+/// The response to `POST /v1/cluster/init`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct ClusterInitialized {
+    /// The id of the new cluster: 32 hex digits.
+    pub cluster: String,
+}
+
 /// The body of `POST /v1/cluster/transfer`. The body is optional.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

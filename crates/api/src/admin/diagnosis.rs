@@ -18,7 +18,7 @@ use crate::webhooks::WebhookState;
 pub enum FindingCode {
     /// No node responds.
     NoResponse,
-    /// A node has an empty data directory, and waits for the other initial members.
+    /// A node has an empty data directory, and waits for its cluster or for `quorate cluster init`.
     Bootstrapping,
     /// There is no leader, or it has no quorum, so writes and reads wait.
     NoLeader,
@@ -450,11 +450,11 @@ fn bootstrapping(member: &Member) -> Option<Finding> {
     member.bootstrapping.then(|| {
         let peers = member.unreachable.iter().map(|peer| format!("; node {}{}: {}", peer.id, at_address(peer), peer.reason));
         let detail = format!(
-            "node {} has an empty data directory, and is waiting either for an initial member that belongs to a cluster, or for all of them to be up and empty{}",
+            "node {} has an empty data directory, and is waiting for its cluster, or for `quorate cluster init` to create one{}",
             member.id,
             peers.collect::<String>()
         );
-        let action = "start all nodes of `cluster.members`, with the same list and the same `cluster.token`";
+        let action = "for a new cluster, start all nodes of `cluster.members` with the same list and the same `cluster.token`, and run `quorate cluster init`. If the node has lost its disk, do not run that command: make sure that the other members are running and can reach it, or restart it with `--join`";
         finding(FindingCode::Bootstrapping, Some(member.id), detail, action)
     })
 }

@@ -67,7 +67,7 @@ fn each_problem_is_reported_most_severe_first() {
     check(
         &[status(None, [empty, down(), down()])],
         &["no_leader null"],
-        "to be up and empty; node 3: refused",
+        "`quorate cluster init` to create one; node 3: refused",
     );
     check(&one(json!({"lag": 9_999})), &[], "");
     check(

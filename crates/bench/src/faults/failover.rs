@@ -67,6 +67,9 @@ async fn write_gap(system: System, after_restart: bool, dir: &Path) -> Result<Du
     };
     let (commands, addresses): (Vec<_>, Vec<_>) = commands.into_iter().unzip();
     let mut nodes = commands.into_iter().map(Node::start).collect::<Result<Vec<_>>>()?;
+    if let System::Quorate = system {
+        server::init_cluster(&addresses[0], None).await?;
+    }
     let stubs = addresses.iter().map(|address| grpc_client(address)).collect::<Result<Vec<_>>>()?;
     // The random part keeps the kill from always hitting the same phase of the heartbeat.
     write_for(system, &stubs, WARM_UP + Duration::from_millis(fastrand::u64(..500))).await?;

@@ -144,6 +144,7 @@ impl Cluster {
         let start =
             |(id, (command, address))| Server::start(command, address, server::data_dir(dir, id));
         let mut servers: Vec<Server> = (1..).zip(commands).map(start).collect::<Result<_>>()?;
+        server::init_cluster(&servers[0].address, None).await?;
         for server in &mut servers {
             server.count("lifecycle", "Init").await?;
         }

@@ -13,7 +13,7 @@ use quorate_api::batch::{LineResult, Mutation};
 use quorate_api::instance::CreateInstance;
 use quorate_api::outcome::Outcome;
 use quorate_api::proposal::Propose;
-use quorate_client::{Client, ClientConfig, Endpoint, WriteOptions};
+use quorate_client::{Client, ClientConfig, ClientError, Endpoint, WriteOptions};
 use quorate_tls::ClientTls;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -177,6 +177,7 @@ impl ServerCluster {
             let client = client(&api)?;
             servers.push(Server { child: command.spawn().context("starting a server")?, client });
         }
+        init_cluster(&addresses[0], certificates.as_deref()).await?;
         for server in &servers {
             wait_ready(server).await?;
         }
@@ -310,6 +311,23 @@ pub(crate) fn commands(
             Ok((command, pair[1].clone()))
         })
         .collect()
+}
+
+/// Initializes the cluster of the servers from [`commands`], through the one at `address`.
+pub(crate) async fn init_cluster(address: &str, certificates: Option<&Path>) -> Result<()> {
+    let mut config = ClientConfig::new(Endpoint::parse_list(address)?);
+    config.tls = certificates.map(|dir| ClientTls::open(&dir.join("node-1"))).transpose()?;
+    let client = Client::new(config)?;
+    let started = Instant::now();
+    loop {
+        match client.init_cluster().await {
+            // A refusal means that an earlier attempt has succeeded, or that the server is of a
+            // version that needs no initialization.
+            Ok(_) | Err(ClientError::Refused { .. }) => return Ok(()),
+            Err(error) => ensure!(started.elapsed() < STARTUP_TIMEOUT, "no cluster formed: {error}"),
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
 }
 
 async fn wait_ready(server: &Server) -> Result<()> {

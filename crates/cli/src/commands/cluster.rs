@@ -1,9 +1,9 @@
-//! `quorate cluster`: status, membership changes and leadership transfer.
+//! `quorate cluster`: initialization, status, membership changes and leadership transfer.
 
 use quorate_api::cluster::{AddMember, ClusterStatus, Member, MemberChanged, NodeId};
 use quorate_api::diagnosis::findings;
 use quorate_api::status_codes::Exit;
-use quorate_client::Endpoint;
+use quorate_client::{ClientError, Endpoint};
 
 use crate::context::Context;
 use crate::error::CliError;
@@ -12,6 +12,8 @@ use crate::output::{OutputFormat, number, pluralize};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum ClusterCommand {
+    /// Form a new cluster from running, empty nodes; needed once, and never after a lost disk
+    Init,
     /// Show the status of every node
     Status,
     /// Add a node; it becomes a voter once it has started and caught up
@@ -48,6 +50,7 @@ pub(crate) enum ClusterCommand {
 
 pub(crate) async fn run(context: &mut Context, command: ClusterCommand) -> Result<Exit, CliError> {
     match command {
+        ClusterCommand::Init => init(context).await,
         ClusterCommand::Status => status(context).await,
         ClusterCommand::Add { peer, id, learner, replaces } => {
             let (max_feature_level, max_engine_level) = (None, None);
@@ -65,6 +68,21 @@ pub(crate) async fn run(context: &mut Context, command: ClusterCommand) -> Resul
         ClusterCommand::Remove { node } => remove(context, node).await,
         ClusterCommand::Transfer { node } => transfer(context, node).await,
     }
+}
+
+async fn init(context: &mut Context) -> Result<Exit, CliError> {
+    let formed = context.client.init_cluster().await.map_err(|error| match error {
+        ClientError::Unknown { .. } => CliError::from(error)
+            .hint("start all nodes of `cluster.members`, and repeat the command"),
+        error => CliError::from_write(error),
+    })?;
+    match context.output.format {
+        OutputFormat::Json | OutputFormat::Jsonl => context.output.value(&formed)?,
+        OutputFormat::Table => {
+            context.output.line(&format!("initialized cluster {}", formed.cluster))?;
+        }
+    }
+    Ok(Exit::Ok)
 }
 
 /// Fails only if no node responds; missing nodes are warnings.

@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate::NodeIdentity;
+use quorate_api::problem::ProblemCode;
 use quorate_api::status_codes::Exit;
 use quorate_client::{ClientConfig, ClientTls, Endpoint};
 use quorate_server::{CONSOLE_DIR_VARIABLE, ServerConfig};
@@ -64,8 +66,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const OLD_NODES_TIMEOUT: Duration = Duration::from_secs(10);
 /// The listen backlog of the console.
 const CONSOLE_BACKLOG: u32 = 128;
-/// The token of every `dev` cluster. The cluster id is computed from the token and the node ids.
+/// The token of every `dev` cluster.
 const TOKEN: &str = "quorate-dev";
+/// The file that records that the cluster in a data directory was initialized, and holds its number
+/// of nodes. It lies beside the directories of the nodes, so that it outlives their data.
+const INITIALIZED_FILE: &str = "INITIALIZED";
 /// The environment variable that sets the log level of the nodes.
 const LOG_LEVEL: &str = "QUORATE_LOG__LEVEL";
 /// The default log level of the nodes. Warnings are hidden, because users of `dev` kill nodes on
@@ -136,8 +141,12 @@ async fn serve(
     cluster: &mut Cluster,
     started: Instant,
 ) -> Result<(), CliError> {
+    let ready = async {
+        initialize_once(args, cluster).await?;
+        first_leader(cluster).await
+    };
     let leader =
-        tokio::time::timeout(ELECTION_TIMEOUT, first_leader(cluster)).await.map_err(|_| {
+        tokio::time::timeout(ELECTION_TIMEOUT, ready).await.map_err(|_| {
             CliError::new(
                 Exit::Error,
                 format!("no leader was elected within {} s", ELECTION_TIMEOUT.as_secs()),
@@ -173,7 +182,7 @@ fn check_data(args: &DevArgs) -> Result<(), CliError> {
         return Err(CliError::new(Exit::Error, what).hint("choose another one with --data-dir"));
     }
     let exists = |id: &u64| node_dir(dir, *id).exists();
-    let found = (1..=9).filter(exists).count() as u64;
+    let found = initialized_size(dir).unwrap_or_else(|| (1..=9).filter(exists).count() as u64);
     if found == 0 || found == args.nodes {
         return Ok(());
     }
@@ -182,6 +191,11 @@ fn check_data(args: &DevArgs) -> Result<(), CliError> {
     Err(CliError::new(Exit::Error, what).hint(format!(
         "start it with --nodes {found}, or choose another directory with --data-dir"
     )))
+}
+
+/// The number of nodes with which the cluster in `dir` was initialized, if it was.
+fn initialized_size(dir: &Path) -> Option<u64> {
+    std::fs::read_to_string(dir.join(INITIALIZED_FILE)).ok()?.trim().parse().ok()
 }
 
 fn node_dir(dir: &Path, id: u64) -> PathBuf {
@@ -376,18 +390,53 @@ fn socket_error(error: &std::io::Error) -> CliError {
     CliError::new(Exit::Error, format!("socket error: {error}"))
 }
 
+/// Does what `quorate cluster init` does, but only at the first start in a data directory. Later,
+/// empty nodes have lost their data, and their cluster may live on in a node that has joined it.
+async fn initialize_once(args: &DevArgs, cluster: &Cluster) -> Result<(), CliError> {
+    if initialized_size(&args.data_dir).is_some() {
+        let is_empty = |node: &DevNode| matches!(NodeIdentity::read(&node.data_dir), Ok(None));
+        if cluster.nodes.iter().all(is_empty) {
+            note(&format!(
+                "all nodes have lost their data, and wait for a member that joined later; to start afresh, delete {}",
+                args.data_dir.display()
+            ));
+        }
+        return Ok(());
+    }
+    let mut config = cluster.client.clone();
+    if args.tls {
+        // A node without a cluster does not know the roles of client certificates.
+        config.tls = Some(ClientTls::open(&args.data_dir.join("certs/node-1"))?);
+    }
+    let client = node_client(&config, config.endpoints[0].clone(), REQUEST_TIMEOUT)?;
+    loop {
+        match client.init_cluster().await {
+            Ok(_) => break,
+            // An earlier attempt has succeeded after all.
+            Err(error) if error.problem().is_some_and(|it| it.code == ProblemCode::Refused) => break,
+            Err(_) => cluster.nodes.iter().try_for_each(check_running)?,
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    let path = args.data_dir.join(INITIALIZED_FILE);
+    std::fs::write(&path, format!("{}\n", args.nodes))
+        .map_err(|error| CliError::file(&path, "write", &error))
+}
+
+fn check_running(node: &DevNode) -> Result<(), CliError> {
+    if node.state() == ProcessState::Ended {
+        return Err(CliError::new(Exit::Error, format!("node {} failed to start", node.id)));
+    }
+    Ok(())
+}
+
 /// Waits until every node is ready, and returns the leader.
 async fn first_leader(cluster: &Cluster) -> Result<u64, CliError> {
     let mut leader = None;
     for (node, endpoint) in cluster.nodes.iter().zip(&cluster.client.endpoints) {
         let client = node_client(&cluster.client, endpoint.clone(), REQUEST_TIMEOUT)?;
         while client.ready().await.is_err() || leader.is_none() {
-            if node.state() == ProcessState::Ended {
-                return Err(CliError::new(
-                    Exit::Error,
-                    format!("node {} failed to start", node.id),
-                ));
-            }
+            check_running(node)?;
             leader = client.cluster().await.ok().and_then(|status| Some(status.leader?.get()));
             tokio::time::sleep(POLL_INTERVAL).await;
         }

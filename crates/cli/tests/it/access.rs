@@ -101,6 +101,26 @@ fn a_leaderless_node_serves_status_but_no_data() {
     }
 }
 
+/// An empty node may have lost the roles that kept a certificate from being an operator.
+#[test]
+fn only_an_operator_from_the_settings_initializes_a_cluster() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
+    for arguments in [&["init"][..], &["node", "1"], &["client", "ops"], &["client", "ann"]] {
+        quorate(&[&["cert"], arguments, &["--dir", &at("certs")]].concat()).check(0, &[]);
+    }
+    let start = |more: &[&str]| {
+        let own = ["--data-dir", &at("data"), "--certs", &at("certs/node-1")];
+        Server::start_without_init("127.0.0.1:0", "127.0.0.1:0", &[&own, more].concat())
+    };
+    start(&[])
+        .init(&["--certs", &at("certs/client-ann")])
+        .check(1, &["err:cannot know whether ann is an operator", "err:access.operators"]);
+    start(&["--set", "access.operators=ops"])
+        .init(&["--certs", &at("certs/client-ops")])
+        .check(0, &["out:initialized cluster"]);
+}
+
 /// All files below this directory, with their content.
 fn files(dir: &Path, found: &mut Vec<(String, Vec<u8>)>) {
     for entry in

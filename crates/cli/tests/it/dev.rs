@@ -1,7 +1,7 @@
 //! Tests of `quorate dev` and its web console, which kills and starts nodes and refuses requests
 //! from other web sites.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -280,4 +280,22 @@ fn an_invalid_port_leaves_no_directory() {
     quorate(&["dev", "--nodes", "9", "--api-port", "65530", "--data-dir", &data])
         .check(2, &["err:is too high"]);
     assert!(!directory.exists());
+}
+
+/// The cluster may have grown with `--join`, so only the first start may initialize it.
+#[test]
+fn a_node_that_has_lost_its_data_forms_no_second_cluster() {
+    let dir = tempfile::tempdir().expect("a directory");
+    assert_eq!(Dev::start(1, dir.path()).end("-TERM"), Some(0));
+    std::fs::remove_dir_all(dir.path().join("n1")).expect("the node has stopped");
+
+    let mut command = Dev::cluster(1, dir.path());
+    command.env("QUORATE_LOG__LEVEL", "info").stdout(Stdio::null()).stderr(Stdio::piped());
+    let mut dev = command.spawn().expect("the binary runs");
+    let lines = BufReader::new(dev.stderr.take().expect("stderr is piped")).lines();
+    let outcome = lines
+        .map(|line| line.expect("UTF-8"))
+        .find(|line| line.contains("have lost their data") || line.contains("bootstrapped"));
+    dev.kill().and_then(|()| dev.wait()).expect("it can be killed");
+    assert!(outcome.as_ref().is_some_and(|line| line.contains("to start afresh")), "{outcome:?}");
 }

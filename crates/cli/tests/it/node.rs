@@ -34,6 +34,7 @@ fn a_server_takes_its_settings_from_file_and_flags_and_stops_at_a_signal() {
         output.split_whitespace().find(|word| word.starts_with("http://")).expect("an address");
     let endpoint = endpoint.trim_end_matches(',');
     let at = ["--endpoint", endpoint];
+    quorate(&[&at[..], &["cluster", "init"]].concat()).check(0, &[]);
     quorate(&[&at[..], &["create", "lifecycle/a"]].concat()).check(0, &["out:Init"]);
     quorate(&[&at[..], &["propose", "lifecycle/a", "start"]].concat()).check(0, &["out:Running"]);
 
@@ -228,6 +229,7 @@ fn idle_connections_on_both_ports_leave_file_descriptors_for_the_log() {
     };
     // The node starts only because it raises its soft limit.
     let server = Server::spawn(&mut limited("ulimit -Sn 256 && ulimit -Hn 600"));
+    server.init(&[]).check(0, &[]);
     server.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
     let addresses = std::iter::repeat_n(server.address(), 620)
         .chain(std::iter::repeat_n(server.peer_address(), 250));
@@ -301,6 +303,10 @@ fn without_a_quorum_commands_explain_the_wait_and_time_out() {
     // response time to arrive on a busy host.
     let endpoint = server.address();
     std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let run = quorate(&["--endpoint", endpoint, "--timeout", "10s", "cluster", "init"]);
+            run.check(7, &["err:not all initial members have confirmed", "err:; node 3: "]);
+        });
         for change in [&["remove", "3"][..], &["add", "127.0.0.1:9"], &["transfer"]] {
             scope.spawn(move || {
                 let run = quorate(

@@ -149,6 +149,39 @@ fn after_a_restore_the_existing_certificates_join_in_any_order_on_new_hosts() {
         .check(0, &["out:n3 as its only member"]);
 }
 
+/// Regression test: the node formed a new, empty cluster if no member had called it within 1.2 s.
+/// Known bug Q37.
+#[test]
+fn the_first_node_of_a_grown_cluster_waits_for_the_others_after_it_loses_its_disk() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let at = |name: &str| path(dir.path(), name);
+    let peers = [50, 51].map(address);
+    let start = |node: usize, more: &[&str]| {
+        let data = at(&node.to_string());
+        let arguments = [&["--data-dir", &data], more].concat();
+        Server::start_without_init("127.0.0.1:0", &peers[node], &arguments)
+    };
+    let first = start(0, &[]);
+    first.init(&[]).check(0, &["out:initialized cluster"]);
+    let second = start(1, &["--join", &first.api]);
+    settled(&second, &[], 2);
+    // Each of these commits needs node 2, so afterwards the change of voters is complete.
+    second.run(&["create", "lifecycle/a"]).check(0, &[]);
+    second.run(&["propose", "lifecycle/a", "start"]).check(0, &[]);
+    drop([first, second]);
+
+    std::fs::remove_dir_all(at("0")).expect("the node has stopped");
+    let first = start(0, &[]);
+    first.run(&["--timeout", "2s", "create", "lifecycle/b"]).check(6, &["err:not applied"]);
+    let response = first.get("/readyz");
+    assert!(response.contains(" 503 ") && response.contains("quorate cluster init"), "{response}");
+    first.run(&["doctor"]).check(6, &["out:empty data directory", "out:quorate cluster init"]);
+
+    let _second = start(1, &[]);
+    eventually(|| first.run(&["get", "lifecycle/a"]), |run| run.stdout.contains("Running"));
+    first.init(&[]).check(3, &["err:the cluster is already initialized"]);
+}
+
 #[test]
 fn doctor_finds_a_cut_between_two_nodes_through_any_one_endpoint() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -163,6 +196,7 @@ fn doctor_finds_a_cut_between_two_nodes_through_any_one_endpoint() {
         )
     };
     let [first, second, third] = [1, 2, 3].map(|id| start(id, &peers));
+    third.init(&[]).check(0, &["out:initialized cluster"]);
     diagnosed(|doctor| second.run(doctor), &[]);
     drop(first);
     let first = start(1, &[peers[0].clone(), peers[1].clone(), address(33)]);

@@ -1,7 +1,7 @@
 //! Cluster status, membership changes, and the health of single nodes.
 
 use quorate_api::cluster::{
-    AddMember, ClusterStatus, Health, LeadershipTransferred, MemberAdded, MemberChanged,
+    AddMember, ClusterInitialized, ClusterStatus, Health, LeadershipTransferred, MemberAdded, MemberChanged,
     NodeConfig, NodeId, Transfer,
 };
 use quorate_api::log::{LogLevel, LogLevelChanged};
@@ -18,6 +18,18 @@ impl Client {
     /// asks the other endpoints too and returns the most complete view.
     pub async fn cluster(&self) -> Result<ClusterStatus, ClientError> {
         self.best_status().await.map(|(_, status)| status)
+    }
+
+    /// Forms a new cluster from the initial members, once all of them are running and empty. With
+    /// TLS, this needs the certificate of a node, or one that `access.operators` lists.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::Refused`] if the cluster exists already, so the call is safe to repeat.
+    /// [`ClientError::Unknown`] if an initial member does not respond in time.
+    pub async fn init_cluster(&self) -> Result<ClusterInitialized, ClientError> {
+        // Not hedged, because a second attempt would be refused if the first one succeeds.
+        self.call(&Operation::post(&["v1", "cluster", "init"])).await
     }
 
     /// Returns the recent elections, newest first.

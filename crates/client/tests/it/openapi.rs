@@ -33,6 +33,7 @@ async fn call_everything(client: &Client) {
         client.config(),
         client.set_log_level("info"),
         client.cluster(),
+        client.init_cluster(),
         client.elections(),
         client.recent_metrics(None),
         client.findings(),

@@ -229,11 +229,11 @@ impl StateReader<'_, '_> {
         for item in items {
             let Some(role) = string(item, &path, self.report) else { continue };
             match role.parse::<quorate_api::access::Grant>() {
-                Ok(grant) if grant.scope == Scope::All => roles.push(role.to_owned()),
+                Ok(grant) if grant.role == role => roles.push(role.to_owned()),
                 Ok(_) => self.report.error(
                     item.span,
                     &path,
-                    "a role cannot have a machine prefix here",
+                    "a role cannot be limited to machines here",
                     None,
                 ),
                 Err(error) => self.report.error(item.span, &path, error.to_string(), None),

@@ -8,6 +8,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::oneshot;
 
 use super::Node;
+use crate::builder::InitPolicy;
 use crate::runtime::event::Event;
 use crate::status::NodeStatus;
 
@@ -167,6 +168,9 @@ impl<S> Node<S> {
     /// Fails if the leader rejects the change or cannot be reached. If [`ClusterError::applied`]
     /// says that the outcome is unknown, check the membership before you retry.
     ///
+    /// Fails with [`ClusterError::ImplicitInit`] if this node is an initial member that was started
+    /// without [`NodeBuilder::init`](crate::NodeBuilder::init), which explains why.
+    ///
     /// # Examples
     ///
     /// ```
@@ -193,6 +197,9 @@ impl<S> Node<S> {
     /// # }
     /// ```
     pub async fn add_member(&self, member: NewMember) -> Result<NodeId, ClusterError> {
+        if self.inner.init_policy == InitPolicy::Implicit {
+            return Err(ClusterError::ImplicitInit);
+        }
         let NewMember { address, voter, id, replaces, max_level } = member;
         let change = Change::Add { node: id, address, voter, replaces };
         let request = match max_level {

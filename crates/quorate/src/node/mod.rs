@@ -1,11 +1,12 @@
 //! [`Node`], the handle through which an application uses a running node.
 //!
 //! This file has the status and lifecycle methods. The others are in [`propose`], [`read`],
-//! [`admin`] and [`backup`].
+//! [`init`], [`admin`] and [`backup`].
 
 mod admin;
 mod backup;
 mod group;
+mod init;
 mod propose;
 mod read;
 
@@ -29,7 +30,7 @@ pub use self::group::{GroupCommand, PendingGroup};
 pub use self::propose::{Pending, Proposal, Proposed};
 pub(crate) use self::read::MAX_CONCURRENT_READS;
 pub use self::read::Stale;
-use crate::builder::NodeBuilder;
+use crate::builder::{InitPolicy, NodeBuilder};
 use crate::config::Config;
 use crate::error::{NodeError, StatusError};
 use crate::runtime::event::Event;
@@ -83,6 +84,9 @@ pub(crate) struct Inner {
     pub(crate) failure: Arc<OnceLock<NodeError>>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) bootstrap: Arc<SharedBootstrap>,
+    pub(crate) init_policy: InitPolicy,
+    /// The random id of the data directory.
+    pub(crate) incarnation: u128,
     pub(crate) backups: BackupSource,
     pub(crate) traces: broadcast::Sender<ProposalTrace>,
 }

@@ -9,7 +9,9 @@
 //!
 //! Either way, the new cluster has a single member and a new id, so nodes of the old cluster can
 //! never connect to it. Start that member, then grow the cluster with
-//! [`Node::add_member`](crate::Node::add_member).
+//! [`Node::add_member`](crate::Node::add_member). If that first member loses its disk later, it
+//! recognizes the [token](Recovered::token), and waits for the others instead of forming an empty
+//! cluster.
 //!
 //! The functions in this module block.
 
@@ -28,6 +30,9 @@ pub use quorate_wal::Tombstone;
 pub use self::checks::{DataLoss, RecoveryRefusal};
 pub use self::restore::{RestoreOptions, restore};
 pub use self::survey::{Damage, NodeData, Survey, Survivor};
+
+/// Marks the token of a cluster that this module has created.
+pub(crate) const RECOVERED_TOKEN_PREFIX: &str = "recovered-";
 
 /// The cluster that [`restore`] or [`Survey::recover`] has created.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -11,7 +11,7 @@ use quorate_raft::membership::MAX_MEMBERS;
 use quorate_raft::types::{ClusterId, EntryId, NodeId};
 use quorate_wal::{BootstrapPlan, Owner, Tombstone};
 
-use super::{Recovered, RecoveryError};
+use super::{RECOVERED_TOKEN_PREFIX, Recovered, RecoveryError};
 use crate::config::Config;
 use crate::net::identity::{random_u128, token_hash};
 use crate::runtime::state_dir::STATE_DIR;
@@ -99,7 +99,7 @@ impl Destination<'_> {
         membership: Membership,
     ) -> Result<(Tombstone, BootstrapPlan), RecoveryError> {
         let random = || random_u128().map_err(system("generate an id for", self.path));
-        let token = format!("recovered-{:032x}", random()?);
+        let token = format!("{RECOVERED_TOKEN_PREFIX}{:032x}", random()?);
         let cluster = ClusterId::new(token_hash(&token), random()?);
         // Not the highest term that the old cluster has seen: a hostile member may have raised that
         // to the maximum.

@@ -1,11 +1,10 @@
-//! The phase in which a node with an empty data directory finds or forms its cluster (ADR 37).
+//! The phase in which a node with an empty data directory finds or forms its cluster (ADR 69).
 //!
 //! The log cannot be created yet, because its checksums include the cluster id. The event loop
 //! already runs on an empty replica, so the node reports its status, and proposals wait for a
 //! leader as they do during an election.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate_raft::bootstrap::{Bootstrap, ClusterRecord};
 use quorate_raft::raft::Raft;
@@ -20,18 +19,13 @@ use super::supervisor::Supervisor;
 use super::workers::applier::{ApplierJob, restore_failed, serve_read};
 use crate::error::{NodeError, StartError};
 
-/// How long a node waits before it forms a new cluster. It may have founded one before it lost its
-/// disk, and the members that joined since need a chance to say so. Exceeds their longest reconnect
-/// backoff.
-const FORMING_DELAY: Duration = Duration::from_millis(1_200);
-
 impl<S: StateMachine> Assembled<S> {
     /// Waits until the cluster is known, creates the log, and starts the node.
     pub(super) async fn bootstrap(mut self) -> Result<Supervisor, NodeError> {
         let node = self.shutdown.node;
         tracing::info!(
             node = node.get(),
-            "the data directory is empty: asking the initial members whether a cluster exists"
+            "the data directory is empty: this node belongs to no cluster yet"
         );
         let cluster = self.find_cluster().await?;
         let Storage::Empty(dir, record) = self.storage else {
@@ -64,7 +58,7 @@ impl<S: StateMachine> Assembled<S> {
         let membership = self.event_loop.replica.raft().membership();
         self.event_loop.update_links(&membership);
         if membership.voters.len() == 1 {
-            // A sole voter need not wait for an election timeout on top of `FORMING_DELAY`.
+            // A sole voter need not wait for an election timeout.
             let _ = self.workers.inbox.try_send(Event::Input(Input::Campaign));
         }
         self.spawn().map_err(NodeError::bootstrap)
@@ -74,13 +68,6 @@ impl<S: StateMachine> Assembled<S> {
     /// cluster.
     async fn find_cluster(&mut self) -> Result<ClusterRecord, NodeError> {
         let bootstrap = Arc::clone(&self.event_loop.bootstrap);
-        let decision = async {
-            if let Ok(record) = tokio::time::timeout(FORMING_DELAY, bootstrap.decision()).await {
-                return record;
-            }
-            bootstrap.with(|state| state.allow_forming());
-            bootstrap.decision().await
-        };
         let stale_reads = async {
             while let Some(job) = self.workers.queues.applier.recv().await {
                 if let ApplierJob::ReadStale(read) = job {
@@ -97,7 +84,7 @@ impl<S: StateMachine> Assembled<S> {
             Err(NodeError::Stopped)
         };
         tokio::select! {
-            record = decision => Ok(record),
+            record = bootstrap.decision() => Ok(record),
             result = self.event_loop.run() => result.and(Err(NodeError::Stopped)),
             result = stale_reads => result,
         }

@@ -26,11 +26,11 @@ use super::clock::Clock;
 use super::event_loop::EventLoop;
 use super::inbox_budget::InboxBudget;
 use super::state_dir::StateDir;
-use super::storage::{self, Forming, Opened, Storage};
+use super::storage::{self, Opened, Storage};
 use super::supervisor::{Shutdown, Supervisor};
 use super::tickets::Tickets;
 use super::workers::{self, WorkerContext};
-use crate::builder::{ANY_LOCAL_PORT, Listen, NodeOptions};
+use crate::builder::{ANY_LOCAL_PORT, NodeOptions};
 use crate::config::Config;
 use crate::error::{ConfigError, StartError};
 use crate::net::address_book::AddressBook;
@@ -160,12 +160,7 @@ async fn assemble<S: StateMachine>(
     let skipped_entries =
         options.skipped_entries.iter().map(|name| name.parse()).collect::<Result<Vec<_>, _>>();
     let skipped_entries = skipped_entries.map_err(|error| ConfigError::new("skip_entry", error))?;
-    let forming =
-        if options.own_address() == ANY_LOCAL_PORT && matches!(options.listen, Listen::Default) {
-            Forming::Immediately
-        } else {
-            Forming::AfterDelay
-        };
+    let init_policy = options.init_policy();
     let listener =
         net::listen(std::mem::take(&mut options.listen), options.own_address(), links).await?;
     let bound_address = listener.local_addr().to_string();
@@ -181,7 +176,6 @@ async fn assemble<S: StateMachine>(
         &options,
         &mut applier,
         members.keys().copied().collect(),
-        forming,
         supported,
         &identities,
     )?;
@@ -238,6 +232,8 @@ async fn assemble<S: StateMachine>(
         failure: Arc::default(),
         counters: Arc::new(Counters::default()),
         bootstrap: Arc::clone(&bootstrap),
+        init_policy,
+        incarnation,
         backups: BackupSource::new(disk.clone(), snapshot_options),
         traces: broadcast::Sender::new(TRACE_BUFFER_LEN),
     };

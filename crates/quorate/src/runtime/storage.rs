@@ -17,7 +17,7 @@ use quorate_wal::{
 };
 
 use super::state_dir::{self, StateDir};
-use crate::builder::NodeOptions;
+use crate::builder::{InitPolicy, NodeOptions};
 use crate::config::Config;
 use crate::error::{StartError, classify_restore_error};
 use crate::net::identity::{IdentityStore, random_u128, token_hash};
@@ -27,14 +27,6 @@ pub(super) enum Storage {
     /// The node has no cluster yet, and therefore no log.
     Empty(DataDir<RealDisk>, NodeRecord),
     Open(Box<Log<RealDisk>>),
-}
-
-/// When a node with an empty data directory may form a new cluster.
-#[derive(Copy, Clone, PartialEq, Eq)]
-pub(super) enum Forming {
-    /// The node listens on a random port, so no existing cluster can be trying to reach it.
-    Immediately,
-    AfterDelay,
 }
 
 /// What a node finds in its data directory.
@@ -53,7 +45,6 @@ pub(super) fn open<S: StateMachine>(
     options: &NodeOptions,
     applier: &mut Applier<S>,
     members: BTreeSet<NodeId>,
-    forming: Forming,
     max_level: Level,
     identities: &IdentityStore,
 ) -> Result<Opened, StartError> {
@@ -74,8 +65,8 @@ pub(super) fn open<S: StateMachine>(
                 let incarnation = record.incarnation;
                 let mut bootstrap =
                     Bootstrap::new(BootstrapConfig { node, incarnation, token, members, random });
-                if forming == Forming::Immediately {
-                    bootstrap.allow_forming();
+                if matches!(options.init_policy(), InitPolicy::Implicit | InitPolicy::AtStart) {
+                    bootstrap.request_init();
                 }
                 let Some(cluster) = bootstrap.decision() else {
                     let stored = Stored::from_entries(HardState::default(), Vec::new());

@@ -245,7 +245,8 @@ impl<S> TestCluster<S> {
     /// Returns the builder that [`start_node`](Self::start_node) would use, so that you can start a
     /// stopped node with other options or another state machine, for example to test an upgrade.
     ///
-    /// Partitions apply to the resulting node, but the cluster keeps no handle to it.
+    /// Partitions apply to the resulting node, but the cluster keeps no handle to it. The builder
+    /// has [`init(true)`](NodeBuilder::init), so a new cluster forms if all nodes are empty.
     ///
     /// # Errors
     ///
@@ -258,6 +259,7 @@ impl<S> TestCluster<S> {
         Ok(Node::builder(self.data_dir(id))
             .id(id)
             .peers(peers)
+            .init(true)
             .listener(listener)
             .config(self.config.clone()))
     }

@@ -77,6 +77,12 @@ pub enum ClusterError {
     /// The leader refused the request, and a retry would have the same result. Nothing was changed.
     #[error("{0}")]
     Refused(AdminRefusal),
+    /// A member cannot be added, because this node forms a new cluster whenever all initial members
+    /// are empty, and would then overlook the added one. Nothing was changed.
+    #[error(
+        "a cluster that initializes itself cannot grow: start its nodes with `NodeBuilder::init`"
+    )]
+    ImplicitInit,
     /// The leader did not respond in time. The outcome is unknown; check the cluster status before
     /// retrying.
     #[error("timed out: the outcome is unknown")]
@@ -97,6 +103,7 @@ impl ClusterError {
             | ClusterError::Overloaded
             | ClusterError::Removed
             | ClusterError::Refused(_)
+            | ClusterError::ImplicitInit
             | ClusterError::Stopped { sent: false } => WasApplied::No,
             ClusterError::TimedOut | ClusterError::Stopped { sent: true } => WasApplied::Unknown,
         }

@@ -99,6 +99,7 @@ enum ResultCode {
     TransferInProgress = 22,
     NoSuccessor = 23,
     TransferTimedOut = 24,
+    ImplicitInit = 25,
 }
 
 impl Wire for AdminRequest {
@@ -140,6 +141,7 @@ impl Wire for AdminResult {
             Err(ClusterError::NoLeader { leader }) => ResultCode::NoLeader.with(*leader),
             Err(ClusterError::Removed) => ResultCode::Removed.with(None),
             Err(ClusterError::Overloaded) => ResultCode::Overloaded.with(None),
+            Err(ClusterError::ImplicitInit) => ResultCode::ImplicitInit.with(None),
             Err(ClusterError::TimedOut) => ResultCode::TimedOut.with(None),
             Err(ClusterError::Stopped { sent: false }) => ResultCode::StoppedUnsent.with(None),
             Err(ClusterError::Stopped { sent: true }) => ResultCode::StoppedSent.with(None),
@@ -165,6 +167,7 @@ impl Wire for AdminResult {
             }
             ResultCode::Removed => return Ok(Err(ClusterError::Removed)),
             ResultCode::Overloaded => return Ok(Err(ClusterError::Overloaded)),
+            ResultCode::ImplicitInit => return Ok(Err(ClusterError::ImplicitInit)),
             ResultCode::TimedOut => return Ok(Err(ClusterError::TimedOut)),
             ResultCode::StoppedUnsent => return Ok(Err(ClusterError::Stopped { sent: false })),
             ResultCode::StoppedSent => return Ok(Err(ClusterError::Stopped { sent: true })),

@@ -46,8 +46,8 @@ pub struct ClusterSettings {
     #[serde(serialize_with = "value::mask")]
     pub token: String,
     /// The initial members, including this node. Must be the same on all of them. Each is a table
-    /// with `id`, `peer` and optionally `api`, or in a string `ID=PEER[/API]`. If empty, the node
-    /// forms a cluster of one.
+    /// with `id`, `peer` and optionally `api`, or in a string `ID=PEER[/API]`. If empty, this node
+    /// is the only one. `quorate cluster init` forms a cluster from these members.
     #[serde(with = "List")]
     pub members: Vec<MemberSettings>,
     /// The client address of any member of an existing cluster to join.

@@ -1,8 +1,8 @@
-//! `/v1/cluster`: status, monitoring, membership and leadership.
+//! `/v1/cluster`: initialization, status, monitoring, membership and leadership.
 
 use axum::extract::State;
 use quorate_api::cluster::{
-    AddMember, ClusterStatus, LeadershipTransferred, MemberAdded, MemberChanged, NodeId, Transfer,
+    AddMember, ClusterInitialized, ClusterStatus, LeadershipTransferred, MemberAdded, MemberChanged, NodeId, Transfer,
 };
 use quorate_api::monitoring::{ElectionList, FindingList, RecentMetrics};
 use serde::Deserialize;
@@ -21,6 +21,7 @@ pub(super) fn routes() -> OpenApiRouter<Service> {
         .routes(routes!(list_elections))
         .routes(routes!(get_recent_metrics))
         .routes(routes!(list_findings))
+        .routes(routes!(init_cluster))
         .routes(routes!(transfer_leadership))
         .routes(routes!(add_member))
         .routes(routes!(promote_member))
@@ -90,6 +91,20 @@ async fn list_findings(
     context: RequestContext,
 ) -> Result<Json<FindingList>> {
     service.list_findings(&context, context.timeout).await.map(Json)
+}
+
+/// Initialize a new cluster
+///
+/// Waits until all initial members are running and empty. Fails with 409 if the cluster exists.
+#[utoipa::path(
+    post, path = "/v1/cluster/init", tag = "cluster", params(Timeout),
+    responses((status = 200, description = "The cluster was formed.", body = ClusterInitialized)),
+)]
+async fn init_cluster(
+    State(service): State<Service>,
+    context: RequestContext,
+) -> Result<Json<ClusterInitialized>> {
+    service.init_cluster(&context).await.map(Json)
 }
 
 /// Transfer the leadership

@@ -1,13 +1,13 @@
-//! The status of the cluster, membership changes and leadership transfer. Any node accepts a change
-//! and forwards it to the leader.
+//! The initialization and the status of the cluster, membership changes and leadership transfer.
+//! Any node accepts a change and forwards it to the leader.
 
 use std::pin::pin;
 use std::time::{Duration, Instant, SystemTime};
 
-use quorate::{ClusterError, Level, NewMember, NodeId, NodeStatus, PeerStatus, ProposeError};
+use quorate::{ClusterError, InitError, Level, NewMember, NodeId, NodeStatus, PeerStatus, ProposeError};
 use quorate_api::access::Role;
 use quorate_api::cluster::{
-    self as api, AddMember, ClusterStatus, LeadershipTransferred, Member, MemberAdded,
+    self as api, AddMember, ClusterInitialized, ClusterStatus, LeadershipTransferred, Member, MemberAdded,
     MemberChanged, MemberFailure, StateChecksum, Transfer,
 };
 use quorate_api::problem::{HintCode, ProblemCode, WasApplied};
@@ -22,6 +22,39 @@ const DEFAULT_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Service {
+    /// Forms a new cluster from the initial members, once all of them are running and empty.
+    pub(crate) async fn init_cluster(
+        &self,
+        context: &RequestContext,
+    ) -> Result<ClusterInitialized> {
+        self.authorize_init(context)?;
+        let timeout = context.timeout.unwrap_or(self.timeouts.proposal);
+        // An interrupt would end the request because there is no leader, so only the shutdown does.
+        let init = self.stopping.run_until_cancelled(self.node.init_cluster());
+        match tokio::time::timeout(timeout, init).await {
+            Ok(Some(result)) => Ok(ClusterInitialized { cluster: result?.to_string() }),
+            Ok(None) => Err(InitError::Stopped.into()),
+            Err(_) => Err(self.init_timed_out()),
+        }
+    }
+
+    /// Says which initial members an initialization was waiting for.
+    fn init_timed_out(&self) -> ApiError {
+        let links = self.node.status().peers;
+        let reasons: String = links
+            .iter()
+            .filter_map(failed_link)
+            .map(|peer| format!("; node {}: {}", peer.id, peer.reason))
+            .collect();
+        let error = ApiError::new(
+            ProblemCode::TimedOut,
+            format!("not all initial members have confirmed that they are empty{reasons}"),
+            "start all nodes of `cluster.members`, and repeat the request",
+        );
+        // The last confirmation may be on its way.
+        error.with_applied(WasApplied::Unknown)
+    }
+
     /// Collects the status of every member, waiting at most `timeout` for those that do not
     /// respond.
     pub(crate) async fn get_cluster(

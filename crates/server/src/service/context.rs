@@ -139,6 +139,29 @@ impl Service {
         if context.has_unknown_roles() { Ok(()) } else { self.authorize(context, Role::Reader) }
     }
 
+    /// Requires an operator that this node knows without its cluster: a node certificate, or one in
+    /// `access.operators`. An empty node may have lost its disk, and with it the roles that restrict
+    /// all other certificates.
+    pub(super) fn authorize_init(&self, context: &RequestContext) -> Result<()> {
+        if self.node.cluster_id().is_none()
+            && let Some(caller) = &context.caller
+            && self.auth.is_in_table(caller)
+        {
+            self.audit.record(&AuditEntry {
+                principal: Some(&caller.name),
+                method: context.method.as_str(),
+                path: context.uri.path(),
+                resource: None,
+                allowed: false,
+            });
+            return Err(ApiError::forbidden(
+                format!("a node without a cluster cannot know whether {} is an operator", caller.name),
+                "use the certificate of a node, or a client certificate that `access.operators` lists",
+            ));
+        }
+        self.authorize(context, Role::Operator)
+    }
+
     fn check_role(
         &self,
         context: &RequestContext,

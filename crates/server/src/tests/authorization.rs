@@ -59,6 +59,7 @@ const OPERATIONS: &str = r#"
     operator GET    /v1/config                                      GetConfig
     operator PUT    /v1/log-level                                   SetLogLevel        {"level":"info"}
     operator PUT    /v1/storage                                     SetStorage         {}
+    operator POST   /v1/cluster/init                                -
     operator POST   /v1/cluster/transfer                            TransferLeadership
     operator POST   /v1/cluster/members                             AddMember          {"peer":""}
     operator POST   /v1/cluster/members/{node}/promote              PromoteMember

@@ -51,6 +51,7 @@ impl TestServer {
         config.timeouts.election = Duration::from_millis(50);
         config.timeouts.heartbeat = Duration::from_millis(10);
         let server = TestServer::launch(config, Listeners::default(), registry).await;
+        server.service.node.init_cluster().await.unwrap();
         server.service.node.ready().await.unwrap();
         server
     }

@@ -206,6 +206,7 @@ async fn a_node_without_a_leader_soon_accepts_no_token() {
         );
     }
     let server = others.pop().unwrap();
+    server.service.node.init_cluster().await.unwrap();
     server.service.node.ready().await.unwrap();
     server.add_principal("p0", "operator").await;
     let read_until = async |status| {

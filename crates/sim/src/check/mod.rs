@@ -103,11 +103,11 @@ impl Checks {
         Ok(())
     }
 
-    /// Checks that an initial member starts in the same cluster as the others. `is_new`: the
-    /// cluster replaces an earlier one.
+    /// Checks that a node starts in the same cluster as the others. `is_new`: the cluster
+    /// replaces an earlier one.
     ///
     /// # Errors
-    /// When another initial member's disk names another cluster.
+    /// When another node's disk names another cluster.
     pub fn on_cluster(
         &mut self,
         node: NodeId,
@@ -115,6 +115,11 @@ impl Checks {
         is_new: bool,
     ) -> Result<(), Violation> {
         self.rejoins.on_cluster(node, cluster, is_new)
+    }
+
+    /// Whether the disk of any node belongs to a cluster.
+    pub(crate) fn has_cluster(&self) -> bool {
+        self.rejoins.has_cluster()
     }
 
     /// Records that a node's disk was wiped. Its earlier votes and acknowledgements still count,

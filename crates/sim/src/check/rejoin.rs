@@ -1,6 +1,6 @@
-//! Checks the rules for empty disks (ADR 37). The initial members never hold two cluster ids at
-//! once. A member that has lost its disk does not vote until it holds an entry that was created
-//! after the loss and committed without it.
+//! Checks the rules for empty disks (ADR 69). The nodes never hold two cluster ids at once. A
+//! member that has lost its disk does not vote until it holds an entry that was created after the
+//! loss and committed without it.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::violation::Violation;
 /// The cluster on each disk, and the members that have not rejoined yet.
 #[derive(Debug, Default)]
 pub(super) struct Rejoins {
-    /// The cluster of each initial member that has run on its current disk.
+    /// The cluster of each node that has run on its current disk.
     clusters: BTreeMap<NodeId, ClusterId>,
     /// For each term, the highest index that any node has written.
     written: BTreeMap<Term, Index>,
@@ -20,7 +20,7 @@ pub(super) struct Rejoins {
 }
 
 impl Rejoins {
-    /// Checks that an initial member starts in the same cluster as all others that have one.
+    /// Checks that a node starts in the same cluster as all others that have one.
     pub(super) fn on_cluster(
         &mut self,
         node: NodeId,
@@ -36,9 +36,13 @@ impl Rejoins {
             return Ok(());
         }
         Err(Violation::safety(
-            "the initial members belong to one cluster",
+            "all nodes belong to one cluster",
             format!("{:?}", self.clusters),
         ))
+    }
+
+    pub(super) fn has_cluster(&self) -> bool {
+        !self.clusters.is_empty()
     }
 
     pub(super) fn on_written(&mut self, id: EntryId) {

@@ -3,7 +3,8 @@
 //!
 //! In most runs a majority keeps its disks, and the cluster must recover. In reckless runs any disk
 //! may be wiped, also during membership changes. Then the cluster may stop permanently, but all
-//! safety rules still hold.
+//! safety rules still hold. In particular, a cluster that has grown may lose all its initial
+//! members at once, and they must not form another one.
 
 use std::collections::BTreeMap;
 
@@ -53,8 +54,8 @@ impl Wipes {
     }
 }
 
-/// Wipes the disk of `node` and restarts it after up to `down_us`. Returns false if the run does
-/// not allow that now.
+/// Wipes the disk of `node`, or in a cluster that has grown perhaps those of all initial members.
+/// The nodes restart after up to `down_us`. Returns false if the run does not allow that now.
 pub(super) fn wipe(
     env: &mut Env,
     members: &mut BTreeMap<NodeId, SimNode>,
@@ -81,11 +82,29 @@ pub(super) fn wipe(
         }
         env.wipes.may_stall = true;
     }
+    // After a membership change no wipe is survivable, so only reckless runs get here with one.
+    let has_grown = env.nodes.len() > env.voters.len();
+    if has_grown && env.wipes.rng.chance(500) {
+        env.count("all initial members of a grown cluster wiped");
+        for node in env.voters.clone() {
+            wipe_and_restart(env, members, node, down_us);
+        }
+    } else {
+        wipe_and_restart(env, members, node, down_us);
+    }
+    true
+}
+
+fn wipe_and_restart(
+    env: &mut Env,
+    members: &mut BTreeMap<NodeId, SimNode>,
+    node: NodeId,
+    down_us: u64,
+) {
     let member = members.get_mut(&node).expect("the node exists");
     let (rng, down_us) = (Rng::new(env.wipes.rng.next_u64()), env.wipes.rng.below(down_us));
     member.wipe(env, rng);
     env.after(down_us, Event::Restart(node));
-    true
 }
 
 /// Perhaps crashes or wipes a random initial member. Called after each step of a bootstrap.

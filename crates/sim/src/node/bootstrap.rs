@@ -1,11 +1,14 @@
 //! A node with an empty disk runs the production bootstrap protocol. Probes, replies and the write
 //! of the outcome are separate events, and in some runs nodes start late, crash or lose their disks
 //! between any two of them.
+//!
+//! An operator asks one initial member to initialize a cluster, but only while no disk belongs to
+//! one. Members that joined later call an empty node, after a delay.
 
 use std::collections::BTreeMap;
 
 use quorate_raft::bootstrap::{Bootstrap, BootstrapConfig, Probe, ProbeReply};
-use quorate_raft::types::NodeId;
+use quorate_raft::types::{ClusterId, NodeId};
 use quorate_wal::{DataDir, LogError, NodeRecord};
 
 use super::{STOPPED_PAUSE_US, SimNode};
@@ -20,6 +23,21 @@ pub(super) struct Bootstrapping {
     pid: ProcessId,
     record: NodeRecord,
     state: Bootstrap,
+    /// Whether the operator's request to initialize a cluster is open.
+    is_asked: bool,
+}
+
+impl Bootstrapping {
+    /// Opens or withdraws the operator's request.
+    fn follow_operator(&mut self, env: &Env) {
+        let is_asked = self.pid.node == env.init_node && !env.checks.has_cluster();
+        match (self.is_asked, is_asked) {
+            (false, true) => self.state.request_init(),
+            (true, false) => self.state.withdraw_init(),
+            (false, false) | (true, true) => {}
+        }
+        self.is_asked = is_asked;
+    }
 }
 
 /// One step of the bootstrap of the process `pid`.
@@ -37,6 +55,8 @@ enum Action {
     Probe { to: NodeId, probe: Probe },
     /// The reply of `from` arrives.
     Reply { from: NodeId, probe: Probe, reply: ProbeReply },
+    /// A member that joined later connects to the process.
+    Call { from: NodeId, cluster: ClusterId },
 }
 
 impl SimNode {
@@ -56,15 +76,16 @@ impl SimNode {
         if record.cluster.is_some() {
             return Ok(false);
         }
-        let mut state = Bootstrap::new(BootstrapConfig {
+        let state = Bootstrap::new(BootstrapConfig {
             node: self.node,
             incarnation: record.incarnation,
             token: TOKEN,
             members: env.voters.iter().copied().collect(),
             random: fresh << 32,
         });
-        state.allow_forming();
-        self.bootstrapping = Some(Bootstrapping { pid, record, state });
+        let mut process = Bootstrapping { pid, record, state, is_asked: false };
+        process.follow_operator(env);
+        self.bootstrapping = Some(process);
         env.log_node(self.node, || format!("starts process {} without a cluster", pid.number));
         schedule(env, pid, Action::Poll);
         Ok(true)
@@ -81,9 +102,10 @@ impl SimNode {
     }
 
     fn poll(&mut self, env: &mut Env, pid: ProcessId) -> Result<(), Violation> {
-        let Some(process) = self.bootstrapping.as_ref().filter(|process| process.pid == pid) else {
+        let Some(process) = self.bootstrapping.as_mut().filter(|process| process.pid == pid) else {
             return Ok(());
         };
+        process.follow_operator(env);
         let Some(cluster) = process.state.decision() else {
             let probe = process.state.probe().expect("a node without a decision probes");
             for to in env.voters.clone().into_iter().filter(|to| *to != self.node) {
@@ -114,6 +136,9 @@ pub(crate) fn step(
     members: &mut BTreeMap<NodeId, SimNode>,
     Step { pid, action }: Step,
 ) -> Result<(), Violation> {
+    if matches!(action, Action::Poll) {
+        schedule_calls(env, members, pid);
+    }
     let node = if let Action::Probe { to, .. } = action { to } else { pid.node };
     act(env, members.get_mut(&node).expect("events name members only"), pid, action)?;
     wipes::disturb_bootstrap(env, members);
@@ -142,8 +167,32 @@ fn act(
                 process.state.on_reply(from, &probe, reply);
             }
         }
+        Action::Call { from, cluster } => {
+            if let Some(process) =
+                member.bootstrapping.as_mut().filter(|process| process.pid == pid)
+            {
+                env.count("bootstrap: called by a later member");
+                process.state.on_inbound_connection(from, cluster);
+            }
+        }
     }
     Ok(())
+}
+
+/// Lets the members that joined later call the process `pid`. They back off between attempts, so
+/// only a few polls of the process coincide with a call.
+fn schedule_calls(env: &mut Env, members: &BTreeMap<NodeId, SimNode>, pid: ProcessId) {
+    for (&from, member) in members {
+        if !env.voters.contains(&from)
+            && let Some((_, cluster)) = member.process_identity()
+            && env.network.carries(from, pid.node)
+            && env.wipes.rng.chance(20)
+        {
+            // No delay, so that the cluster cannot have been replaced when the call arrives.
+            let action = Action::Call { from, cluster };
+            env.after(0, Event::Bootstrap(Box::new(Step { pid, action })));
+        }
+    }
 }
 
 fn schedule(env: &mut Env, pid: ProcessId, action: Action) {

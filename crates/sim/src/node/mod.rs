@@ -419,12 +419,16 @@ impl SimNode {
         if self.begin_bootstrap(env, pid, fresh).map_err(StartError::Disk)? {
             return Ok(None);
         }
-        if env.voters.contains(&self.node) {
-            let owner =
-                owner_of(&self.disk).map_err(StartError::Disk)?.expect("the node is bootstrapped");
-            env.enter_cluster(self.node, owner.cluster).map_err(StartError::Violation)?;
-        }
-        let cluster = env.cluster.expect("nodes join only a cluster that runs");
+        let cluster = if env.voters.contains(&self.node) {
+            let owner = owner_of(&self.disk).map_err(StartError::Disk)?;
+            owner.expect("the node is bootstrapped").cluster
+        } else if env.checks.has_cluster() {
+            env.cluster.expect("a node has started in a cluster")
+        } else {
+            // All disks are lost, so there is nothing to join. The next cluster ends the run.
+            return Ok(None);
+        };
+        env.enter_cluster(self.node, cluster).map_err(StartError::Violation)?;
         if env.is_replaced {
             return Ok(None);
         }

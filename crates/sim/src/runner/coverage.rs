@@ -144,6 +144,8 @@ const CONSEQUENCES: [&str; 95] = [
     "wiped node accepted by a peer",
     "bootstrap: disk wiped",
     "bootstrap: power lost",
+    "bootstrap: called by a later member",
+    "all initial members of a grown cluster wiped",
     "bootstrap: new cluster after all disks were lost",
     "stalled after the loss of a quorum",
 ];

@@ -35,10 +35,12 @@ pub struct Env {
     /// Whether a membership change has been requested. From then on the simulator damages no disk,
     /// because too many voters of the new membership might be affected.
     pub members_change: bool,
+    /// The initial member through which the operator initializes the cluster.
+    pub(crate) init_node: NodeId,
     /// The newest cluster that the initial members have formed; `None` before the bootstrap.
     pub(crate) cluster: Option<ClusterId>,
-    /// Whether a new cluster has replaced one that had a history, because all initial members lost
-    /// their disks. That ends the run.
+    /// Whether a new cluster has replaced one that had a history, because all nodes lost their
+    /// disks. That ends the run.
     pub(crate) is_replaced: bool,
     pub(crate) wipes: Wipes,
     /// The simulated network between the nodes.
@@ -95,6 +97,7 @@ impl Env {
             nodes: voters.clone(),
             impersonated: None,
             members_change: false,
+            init_node: NodeId::new(1 + seed % profile.nodes),
             cluster: None,
             is_replaced: false,
             wipes: Wipes::draw(seed, &profile),
@@ -127,10 +130,10 @@ impl Env {
         if members.is_empty() { self.nodes.clone() } else { members }
     }
 
-    /// Records that the initial member `node` starts in `cluster`.
+    /// Records that `node` starts in `cluster`.
     ///
     /// # Errors
-    /// When another initial member's disk names another cluster.
+    /// When another node's disk names another cluster.
     pub(crate) fn enter_cluster(
         &mut self,
         node: NodeId,

@@ -111,6 +111,30 @@ fn forged_messages_stop_no_node() {
     assert!(sum.responses_under_faults > 100, "the others go on serving: {sum:?}");
 }
 
+/// The initial members of a cluster that has grown all lose their disks. They wait for a later
+/// member, and form no second cluster.
+#[test]
+fn a_grown_cluster_is_not_formed_again() {
+    let mut sum = quorate_sim::world::Report::default();
+    for seed in 1..=30 {
+        let drawn = Profile::draw(seed);
+        let is_injected = |class: &Class| u64::from([Class::Wipe, Class::Members].contains(class));
+        let faults = FaultRates {
+            weights: CLASSES.iter().map(is_injected).collect(),
+            pause_us: SECOND_US / 4,
+            ..drawn.faults.clone()
+        };
+        let profile = Profile { calm: false, nodes: 1 + seed % 3, clients: 1, faults, ..drawn }
+            .lasting(3 * SECOND_US);
+        sum.add(&check_world(seed, World::with_profile(seed, profile, TraceMode::Off)));
+    }
+    for what in
+        ["all initial members of a grown cluster wiped", "bootstrap: called by a later member"]
+    {
+        assert!(sum.counters.get(what).is_some_and(|count| *count > 0), "{what}: {sum:?}");
+    }
+}
+
 /// Disks are wiped at any moment, also during the bootstrap. While a majority keeps its disks the
 /// cluster recovers, and it never has two histories.
 #[test]

@@ -480,7 +480,7 @@ impl<'a> HandshakeFields<'a> {
 
     fn reply(&mut self) -> Result<ProbeReply, HandshakeError> {
         match self.array()? {
-            [0] => Ok(ProbeReply::Empty { incarnation: self.u64()? }),
+            [0] => Ok(ProbeReply::Empty { incarnation: self.u64()?, init_requested: false }),
             [1] => {
                 let mut record = ClusterRecord::joined(ClusterId(self.array()?));
                 for _ in 0..self.u16()? {
@@ -490,6 +490,7 @@ impl<'a> HandshakeFields<'a> {
             }
             [2] => Ok(ProbeReply::Busy),
             [3] => Ok(ProbeReply::Mismatch),
+            [4] => Ok(ProbeReply::Empty { incarnation: self.u64()?, init_requested: true }),
             _ => Err(HandshakeError::Malformed { what: "unknown reply to a bootstrap probe" }),
         }
     }
@@ -507,7 +508,10 @@ impl<'a> HandshakeFields<'a> {
 
 fn encode_reply(reply: &ProbeReply) -> Vec<u8> {
     match reply {
-        ProbeReply::Empty { incarnation } => [&[0][..], &incarnation.to_le_bytes()].concat(),
+        ProbeReply::Empty { incarnation, init_requested } => {
+            let state = if *init_requested { 4 } else { 0 };
+            [&[state][..], &incarnation.to_le_bytes()].concat()
+        }
         ProbeReply::Member(ClusterRecord { id, founders }) => {
             let len = u16::try_from(founders.len()).expect("a cluster has few initial members");
             let mut body = [&[1][..], &id.0, &len.to_le_bytes()].concat();

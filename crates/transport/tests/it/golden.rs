@@ -64,7 +64,7 @@ fn version_1_matches_the_golden_file() {
         ("rolled back", HandshakeResponse::Accepted(HandshakeAck { storage, ..ack }).encode()),
     ]);
     for reply in [
-        ProbeReply::Empty { incarnation: 7 },
+        ProbeReply::Empty { incarnation: 7, init_requested: false },
         ProbeReply::Member(ClusterRecord { id: cluster, founders: [(to, 8)].into() }),
         ProbeReply::Busy,
         ProbeReply::Mismatch,

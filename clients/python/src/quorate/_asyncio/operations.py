@@ -607,6 +607,11 @@ class AsyncOperations:
         request = Request("GET", path("cluster", "findings"), wait=1)
         return cast(types.FindingList, await self._json(request))
 
+    async def init_cluster(self) -> types.ClusterInitialized:
+        """Forms a new cluster from the initial members. Refused if the cluster exists already."""
+        result = await self._admin("POST", path("cluster", "init"), idempotent=False)
+        return cast(types.ClusterInitialized, result)
+
     async def transfer_leadership(self, to: int | None = None) -> types.LeadershipTransferred:
         """Makes another node the leader. Without `to`, an unknown outcome is not retried."""
         route = path("cluster", "transfer")

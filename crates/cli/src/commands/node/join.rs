@@ -114,8 +114,8 @@ fn refuse_unfinished(config: &mut ServerConfig, marker: &Path) -> Result<(), Cli
                 "remove cluster.members from the settings, because the node knows the members from its data; set listen.api and listen.peer instead",
             ));
         }
-        // Refuse to start. Without `--join`, this node would create a new cluster, but it may
-        // already be a member of the cluster that it tried to join.
+        // Refuse to start. Without `--join`, this node would wait to be initialized as a new
+        // cluster, but it may already be a member of the cluster that it tried to join.
         let what =
             format!("the data directory {directory} belongs to a node that was joining a cluster");
         return Err(CliError::new(Exit::Error, what).hint(

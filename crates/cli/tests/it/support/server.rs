@@ -2,10 +2,11 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
+use std::path::Path;
 use std::process::{Child, ChildStderr, Command, Stdio};
 use std::sync::mpsc;
 
-use crate::support::dev::DEADLINE;
+use crate::support::dev::{COMMAND_TIMEOUT, DEADLINE};
 use crate::support::run::{Run, binary, quorate};
 
 /// The capacity of the queue of stderr lines: more than a node writes during a test.
@@ -20,16 +21,37 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Starts the node on free ports and waits until it listens.
+    /// Starts the node on free ports. See [`Server::start_on`].
     pub(crate) fn start(arguments: &[&str]) -> Server {
         Server::start_on("127.0.0.1:0", "127.0.0.1:0", arguments)
     }
 
-    /// Starts the node on the given addresses and waits until it listens.
+    /// Starts the node on the given addresses and waits until it listens. If it has a new
+    /// `--data-dir`, and `arguments` name no other nodes, initializes it as a cluster of one.
     pub(crate) fn start_on(api: &str, peer: &str, arguments: &[&str]) -> Server {
+        let value = |flag: &str| arguments.iter().skip_while(|it| **it != flag).nth(1).copied();
+        let is_new = value("--data-dir").is_some_and(|dir| !Path::new(dir).join("NODE").exists());
+        let may_have_peers = arguments
+            .iter()
+            .any(|it| ["--join", "--config"].contains(it) || it.starts_with("cluster.members="));
+        let server = Server::start_without_init(api, peer, arguments);
+        if is_new && !may_have_peers {
+            let certs = value("--certs").map_or(Vec::new(), |certs| vec!["--certs", certs]);
+            server.init(&certs).check(0, &["out:initialized cluster"]);
+        }
+        server
+    }
+
+    /// Starts the node on the given addresses and waits until it listens.
+    pub(crate) fn start_without_init(api: &str, peer: &str, arguments: &[&str]) -> Server {
         let ports = ["--listen-api", api, "--listen-peer", peer];
         let arguments = [&["server"], arguments, &ports[..]].concat();
         Server::spawn(&mut binary(&arguments))
+    }
+
+    /// Runs `quorate cluster init` with the additional `flags` against this node.
+    pub(crate) fn init(&self, flags: &[&str]) -> Run {
+        self.run(&[&["--timeout", COMMAND_TIMEOUT, "cluster", "init"], flags].concat())
     }
 
     /// Runs a command that starts a node, and waits until the node listens.

@@ -1,7 +1,10 @@
 //! Nodes with empty data directories: the first start of a cluster, and members that return without
-//! their disks (ADR 37).
+//! their disks (ADR 69).
 
-use quorate::{LogError, NewMember, Node, NodeStatus, StartError};
+use std::time::Duration;
+
+use quorate::recovery::{RestoreOptions, restore};
+use quorate::{ClusterError, InitError, LogError, NewMember, Node, NodeStatus, StartError};
 
 use crate::support::{
     Cluster, Words, all_connected, bounded, n, new_cluster, shutdown, socket, start, start_all,
@@ -37,6 +40,12 @@ async fn start_with_data(cluster: &mut Cluster) -> Vec<Node<Words>> {
         assert_eq!(words(node).await, ["kept"]);
     }
     nodes
+}
+
+/// Starts a node that forms no cluster by itself.
+async fn start_waiting(cluster: &Cluster, id: u64) -> Node<Words> {
+    let builder = cluster.builder(n(id)).expect("a socket is free").init(false);
+    builder.start(Words::default()).await.expect("the node starts")
 }
 
 async fn wipe(cluster: &Cluster, node: &Node<Words>) {
@@ -140,8 +149,61 @@ async fn empty_directories_form_a_new_cluster_with_a_new_identity() {
     assert_ne!(fresh[0].cluster_id(), nodes[0].cluster_id());
 }
 
-/// The founder has no other node in its configuration, so only incoming connections keep it from
-/// forming a new cluster.
+#[tokio::test]
+async fn any_initial_member_initializes_the_cluster_once() {
+    let cluster = new_cluster(2);
+    let two = start_waiting(&cluster, 2).await;
+    let given_up = tokio::time::timeout(Duration::from_millis(10), two.init_cluster()).await;
+    assert!(given_up.is_err(), "node 1 is missing");
+    let one = start_waiting(&cluster, 1).await;
+    until_peer_error(&one, 2, "the peer is up").await;
+    assert_eq!(one.cluster_id(), None);
+
+    let id = bounded(two.init_cluster()).await.unwrap();
+    let exists = Err(InitError::AlreadyInitialized { cluster: id });
+    assert_eq!(bounded(one.init_cluster()).await, exists);
+
+    // The request reaches an empty node before that has found its cluster.
+    wipe(&cluster, &one).await;
+    cluster.isolate(n(1));
+    let one = start_waiting(&cluster, 1).await;
+    let (result, ()) = tokio::join!(biased; bounded(one.init_cluster()), async { cluster.heal() });
+    assert_eq!(result, exists);
+}
+
+/// The application may forget `init(false)`, so the token alone must keep the node from forming a
+/// cluster.
+#[tokio::test]
+async fn restored_node_that_has_lost_its_disk_forms_no_cluster() {
+    let mut cluster = new_cluster(1);
+    let node = start_with_data(&mut cluster).await.remove(0);
+    let chunks = bounded(node.backup()).await.unwrap().collect::<Result<Vec<_>, _>>().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let backup = dir.path().join("backup");
+    std::fs::write(&backup, chunks.concat()).unwrap();
+    let mut options = RestoreOptions::default();
+    options.max_feature_level = u16::MAX;
+    let restored = restore(backup, dir.path().join("data"), &options).unwrap();
+
+    std::fs::remove_dir_all(&restored.directory).unwrap();
+    let builder = Node::builder(restored.directory).id(restored.node).cluster_token(restored.token);
+    let node = builder.start(Words::default()).await.unwrap();
+    assert_eq!(node.cluster_id(), None);
+    assert_eq!(node.init_cluster().await, Err(InitError::Recovered));
+    shutdown(&node).await;
+}
+
+#[tokio::test]
+async fn cluster_that_initializes_itself_cannot_grow() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::builder(dir.path()).start(Words::default()).await.unwrap();
+    let added = bounded(node.add_member(NewMember::learner("127.0.0.1:1"))).await;
+    assert_eq!(added, Err(ClusterError::ImplicitInit));
+    shutdown(&node).await;
+}
+
+/// The founder has no other node in its configuration, so it learns of its cluster only from an
+/// incoming connection.
 #[tokio::test]
 async fn sole_founder_rejoins_a_cluster_that_has_grown() {
     let mut cluster = new_cluster(1);
@@ -160,7 +222,7 @@ async fn sole_founder_rejoins_a_cluster_that_has_grown() {
         bounded(joined.propose(word.to_owned())).await.unwrap();
     }
     wipe(&cluster, &founder).await;
-    let returned = start(&mut cluster, n(1)).await;
+    let returned = start_waiting(&cluster, 1).await;
     rejoined(&returned).await;
     assert_eq!(returned.cluster_id(), joined.cluster_id());
     assert_eq!(words(&returned).await, ["kept", "two", "three"]);

@@ -1,4 +1,5 @@
-//! The bootstrap protocol: a cluster forms only from members that were all empty at one moment.
+//! The bootstrap protocol: a cluster forms only on request, and only from members that were all
+//! empty at one moment.
 
 use quorate_raft::bootstrap::{Bootstrap, BootstrapConfig, ClusterRecord, Probe, ProbeReply};
 use quorate_raft::types::ClusterId;
@@ -26,9 +27,14 @@ impl Nodes {
         Nodes([1, 2, 3].map(|node| Nodes::empty(node, node.into())))
     }
 
+    /// Nodes that nobody has asked to initialize a cluster.
+    fn waiting() -> Nodes {
+        Nodes([1, 2, 3].map(|node| Bootstrap::new(config(node, node.into()))))
+    }
+
     fn empty(node: u64, incarnation: u128) -> Bootstrap {
         let mut state = Bootstrap::new(config(node, incarnation));
-        state.allow_forming();
+        state.request_init();
         state
     }
 
@@ -68,6 +74,28 @@ fn cluster_needs_two_replies_from_every_initial_member() {
     assert!((1..=3).all(|node| cluster.is_founder(id(node), node.into())));
     assert_eq!(nodes.probe(3, &[1]), Some(cluster.clone()));
     assert_eq!(nodes.probe(2, &[3]), Some(cluster));
+}
+
+#[test]
+fn empty_members_form_a_cluster_only_when_one_of_them_is_asked() {
+    // The coordinator first learns of the request, and then needs a confirmation from everyone.
+    for (asked, probes) in [(1, &[2, 3][..]), (2, &[2, 2, 3]), (3, &[3, 2, 3])] {
+        let mut nodes = Nodes::waiting();
+        assert_eq!(nodes.probe(1, &[2, 3, 2, 3, 2, 3]), None);
+        nodes.node(asked).request_init();
+        assert!(nodes.probe(1, probes).is_some(), "node {asked}");
+    }
+}
+
+#[test]
+fn withdrawn_request_forms_no_cluster() {
+    for asked in [1, 2] {
+        let mut nodes = Nodes::waiting();
+        nodes.node(asked).request_init();
+        assert_eq!(nodes.probe(1, &[2, 3]), None);
+        nodes.node(asked).withdraw_init();
+        assert_eq!(nodes.probe(1, &[3, 2, 3, 2]), None, "node {asked}");
+    }
 }
 
 #[test]

@@ -250,6 +250,7 @@ async fn each_response_matches_the_schema_of_its_status() {
         ("simulate", 200, post(&job("/simulate"), r#"{"steps":[{"event":"og"},{"event":"go"}]}"#)),
         ("list_elections", 200, get("/v1/cluster/elections")),
         ("get_recent_metrics", 200, get("/v1/cluster/metrics?after_ms=1")),
+        ("init_cluster", 409, post("/v1/cluster/init", "")),
         ("transfer_leadership", 200, post("/v1/cluster/transfer", r#"{"to":1}"#)),
         ("add_member", 200, post("/v1/cluster/members", r#"{"peer":"127.0.0.1:9","voter":false}"#)),
         ("list_findings", 200, get("/v1/cluster/findings")),

@@ -74,6 +74,7 @@ impl Cluster {
         config.timeouts.heartbeat = Duration::from_millis(10);
         change(&mut config);
         let server = Server::start(config).await.unwrap();
+        server.node().init_cluster().await.unwrap();
         server.node().ready().await.unwrap();
         Cluster { servers: vec![server], directory }
     }
@@ -102,6 +103,7 @@ impl Cluster {
             let listeners = Listeners { api: Some(api), peer: Some(peer) };
             servers.push(Server::start_on(config, listeners).await.unwrap());
         }
+        servers[0].node().init_cluster().await.unwrap();
         for server in &servers {
             server.node().ready().await.unwrap();
         }

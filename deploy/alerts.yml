@@ -64,6 +64,24 @@ groups:
           cause: "Time synchronization (NTP, chrony) is not working on one of the hosts."
           action: "Run `quorate doctor` to find the host, and fix its time synchronization."
 
+      - alert: QuorateLogTimeBehind
+        expr: "quorate_log_time_offset_seconds < -5"
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The clocks have leapt ahead, and log time has not followed them."
+          cause: "A time server is wrong, or all virtual machines were paused."
+          action: "If the clocks are wrong, correct them, and until then restart at most one node at a time. If they are right, run `quorate cluster confirm-time` with the current time."
+
+      - alert: QuorateLogTimeAhead
+        expr: "quorate_log_time_offset_seconds > 5"
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Log time is ahead of the clocks. Timers for a date fire early, and other timers take twice as long."
+          cause: "The clocks were set back, or the cluster was started while they were ahead."
+          action: "If the clocks are wrong, correct them. Otherwise wait for twice the offset, or restore a backup with `--reset-time`."
+
       - alert: QuorateLogNotCompacted
         expr: "increase(quorate_snapshots_failed_total[30m]) > 0"
         labels: { severity: warning }

@@ -15,6 +15,8 @@ tests:
       - { series: 'quorate_fsync_seconds_bucket{job="a", instance="1", le="+Inf"}', values: "0+100x60" }
       - { series: 'quorate_peer_lag_entries{job="a", instance="1", peer="2"}', values: "20000x60" }
       - { series: 'quorate_peer_clock_skew_seconds{job="a", instance="1", peer="2"}', values: "-2x60" }
+      - { series: 'quorate_log_time_offset_seconds{job="a", instance="1"}', values: "-3600x60" }
+      - { series: 'quorate_log_time_offset_seconds{job="b", instance="4"}', values: "3600x60" }
       - { series: 'quorate_snapshots_failed_total{job="a", instance="1"}', values: "0+1x60" }
       - { series: 'quorate_divergences_total{job="a", instance="1"}', values: "1x60" }
       - { series: 'quorate_proposals_total{job="a", instance="1", outcome="overloaded"}', values: "0+5x60" }
@@ -46,6 +48,8 @@ tests:
           - { labels: '{alertname="QuorateDiskSlow"}', value: 1 }
           - { labels: '{alertname="QuorateNodeLagging"}', value: 1 }
           - { labels: '{alertname="QuorateClockSkew"}', value: 1 }
+          - { labels: '{alertname="QuorateLogTimeBehind"}', value: 1 }
+          - { labels: '{alertname="QuorateLogTimeAhead"}', value: 1 }
           - { labels: '{alertname="QuorateLogNotCompacted"}', value: 1 }
           - { labels: '{alertname="QuorateDiverged"}', value: 1 }
           - { labels: '{alertname="QuorateOverloaded"}', value: 1 }
@@ -77,6 +81,8 @@ tests:
       # A burst of writes: the peer catches up again and again.
       - { series: 'quorate_peer_lag_entries{job="a", instance="1", peer="2"}', values: "20000 0 20000 0 20000 0 20000 0 20000 0 20000 0 20000" }
       - { series: 'quorate_peer_clock_skew_seconds{job="a", instance="1", peer="2"}', values: "0.02x60" }
+      # The clocks leap for a moment, and are later set back by a minute.
+      - { series: 'quorate_log_time_offset_seconds{job="a", instance="1"}', values: "0 -3600 0 0 60 30 0x54" }
       - { series: 'quorate_snapshots_failed_total{job="a", instance="1"}', values: "2x60" }
       - { series: 'quorate_divergences_total{job="a", instance="1"}', values: "0x60" }
       - { series: 'quorate_proposals_total{job="a", instance="1", outcome="overloaded"}', values: "7x60" }

@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, Result};
 use serde_json::Value;
 
+use crate::fault::clock::Clocks;
 use crate::quorate;
 
 /// A running `quorate dev`.
@@ -20,7 +21,17 @@ impl Dev {
     /// Starts three nodes with their data in `dir`, and waits for a leader. `extra_args` are passed
     /// to `quorate dev`.
     pub fn start(dir: &Path, extra_args: &[&str]) -> Result<Dev> {
+        Dev::spawn(Command::new(quorate()?), dir, extra_args)
+    }
+
+    /// Like [`Dev::start`], but all nodes see the fake clock of node 0, as if on one host.
+    pub fn start_with_clock(dir: &Path, clocks: &Clocks) -> Result<Dev> {
         let mut command = Command::new(quorate()?);
+        clocks.configure(0, &mut command)?;
+        Dev::spawn(command, dir, &[])
+    }
+
+    fn spawn(mut command: Command, dir: &Path, extra_args: &[&str]) -> Result<Dev> {
         command
             .args(["dev", "--api-port", "0", "-o", "jsonl", "--data-dir"])
             .arg(dir)

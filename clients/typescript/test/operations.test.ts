@@ -99,6 +99,8 @@ test("the cluster and the node", async () => {
   assert.deepEqual((await cluster.metrics({ afterMs: Date.now() + 600_000 })).samples, []);
   assert((await cluster.findings()).findings.every((finding) => finding.severity === "warning"));
   assert.equal((await cluster.transferLeadership({ to: 1 })).leader, 1);
+  const time_ms = Date.now();
+  assert.deepEqual(await cluster.confirmTime({ time_ms }), { time_ms });
   const { id } = await cluster.addMember({ peer: "127.0.0.1:1", voter: false });
   assert.equal((await cluster.removeMember(id)).id, id);
   await assert.rejects(cluster.promoteMember(id), { code: "refused" });

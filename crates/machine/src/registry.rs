@@ -161,6 +161,9 @@ impl Registry {
 
     pub(crate) fn begin(&mut self, context: &Context) {
         let head = &mut self.view.head;
+        if context.timestamp_ms < head.now_ms {
+            head.reset_time(context.entry.index.0, context.timestamp_ms);
+        }
         head.now_ms = context.timestamp_ms;
         head.epochs.observe(context);
         head.feed.begin(context);

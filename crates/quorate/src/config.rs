@@ -190,6 +190,13 @@ pub struct Config {
     /// Defaults to 1 s, and must be at least three heartbeats. Synchronized clocks agree far more
     /// closely, but a peer's last report of its time may be ten heartbeats old.
     pub max_clock_skew: Duration,
+    /// The largest step forward of the wall clocks that entry timestamps follow while the cluster
+    /// runs. After a larger one they keep their pace, until the clocks come back or
+    /// [`Node::confirm_time`](crate::Node::confirm_time) confirms them.
+    ///
+    /// Defaults to 5 minutes, and must be at least `max_clock_skew`. With [`Duration::MAX`],
+    /// timestamps follow every step.
+    pub max_clock_leap: Duration,
     /// The newest version of the wire protocol that this node offers. Each connection uses the
     /// newest version that both ends support, so upgrades need no change here.
     ///
@@ -257,6 +264,7 @@ impl Default for Config {
             snapshot_send_bytes_per_second: 64 << 20,
             snapshot_chunk_bytes: 256 << 10,
             max_clock_skew: Duration::from_secs(1),
+            max_clock_leap: Duration::from_secs(300),
             max_wire_version: MAX_WIRE_VERSION,
             max_feature_level: None,
             max_engine_level: None,
@@ -325,6 +333,7 @@ impl Config {
             self.max_clock_skew >= three_heartbeats,
             "at least three heartbeats, because nodes report their clocks in heartbeat responses",
         )?;
+        require("max_clock_leap", self.max_clock_leap >= self.max_clock_skew, "at least max_clock_skew")?;
         require(
             "max_clock_drift_percent",
             (1..=100).contains(&self.max_clock_drift_percent),
@@ -486,6 +495,7 @@ mod tests {
             ("max_clock_drift_percent", Config { max_clock_drift_percent: 0, ..default() }),
             ("max_peer_queue_len", Config { max_peer_queue_len: 8, ..default() }),
             ("max_clock_skew", Config { max_clock_skew: Duration::from_millis(200), ..default() }),
+            ("max_clock_leap", Config { max_clock_leap: Duration::from_millis(999), ..default() }),
             ("max_wire_version", Config { max_wire_version: u16::MAX, ..default() }),
         ] {
             assert_eq!(invalid_setting(&config), setting);

@@ -22,12 +22,12 @@
 //!  0 PreVoteRequest      last: id | two_voters u8
 //!  1 PreVoteResponse     granted u8
 //!  2 VoteRequest         last: id | two_voters u8 | forced u8 | transfer u8 | round u64
-//!  3 VoteResponse        granted u8 | wall_ms u64
+//!  3 VoteResponse        granted u8 | wall_ms u64 | steady_ms u64
 //!  4 AppendRequest       prev: id | commit u64 | entries
 //!  5 AppendResponse      matched u64
 //!  6 AppendRejected      prev u64 | hint: id
 //!  7 Heartbeat           commit u64 | round u64 | requests_lease u8 | last_acked: id | mac u64
-//!                        | rollback id u64, or 0 | rejoin_at: id
+//!                        | rollback id u64, or 0 | rejoin_at: id | steady_ms u64
 //!  8 HeartbeatResponse   round u64 | health | wall_ms u64 | features 2 × u16 | promise_us u64
 //!                        | rollback_id u64 | mac u64
 //!  9 TimeoutNow          round u64
@@ -253,9 +253,10 @@ impl Envelope {
                 out.put_u64_le(round);
             }
             Message::PreVoteResponse { granted } => out.put_u8(u8::from(*granted)),
-            Message::VoteResponse { granted, wall_ms } => {
+            Message::VoteResponse { granted, wall_ms, steady_ms } => {
                 out.put_u8(u8::from(*granted));
                 out.put_u64_le(*wall_ms);
+                out.put_u64_le(*steady_ms);
             }
             Message::AppendRequest { prev, entries, commit } => {
                 put_id(out, *prev);
@@ -267,7 +268,7 @@ impl Envelope {
                 out.put_u64_le(prev.0);
                 put_id(out, *hint);
             }
-            Message::Heartbeat { commit, round, requests_lease, last_acked, mac, rollback } => {
+            Message::Heartbeat { commit, round, requests_lease, last_acked, mac, rollback, steady_ms } => {
                 out.put_u64_le(commit.0);
                 out.put_u64_le(*round);
                 out.put_u8(u8::from(*requests_lease));
@@ -275,6 +276,7 @@ impl Envelope {
                 out.put_u64_le(*mac);
                 out.put_u64_le(rollback.map_or(0, |rollback| rollback.id));
                 put_id(out, rollback.map_or(EntryId::ZERO, |rollback| rollback.rejoin_at));
+                out.put_u64_le(*steady_ms);
             }
             Message::HeartbeatResponse {
                 round,
@@ -507,7 +509,7 @@ impl Reader<'_> {
                 };
                 Message::VoteRequest { last, reason, two_voters }
             }
-            3 => Message::VoteResponse { granted: self.bool()?, wall_ms: self.u64()? },
+            3 => Message::VoteResponse { granted: self.bool()?, wall_ms: self.u64()?, steady_ms: self.u64()? },
             4 => {
                 let (prev, commit) = (self.id()?, self.index()?);
                 Message::AppendRequest { prev, entries: self.entries()?, commit }
@@ -525,6 +527,7 @@ impl Reader<'_> {
                     (0, _) => return Err(DecodeError::Invalid("rejoin entry")),
                     (id, rejoin_at) => Some(Rollback { id, rejoin_at }),
                 },
+                steady_ms: self.u64()?,
             },
             8 => Message::HeartbeatResponse {
                 round: self.number("round")?,

@@ -55,6 +55,10 @@ pub struct Config {
     /// How far an entry's timestamp may be from the wall clocks of a quorum. Raft's safety does not
     /// depend on it. Default: 1,000.
     pub max_clock_skew_ms: u64,
+    /// The largest step forward of the wall clocks that log time follows. After a larger one it
+    /// keeps its pace, until the clocks come back or
+    /// [`Input::ConfirmTime`](crate::Input::ConfirmTime) confirms them. Default: 300,000.
+    pub max_clock_leap_ms: u64,
     /// The highest feature level that this binary supports. Reported to the leader, but not
     /// interpreted by this crate. Default: [`Level::FIRST`].
     pub features: Level,
@@ -128,6 +132,7 @@ impl Config {
             vote_catch_up: true,
             priority: MAX_PRIORITY,
             max_clock_skew_ms: 1_000,
+            max_clock_leap_ms: 300_000,
             features: Level::FIRST,
             startup_grace_ticks: 0,
             mac_key: 0,
@@ -177,6 +182,7 @@ impl Config {
             (self.max_reads_len >= 1, "max_reads_len must be at least 1"),
             (self.priority <= MAX_PRIORITY, "priority must be between 0 and 100"),
             (self.max_clock_skew_ms >= 1, "max_clock_skew_ms must be at least 1"),
+            (self.max_clock_leap_ms >= self.max_clock_skew_ms, "max_clock_leap_ms must be at least max_clock_skew_ms"),
             (
                 self.lease.is_none_or(|lease| lease.is_valid()),
                 "a lease needs a maximum clock drift of 1 to 100 percent and a promise of between 2 ms and one hour",

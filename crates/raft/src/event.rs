@@ -151,6 +151,15 @@ pub enum RaftEvent {
         /// Whether the clock skew exceeds `Config::max_clock_skew_ms`.
         exceeds_limit: bool,
     },
+    /// Log time now differs from the wall clocks of a quorum by more than the allowed skew, or
+    /// agrees with them again. Only the leader reports this.
+    LogTimeOffset {
+        /// How far log time is ahead of the clocks, in milliseconds. Negative if it is behind,
+        /// because it has not followed a leap of the clocks.
+        offset_ms: i64,
+        /// Whether the offset exceeds `Config::max_clock_skew_ms`.
+        exceeds_limit: bool,
+    },
     /// A message was dropped because no correct peer could have sent it.
     InvalidMessage {
         /// The sender of the dropped message.

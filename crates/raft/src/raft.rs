@@ -9,6 +9,7 @@ use crate::election::failover::{EarlyRequest, Suspicion};
 use crate::election::health::NodeHealth;
 use crate::event::RaftEvent;
 use crate::log::RaftLog;
+use crate::log::steady_time::SteadyTime;
 use crate::read::lease::LeasePromises;
 use crate::ready::{Barrier, Input, Ready, Write};
 use crate::replication::progress::{Progress, ProgressState};
@@ -121,6 +122,9 @@ pub struct Raft {
     pub(crate) early_request: Option<EarlyRequest>,
     /// The wall clock at the last tick.
     pub(crate) wall_ms: u64,
+    /// The reference by which a leap of the wall clocks is recognized. `None` after a start, until
+    /// a peer has sent it or this node, as the leader, has seen the clocks of a quorum agree.
+    pub(crate) steady_time: Option<SteadyTime>,
     /// Promises that this node has given to leaders, and the clock that they are measured by.
     pub(crate) lease_promises: LeasePromises,
     /// The number of the last write submitted to the disk.
@@ -201,6 +205,7 @@ impl Raft {
             suspicion: None,
             early_request: None,
             wall_ms: 0,
+            steady_time: None,
             lease_promises: LeasePromises::default(),
             write_number: WriteNumber(0),
             reading_back: false,
@@ -267,6 +272,7 @@ impl Raft {
             Input::Campaign => self.on_campaign(CampaignReason::Operator),
             Input::Transfer { ticket, to } => self.on_transfer(ticket, to),
             Input::Change { ticket, change } => self.on_change(ticket, &change),
+            Input::ConfirmTime { ticket, time_ms } => self.on_confirm_time(ticket, time_ms),
         }
         self.emit_if_repaired(was_damaged);
         self.check_cheap_invariants();
@@ -275,6 +281,7 @@ impl Raft {
     /// Ends the turn and returns everything that the caller must now do.
     pub fn ready(&mut self) -> Ready {
         self.advance_membership_change();
+        self.complete_time_confirmation();
         self.emit_membership_change();
         self.begin_read_round();
         self.send_appends();
@@ -463,7 +470,8 @@ impl Raft {
             Message::VoteRequest { last, reason, two_voters } => {
                 self.on_vote_request(from, last, reason, two_voters);
             }
-            Message::VoteResponse { granted, wall_ms } => {
+            Message::VoteResponse { granted, wall_ms, steady_ms } => {
+                self.raise_steady_time(steady_ms);
                 self.on_vote_response(from, granted, wall_ms)
             }
             Message::AppendRequest { prev, entries, commit } => {
@@ -472,7 +480,8 @@ impl Raft {
             Message::AppendResponse { matched } => self.on_append_response(from, matched),
             Message::AppendRejected { prev, hint } => self.on_append_rejected(from, prev, hint),
             Message::SnapshotOffer { last } => self.on_snapshot_offer(from, last),
-            Message::Heartbeat { commit, round, requests_lease, last_acked, mac, rollback } => {
+            Message::Heartbeat { commit, round, requests_lease, last_acked, mac, rollback, steady_ms } => {
+                self.raise_steady_time(steady_ms);
                 self.on_heartbeat(from, commit, round, requests_lease, (last_acked, mac, rollback));
             }
             Message::HeartbeatResponse {
@@ -672,6 +681,7 @@ impl Raft {
             rolled_back: self.is_rolled_back() || self.rolled_back_on_disk,
             peers: self.peer_statuses(),
             lease_left_us: self.lease_left_us(),
+            log_time_offset_ms: self.log_time_offset_ms(),
         }
     }
 

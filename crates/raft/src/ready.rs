@@ -143,6 +143,16 @@ pub enum Input {
         /// The requested membership change.
         change: Change,
     },
+    /// Lets log time follow the wall clocks after they have leapt ahead, if this node is the leader
+    /// (ADR 72).
+    ConfirmTime {
+        /// Identifies the request. It is returned in [`Ready::admin_outcomes`].
+        ticket: u64,
+        /// The current time according to the operator, in milliseconds since the Unix epoch. The
+        /// request is refused unless the clocks of a quorum are within
+        /// `Config::max_clock_leap_ms` of it.
+        time_ms: u64,
+    },
 }
 
 /// The work that the caller must do after a turn.
@@ -172,8 +182,8 @@ pub struct Ready {
     /// Entries to read back from disk. The caller returns them in [`Input::Fetched`] or
     /// [`Input::FetchedForRepair`].
     pub fetches: Vec<Fetch>,
-    /// Completed leadership transfers and membership changes, by ticket. Each request is reported
-    /// exactly once.
+    /// Completed leadership transfers, membership changes and confirmations of the time, by ticket.
+    /// Each request is reported exactly once.
     pub admin_outcomes: Vec<(u64, AdminOutcome)>,
     /// Snapshots that this node needs and a peer offers: the peer, and the last entry that the
     /// snapshot covers. The peer is the leader, or any node that responds to a repair request. An
@@ -313,12 +323,12 @@ pub enum Refusal {
     TooLarge,
 }
 
-/// The outcome of a leadership transfer or membership change.
+/// The outcome of a leadership transfer, a membership change or a confirmation of the time.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum AdminOutcome {
-    /// The request succeeded: the membership change is committed, or the target of the transfer
-    /// already leads. A node that was added as a voter starts as a learner, and is promoted
-    /// automatically.
+    /// The request succeeded: the membership change or the confirmed time is committed, or the
+    /// target of the transfer already leads. A node that was added as a voter starts as a learner,
+    /// and is promoted automatically.
     Done {
         /// The node that the request added, if any. If the request was a leadership transfer to the
         /// current leader, this is the leader's id instead.
@@ -330,8 +340,8 @@ pub enum AdminOutcome {
         /// The term that this node led.
         from: Term,
     },
-    /// This node lost leadership during a membership change. If the next leader has the change in
-    /// its log, that leader completes the change.
+    /// This node lost leadership before the request was committed. If the next leader has the
+    /// request's entry in its log, that leader completes it.
     LeadershipLost,
     /// The request was refused for this reason. Nothing was changed.
     Refused(AdminRefusal),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::election::leader_health::LeaderHealth;
 use crate::election::transfer::Transfer;
+use crate::log::steady_time::TimeConfirmation;
 use crate::log::time::Clocks;
 use crate::read::lease::Lease;
 use crate::read::read_index::ReadQueue;
@@ -55,6 +56,8 @@ pub(crate) struct Leader {
     pub(crate) health: LeaderHealth,
     /// The wall clocks of the members.
     pub(crate) clocks: Clocks,
+    /// The operator's confirmation of a new time, until its entry is committed.
+    pub(crate) time_confirmation: Option<TimeConfirmation>,
     /// The cluster uptime at the end of the previous term. New entries continue from it.
     pub(crate) uptime_start_ms: u64,
     /// The monotonic clock of this leader at its election, in microseconds; `None` if it had

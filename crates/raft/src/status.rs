@@ -78,6 +78,9 @@ pub struct Status {
     /// The remaining time of the leader's read lease in microseconds, as of its last turn; `None`
     /// without a lease.
     pub lease_left_us: Option<u64>,
+    /// How far log time is ahead of the wall clocks of a quorum, in milliseconds. It is negative
+    /// while log time ignores a leap of the clocks, and 0 unless this node is the leader.
+    pub log_time_offset_ms: i64,
 }
 
 /// A leader's view of a peer.

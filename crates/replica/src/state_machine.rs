@@ -230,7 +230,9 @@ pub type Snapshot = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> + Send>
 pub struct Context {
     /// The entry's term and index. The commands of a group (`Node::submit_group`) share an entry.
     pub entry: EntryId,
-    /// When the leader appended the entry, in milliseconds since the Unix epoch. Never decreases.
+    /// When the leader appended the entry, in milliseconds since the Unix epoch. It never decreases
+    /// within a cluster. Only in a new cluster that was restored with
+    /// `RestoreOptions::reset_time` can it be lower than a time in the restored state.
     pub timestamp_ms: u64,
     /// The user or system named by the proposal.
     pub actor: Option<String>,

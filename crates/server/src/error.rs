@@ -281,6 +281,9 @@ fn refusal_hint(refusal: &AdminRefusal) -> &'static str {
         AdminRefusal::TransferTimedOut { .. } => {
             "check with `GET /v1/cluster` that the node is up and has caught up, or choose another node"
         }
+        AdminRefusal::TimeMismatch { .. } => {
+            "check the time and its zone; if it is right, correct the clocks of the hosts instead"
+        }
         _ => "`GET /v1/cluster` lists the members",
     }
 }

@@ -55,6 +55,14 @@ export class Cluster {
     return this.#change<Response>("/v1/cluster/transfer", options, options.to == null);
   }
 
+  /**
+   * Confirms the current time, so that log time follows the clocks again after they have leapt
+   * ahead. All timers up to that time then fire.
+   */
+  async confirmTime(options: CallOptions & Schemas["ConfirmTime"]) {
+    return this.#change<Schemas["TimeConfirmed"]>("/v1/cluster/confirm-time", options, false);
+  }
+
   /** Adds a node. Without an `id`, the call is not retried after an unknown outcome. */
   async addMember(options: CallOptions & Schemas["AddMember"]) {
     return this.#change<Schemas["MemberAdded"]>("/v1/cluster/members", options, options.id == null);

@@ -74,6 +74,11 @@ pub struct ClusterStatus {
     /// state machine did not respond in time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<StorageUsage>,
+    /// How far log time is ahead of the wall clocks of a quorum, in milliseconds. Negative if the
+    /// clocks have leapt ahead and log time has not followed. Absent if the two agree, or if the
+    /// leader did not respond.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log_time_offset_ms: Option<i64>,
 }
 
 /// A webhook that is not receiving events. Its URL and its error are only shown to operators, in
@@ -257,6 +262,25 @@ pub struct Transfer {
 pub struct LeadershipTransferred {
     /// The current leader.
     pub leader: NodeId,
+}
+
+/// The body of `POST /v1/cluster/confirm-time`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ConfirmTime {
+    /// The current time, in milliseconds since the Unix epoch. The clocks of the cluster must be
+    /// within `limits.max_clock_leap` of it.
+    pub time_ms: u64,
+}
+
+/// The response to `POST /v1/cluster/confirm-time`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct TimeConfirmed {
+    /// The time that was confirmed, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
 }
 
 /// The body of `POST /v1/cluster/members`.

@@ -3,6 +3,7 @@
 //! module, so that they agree.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use serde::Serialize;
 
@@ -28,6 +29,10 @@ pub enum FindingCode {
     Diverged,
     /// The disk of a node is full.
     DiskFull,
+    /// The wall clocks have leapt ahead, and log time has not followed them.
+    LogTimeBehind,
+    /// Log time is ahead of the wall clocks.
+    LogTimeAhead,
     /// The cluster has used up its storage quota, or most of it.
     StorageQuota,
     /// Two nodes reach each other, but one rejects the other's identity or certificate.
@@ -72,6 +77,8 @@ impl FindingCode {
             | FindingCode::DifferentClusters
             | FindingCode::Diverged
             | FindingCode::DiskFull
+            | FindingCode::LogTimeBehind
+            | FindingCode::LogTimeAhead
             | FindingCode::Rejected
             | FindingCode::Unreachable
             | FindingCode::Damaged => FindingSeverity::Error,
@@ -133,6 +140,7 @@ pub fn findings(statuses: &[ClusterStatus]) -> Vec<Finding> {
     findings.extend(diverged(&running, &views));
     findings.extend(broken_links(best, &running, &views));
     findings.extend(skewed_clocks(best));
+    findings.extend(best.log_time_offset_ms.and_then(log_time));
     findings.extend(best.failing_webhooks.iter().map(failing_webhook));
     findings.extend(best.storage.as_ref().and_then(storage_quota));
     findings.extend(two_voters(best));
@@ -580,6 +588,29 @@ fn skewed_clocks(status: &ClusterStatus) -> Vec<Finding> {
         .collect()
 }
 
+/// The finding if log time is `offset_ms` ahead of the wall clocks.
+fn log_time(offset_ms: i64) -> Option<Finding> {
+    if offset_ms.unsigned_abs() < MIN_LOG_TIME_OFFSET_MS {
+        return None;
+    }
+    let offset = humantime::format_duration(Duration::from_secs(offset_ms.unsigned_abs() / 1_000));
+    Some(if offset_ms < 0 {
+        finding(
+            FindingCode::LogTimeBehind,
+            None,
+            format!("the clocks have leapt ahead, and log time has kept its pace: it is {offset} behind them"),
+            "if the clocks are wrong, correct them, and until then restart at most one node at a time. If they are right, as after a pause of all virtual machines, run `quorate cluster confirm-time TIME` with the current time; all timers up to it then fire",
+        )
+    } else {
+        finding(
+            FindingCode::LogTimeAhead,
+            None,
+            format!("log time is {offset} ahead of the clocks: timers for a date fire early, other timers take twice as long, and signatures expire early"),
+            "if the clocks are wrong, correct them. Otherwise log time catches up by itself, in twice that time. To reset it now, take a backup and restore it with `quorate backup restore --reset-time`; see docs/clocks.md",
+        )
+    })
+}
+
 const REJECTED_ACTION: &str = "the network is fine. Check the logs of both nodes, and compare their certificates, cluster settings and data directories";
 
 /// A certificate is reported if it expires within this many seconds: 14 days, as in
@@ -594,3 +625,6 @@ pub const FSYNC_SLOW_US: u64 = 200_000;
 /// A clock is reported if it differs from the median by at least this many milliseconds: the
 /// default of `limits.max_clock_skew`.
 pub const MIN_CLOCK_SKEW_MS: u64 = 1_000;
+/// Log time is reported if it differs from the wall clocks by at least this many milliseconds, as
+/// in `deploy/alerts.yml`.
+pub const MIN_LOG_TIME_OFFSET_MS: u64 = 5_000;

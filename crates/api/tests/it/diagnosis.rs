@@ -241,3 +241,18 @@ fn risks_are_named_before_they_cause_an_outage() {
         );
     }
 }
+
+#[test]
+fn log_time_that_differs_from_the_clocks_is_reported_in_both_directions() {
+    let with_offset = |offset_ms| {
+        let mut status = status(Some(1), [json!({}), json!({}), json!({})]);
+        status.log_time_offset_ms = Some(offset_ms);
+        [status]
+    };
+    check(&with_offset(4_999), &[], "");
+    check(&with_offset(-4_999), &[], "");
+    check(&with_offset(7_200_500), &["log_time_ahead null"], "log time is 2h ahead");
+    check(&with_offset(-7_200_500), &["log_time_behind null"], "it is 2h behind");
+    assert!(findings(&with_offset(i64::MAX))[0].action.contains("--reset-time"));
+    assert!(findings(&with_offset(i64::MIN))[0].action.contains("confirm-time"));
+}

@@ -16,11 +16,11 @@ use quorate_machine::{MAX_FEATURE_LEVEL, snapshot_totals};
 use quorate_wal::{LogError, RealDisk, SnapshotFile};
 use serde::Serialize;
 
-use crate::commands::node::recover::show_cluster;
+use crate::commands::node::recover::{show_cluster, time_ahead};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::options::GlobalArgs;
-use crate::output::stderr::{note, set_bar};
+use crate::output::stderr::{note, set_bar, warn};
 use crate::output::{Output, entry, number, timestamp};
 
 #[derive(clap::Subcommand, Debug)]
@@ -50,6 +50,10 @@ pub(crate) enum BackupCommand {
         /// voter id in the backup]
         #[arg(long)]
         id: Option<u64>,
+        /// Set log time back to this host's clock if the backup's time is ahead. Deadlines keep
+        /// their dates, idempotency keys still deduplicate, and used signatures stay used
+        #[arg(long)]
+        reset_time: bool,
     },
 }
 
@@ -63,7 +67,7 @@ pub(crate) async fn run(
             create(&mut Context::new(global)?, global, file, overwrite).await
         }
         BackupCommand::Verify { file } => verify(output, &file),
-        BackupCommand::Restore { file, data_dir, id } => restore(output, &file, &data_dir, id),
+        BackupCommand::Restore { file, data_dir, id, reset_time } => restore(output, &file, &data_dir, id, reset_time),
     }
 }
 
@@ -132,6 +136,7 @@ fn restore(
     path: &Path,
     data_dir: &Path,
     id: Option<u64>,
+    reset_time: bool,
 ) -> Result<Exit, CliError> {
     let checked = |id| {
         quorate::NodeId::checked(id)
@@ -140,12 +145,27 @@ fn restore(
     let mut options = quorate::recovery::RestoreOptions::default();
     options.node = id.map(checked).transpose()?;
     options.max_feature_level = MAX_FEATURE_LEVEL;
+    options.reset_time = reset_time;
     let restored = quorate::recovery::restore(path, data_dir, &options).map_err(|error| {
         if let RecoveryError::Backup(error) = &error {
             return unusable(error);
         }
         CliError::new(Exit::Error, error.to_string())
     })?;
+    match (time_ahead(&restored), reset_time) {
+        (Some(ahead), true) => note(&format!(
+            "log time was set back by {ahead}, to this host's clock.\n  \
+             Deadlines keep their dates: a timer that started while the time was wrong fires up to that much late, and one that fired early does not fire again.\n  \
+             Idempotency keys still deduplicate.\n  \
+             Used signatures cannot be replayed. If new ones are refused, give their signer a new key."
+        )),
+        (Some(ahead), false) => warn(&format!(
+            "the backup's time is {ahead} ahead of this host's clock, so timers will be wrong. If the clock is right, delete {} and restore again with --reset-time",
+            data_dir.display()
+        )),
+        (None, true) => note("the backup's time is not ahead of this host's clock; there was nothing to reset"),
+        (None, false) => {}
+    }
     show_cluster(
         output,
         &restored,

@@ -1,4 +1,4 @@
-//! `quorate cluster`: status, membership changes and leadership transfer.
+//! `quorate cluster`: status, membership changes, leadership transfer and the time.
 
 use quorate_api::cluster::{AddMember, ClusterStatus, Member, MemberChanged, NodeId};
 use quorate_api::diagnosis::findings;
@@ -8,7 +8,8 @@ use quorate_client::Endpoint;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::stderr::{note, warn};
-use crate::output::{OutputFormat, number, pluralize};
+use crate::output::{OutputFormat, number, pluralize, timestamp};
+use crate::time::utc_ms;
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum ClusterCommand {
@@ -44,6 +45,13 @@ pub(crate) enum ClusterCommand {
         /// The new leader [default: the voter that is ready first]
         node: Option<NodeId>,
     },
+    /// Confirm the time after the clocks have leapt ahead; all timers up to it then fire
+    ConfirmTime {
+        /// The current time from a source that you trust, e.g. 2026-01-31T08:00:00Z; UTC unless it
+        /// has an offset
+        #[arg(value_name = "TIME", value_parser = utc_ms)]
+        time_ms: u64,
+    },
 }
 
 pub(crate) async fn run(context: &mut Context, command: ClusterCommand) -> Result<Exit, CliError> {
@@ -64,6 +72,7 @@ pub(crate) async fn run(context: &mut Context, command: ClusterCommand) -> Resul
         ClusterCommand::Promote { node } => promote(context, node).await,
         ClusterCommand::Remove { node } => remove(context, node).await,
         ClusterCommand::Transfer { node } => transfer(context, node).await,
+        ClusterCommand::ConfirmTime { time_ms } => confirm_time(context, time_ms).await,
     }
 }
 
@@ -156,6 +165,17 @@ async fn transfer(context: &mut Context, node: Option<NodeId>) -> Result<Exit, C
     if node.is_some_and(|node| node != now.leader) {
         warn("another node won a concurrent election; try again");
         return Ok(Exit::Unavailable);
+    }
+    Ok(Exit::Ok)
+}
+
+async fn confirm_time(context: &mut Context, time_ms: u64) -> Result<Exit, CliError> {
+    let confirmed = context.client.confirm_time(time_ms).await.map_err(CliError::from_write)?;
+    match context.output.format {
+        OutputFormat::Json | OutputFormat::Jsonl => context.output.value(&confirmed)?,
+        OutputFormat::Table => {
+            context.output.line(&format!("confirmed the time {}", timestamp(confirmed.time_ms)))?;
+        }
     }
     Ok(Exit::Ok)
 }

@@ -299,6 +299,9 @@ fn write_settings(
         "{SETTINGS_HEADER}\n\n[node]\nid = {id}\ndata_dir = {}\n\n[limits]\nsegment_bytes = \"8MiB\"\n",
         path(&node_dir(&args.data_dir, id))?
     );
+    // When a laptop sleeps, a virtual machine on it (Docker Desktop, WSL) sees the wall clock leap.
+    // Nobody should have to confirm that.
+    text.push_str("max_clock_leap = \"100years\"\n");
     if let Some(certs) = certs {
         let certs = path(&certs.join(format!("node-{id}")))?;
         text.push_str(&format!("\n[tls]\ncerts = {certs}\n"));

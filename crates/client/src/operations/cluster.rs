@@ -1,8 +1,8 @@
 //! Cluster status, membership changes, and the health of single nodes.
 
 use quorate_api::cluster::{
-    AddMember, ClusterStatus, Health, LeadershipTransferred, MemberAdded, MemberChanged,
-    NodeConfig, NodeId, Transfer,
+    AddMember, ClusterStatus, ConfirmTime, Health, LeadershipTransferred, MemberAdded, MemberChanged,
+    NodeConfig, NodeId, TimeConfirmed, Transfer,
 };
 use quorate_api::log::{LogLevel, LogLevelChanged};
 use quorate_api::monitoring::{ElectionList, FindingList, RecentMetrics};
@@ -52,6 +52,17 @@ impl Client {
         node: NodeId,
     ) -> Result<LeadershipTransferred, ClientError> {
         self.call_admin(&transfer(Some(node))?.idempotent()).await
+    }
+
+    /// Confirms that it is now `time_ms`, in milliseconds since the Unix epoch, so that log time
+    /// follows the clocks again after they have leapt ahead. All timers up to that time then fire.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the problem `refused` if the clocks of the cluster show another time.
+    pub async fn confirm_time(&self, time_ms: u64) -> Result<TimeConfirmed, ClientError> {
+        let operation = Operation::post(&["v1", "cluster", "confirm-time"]).idempotent();
+        self.call_admin(&operation.json(&ConfirmTime { time_ms })?).await
     }
 
     /// Adds a node. It is retried after an unknown outcome only if `member.id` is set. Adding a

@@ -42,6 +42,7 @@ async fn call_everything(client: &Client) {
         client.remove_member(node),
         client.promote_member(node),
         client.transfer_leadership(),
+        client.confirm_time(1),
         client.storage(),
         client.set_storage(&body(json!({}))),
         client.machines().all(),

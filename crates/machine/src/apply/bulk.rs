@@ -71,7 +71,8 @@ impl Registry {
                 continue;
             };
             // All further instances are younger.
-            if cursor.start_ms.saturating_sub(loaded.instance.since_ms) < bulk.min_age_ms {
+            let since_ms = self.head.time_resets.since_ms(&loaded.instance);
+            if cursor.start_ms.saturating_sub(since_ms) < bulk.min_age_ms {
                 break;
             }
             meter.start_instance();

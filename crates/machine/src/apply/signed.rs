@@ -35,8 +35,8 @@ impl Registry {
                 );
             }
         };
-        let Statement { by, mut proposal, until_ms, .. } = statement;
-        self.view.remember_signature(&signed.text, until_ms);
+        let Statement { by, cluster, mut proposal, until_ms, .. } = statement;
+        self.view.remember_signature(&signed.text, &cluster, until_ms);
         proposal.roles = Some(self.head.principals.roles(&by, &proposal.machine));
         let signed =
             Signature { text: &signed.text, signature: &signed.signature, public_key: &public_key };
@@ -63,6 +63,9 @@ impl Registry {
         }
         if context.timestamp_ms > statement.until_ms {
             return Err(SignatureError::Expired);
+        }
+        if self.may_have_forgotten_signature(&statement.cluster, statement.until_ms) {
+            return Err(SignatureError::ExpiredBeforeReset);
         }
         Ok(public_key)
     }

@@ -76,6 +76,9 @@ pub enum SignatureError {
     /// A replay: the same signed text was applied before.
     #[error("this signed proposal was already applied; sign a new one for another transition")]
     Repeated,
+    /// The signature had expired before a restore set log time back, so it may be a replay.
+    #[error("the signature had expired before the cluster's time was reset; revoke the signer's key and create a new one")]
+    ExpiredBeforeReset,
 }
 
 /// Returns whether `signature` is a valid Ed25519 signature of `text` under `public_key`.

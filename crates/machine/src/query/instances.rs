@@ -205,7 +205,7 @@ impl View {
         let few = few.into_iter().flatten().filter(|(entered, _)| Some(*entered) > after);
         for (entered, id) in few.chain(all.into_iter().flatten()) {
             let loaded = self.load_indexed(machine, &id, selection.meter);
-            if loaded.instance.since_ms > before_ms {
+            if self.head.time_resets.since_ms(&loaded.instance) > before_ms {
                 break;
             }
             if next.is_some() {

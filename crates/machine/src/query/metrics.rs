@@ -117,7 +117,7 @@ impl View {
         }
         let (_, id) = self.by_age(machine, slots, None, meter).next()?;
         let instance = &self.load_indexed(machine, &id, meter).instance;
-        Some((instance.since_ms, instance.version))
+        Some((self.head.time_resets.since_ms(instance), instance.version))
     }
 }
 

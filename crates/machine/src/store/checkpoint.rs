@@ -22,6 +22,7 @@ use super::index::build::{IndexWork, Indexes};
 use super::log::Log;
 use super::machine::{Handle, Population, Version};
 use super::retention::Sweep;
+use super::time_resets::TimeResets;
 use super::{Head, Totals, View, encode, key, to_slice};
 use crate::wire::tables;
 
@@ -47,6 +48,8 @@ struct HeadRecord {
     totals: Totals,
     next_handle: Handle,
     signatures_expire_ms: Option<u64>,
+    signatures_forgotten_ms: Arc<BTreeMap<String, u64>>,
+    time_resets: TimeResets,
     now_ms: u64,
 }
 
@@ -101,6 +104,8 @@ impl View {
             totals: head.totals,
             next_handle: head.next_handle,
             signatures_expire_ms: head.signatures_expire_ms,
+            signatures_forgotten_ms: head.signatures_forgotten_ms,
+            time_resets: head.time_resets,
             now_ms: head.now_ms,
         };
         let mut bytes = vec![FORMAT];
@@ -189,6 +194,8 @@ pub(crate) fn load_head(table: &Table) -> io::Result<Head> {
         counters: head.counters,
         next_handle: record.next_handle,
         signatures_expire_ms: record.signatures_expire_ms,
+        signatures_forgotten_ms: record.signatures_forgotten_ms,
+        time_resets: record.time_resets,
         now_ms: record.now_ms,
     })
 }

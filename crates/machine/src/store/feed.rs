@@ -95,6 +95,21 @@ impl Feed {
         self.shares.get(machine).map_or(self.start, |share| share.start)
     }
 
+    /// Lowers the times by which events are evicted and found to at most `max_ms`. Those of the
+    /// segments in the table are lowered when they are read.
+    pub(super) fn cap_times(&mut self, max_ms: u64) {
+        let cap = |time_ms: &mut Option<u64>| *time_ms = time_ms.map(|it| it.min(max_ms));
+        cap(&mut self.oldest_ms);
+        cap(&mut self.start.time_ms);
+        for share in Arc::make_mut(&mut self.shares).values_mut() {
+            cap(&mut share.oldest_ms);
+            cap(&mut share.start.time_ms);
+        }
+        for segment in Arc::make_mut(&mut self.open).values_mut() {
+            segment.end_ms = segment.end_ms.min(max_ms);
+        }
+    }
+
     pub(crate) fn mark_deleted(&mut self, machine: &str) {
         if let Some(share) = Arc::make_mut(&mut self.shares).get_mut(machine) {
             share.was_deleted = true;
@@ -149,7 +164,11 @@ impl View {
     ) -> impl Iterator<Item = (u64, Segment)> + use<'_> {
         let first = self.head.feed.shares.get(machine).map_or(0, |share| share.first_block);
         let (from, to) = (key::segment(machine, from.max(first)), key::segment(machine, u64::MAX));
-        self.range(&from, &to).map(|(key, segment)| (key::last_number(&key), decode(&segment)))
+        self.range(&from, &to).map(|(key, bytes)| {
+            let mut segment: Segment = decode(&bytes);
+            segment.end_ms = self.head.time_resets.effective_ms(segment.end.index, segment.end_ms);
+            (key::last_number(&key), segment)
+        })
     }
 }
 

@@ -35,6 +35,7 @@ pub(crate) mod quota;
 pub(crate) mod retention;
 pub(crate) mod signatures;
 pub(crate) mod statistics;
+pub(crate) mod time_resets;
 pub(crate) mod timers;
 mod values;
 pub(crate) mod webhooks;
@@ -57,6 +58,7 @@ use self::log::Log;
 use self::machine::{Handle, Machine, Version};
 use self::principals::Principals;
 use self::retention::Sweep;
+use self::time_resets::TimeResets;
 use self::webhooks::Webhooks;
 use crate::limits::Limits;
 
@@ -101,6 +103,10 @@ pub(crate) struct Head {
     pub(crate) next_handle: Handle,
     /// No remembered signature expires before this time. `None` if there is none.
     pub(crate) signatures_expire_ms: Option<u64>,
+    /// The latest expiry of any signature that was used and then forgotten, by the cluster id in
+    /// the signed text.
+    pub(crate) signatures_forgotten_ms: Arc<BTreeMap<String, u64>>,
+    pub(crate) time_resets: TimeResets,
     /// The timestamp of the last entry.
     pub(crate) now_ms: u64,
 }

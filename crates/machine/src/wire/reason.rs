@@ -204,11 +204,11 @@ enum ConstraintKind {
     ReservedKey(()),
 }
 
-const SIGNATURE_ERRORS: [SignatureError; 7] = {
+const SIGNATURE_ERRORS: [SignatureError; 8] = {
     use SignatureError::{
-        Expired, Invalid, NoRole, OtherCluster, OtherRequest, Repeated, UnknownKey,
+        Expired, ExpiredBeforeReset, Invalid, NoRole, OtherCluster, OtherRequest, Repeated, UnknownKey,
     };
-    [UnknownKey, Invalid, OtherCluster, NoRole, Expired, OtherRequest, Repeated]
+    [UnknownKey, Invalid, OtherCluster, NoRole, Expired, OtherRequest, Repeated, ExpiredBeforeReset]
 };
 
 const EVAL_ERRORS: [EvalErrorKind; 13] = {

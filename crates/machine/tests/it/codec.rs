@@ -184,6 +184,7 @@ fn detailed_reasons() -> Vec<Reason> {
         S::Expired,
         S::OtherRequest,
         S::Repeated,
+        S::ExpiredBeforeReset,
     ];
     let mut reasons = signatures.map(Reason::Signature).to_vec();
     for kind in [

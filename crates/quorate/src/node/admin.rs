@@ -1,4 +1,6 @@
-//! Leadership transfer and membership changes.
+//! Leadership transfer, membership changes, and the confirmation of a new time.
+
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use quorate_raft::level::Level;
 use quorate_raft::membership::Change;
@@ -256,6 +258,44 @@ impl<S> Node<S> {
     /// ```
     pub async fn remove_member(&self, id: NodeId) -> Result<(), ClusterError> {
         self.admin_request(AdminRequest::Change(Change::Remove { node: id })).await.map(drop)
+    }
+
+    /// Confirms that it is now `time`, so that log time follows the wall clocks again after they
+    /// have leapt ahead by more than [`Config::max_clock_leap`](crate::Config::max_clock_leap).
+    /// [`NodeStatus::log_time_offset_ms`] is negative in that state. In any other state, the call
+    /// changes nothing.
+    ///
+    /// Returns once the new time is committed. All timers up to it then fire, and this cannot be
+    /// undone. So take `time` from a source that you trust, not from the clock in question.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`AdminRefusal::TimeMismatch`](crate::AdminRefusal::TimeMismatch) if the clocks
+    /// of a quorum are more than `max_clock_leap` away from `time`, and if the leader cannot be
+    /// reached. A retry is always safe.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use std::time::{Duration, SystemTime};
+    /// # use quorate::testing::{Counter, TestCluster};
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = TestCluster::start(1, Counter::default).await?;
+    /// # let node = cluster.node(cluster.leader().await);
+    /// # let trusted_time = SystemTime::now();
+    /// node.confirm_time(trusted_time).await?;
+    ///
+    /// // A time that the clocks do not show is refused.
+    /// let tomorrow = trusted_time + Duration::from_secs(86_400);
+    /// assert!(node.confirm_time(tomorrow).await.is_err());
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn confirm_time(&self, time: SystemTime) -> Result<(), ClusterError> {
+        let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let time_ms = u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX);
+        self.admin_request(AdminRequest::ConfirmTime { time_ms }).await.map(drop)
     }
 
     /// Suggests `address` (`host:port`) as the current peer address of the member `id`, for example

@@ -20,6 +20,7 @@ mod survey;
 
 use std::io;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use quorate_raft::types::{ClusterId, EntryId, NodeId};
 use quorate_wal::LogError;
@@ -44,6 +45,9 @@ pub struct Recovered {
     pub last: Option<EntryId>,
     /// The new data directory.
     pub directory: PathBuf,
+    /// How far the log time of the old cluster was ahead of this host's clock; zero if it was not.
+    /// The new cluster inherits this error, unless [`RestoreOptions::reset_time`] was set.
+    pub time_ahead: Duration,
 }
 
 /// No new cluster was created.

@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_raft::entry::{Entry, HardState, Membership, Payload};
 use quorate_raft::membership::MAX_MEMBERS;
@@ -37,6 +38,14 @@ pub(super) struct LastEntry {
     pub(super) id: EntryId,
     pub(super) timestamp_ms: u64,
     pub(super) uptime_ms: u64,
+}
+
+impl LastEntry {
+    /// How many milliseconds the entry's timestamp is ahead of this host's clock; 0 if it is not.
+    pub(super) fn ahead_ms(&self) -> u64 {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        self.timestamp_ms.saturating_sub(u64::try_from(now.as_millis()).unwrap_or(u64::MAX))
+    }
 }
 
 /// The new data directory. It is written under a temporary name next to `path`, so that renaming it
@@ -121,9 +130,10 @@ impl Destination<'_> {
         Ok((Tombstone { cluster, founder: node, token }, plan))
     }
 
-    pub(super) fn into_recovered(self, tombstone: Tombstone, last: Option<EntryId>) -> Recovered {
+    pub(super) fn into_recovered(self, tombstone: Tombstone, last: Option<EntryId>, ahead_ms: u64) -> Recovered {
         let Tombstone { cluster, founder: node, token } = tombstone;
-        Recovered { cluster, token, node, last, directory: self.path.to_owned() }
+        let time_ahead = Duration::from_millis(ahead_ms);
+        Recovered { cluster, token, node, last, directory: self.path.to_owned(), time_ahead }
     }
 }
 

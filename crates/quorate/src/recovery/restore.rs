@@ -19,11 +19,19 @@ pub struct RestoreOptions {
     /// The [`max_feature_level`](crate::StateMachine::max_feature_level) of the binary that will
     /// run the new cluster. A backup that needs a higher level is rejected. Defaults to 1.
     pub max_feature_level: u16,
+    /// Whether to set log time back to this host's clock, if the backup's time is ahead of it.
+    /// Defaults to false: log time then runs at half speed until the clocks have caught up.
+    ///
+    /// The state is restored unchanged, so the state machine must cope with times in it that are
+    /// later than [`Context::timestamp_ms`](crate::Context::timestamp_ms). Deadlines keep their
+    /// dates: one that was computed from the wrong time is late by as much as that time was wrong.
+    /// Request ids still deduplicate, because they do not depend on log time.
+    pub reset_time: bool,
 }
 
 impl Default for RestoreOptions {
     fn default() -> RestoreOptions {
-        RestoreOptions { node: None, max_feature_level: MIN_FEATURE_LEVEL }
+        RestoreOptions { node: None, max_feature_level: MIN_FEATURE_LEVEL, reset_time: false }
     }
 }
 
@@ -79,8 +87,12 @@ pub fn restore(
     let meta = backup.meta();
     let node =
         options.node.or(meta.membership.voters.first().copied()).expect("a membership has a voter");
-    let last =
+    let mut last =
         LastEntry { id: meta.last, timestamp_ms: meta.timestamp_ms, uptime_ms: meta.uptime_ms };
+    let ahead_ms = last.ahead_ms();
+    if options.reset_time {
+        last.timestamp_ms -= ahead_ms;
+    }
     // The addresses in the backup are dropped: they belong to the old nodes, which may still be
     // running.
     let membership = sole_voter(node, &meta.membership, meta.membership.highest_id());
@@ -97,5 +109,5 @@ pub fn restore(
         return Err(RecoveryError::Data { directory: destination.staging, source });
     }
     destination.commit()?;
-    Ok(destination.into_recovered(tombstone, Some(plan.entry.id)))
+    Ok(destination.into_recovered(tombstone, Some(plan.entry.id), ahead_ms))
 }

@@ -169,7 +169,7 @@ impl Survey {
             }
         };
         self.finish(&destination, &tombstone)?;
-        Ok(destination.into_recovered(tombstone, last))
+        Ok(destination.into_recovered(tombstone, last, best.last.ahead_ms()))
     }
 
     fn stage(

@@ -106,6 +106,21 @@ pub(super) fn log_event(status: &Status, event: &RaftEvent) {
         RaftEvent::ClockSkew { node: member, skew_ms, exceeds_limit: false } => {
             info!(node, member = member.get(), skew_ms, "clock skew is back within the limit");
         }
+        RaftEvent::LogTimeOffset { offset_ms, exceeds_limit: false } => {
+            info!(node, offset_ms, "log time agrees with the wall clocks again");
+        }
+        RaftEvent::LogTimeOffset { offset_ms: offset_ms @ 0.., .. } => warn!(
+            node,
+            offset_ms,
+            "log time is ahead of the wall clocks, and runs at half speed until they catch up; \
+             timers for a given date fire early. Check time synchronization (NTP)"
+        ),
+        RaftEvent::LogTimeOffset { offset_ms, .. } => warn!(
+            node,
+            offset_ms,
+            "the wall clocks have leapt ahead, and log time keeps its pace; correct the clocks, or \
+             confirm the new time if they are right"
+        ),
 
         // The event loop logs this when it closes the connection.
         RaftEvent::InvalidMessage { .. } => {}

@@ -341,6 +341,7 @@ fn replica_config(
         epoch_seed: seed,
         startup_grace_ticks: config.ticks(config.election_timeout),
         max_clock_skew_ms: u64::try_from(config.max_clock_skew.as_millis()).unwrap_or(u64::MAX),
+        max_clock_leap_ms: u64::try_from(config.max_clock_leap.as_millis()).unwrap_or(u64::MAX),
         lease: config.lease(),
         ..RaftConfig::new(node)
     };

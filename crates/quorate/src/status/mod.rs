@@ -84,6 +84,10 @@ pub struct NodeStatus {
     pub voters_active: u64,
     /// On the leader, how overdue the state machine's earliest timer is. Zero on other nodes.
     pub timer_lag: Duration,
+    /// On the leader, how far log time is ahead of the wall clocks of a quorum, in milliseconds. It
+    /// is negative while log time ignores a leap of the clocks; see
+    /// [`Node::confirm_time`](crate::Node::confirm_time). Zero on other nodes.
+    pub log_time_offset_ms: i64,
     /// How often the state of this node was found to differ from that of a peer.
     pub divergences: u64,
     /// A checksum of the applied state, once the node has applied an entry since it started.
@@ -236,6 +240,7 @@ impl NodeStatus {
             voters: members.voters.len() as u64,
             voters_active: if raft.role == Role::Leader { active_peers + 1 } else { 0 },
             timer_lag: Duration::from_millis(status.timer_late_ms),
+            log_time_offset_ms: raft.log_time_offset_ms,
             divergences: 0,
             state_checksum: None,
             certificate_expiry: None,

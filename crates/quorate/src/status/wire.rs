@@ -98,6 +98,8 @@ struct StatusMessage {
     peers: Vec<PeerStatusMessage>,
     #[prost(message, repeated, tag = "37")]
     elections: Vec<ElectionMessage>,
+    #[prost(sint64, tag = "40")]
+    log_time_offset_ms: i64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -189,6 +191,7 @@ impl NodeStatus {
             divergences: self.divergences,
             lease_us: self.lease.map(micros),
             timer_lag_us: micros(self.timer_lag),
+            log_time_offset_ms: self.log_time_offset_ms,
             state_checksum: self
                 .state_checksum
                 .map(|StateChecksum { index, value }| ChecksumMessage { index, value }),
@@ -250,6 +253,7 @@ impl NodeStatus {
             divergences: message.divergences,
             lease: message.lease_us.map(Duration::from_micros),
             timer_lag: Duration::from_micros(message.timer_lag_us),
+            log_time_offset_ms: message.log_time_offset_ms,
             state_checksum: message
                 .state_checksum
                 .map(|ChecksumMessage { index, value }| StateChecksum { index, value }),
@@ -365,6 +369,7 @@ mod tests {
             voters: 3,
             voters_active: 2,
             timer_lag: Duration::from_millis(9),
+            log_time_offset_ms: -8,
             divergences: 1,
             state_checksum: Some(StateChecksum { index: 96, value: 0xfeed }),
             certificate_expiry: Some(UNIX_EPOCH + Duration::from_secs(1_800_000_000)),

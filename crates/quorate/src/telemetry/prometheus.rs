@@ -213,6 +213,11 @@ fn state_machine(
         "How overdue the earliest state machine timer is; 0 except on the leader",
         status.timer_lag,
     )?;
+    out.seconds(
+        "quorate_log_time_offset",
+        "How far log time is ahead of the wall clocks, or behind them if negative; 0 except on the leader",
+        status.log_time_offset_ms as f64 / 1e3,
+    )?;
     out.counter(
         "quorate_divergences",
         "Times the state of this node differed from that of a peer",
@@ -353,9 +358,14 @@ impl Writer<'_> {
 
     /// Writes a gauge, and adds `_seconds` to its name.
     fn duration(&mut self, name: &str, help: &str, value: Duration) -> fmt::Result {
+        self.seconds(name, help, value.as_secs_f64())
+    }
+
+    /// Like `duration`, for a value that may be negative.
+    fn seconds(&mut self, name: &str, help: &str, value: f64) -> fmt::Result {
         let encoder =
             self.0.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Gauge)?;
-        ConstGauge::new(value.as_secs_f64()).encode(encoder)
+        ConstGauge::new(value).encode(encoder)
     }
 
     /// Writes a histogram, and adds `_seconds` to its name.

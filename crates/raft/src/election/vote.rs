@@ -23,6 +23,7 @@ use std::sync::Arc;
 use crate::config::MAX_PRIORITY;
 use crate::election::transfer::Transfer;
 use crate::event::RaftEvent;
+use crate::log::steady_time::TimeConfirmation;
 use crate::quorum::{self, VoteResult};
 use crate::raft::Raft;
 use crate::ready::{AdminOutcome, Refusal};
@@ -35,6 +36,7 @@ impl Raft {
     /// Advances all timers by `elapsed` ticks, and handles those that expire.
     pub(crate) fn on_tick(&mut self, elapsed: u64, wall_ms: u64) {
         self.wall_ms = wall_ms;
+        self.advance_steady_time();
         self.on_health_tick(elapsed);
         self.on_repair_tick(elapsed);
         self.startup_grace.take_if(|startup_grace| {
@@ -138,6 +140,9 @@ impl Raft {
                 .refused
                 .extend(reads.into_iter().map(|ticket| (ticket, Refusal::NotLeader { leader })));
             if let Some((ticket, _)) = role.pending_change {
+                self.out.admin_outcomes.push((ticket, AdminOutcome::LeadershipLost));
+            }
+            if let Some(TimeConfirmation { ticket, .. }) = role.time_confirmation {
                 self.out.admin_outcomes.push((ticket, AdminOutcome::LeadershipLost));
             }
             if let Some(Transfer { ticket: Some(ticket), .. }) = role.transfer {
@@ -308,7 +313,8 @@ impl Raft {
 
     /// A granted vote is sent only once it is durable (thesis 3.8).
     pub(crate) fn send_vote_response(&mut self, to: NodeId, granted: bool) {
-        let response = Message::VoteResponse { granted, wall_ms: self.wall_ms };
+        let steady_ms = self.steady_ms().unwrap_or(0);
+        let response = Message::VoteResponse { granted, wall_ms: self.wall_ms, steady_ms };
         if granted { self.send_after_sync(to, response) } else { self.send(to, response) }
     }
 

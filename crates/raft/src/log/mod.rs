@@ -12,6 +12,7 @@
 //! tracks entries that the disk has lost, and `time` assigns timestamps to new entries.
 
 pub(crate) mod damage;
+pub(crate) mod steady_time;
 pub(crate) mod time;
 
 use std::collections::VecDeque;

@@ -10,7 +10,7 @@
 //! two correct clocks.
 //!
 //! An entry's timestamp is the leader's clock, clamped to the quorum time plus or minus
-//! [`Config::max_clock_skew_ms`](crate::config::Config::max_clock_skew_ms). There are three special
+//! [`Config::max_clock_skew_ms`](crate::config::Config::max_clock_skew_ms). There are four special
 //! cases:
 //!
 //! - The readings are old, for example because the leader's process was suspended. Then the upper
@@ -20,9 +20,12 @@
 //!   entry's timestamp, at half the speed of real time.
 //! - The previous entry's timestamp is ahead of the clocks. Then timestamps also advance at half
 //!   speed, and data expires a little later.
+//! - The clocks of a quorum have leapt far ahead. Then timestamps keep their pace; see
+//!   [`steady_time`](super::steady_time).
 //!
 //! A wrong wall clock never makes a leader step down or refuse a request.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use crate::event::RaftEvent;
@@ -37,6 +40,8 @@ pub(crate) struct Clocks {
     /// The latest time that the wall clocks of a quorum have reached, in milliseconds since the
     /// Unix epoch; 0 until a quorum has reported its clocks.
     pub(crate) quorum_time_ms: u64,
+    /// The highest reading of any member's wall clock, in milliseconds since the Unix epoch.
+    pub(crate) latest_ms: u64,
     /// When the leader sent a heartbeat that a quorum has since acknowledged, in milliseconds since
     /// the election. The responses carry the peers' wall clock readings. The leader uses this send
     /// time to compute the maximum age of those readings.
@@ -49,6 +54,9 @@ pub(crate) struct Clocks {
     pub(crate) periodic_round: (u64, u64),
     /// The members whose clocks were last reported as wrong.
     pub(crate) skewed: BTreeSet<NodeId>,
+    /// Whether log time was last reported as ahead of the clocks (`Greater`) or behind them
+    /// (`Less`). `None` if it agrees with them.
+    pub(crate) reported_offset: Option<Ordering>,
 }
 
 /// The wall clock of a peer.
@@ -104,26 +112,56 @@ impl Raft {
 
     /// The timestamp of an entry that is created now, when this node's wall clock shows `own_ms`.
     pub(crate) fn entry_timestamp(&self, leader: &Leader, own_ms: u64) -> u64 {
-        let (before, bound) = (self.log.last_timestamp_ms, self.config.max_clock_skew_ms);
-        let (reached, now_us) = (leader.clocks.quorum_time_ms, self.lease_promises.clock_us);
         // Timestamps advance at least half as fast as the cluster's uptime. Without this minimum,
-        // if the wall clocks jumped an hour ahead and back, timestamps and timers would stop for an
-        // hour.
+        // if the wall clocks jumped an hour back, timestamps and timers would stop for an hour.
         //
         // Compute `a / 2 - b / 2`, because `(a - b) / 2` would always be 0 for entries that are
         // 1 ms apart.
-        let slow =
-            before.saturating_add(leader.uptime_ms(now_us) / 2 - self.log.last_uptime_ms / 2);
+        let uptime_ms = leader.uptime_ms(self.lease_promises.clock_us);
+        let half_elapsed_ms = uptime_ms / 2 - self.log.last_uptime_ms / 2;
+        let earliest_ms = self.log.last_timestamp_ms.saturating_add(half_elapsed_ms);
+        let time_ms = self.time_during_leap(leader).or_else(|| self.clamped_clock(leader, own_ms));
+        time_ms.map_or(earliest_ms, |time_ms| time_ms.max(earliest_ms))
+    }
+
+    /// This leader's wall clock `own_ms`, kept close to the quorum time. `None` until a quorum has
+    /// reported its clocks.
+    fn clamped_clock(&self, leader: &Leader, own_ms: u64) -> Option<u64> {
+        let reached = leader.clocks.quorum_time_ms;
         if reached == 0 {
-            return slow;
+            return None;
         }
         // The clock readings from the peers may be old, for example after this process was
         // suspended. If they are one minute old, allow a timestamp up to one minute later than the
         // readings. Otherwise the timestamp would be in the past, and a timeout that is counted
         // from it would expire early.
-        let age_ms = leader.elapsed_ms(now_us) - leader.clocks.sampled_after_ms;
+        let bound = self.config.max_clock_skew_ms;
+        let age_ms = leader.elapsed_ms(self.lease_promises.clock_us) - leader.clocks.sampled_after_ms;
         let ahead_ms = bound.max(age_ms);
-        own_ms.clamp(reached.saturating_sub(bound), reached.saturating_add(ahead_ms)).max(slow)
+        Some(own_ms.clamp(reached.saturating_sub(bound), reached.saturating_add(ahead_ms)))
+    }
+
+    /// How far log time is ahead of the wall clocks, in milliseconds. 0 if this node is not the
+    /// leader, or does not know the clocks of a quorum yet.
+    pub(crate) fn log_time_offset_ms(&self) -> i64 {
+        let Some(leader) = self.role.as_leader() else { return 0 };
+        let Some(clock_ms) = self.clamped_clock(leader, self.wall_ms) else { return 0 };
+        difference(self.entry_timestamp(leader, self.wall_ms), clock_ms)
+    }
+
+    /// Emits an event when log time departs from the wall clocks, and when it has returned.
+    pub(crate) fn check_log_time_offset(&mut self) {
+        let offset_ms = self.log_time_offset_ms();
+        let max_skew_ms = self.config.max_clock_skew_ms;
+        let reported = &mut self.role.expect_leader_mut().clocks.reported_offset;
+        // Hysteresis, so that an offset near the limit does not flood the log.
+        let limit = if reported.is_some() { max_skew_ms / 2 } else { max_skew_ms };
+        let exceeds_limit = offset_ms.unsigned_abs() > limit;
+        let direction = exceeds_limit.then_some(offset_ms.cmp(&0));
+        if direction != *reported {
+            *reported = direction;
+            self.out.events.push(RaftEvent::LogTimeOffset { offset_ms, exceeds_limit });
+        }
     }
 
     /// The timestamp that an entry appended now would get, or `None` if this node is not the
@@ -173,16 +211,19 @@ impl Raft {
         let quorum_time_ms = self.quorum_reached(leader, &membership, self.wall_ms, reading);
         let round = |peer: &Progress| peer.clock.map_or(0, |reading| reading.round);
         let acked = self.quorum_reached(leader, &membership, u64::MAX, round);
+        let latest_ms = leader.peers.values().map(reading).fold(self.wall_ms, u64::max);
         let clocks = &mut self.role.expect_leader_mut().clocks;
         clocks.quorum_time_ms = quorum_time_ms;
+        clocks.latest_ms = latest_ms;
         if let Some((_, sent_ms)) = clocks.timed_round.take_if(|(round, _)| *round <= acked) {
             clocks.sampled_after_ms = sent_ms;
         }
+        self.follow_quorum_time();
     }
 }
 
 /// `one - other`, saturating.
-fn difference(one: u64, other: u64) -> i64 {
+pub(super) fn difference(one: u64, other: u64) -> i64 {
     let by = i64::try_from(one.abs_diff(other)).unwrap_or(i64::MAX);
     if one >= other { by } else { -by }
 }

@@ -40,8 +40,8 @@ pub enum Change {
     },
 }
 
-/// Why a membership change or leadership transfer was refused. The membership and the leader are
-/// unchanged.
+/// Why a membership change, a leadership transfer or a confirmation of the time was refused.
+/// Nothing was changed.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum AdminRefusal {
     /// This node is not the leader.
@@ -105,6 +105,11 @@ pub enum AdminRefusal {
     TransferTimedOut {
         /// The node that failed to take over leadership.
         to: NodeId,
+    },
+    /// The time to confirm is not the one that the wall clocks of a quorum show.
+    TimeMismatch {
+        /// How far the clocks are ahead of that time, in milliseconds; negative if they are behind.
+        ahead_ms: i64,
     },
 }
 
@@ -177,6 +182,11 @@ impl std::fmt::Display for AdminRefusal {
                 "node {} did not take over within an election timeout; the leader is unchanged",
                 to.get()
             ),
+            AdminRefusal::TimeMismatch { ahead_ms } => {
+                let seconds = ahead_ms.unsigned_abs() / 1_000;
+                let direction = if *ahead_ms > 0 { "ahead of" } else { "behind" };
+                write!(f, "the clocks of the cluster are {seconds} s {direction} the given time")
+            }
         }
     }
 }

@@ -98,6 +98,7 @@ impl Raft {
     /// heartbeats when they are due.
     pub(crate) fn on_leader_tick(&mut self, elapsed: u64) {
         self.update_quorum_time();
+        self.check_log_time_offset();
         let timeout = self.config.election_timeout_ticks;
         let leader = self.role.expect_leader_mut();
         for peer in leader.peers.values_mut() {
@@ -147,6 +148,7 @@ impl Raft {
     pub(crate) fn broadcast_heartbeat(&mut self) {
         let (from, term, commit) = (self.config.node, self.hard_state.term, self.commit);
         let (now_us, promise_us) = (self.lease_promises.clock_us, self.promise_us());
+        let steady_ms = self.steady_ms().unwrap_or(0);
         let leader = self.role.expect_leader_mut();
         leader.heartbeat_elapsed_ticks = 0;
         leader.round = leader.round.checked_add(1).expect("rounds do not overflow");
@@ -171,6 +173,7 @@ impl Raft {
                 last_acked,
                 mac,
                 rollback,
+                steady_ms,
             };
             self.out.messages.push(Envelope { from, to: *to, term, message });
         }

@@ -128,6 +128,9 @@ pub enum Message {
         /// The voter's wall clock in milliseconds since the Unix epoch; 0 if the voter does not
         /// know it.
         wall_ms: u64,
+        /// The voter's [steady time](crate::Raft::steady_ms); 0 if it has none. A candidate that
+        /// was restarted during a leap of the wall clocks learns of the leap from it.
+        steady_ms: u64,
     },
     /// Voter to pre-candidate or candidate, instead of a refusal: the entries that the candidate is
     /// missing. It appends them and campaigns again.
@@ -189,6 +192,8 @@ pub enum Message {
         mac: u64,
         /// Set while the leader knows the peer to be rolled back.
         rollback: Option<Rollback>,
+        /// The leader's [steady time](crate::Raft::steady_ms); 0 if it has none.
+        steady_ms: u64,
     },
     /// Peer to leader: the response to a `Heartbeat`. It does not wait for a disk write, unless the
     /// peer is rolled back.

@@ -162,7 +162,7 @@ fn s6_4_1_promise_forbids_voting_and_campaigning() {
                 cluster.ask(3, 2, 2, Message::VoteRequest { last, reason, two_voters: false });
             assert_eq!(
                 responses[0].message,
-                Message::VoteResponse { granted: is_free, wall_ms: 0 },
+                Message::VoteResponse { granted: is_free, wall_ms: 0, steady_ms: 0 },
                 "{reason:?} at {ms}"
             );
             assert_eq!(
@@ -200,7 +200,7 @@ fn s6_4_1_restarted_node_waits_out_a_promise() {
                 two_voters: false,
             },
         );
-        responses[0].message == Message::VoteResponse { granted: true, wall_ms: 0 }
+        responses[0].message == Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 }
     };
     assert!(!ask(&mut cluster), "it does not even know the time");
     clock(&mut cluster, 2, 5);
@@ -274,7 +274,7 @@ fn s6_4_1_stale_timeout_now_does_not_release_later_promises() {
         cluster.raft(3).term().0 + 1,
         Message::VoteRequest { last, reason, two_voters: false },
     );
-    assert_eq!(responses[0].message, Message::VoteResponse { granted: false, wall_ms: 0 });
+    assert_eq!(responses[0].message, Message::VoteResponse { granted: false, wall_ms: 0, steady_ms: 0 });
 }
 
 /// A follower with leases turned off gives no promises, so its heartbeat responses do not count for

@@ -50,7 +50,7 @@ fn implausibly_high_term_is_refused() {
         );
         refused(term, &Message::PreVoteRequest { last, two_voters: false });
         refused(term, &Message::PreVoteResponse { granted: false });
-        refused(term, &Message::VoteResponse { granted: true, wall_ms: 0 });
+        refused(term, &Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 });
         refused(term, &Message::VoteCatchUp { prev: last, entries: vec![entry(1, 11)] });
         refused(term, &appends(last, vec![]));
     }
@@ -84,8 +84,7 @@ fn second_leader_of_a_term_is_refused() {
             requests_lease: true,
             last_acked: EntryId::ZERO,
             mac: 0,
-            rollback: None,
-        },
+            rollback: None, steady_ms: 0 },
     );
     refused(1, &appends(EntryId::new(1, 10), vec![]));
     refused(1, &Message::SnapshotOffer { last: EntryId::new(1, 10) });

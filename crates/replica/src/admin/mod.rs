@@ -1,4 +1,4 @@
-//! Admin requests: leadership transfers and membership changes.
+//! Admin requests: leadership transfers, membership changes and confirmations of the time.
 //!
 //! Any node accepts a request and forwards it to the leader; the caller gets exactly one response.
 //! Unlike proposals, admin requests are not deduplicated, so one that may have reached the leader
@@ -79,6 +79,9 @@ impl Replica {
         call.stage = AdminStage::Started;
         let input = match &call.request {
             AdminRequest::Transfer { to } => ready::Input::Transfer { ticket: number, to: *to },
+            AdminRequest::ConfirmTime { time_ms } => {
+                ready::Input::ConfirmTime { ticket: number, time_ms: *time_ms }
+            }
             // Nothing was applied since the start, so the feature level is not known yet.
             AdminRequest::Join { .. } if level == Level::default() => {
                 return self.requeue_admin_request(number, AdminStage::Queued);

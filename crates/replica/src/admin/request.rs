@@ -6,7 +6,8 @@ use quorate_raft::types::{NodeId, Term};
 
 use crate::error::WasApplied;
 
-/// A leadership transfer or membership change. Any node accepts it; the leader executes it.
+/// A leadership transfer, a membership change or a confirmation of the time. Any node accepts it;
+/// the leader executes it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AdminRequest {
     /// Transfers leadership to another voter (thesis 3.10).
@@ -22,6 +23,11 @@ pub enum AdminRequest {
         change: Change,
         /// The highest feature level the node supports.
         max_level: Level,
+    },
+    /// Lets log time follow the wall clocks after they have leapt ahead (ADR 72).
+    ConfirmTime {
+        /// The current time, in milliseconds since the Unix epoch.
+        time_ms: u64,
     },
 }
 
@@ -58,7 +64,7 @@ impl AdminCall {
 /// after a membership change. An added node votes only once it has caught up.
 pub type AdminResult = Result<Option<NodeId>, ClusterError>;
 
-/// Why a leadership transfer or membership change failed.
+/// Why a leadership transfer, a membership change or a confirmation of the time failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClusterError {

@@ -16,7 +16,7 @@ const MAX_RESULT_BYTES: usize = 4 << 10;
 
 #[derive(Message)]
 struct RequestProto {
-    #[prost(oneof = "ActionProto", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "ActionProto", tags = "1, 2, 3, 4, 6")]
     action: Option<ActionProto>,
     /// Set if the change is a join.
     #[prost(message, optional, tag = "5")]
@@ -33,6 +33,8 @@ enum ActionProto {
     Promote(u64),
     #[prost(uint64, tag = "4")]
     Remove(u64),
+    #[prost(uint64, tag = "6")]
+    ConfirmTime(u64),
 }
 
 #[derive(Message)]
@@ -70,6 +72,8 @@ struct ResultProto {
     level: Option<LevelProto>,
     #[prost(message, optional, tag = "6")]
     max_level: Option<LevelProto>,
+    #[prost(sint64, tag = "7")]
+    ahead_ms: i64,
 }
 
 #[derive(Copy, Clone, Debug, prost::Enumeration)]
@@ -99,12 +103,14 @@ enum ResultCode {
     TransferInProgress = 22,
     NoSuccessor = 23,
     TransferTimedOut = 24,
+    TimeMismatch = 25,
 }
 
 impl Wire for AdminRequest {
     fn put(&self, out: &mut Writer) {
         let (action, max_level) = match self {
             AdminRequest::Transfer { to } => (ActionProto::Transfer(id_or_zero(*to)), None),
+            AdminRequest::ConfirmTime { time_ms } => (ActionProto::ConfirmTime(*time_ms), None),
             AdminRequest::Change(change) => (change.into(), None),
             AdminRequest::Join { change, max_level } => (change.into(), Some((*max_level).into())),
         };
@@ -117,6 +123,7 @@ impl Wire for AdminRequest {
             ActionProto::Transfer(to) => {
                 return Ok(AdminRequest::Transfer { to: optional_node_id(to)? });
             }
+            ActionProto::ConfirmTime(time_ms) => return Ok(AdminRequest::ConfirmTime { time_ms }),
             ActionProto::Add(AddProto { node, address, voter, replaces }) => Change::Add {
                 node: optional_node_id(node)?,
                 address,
@@ -192,6 +199,7 @@ impl Wire for AdminResult {
             ResultCode::TransferInProgress => AdminRefusal::TransferInProgress { to: node()? },
             ResultCode::NoSuccessor => AdminRefusal::NoSuccessor,
             ResultCode::TransferTimedOut => AdminRefusal::TransferTimedOut { to: node()? },
+            ResultCode::TimeMismatch => AdminRefusal::TimeMismatch { ahead_ms: proto.ahead_ms },
         };
         Ok(Err(ClusterError::Refused(refusal)))
     }
@@ -226,6 +234,9 @@ impl From<&AdminRefusal> for ResultProto {
             AdminRefusal::TransferInProgress { to } => ResultCode::TransferInProgress.with(to),
             AdminRefusal::NoSuccessor => ResultCode::NoSuccessor.with(None),
             AdminRefusal::TransferTimedOut { to } => ResultCode::TransferTimedOut.with(to),
+            AdminRefusal::TimeMismatch { ahead_ms } => {
+                ResultProto { ahead_ms, ..ResultCode::TimeMismatch.with(None) }
+            }
         }
     }
 }

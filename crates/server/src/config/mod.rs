@@ -106,6 +106,7 @@ impl ServerConfig {
         config.min_snapshot_log_bytes = limits.min_snapshot_log_bytes;
         config.snapshot_send_bytes_per_second = limits.snapshot_send_bytes_per_second;
         config.max_clock_skew = limits.max_clock_skew;
+        config.max_clock_leap = limits.max_clock_leap;
         config.election_timeout = timeouts.election;
         config.heartbeat = timeouts.heartbeat;
         config.proposal_timeout = timeouts.proposal;

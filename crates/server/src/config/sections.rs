@@ -217,6 +217,9 @@ pub struct LimitSettings {
     /// How far the timestamp of an entry may be from the clocks of a quorum.
     #[serde(with = "Time")]
     pub max_clock_skew: Duration,
+    /// The largest step forward of the clocks that log time follows without a confirmation.
+    #[serde(with = "Time")]
+    pub max_clock_leap: Duration,
 }
 
 impl Default for LimitSettings {
@@ -239,6 +242,7 @@ impl Default for LimitSettings {
             min_snapshot_log_bytes: node.min_snapshot_log_bytes,
             snapshot_send_bytes_per_second: node.snapshot_send_bytes_per_second,
             max_clock_skew: node.max_clock_skew,
+            max_clock_leap: node.max_clock_leap,
         }
     }
 }

@@ -760,7 +760,7 @@ impl From<MigrationBatch> for pb::Migrated {
 
 impl From<ClusterStatus> for pb::Cluster {
     fn from(
-        ClusterStatus { cluster, node, leader, voters, members, failed, failing_webhooks, storage }: ClusterStatus,
+        ClusterStatus { cluster, node, leader, voters, members, failed, failing_webhooks, storage, .. }: ClusterStatus,
     ) -> Self {
         let webhook = |FailingWebhook { name, state, lag }| pb::cluster::FailingWebhook {
             name,

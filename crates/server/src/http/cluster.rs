@@ -2,7 +2,7 @@
 
 use axum::extract::State;
 use quorate_api::cluster::{
-    AddMember, ClusterStatus, LeadershipTransferred, MemberAdded, MemberChanged, NodeId, Transfer,
+    AddMember, ClusterStatus, ConfirmTime, LeadershipTransferred, MemberAdded, MemberChanged, NodeId, TimeConfirmed, Transfer,
 };
 use quorate_api::monitoring::{ElectionList, FindingList, RecentMetrics};
 use serde::Deserialize;
@@ -22,6 +22,7 @@ pub(super) fn routes() -> OpenApiRouter<Service> {
         .routes(routes!(get_recent_metrics))
         .routes(routes!(list_findings))
         .routes(routes!(transfer_leadership))
+        .routes(routes!(confirm_time))
         .routes(routes!(add_member))
         .routes(routes!(promote_member))
         .routes(routes!(remove_member))
@@ -106,6 +107,22 @@ async fn transfer_leadership(
         .transfer_leadership(&context, request.map(|json| json.0).unwrap_or_default())
         .await
         .map(Json)
+}
+
+/// Confirm the time after a leap of the clocks
+///
+/// Log time then follows the clocks again, and all timers up to the new time fire. If the clocks
+/// have not leapt, nothing changes.
+#[utoipa::path(
+    post, path = "/v1/cluster/confirm-time", tag = "cluster", params(Timeout), request_body = ConfirmTime,
+    responses((status = 200, description = "Log time follows the clocks.", body = TimeConfirmed)),
+)]
+async fn confirm_time(
+    State(service): State<Service>,
+    context: RequestContext,
+    Json(request): Json<ConfirmTime>,
+) -> Result<Json<TimeConfirmed>> {
+    service.confirm_time(&context, request).await.map(Json)
 }
 
 /// Add a node

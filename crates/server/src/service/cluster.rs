@@ -7,8 +7,8 @@ use std::time::{Duration, Instant, SystemTime};
 use quorate::{ClusterError, Level, NewMember, NodeId, NodeStatus, PeerStatus, ProposeError};
 use quorate_api::access::Role;
 use quorate_api::cluster::{
-    self as api, AddMember, ClusterStatus, LeadershipTransferred, Member, MemberAdded,
-    MemberChanged, MemberFailure, StateChecksum, Transfer,
+    self as api, AddMember, ClusterStatus, ConfirmTime, LeadershipTransferred, Member, MemberAdded,
+    MemberChanged, MemberFailure, StateChecksum, TimeConfirmed, Transfer,
 };
 use quorate_api::problem::{HintCode, ProblemCode, WasApplied};
 
@@ -45,9 +45,8 @@ impl Service {
         let newest = statuses()
             .max_by_key(|status| (status.leader.is_some(), status.term, status.last_index));
         let leader = newest.and_then(|status| status.leader);
-        let leader_links = statuses()
-            .find(|status| Some(status.node) == leader)
-            .map_or(&[][..], |status| &status.peers);
+        let leader_status = statuses().find(|status| Some(status.node) == leader);
+        let leader_links = leader_status.map_or(&[][..], |status| &status.peers);
 
         let own = self.node.status();
         let mut cluster = ClusterStatus {
@@ -61,6 +60,9 @@ impl Service {
                 context.may_monitor(machine)
             }),
             storage: usage.map(|(_, storage)| storage),
+            log_time_offset_ms: leader_status
+                .map(|status| status.log_time_offset_ms)
+                .filter(|offset_ms| *offset_ms != 0),
         };
         for report in &reports {
             let (id, peer) =
@@ -108,6 +110,19 @@ impl Service {
             None => self.ask_leader(context, self.node.transfer_leadership()).await?,
         };
         Ok(LeadershipTransferred { leader: api_id(leader) })
+    }
+
+    /// Lets log time follow the wall clocks after they have leapt ahead.
+    pub(crate) async fn confirm_time(
+        &self,
+        context: &RequestContext,
+        ConfirmTime { time_ms }: ConfirmTime,
+    ) -> Result<TimeConfirmed> {
+        self.authorize_operator(context, &time_ms.to_string())?;
+        // This cannot overflow: on Unix, a `SystemTime` holds 63 bits of seconds.
+        let time = SystemTime::UNIX_EPOCH + Duration::from_millis(time_ms);
+        self.ask_leader(context, self.node.confirm_time(time)).await?;
+        Ok(TimeConfirmed { time_ms })
     }
 
     pub(crate) async fn add_member(

@@ -60,6 +60,7 @@ const OPERATIONS: &str = r#"
     operator PUT    /v1/log-level                                   SetLogLevel        {"level":"info"}
     operator PUT    /v1/storage                                     SetStorage         {}
     operator POST   /v1/cluster/transfer                            TransferLeadership
+    operator POST   /v1/cluster/confirm-time                        -                  {"time_ms":0}
     operator POST   /v1/cluster/members                             AddMember          {"peer":""}
     operator POST   /v1/cluster/members/{node}/promote              PromoteMember
     operator DELETE /v1/cluster/members/{node}                      RemoveMember

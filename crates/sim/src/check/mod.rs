@@ -11,6 +11,7 @@ pub mod applied;
 pub(crate) mod budgets;
 mod by_node;
 pub(crate) mod calm;
+mod clock_leaps;
 pub mod commit;
 mod damage;
 mod disk_full;
@@ -38,6 +39,7 @@ use self::acknowledged::Acknowledged;
 use self::applied::Applied;
 use self::budgets::Budgets;
 use self::calm::Calm;
+use self::clock_leaps::ClockLeaps;
 use self::commit::Commits;
 use self::disk_full::DiskFullLeaders;
 use self::election::Elections;
@@ -61,6 +63,7 @@ pub struct Checks {
     members: Members,
     applied: Applied,
     time: LogTime,
+    pub(crate) leaps: ClockLeaps,
     pub(crate) budgets: Budgets,
     pub(crate) calm: Calm,
     rounds: Rounds,

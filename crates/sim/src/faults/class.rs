@@ -67,7 +67,8 @@ pub enum Class {
     SlowDisk,
     /// The leader's disk is slow for seconds, and the others are not.
     SlowDiskOfLeader,
-    /// A wall clock jumps by minutes, days or months, forwards or back.
+    /// One wall clock or all of them jump by minutes, days or months, forwards or back. Sometimes
+    /// an operator confirms the new time.
     WallJump,
     /// A clock changes its rate.
     ClockRate,

@@ -104,8 +104,7 @@ fn forge(rng: &mut Rng, from: NodeId, status: &Status, is_whole: bool) -> PeerMe
                 requests_lease: false,
                 last_acked: held,
                 mac: seal,
-                rollback: None,
-            };
+                rollback: None, steady_ms: 0 };
             raft(from, status, status.term.0 + 1, claim)
         }
         10 => {
@@ -178,8 +177,7 @@ fn any(rng: &mut Rng, last: EntryId) -> Message {
             requests_lease: true,
             last_acked: last,
             mac: 0,
-            rollback: None,
-        },
+            rollback: None, steady_ms: 0 },
         1 => Message::VoteRequest {
             last,
             reason: CampaignReason::ElectionTimeout,
@@ -187,7 +185,7 @@ fn any(rng: &mut Rng, last: EntryId) -> Message {
         },
         2 => Message::PreVoteRequest { last, two_voters: false },
         3 => Message::PreVoteResponse { granted: false },
-        4 => Message::VoteResponse { granted: true, wall_ms: 0 },
+        4 => Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 },
         5 => Message::SnapshotOffer { last },
         6 => Message::VoteCatchUp { prev: last, entries: Vec::new() },
         _ => Message::AppendRequest { prev: last, entries: Vec::new(), commit: last.index },

@@ -8,6 +8,7 @@ mod forgery;
 pub mod heal;
 mod lease_attack;
 mod refusals;
+mod wall_clocks;
 pub(crate) mod wipes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +24,7 @@ use crate::check::calm::WARMUP_US;
 use crate::disk::{Fault, SimDisk};
 use crate::faults::heal::isolate;
 use crate::node::clock::TICK_US;
-use crate::node::{DiskState, SimNode, WALL_START_MS};
+use crate::node::{DiskState, SimNode};
 use crate::rng::Rng;
 use crate::runner::profile::SECOND_US;
 use crate::workload::probes::Probes;
@@ -207,7 +208,8 @@ impl FaultInjector {
                 self.delay(env, members, class, node)
             }
             Class::SlowDiskOfLeader => self.delay(env, members, class, target),
-            Class::WallJump | Class::ClockRate | Class::ClockFreeze | Class::Campaign => {
+            Class::WallJump => wall_clocks::jump(env, members, anyone, &mut self.rng),
+            Class::ClockRate | Class::ClockFreeze | Class::Campaign => {
                 self.apply_to_clock(env, members, class, anyone)
             }
             Class::WriteError
@@ -613,11 +615,6 @@ impl FaultInjector {
         let Some(member) = members.get_mut(&node) else { return false };
         let now_us = env.now_us;
         match class {
-            Class::WallJump => {
-                let reach_ms =
-                    *self.rng.pick(&WALL_JUMPS_MS).expect("there are jumps of several sizes");
-                member.set_wall(WALL_START_MS - reach_ms + self.rng.below(2 * reach_ms));
-            }
             Class::ClockRate => {
                 member.set_clock(env, now_us, self.rng.between(500, 1500));
                 let leases = env.profile.limits.leases;
@@ -707,10 +704,6 @@ pub fn keep_links(env: &mut Env, keep: impl Fn(NodeId, NodeId) -> bool) {
         }
     }
 }
-
-/// The maximum sizes of a wall clock jump: an hour, a little more than a day, or a year.
-const WALL_JUMPS_MS: [u64; 3] = [HOUR_MS, 26 * HOUR_MS, 365 * 24 * HOUR_MS];
-const HOUR_MS: u64 = 3_600_000;
 
 /// The size limit of a link that drops large messages. Heartbeats and votes pass, entries with
 /// commands do not.

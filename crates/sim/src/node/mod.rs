@@ -518,6 +518,11 @@ impl SimNode {
         self.wall_offset_ms = offset_ms;
     }
 
+    /// What the node's wall clock shows at the true time `now_us`, in milliseconds since 1970.
+    pub(crate) fn wall_ms(&self, now_us: u64) -> u64 {
+        now(now_us, (self.clock, self.monotonic, self.wall_offset_ms)).wall_ms
+    }
+
     /// Ends the node's pause and disk stall, and cancels all pending disk faults.
     pub fn heal(&mut self) {
         self.disk.heal();

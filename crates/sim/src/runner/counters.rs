@@ -3,7 +3,7 @@
 
 use quorate_raft::membership::AdminRefusal;
 use quorate_raft::ready::RaftEvent;
-use quorate_replica::admin::{AdminResult, ClusterError};
+use quorate_replica::admin::{AdminRequest, AdminResult, ClusterError};
 
 use crate::world::env::Env;
 
@@ -55,13 +55,17 @@ pub(crate) fn count_event(env: &mut Env, event: &RaftEvent) {
         env.count("members: leader removed");
     } else if let RaftEvent::ClockSkew { exceeds_limit: is_off, .. } = event {
         env.count(if *is_off { "clock: skew detected" } else { "clock: skew resolved" });
+    } else if let RaftEvent::LogTimeOffset { offset_ms, exceeds_limit: true } = event {
+        env.count(if *offset_ms < 0 { "clock: leap ignored" } else { "clock: log time ahead" });
     }
 }
 
-/// An operator has requested a leadership transfer or a membership change. Returns the name of the
-/// counter that counts this `result`.
-pub(crate) fn admin_counter(is_transfer: bool, result: &AdminResult) -> &'static str {
+/// Returns the name of the counter for the `result` of an operator's `request`.
+pub(crate) fn admin_counter(request: &AdminRequest, result: &AdminResult) -> &'static str {
+    let is_transfer = matches!(request, AdminRequest::Transfer { .. });
     match result {
+        Ok(_) if matches!(request, AdminRequest::ConfirmTime { .. }) => "clock: time confirmed",
+        Err(ClusterError::Refused(AdminRefusal::TimeMismatch { .. })) => "clock: time refused",
         Ok(_) if is_transfer => "transfer: completed",
         Ok(_) => "members: changed",
         Err(ClusterError::Refused(AdminRefusal::TransferTimedOut { .. })) => "transfer: timed out",

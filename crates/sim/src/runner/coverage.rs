@@ -50,7 +50,7 @@ const DISK_FAULTS: [(Fault, &str); 9] = [
 
 /// The names of coverage counters. Each counts one consequence of faults, and must be hit at least
 /// once over many runs.
-const CONSEQUENCES: [&str; 95] = [
+const CONSEQUENCES: [&str; 99] = [
     "checkpoint taken",
     "checkpoint: apply held back",
     "checkpoint: no space",
@@ -81,6 +81,10 @@ const CONSEQUENCES: [&str; 95] = [
     "client retried after its key could expire",
     "clock: skew resolved",
     "clock: skew detected",
+    "clock: leap ignored",
+    "clock: log time ahead",
+    "clock: time confirmed",
+    "clock: time refused",
     "crash loop: process died again",
     "damage: repair is durable",
     "damage: entries repaired by a peer",

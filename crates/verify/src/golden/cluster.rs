@@ -569,6 +569,11 @@ fn describe_fact(fact: &RaftEvent) -> String {
         RaftEvent::ClockSkew { node, exceeds_limit: false, .. } => {
             format!("sees the clock of {node} recover")
         }
+        RaftEvent::LogTimeOffset { exceeds_limit: false, .. } => {
+            "sees log time agree with the clocks".into()
+        }
+        RaftEvent::LogTimeOffset { offset_ms: 0.., .. } => "sees log time ahead of the clocks".into(),
+        RaftEvent::LogTimeOffset { .. } => "ignores a leap of the clocks".into(),
         RaftEvent::WritesPaused => "pauses: disk full".into(),
         RaftEvent::WritesResumed => "resumes writing".into(),
         RaftEvent::SnapshotInstalled { last } => format!("installs the snapshot up to {last}"),

@@ -121,6 +121,9 @@ pub fn bootstrap_from_log<S: Disk + Clone, T: Disk + Clone>(
 /// Creates a log from the state in `backup`, in an empty directory, and appends the entry with the
 /// new members, durably. The whole backup is checked.
 ///
+/// The entry's timestamp may be lower than that of the backup. The copy then gets the lower one, so
+/// that timestamps never decrease in the new log.
+///
 /// # Errors
 /// As [`bootstrap_from_log`].
 ///
@@ -133,7 +136,8 @@ pub fn bootstrap_from_backup<S: Disk + Clone, T: Disk + Clone>(
     plan: &BootstrapPlan,
 ) -> Result<(), LogError> {
     let mut new = NewLog::create(target, plan)?;
-    let meta = backup.meta().clone();
+    let mut meta = backup.meta().clone();
+    meta.timestamp_ms = meta.timestamp_ms.min(plan.entry.timestamp_ms);
     new.install(backup, &meta)?;
     new.finish()
 }

@@ -42,7 +42,8 @@ async fn propose(client: &Client, id: &str, event: &str, options: &WriteOptions)
 #[ignore = "needs libfaketime"]
 async fn a_retry_is_deduplicated_after_all_clocks_jump() {
     let clocks = Clocks::find().unwrap();
-    let options = ClusterOptions { clocks: Some(clocks), ..ClusterOptions::default() };
+    let settings = "[limits]\nsegment_bytes = \"4MiB\"\nmax_clock_leap = \"2days\"\n";
+    let options = ClusterOptions { clocks: Some(clocks), settings, ..ClusterOptions::default() };
     let cluster = Cluster::start_with(options).unwrap();
     let client = connect_with_retries(&cluster.endpoints());
     create(&client, "lifecycle", "job").await;

@@ -5,15 +5,18 @@ use std::fs::OpenOptions;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use humantime::{FormattedDuration, format_duration};
 use quorate::ClusterId;
 use quorate::recovery::{DataLoss, NodeData, Recovered, Survey, Survivor};
+use quorate_api::diagnosis::MIN_LOG_TIME_OFFSET_MS;
 use quorate_api::status_codes::Exit;
 use serde::Serialize;
 
 use crate::error::CliError;
 use crate::output::Output;
-use crate::output::stderr::note;
+use crate::output::stderr::{note, warn};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct RecoverArgs {
@@ -87,11 +90,22 @@ pub(crate) fn run(output: &mut Output, args: &RecoverArgs) -> Result<Exit, CliEr
         CliError::new(Exit::Error, error.to_string())
             .hint("run `quorate recover DIR...` to see the state of each directory")
     })?;
+    if let Some(ahead) = time_ahead(&recovered) {
+        warn(&format!(
+            "log time is {ahead} ahead of this host's clock, so timers will be wrong. If the clock is right, start the new cluster, back it up, and restore the backup with --reset-time"
+        ));
+    }
     show_cluster(
         output,
         &recovered,
         "The old directories keep their data, but nodes now refuse to start on them.",
     )
+}
+
+/// How far the old cluster's log time was ahead of this host's clock, if enough to report.
+pub(crate) fn time_ahead(recovered: &Recovered) -> Option<FormattedDuration> {
+    let ahead = Duration::from_secs(recovered.time_ahead.as_secs());
+    (ahead >= Duration::from_millis(MIN_LOG_TIME_OFFSET_MS)).then(|| format_duration(ahead))
 }
 
 /// Writes the settings for the first node of a new cluster, and shows how to start it.

@@ -182,6 +182,34 @@ fn replays_are_rejected_after_the_cached_reply_expires() {
     assert_eq!(apply(&mut driver, &sign(&text, 1)), "Init -start-> Running r5");
 }
 
+/// Wrong clocks make the signature expire, so that the registry forgets it. After a restore has
+/// reset log time, the signature would be valid again.
+#[test]
+fn a_forgotten_signature_is_not_accepted_again_after_log_time_is_reset() {
+    let mut driver = cluster();
+    let used = sign(&start(), 1);
+    assert_eq!(apply(&mut driver, &used), "Init -start-> Running r2");
+    driver.clock_offset_ms = 1_000_000;
+    driver.line("propose lifecycle/7 stop");
+    let backup = snapshot_bytes(&driver.registry);
+    driver.registry = Registry::new();
+    driver.registry.restore(&mut &backup[..]).unwrap();
+    driver.clock_offset_ms = 0;
+    assert!(apply(&mut driver, &used).contains("before the cluster's time was reset"));
+
+    let later = SignedText { id: "8".to_owned(), until_ms: start().until_ms + 1, ..start() };
+    assert_eq!(apply(&mut driver, &sign(&later, 1)), "Init -start-> Running r2");
+
+    // A key that is created in the restored cluster is free of this limit, and accepts no old text.
+    change_key(&mut driver, "ann", None);
+    let key = Some(PublicKey { bytes: public(1), cluster: "c2".to_owned() });
+    driver.apply(&Command::Access(AccessChange::Key { name: "ann".to_owned(), key }));
+    assert!(apply(&mut driver, &used).contains("another cluster"));
+    driver.line("create lifecycle/9");
+    let renewed = SignedText { cluster: "c2".to_owned(), id: "9".to_owned(), ..start() };
+    assert_eq!(apply(&mut driver, &sign(&renewed, 1)), "Init -start-> Running r2");
+}
+
 #[test]
 fn the_history_proves_a_transition_after_a_restart_and_without_the_key() {
     let mut driver = cluster();

@@ -7,4 +7,5 @@ mod principals;
 mod quota;
 pub(crate) mod snapshot;
 mod statistics;
+mod time_resets;
 mod webhooks;

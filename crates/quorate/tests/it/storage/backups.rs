@@ -3,11 +3,11 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate::recovery::{RestoreOptions, restore};
+use quorate::recovery::{Recovered, RestoreOptions, restore};
 use quorate::{Backup, BackupError, Config, Context, Level, Node, Snapshot, StateMachine, Term};
 use quorate_raft::entry::{Entry, Membership, Payload};
 use quorate_raft::types::{ClusterId, EntryId, GroupId, NodeId};
@@ -36,15 +36,17 @@ async fn restored<S: StateMachine>(backup: &Path, machine: S) -> (Node<S>, tempf
     let mut options = RestoreOptions::default();
     options.max_feature_level = 2;
     let new = restore(backup, dir.path().join("new"), &options).expect("the backup is intact");
+    (start_restored(new, machine).await, dir)
+}
+
+async fn start_restored<S: StateMachine>(new: Recovered, machine: S) -> Node<S> {
     // A single node has no competitors, so a short election timeout does no harm.
     let mut config = Config::default();
     config.election_timeout = Duration::from_millis(50);
     config.heartbeat = Duration::from_millis(10);
     let builder =
         Node::builder(&new.directory).id(new.node).cluster_token(new.token).config(config);
-    let node =
-        builder.peers([(new.node, "127.0.0.1:0")]).start(machine).await.expect("the node starts");
-    (node, dir)
+    builder.peers([(new.node, "127.0.0.1:0")]).start(machine).await.expect("the node starts")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -165,24 +167,20 @@ impl StateMachine for Alarm {
     }
 }
 
-/// The backup's timestamp is one second after the Unix epoch, and its timer is due an hour later,
-/// so the timer is overdue at the restore.
-#[tokio::test(flavor = "multi_thread")]
-async fn overdue_timer_fires_after_a_restore() {
-    const DUE_MS: u64 = 3_600_000;
-    let dir = tempfile::tempdir().expect("a directory");
-    let machine = Alarm { at_ms: Some(DUE_MS), fired_ms: Vec::new() };
+/// Writes a backup with the time `timestamp_ms`, of an alarm that is due at `due_ms`.
+fn backup_of_alarm(dir: &Path, timestamp_ms: u64, due_ms: u64) -> PathBuf {
+    let machine = Alarm { at_ms: Some(due_ms), fired_ms: Vec::new() };
     let mut applier = Applier::new(machine, Level::FIRST, SessionLimits::default());
     let members = Membership::from_voters([3, 4].map(NodeId::new));
     let entry = Entry {
         id: EntryId::new(1, 1),
-        timestamp_ms: 1000,
+        timestamp_ms,
         uptime_ms: 0,
         payload: Payload::Membership(Arc::new(members)),
     };
     applier.apply(ApplyBatch { entries: vec![entry], waiters: Vec::new() });
     let (meta, write) = applier.snapshot(Term(1));
-    let disk = RealDisk::open(dir.path()).expect("a directory");
+    let disk = RealDisk::open(dir).expect("a directory");
     disk.create_dir("snapshot").expect("a directory");
     let (cluster, group) = (ClusterId([7; 16]), GroupId::default());
     let options = SnapshotOptions { cluster, group, chunk_bytes: 1000, max_level: Level::FIRST };
@@ -191,9 +189,18 @@ async fn overdue_timer_fires_after_a_restore() {
     write(&mut writer).expect("the disk has space");
     writer.finish().expect("the disk has space");
     let name = disk.list("snapshot").expect("a directory").remove(0);
+    dir.join("snapshot").join(name)
+}
 
+/// The backup's timestamp is one second after the Unix epoch, and its timer is due an hour later,
+/// so the timer is overdue at the restore.
+#[tokio::test(flavor = "multi_thread")]
+async fn overdue_timer_fires_after_a_restore() {
+    const DUE_MS: u64 = 3_600_000;
+    let dir = tempfile::tempdir().expect("a directory");
+    let backup = backup_of_alarm(dir.path(), 1000, DUE_MS);
     let machine = Alarm { at_ms: None, fired_ms: Vec::new() };
-    let (node, _dir) = restored(&dir.path().join("snapshot").join(name), machine).await;
+    let (node, _dir) = restored(&backup, machine).await;
     let fired = bounded(async {
         loop {
             let fired = node
@@ -208,4 +215,29 @@ async fn overdue_timer_fires_after_a_restore() {
     let fired = fired.await;
     assert!(fired.len() == 1 && fired[0] > DUE_MS, "{fired:?}");
     stop(&node).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_resets_a_time_in_the_future_only_on_request() {
+    const DAY_MS: u64 = 86_400_000;
+    let dir = tempfile::tempdir().expect("a directory");
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970");
+    let now_ms = now.as_secs() * 1_000;
+    let backup = backup_of_alarm(dir.path(), now_ms + 30 * DAY_MS, now_ms + 31 * DAY_MS);
+    for reset_time in [false, true] {
+        let mut options = RestoreOptions::default();
+        options.reset_time = reset_time;
+        let into = dir.path().join(reset_time.to_string());
+        let new = restore(&backup, into, &options).expect("the backup is intact");
+        assert!(new.time_ahead > Duration::from_millis(29 * DAY_MS), "{new:?}");
+
+        let node = start_restored(new, Alarm { at_ms: None, fired_ms: Vec::new() }).await;
+        assert_eq!(bounded(node.propose(1)).await, Ok(0));
+        let read = node.read_with_time(|alarm: &Alarm, time_ms| (alarm.at_ms, time_ms));
+        let (due_ms, time_ms) = bounded(read).await.expect("the node is the leader");
+        assert_eq!(due_ms, Some(now_ms + 31 * DAY_MS), "a deadline keeps its date");
+        assert_eq!((time_ms - now_ms) / DAY_MS, if reset_time { 0 } else { 30 });
+        assert_eq!(node.status().log_time_offset_ms == 0, reset_time);
+        stop(&node).await;
+    }
 }

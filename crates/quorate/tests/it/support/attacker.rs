@@ -177,7 +177,7 @@ fn raft_message(entropy: &mut Entropy, target: Target) -> Message {
             let ground = grounds[usize::try_from(entropy.below(3)).expect("it is small")];
             Message::VoteRequest { last, reason: ground, two_voters: false }
         }
-        3 => Message::VoteResponse { granted: yes, wall_ms: number },
+        3 => Message::VoteResponse { granted: yes, wall_ms: number, steady_ms: number },
         4 => Message::VoteCatchUp { prev: last, entries },
         5 => Message::AppendRequest { prev: last, entries, commit: index },
         6 => Message::SnapshotOffer { last },
@@ -189,8 +189,7 @@ fn raft_message(entropy: &mut Entropy, target: Target) -> Message {
             requests_lease: yes,
             last_acked: EntryId::new(number, number),
             mac: 0,
-            rollback: None,
-        },
+            rollback: None, steady_ms: number },
         10 => {
             let (standing, features) = (PeerHealth::default(), Level::MAX);
             Message::HeartbeatResponse {

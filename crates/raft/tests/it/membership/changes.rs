@@ -442,7 +442,7 @@ fn s4_node_without_a_membership_votes() {
         Message::VoteRequest { last, reason: CampaignReason::ElectionTimeout, two_voters: false },
     );
     assert_eq!(sent.len(), 1);
-    assert_eq!(sent[0].message, Message::VoteResponse { granted: true, wall_ms: 0 });
+    assert_eq!(sent[0].message, Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 });
     cluster.tick(50);
     assert_eq!(cluster.raft(4).term(), Term(1), "and it stands for no election itself");
     assert_eq!(cluster.raft(4).commit_index(), Index(0));

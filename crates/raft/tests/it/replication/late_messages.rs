@@ -147,7 +147,7 @@ fn a_follower_commits_no_more_than_the_request_covers() {
 fn a_heartbeat_never_commits_a_suffix_of_a_deposed_leader() {
     let mut cluster = Cluster::from_terms(&[&[1], &[1], &[1, 2, 2, 2, 2]]);
     cluster.cut(3);
-    cluster.ask(2, 1, 2, Message::VoteResponse { granted: false, wall_ms: 0 });
+    cluster.ask(2, 1, 2, Message::VoteResponse { granted: false, wall_ms: 0, steady_ms: 0 });
     cluster.elect(1);
     for _ in 0..3 {
         cluster.propose(1, b"a");
@@ -202,8 +202,7 @@ fn a_heartbeat_that_commits_beyond_the_log_commits_nothing() {
             requests_lease: false,
             last_acked: EntryId { term: Term(1), index: Index(99) },
             mac: 7,
-            rollback: None,
-        },
+            rollback: None, steady_ms: 0 },
     );
     assert_eq!(cluster.raft(3).commit_index(), Index(0));
     assert!(matches!(cluster.node(3).events.last(), Some(RaftEvent::InvalidMessage { .. })));

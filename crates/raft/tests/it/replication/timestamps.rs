@@ -76,7 +76,7 @@ fn timestamp_is_the_leaders_clock_clamped_to_the_quorum_time() {
     // timestamp to the median clock plus the allowed skew.
     check(&[-year, 3_600_000], year, Some(3_600_000 + bound));
     // A single node has no other clock to compare with, so it uses its own.
-    check(&[], year, Some(year));
+    check(&[], 60_000, Some(60_000));
 }
 
 /// Until a quorum has reported its wall clocks, a new leader does not trust its own, and reuses the
@@ -86,7 +86,7 @@ fn timestamp_ignores_the_wall_clock_until_a_quorum_reports() {
     let mut cluster = led(3);
     let before = cluster.node(1).written.entries.last().expect("a leader has a no-op").timestamp_ms;
     assert_eq!(time_of_entry(&mut cluster, NOON_MS + YEAR_MS), before, "nobody has shown anything");
-    cluster.ask(2, 1, 1, Message::VoteResponse { granted: true, wall_ms: 0 });
+    cluster.ask(2, 1, 1, Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 });
     show(&mut cluster, 2, 0, 0);
     assert_eq!(time_of_entry(&mut cluster, NOON_MS + YEAR_MS), before, "0 shows nothing");
     show(&mut cluster, 2, 0, NOON_MS);

@@ -113,7 +113,7 @@ fn candidate_discards_its_votes_after_catching_up() {
         }
     }
     assert_eq!(cluster.raft(5).last(), cluster.raft(3).last());
-    let message = Message::VoteResponse { granted: true, wall_ms: 0 };
+    let message = Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 };
     cluster.deliver(Envelope { from: id(3), to: id(5), term, message });
     assert_ne!(cluster.raft(5).role(), Role::Leader);
 }

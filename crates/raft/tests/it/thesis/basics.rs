@@ -63,7 +63,7 @@ fn s3_3_response_with_an_older_term_is_dropped() {
     cluster.elect(1);
     let before = cluster.raft(1).status();
     for message in [
-        Message::VoteResponse { granted: true, wall_ms: 0 },
+        Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 },
         Message::PreVoteResponse { granted: false },
         Message::AppendResponse { matched: Index(99) },
         Message::AppendRejected { prev: Index(2), hint: EntryId::ZERO },
@@ -155,7 +155,7 @@ fn s3_4_one_vote_per_term_even_across_a_restart() {
                 two_voters: false,
             },
         );
-        matches!(responses[0].message, Message::VoteResponse { granted: true, wall_ms: 0 })
+        matches!(responses[0].message, Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 })
     };
     assert!(granted(&mut cluster, 1, 1));
     assert!(!granted(&mut cluster, 2, 1), "the vote of term 1 is gone");
@@ -176,7 +176,7 @@ fn s3_4_a_candidate_leads_with_the_votes_of_a_majority_and_not_before() {
         (3, false, Role::Candidate),
         (4, true, Role::Leader),
     ] {
-        cluster.ask(voter, 1, 1, Message::VoteResponse { granted, wall_ms: 0 });
+        cluster.ask(voter, 1, 1, Message::VoteResponse { granted, wall_ms: 0, steady_ms: 0 });
         assert_eq!(cluster.raft(1).role(), role, "after n{voter}");
     }
 }
@@ -185,9 +185,9 @@ fn s3_4_a_candidate_leads_with_the_votes_of_a_majority_and_not_before() {
 fn s3_4_a_candidate_that_a_majority_refused_gives_up() {
     let mut cluster = Cluster::new(3);
     cluster.step(1, Input::Campaign);
-    cluster.ask(2, 1, 1, Message::VoteResponse { granted: false, wall_ms: 0 });
+    cluster.ask(2, 1, 1, Message::VoteResponse { granted: false, wall_ms: 0, steady_ms: 0 });
     assert_eq!(cluster.raft(1).role(), Role::Candidate);
-    cluster.ask(3, 1, 1, Message::VoteResponse { granted: false, wall_ms: 0 });
+    cluster.ask(3, 1, 1, Message::VoteResponse { granted: false, wall_ms: 0, steady_ms: 0 });
     assert_eq!(cluster.raft(1).role(), Role::Follower);
 }
 
@@ -330,7 +330,7 @@ fn s3_5_figure_7_all_followers_end_with_the_leaders_log() {
     let mut cluster = Cluster::from_terms(&logs);
     // Move node 1 to term 7, so that it campaigns in term 8. It wins with the votes of followers a,
     // b, e and f in figure 7 of the Raft paper. Followers c and d have newer logs than node 1.
-    cluster.ask(2, 1, 7, Message::VoteResponse { granted: false, wall_ms: 0 });
+    cluster.ask(2, 1, 7, Message::VoteResponse { granted: false, wall_ms: 0, steady_ms: 0 });
     cluster.elect(1);
     assert_eq!(cluster.raft(1).term(), Term(8));
     cluster.tick(4);
@@ -394,7 +394,7 @@ fn s3_6_1_a_vote_goes_only_to_a_log_that_is_at_least_as_new() {
             let expected = if pre_vote {
                 Message::PreVoteResponse { granted }
             } else {
-                Message::VoteResponse { granted, wall_ms: 0 }
+                Message::VoteResponse { granted, wall_ms: 0, steady_ms: 0 }
             };
             assert_eq!(responses[0].message, expected, "{last}");
         }
@@ -410,7 +410,7 @@ fn s3_6_2_figure_8_an_entry_of_an_older_term_is_not_committed_by_counting() {
     let mut cluster = Cluster::from_terms(&[&[1, 2], &[1, 2], &[1], &[1], &[1, 3]]);
     // Figure 3.7 (c): n1 leads term 4 and replicates 2:3 to n3. Its own no-op is lost.
     cluster.cut(5);
-    cluster.ask(2, 1, 3, Message::VoteResponse { granted: false, wall_ms: 0 });
+    cluster.ask(2, 1, 3, Message::VoteResponse { granted: false, wall_ms: 0, steady_ms: 0 });
     cluster.step(1, Input::Campaign);
     while cluster.raft(1).role() != Role::Leader {
         assert!(cluster.deliver_one());
@@ -431,7 +431,7 @@ fn s3_6_2_figure_8_an_entry_of_an_older_term_is_not_committed_by_counting() {
     cluster.heal();
     cluster.cut(1);
     cluster.network.clear();
-    cluster.ask(4, 5, 4, Message::VoteResponse { granted: false, wall_ms: 0 });
+    cluster.ask(4, 5, 4, Message::VoteResponse { granted: false, wall_ms: 0, steady_ms: 0 });
     // Let an election timeout pass at n2, n3 and n4, so that they no longer consider n1 alive.
     for number in [2, 3, 4] {
         cluster.step(number, Input::Tick { elapsed: 10, wall_ms: 0 });
@@ -448,7 +448,7 @@ fn s3_6_2_figure_8_an_entry_of_an_older_term_is_not_committed_by_counting() {
 fn s3_6_2_entry_of_the_current_term_commits_earlier_ones() {
     let mut cluster = Cluster::from_terms(&[&[1, 2], &[1, 2], &[1], &[1], &[1, 3]]);
     cluster.cut(5);
-    cluster.ask(2, 1, 3, Message::VoteResponse { granted: false, wall_ms: 0 });
+    cluster.ask(2, 1, 3, Message::VoteResponse { granted: false, wall_ms: 0, steady_ms: 0 });
     cluster.elect(1);
     assert_eq!(cluster.raft(1).commit_index(), Index(4));
     assert_eq!(cluster.node(1).disk.entries[3].payload, Payload::Noop { epoch: 4 });
@@ -514,7 +514,7 @@ fn s3_8_a_vote_and_an_acknowledgement_wait_for_the_disk() {
             .is_empty()
     );
     cluster.persist(3, 1);
-    assert_eq!(cluster.sent()[0].message, Message::VoteResponse { granted: true, wall_ms: 0 });
+    assert_eq!(cluster.sent()[0].message, Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 });
 
     let request =
         Message::AppendRequest { prev: last, entries: vec![entry(1, 2)], commit: Index(0) };

@@ -104,7 +104,7 @@ fn s6_2_votes_are_refused_while_a_leader_is_heard() {
             assert!(matches!(
                 responses[0].message,
                 Message::PreVoteResponse { granted: false }
-                    | Message::VoteResponse { granted: false, wall_ms: 0 }
+                    | Message::VoteResponse { granted: false, wall_ms: 0, steady_ms: 0 }
             ));
             assert_eq!(cluster.raft(receiver).term(), Term(1));
         }
@@ -120,7 +120,7 @@ fn s6_2_votes_are_refused_while_a_leader_is_heard() {
     );
     assert_eq!(
         (responses[0].term, responses[0].message.clone()),
-        (Term(2), Message::VoteResponse { granted: true, wall_ms: 0 })
+        (Term(2), Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 })
     );
 }
 
@@ -286,7 +286,7 @@ fn s9_6_nodes_of_a_lower_term_are_never_stuck_below_a_higher_one() {
     // Only n1 has term 9, with an old log. n2 and n3 have newer logs and term 2.
     let mut cluster = Cluster::from_terms(&[&[9], &[1, 2], &[1, 2]]);
     let mut other = Cluster::from_terms(&[&[], &[1, 2], &[1, 2]]);
-    other.ask(2, 1, 9, Message::VoteResponse { granted: false, wall_ms: 0 });
+    other.ask(2, 1, 9, Message::VoteResponse { granted: false, wall_ms: 0, steady_ms: 0 });
     // If n1 has the newest log, it wins. Otherwise n2 or n3 wins, in a term above 9.
     cluster.tick(80);
     assert_eq!(cluster.leaders(), [1]);

@@ -132,7 +132,7 @@ fn proposals_that_wait_for_a_leader_are_refused_when_the_disk_becomes_full() {
     let mut node = Node::new();
     let from = node.take_entry();
     // The node has seen a newer term that has no leader yet.
-    node.turn(vec![raft(PEER, 2, Message::VoteResponse { granted: false, wall_ms: 0 })]);
+    node.turn(vec![raft(PEER, 2, Message::VoteResponse { granted: false, wall_ms: 0, steady_ms: 0 })]);
     let effects = node.turn(vec![propose(1, key(), 1, false)]);
     assert_eq!(refusals(&effects), []);
     let effects = node.turn(vec![Input::DiskFull { from }]);
@@ -166,7 +166,7 @@ fn a_read_that_needs_entries_dropped_by_a_full_disk_fails_fast() {
     // Now the node knows no leader, and it cannot become the leader because its disk is full. So it
     // cannot get a read index, and it refuses the read at once.
     let effects = node.turn(vec![
-        raft(PEER, 2, Message::VoteResponse { granted: false, wall_ms: 0 }),
+        raft(PEER, 2, Message::VoteResponse { granted: false, wall_ms: 0, steady_ms: 0 }),
         Input::Read { ticket: Ticket(3) },
     ]);
     assert_eq!(refused_reads(&effects), [(Ticket(3), ReadError::DiskFull)]);

@@ -181,6 +181,7 @@ fn cluster_messages() -> Vec<PeerMessage> {
         AdminRefusal::TransferInProgress { to: node },
         AdminRefusal::NoSuccessor,
         AdminRefusal::TransferTimedOut { to: node },
+        AdminRefusal::TimeMismatch { ahead_ms: -600_000 },
     ];
     results.extend(reasons.map(|reason| Err(ClusterError::Refused(reason))));
     let responses =
@@ -202,6 +203,7 @@ fn cluster_messages() -> Vec<PeerMessage> {
         .clone()
         .map(|change| AdminRequest::Join { change, max_level: Level { engine: 1, machine: 7 } });
     let requests = requests.chain(changes.map(AdminRequest::Change)).chain(joins);
+    let requests = requests.chain([AdminRequest::ConfirmTime { time_ms: 1_790_000_000_000 }]);
     let requests = requests.map(|request| PeerMessage::AdminRequest { ticket, request });
     let introduced = vec![(node, "żółw:1".to_owned()), (NodeId::new(4), String::new())];
     let introductions = [PeerMessage::MemberAddresses { members: introduced }];

@@ -83,7 +83,7 @@ fn malformed_checksum_lists_are_rejected() {
 #[test]
 fn an_envelope_in_the_name_of_another_node_is_refused() {
     let mut driver = SingleNode::follower(|_| {});
-    let message = Message::VoteResponse { granted: true, wall_ms: 0 };
+    let message = Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 };
     let envelope = Envelope { from: NodeId::new(3), to: ME, term: Term(1), message };
     refused(&mut driver, &PeerMessage::Raft(envelope));
 }

@@ -1,6 +1,7 @@
 //! The OpenAPI document describes the real requests and responses.
 
 use std::collections::BTreeSet;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
@@ -161,6 +162,7 @@ async fn each_response_matches_the_schema_of_its_status() {
     );
     let batch = get("/v1/proposals").method("POST").header("content-type", "application/x-ndjson");
     let webhook = r#"{"url":"http://127.0.0.1:9/","paused":true,"filter":{"machine":"job"}}"#;
+    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() * 1_000;
     let calls = [
         ("define_machine", 201, put_toml(&job(""), JOB)),
         ("define_machine", 200, put_toml(&job(""), JOB)),
@@ -251,6 +253,8 @@ async fn each_response_matches_the_schema_of_its_status() {
         ("list_elections", 200, get("/v1/cluster/elections")),
         ("get_recent_metrics", 200, get("/v1/cluster/metrics?after_ms=1")),
         ("transfer_leadership", 200, post("/v1/cluster/transfer", r#"{"to":1}"#)),
+        ("confirm_time", 200, post("/v1/cluster/confirm-time", &json!({"time_ms": now_ms}).to_string())),
+        ("confirm_time", 409, post("/v1/cluster/confirm-time", r#"{"time_ms":18446744073709551615}"#)),
         ("add_member", 200, post("/v1/cluster/members", r#"{"peer":"127.0.0.1:9","voter":false}"#)),
         ("list_findings", 200, get("/v1/cluster/findings")),
         ("promote_member", 409, get("/v1/cluster/members/7/promote").method("POST")),

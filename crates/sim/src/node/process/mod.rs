@@ -86,9 +86,8 @@ pub(crate) struct Process {
     records_seen: usize,
     pub(crate) snapshots: SnapshotWork,
     requests: BTreeMap<Ticket, Request>,
-    /// The pending operator requests, by ticket. The value is true for a leadership transfer, and
-    /// false for a membership change.
-    cluster_tickets: BTreeMap<Ticket, bool>,
+    /// The pending operator requests, by ticket.
+    cluster_tickets: BTreeMap<Ticket, AdminRequest>,
     ticket_last: u64,
     /// The replica's two read counters at the last update of the run's statistics: reads confirmed
     /// by the lease, and reads confirmed by a heartbeat round.
@@ -327,8 +326,7 @@ impl Process {
     pub(crate) fn on_cluster(&mut self, env: &mut Env, request: AdminRequest) {
         self.ticket_last += 1;
         let ticket = Ticket(self.ticket_last);
-        let is_transfer = matches!(request, AdminRequest::Transfer { .. });
-        self.cluster_tickets.insert(ticket, is_transfer);
+        self.cluster_tickets.insert(ticket, request.clone());
         self.enqueue(env, Input::Admin { ticket, request });
     }
 
@@ -339,6 +337,7 @@ impl Process {
         self.take_ticks(env);
         let count = self.inbox.len().min(env.profile.limits.max_turn_inputs);
         env.checks.on_wall(self.pid.node, now.wall_ms);
+        let knew_time = self.replica.raft().steady_ms().is_some();
         self.replica.begin_turn(now);
         let mut ticks = 0;
         for input in self.inbox.drain(..count) {
@@ -377,6 +376,7 @@ impl Process {
         });
         let raft = self.replica.raft();
         let node = self.pid.node;
+        env.checks.leaps.on_turn(raft, write, knew_time, env.now_us)?;
         let vote = write.and_then(|write| write.hard_state);
         let vote = vote.and_then(|state| Some((state.term, state.vote?)));
         if let Some((term, candidate)) = vote
@@ -504,10 +504,10 @@ impl Process {
                 self.note_difference(env, index, &from, outvoted)?;
             }
             Effect::RespondAdmin { ticket, result } => {
-                let is_transfer = self.cluster_tickets.remove(&ticket);
-                let is_transfer = is_transfer.expect("each ticket gets exactly one response");
+                let request = self.cluster_tickets.remove(&ticket);
+                let request = request.expect("each ticket gets exactly one response");
                 env.log(node, || format!("{ticket:?}: {result:?}"));
-                env.count(admin_counter(is_transfer, &result));
+                env.count(admin_counter(&request, &result));
             }
             Effect::RaiseStartNumber { known } => {
                 // Reconnect with a start number above the number that the peer knows. If storing it

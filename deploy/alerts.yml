@@ -72,6 +72,14 @@ groups:
           cause: "The disk has no space for another snapshot, or is failing."
           action: "Check the node's log for the error, then free up space or replace the disk."
 
+      - alert: QuorateStoreDamaged
+        expr: "quorate_store_damaged > 0"
+        labels: { severity: critical }
+        annotations:
+          summary: "A node has found damage in its store. Requests and backups that need the damaged data fail on that node."
+          cause: "A failing disk or faulty memory, or another program has changed the files."
+          action: "Take a backup from another node, and check the disk; the node's log names the file. Then replace the store from a peer, as the operations guide describes."
+
       - alert: QuorateDiverged
         expr: "quorate_divergences_total > 0"
         labels: { severity: critical }

@@ -16,6 +16,7 @@ tests:
       - { series: 'quorate_peer_lag_entries{job="a", instance="1", peer="2"}', values: "20000x60" }
       - { series: 'quorate_peer_clock_skew_seconds{job="a", instance="1", peer="2"}', values: "-2x60" }
       - { series: 'quorate_snapshots_failed_total{job="a", instance="1"}', values: "0+1x60" }
+      - { series: 'quorate_store_damaged{job="a", instance="1"}', values: "1x60" }
       - { series: 'quorate_divergences_total{job="a", instance="1"}', values: "1x60" }
       - { series: 'quorate_proposals_total{job="a", instance="1", outcome="overloaded"}', values: "0+5x60" }
       - { series: 'quorate_inbox_overloaded_total{job="a", instance="1"}', values: "0x60" }
@@ -47,6 +48,7 @@ tests:
           - { labels: '{alertname="QuorateNodeLagging"}', value: 1 }
           - { labels: '{alertname="QuorateClockSkew"}', value: 1 }
           - { labels: '{alertname="QuorateLogNotCompacted"}', value: 1 }
+          - { labels: '{alertname="QuorateStoreDamaged"}', value: 1 }
           - { labels: '{alertname="QuorateDiverged"}', value: 1 }
           - { labels: '{alertname="QuorateOverloaded"}', value: 1 }
           - { labels: '{alertname="QuorateInvalidMessages"}', value: 1 }
@@ -78,6 +80,7 @@ tests:
       - { series: 'quorate_peer_lag_entries{job="a", instance="1", peer="2"}', values: "20000 0 20000 0 20000 0 20000 0 20000 0 20000 0 20000" }
       - { series: 'quorate_peer_clock_skew_seconds{job="a", instance="1", peer="2"}', values: "0.02x60" }
       - { series: 'quorate_snapshots_failed_total{job="a", instance="1"}', values: "2x60" }
+      - { series: 'quorate_store_damaged{job="a", instance="1"}', values: "0x60" }
       - { series: 'quorate_divergences_total{job="a", instance="1"}', values: "0x60" }
       - { series: 'quorate_proposals_total{job="a", instance="1", outcome="overloaded"}', values: "7x60" }
       - { series: 'quorate_inbox_overloaded_total{job="a", instance="1"}', values: "0x60" }

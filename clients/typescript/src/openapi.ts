@@ -3742,6 +3742,8 @@ export interface components {
             snapshot?: number | null;
             /** @description Whether the snapshot is corrupt, so that the node needs one from a peer; absent if not. */
             snapshot_lost?: boolean;
+            /** @description Whether the node has found damage in its store; absent if not. */
+            store_damaged?: boolean;
             /**
              * Format: int64
              * @description The current term of the node.

@@ -266,4 +266,8 @@ impl OnDisk for Registry {
     fn unsaved_bytes(&self) -> u64 {
         self.table.unsaved_bytes()
     }
+
+    fn is_damaged(&self) -> bool {
+        self.table.is_damaged()
+    }
 }

@@ -239,6 +239,10 @@ pub enum BackupError {
         "this node could not write a snapshot: check its log and its free disk space, or use another node"
     )]
     SnapshotFailed,
+    /// The storage of the node's [`OnDisk`](crate::OnDisk) state machine is damaged, so the node
+    /// cannot read all of its state. It keeps running.
+    #[error("this node cannot take a backup because its storage is damaged: use another node")]
+    StorageDamaged,
     /// The latest snapshot is unreadable. The node is replacing it.
     #[error(
         "cannot read the latest snapshot of this node ({0}): a new one is being taken, so retry"
@@ -266,7 +270,7 @@ pub(crate) fn classify_restore_error(last: EntryId, error: &io::Error) -> LogErr
 }
 
 fn start_hint(error: &LogError) -> &'static str {
-    if matches!(error, LogError::Corrupt { .. }) {
+    if matches!(error, LogError::Corrupt { .. } | LogError::StateDamaged { .. }) {
         ". The extent of the damage is unknown, so nothing was changed. Run `quorate log inspect` and check the disk, then \
          start this node with an empty data directory to fetch the data from its peers"
     } else {

@@ -255,6 +255,7 @@ impl Raft {
             Input::SnapshotTaken { last } => self.on_snapshot_taken(last),
             Input::SnapshotExported(last) => self.on_snapshot_exported(last),
             Input::StateFull(full) => self.on_state_full(full),
+            Input::StateDamaged(is_damaged) => self.health.is_state_damaged = is_damaged,
             Input::SnapshotReceived(meta) => self.on_snapshot_received(meta),
             Input::Compacted { base } => self.on_compacted(base),
             Input::Dropped { peer } => self.on_dropped(peer),

@@ -97,6 +97,9 @@ pub enum Input {
     SnapshotExported(Option<EntryId>),
     /// Whether the state machine's storage is out of space. The node pauses as for a full log.
     StateFull(bool),
+    /// Whether the state machine's storage is damaged. Such a node may be unable to write the
+    /// snapshot that a follower needs, so it leads only if no other voter is fit to.
+    StateDamaged(bool),
     /// A snapshot from a peer has arrived completely and is on disk, but not installed yet. In the
     /// same turn, the core responds with [`Write::install`] or [`Ready::refused_snapshot`].
     SnapshotReceived(SnapshotMeta),

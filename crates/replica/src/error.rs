@@ -173,6 +173,11 @@ pub enum ReadError {
     /// or damaged, and no peer has replaced it yet. Try another node.
     #[error("this node has lost its state, and waits for a copy from a peer")]
     StateLost,
+    /// The read needs data that this node cannot read from its storage, and has called
+    /// [`storage_failed`](crate::state_machine::storage_failed). The node keeps running, and its log
+    /// has the cause. Try another node.
+    #[error("this node cannot read the data that the request needs from its storage")]
+    Storage,
     /// A quorum did not confirm the leader in time.
     #[error("timed out waiting for a quorum")]
     TimedOut,

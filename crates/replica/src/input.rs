@@ -127,6 +127,9 @@ pub enum Input {
     /// Restoring or clearing a state machine on disk failed because the disk is full. This may also
     /// be the first input after a start.
     RestoreFull,
+    /// Whether the storage of a state machine on disk is damaged. This comes from
+    /// `Applier::poll_damage`.
+    StateDamaged(bool),
     /// Take a snapshot if the newest snapshot does not cover the index `through`.
     SnapshotWanted {
         /// The index that the snapshot must cover. `u64::MAX` if the newest snapshot is damaged:

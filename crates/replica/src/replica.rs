@@ -226,6 +226,9 @@ impl Replica {
             Input::CheckpointFull => self.on_checkpoint_full(),
             Input::CheckpointWanted => self.on_checkpoint_wanted(),
             Input::RestoreFull => self.on_restore_full(),
+            Input::StateDamaged(is_damaged) => {
+                self.raft.step(ready::Input::StateDamaged(is_damaged))
+            }
             Input::Compacted { base } => self.raft.step(ready::Input::Compacted { base }),
             Input::ChunkRead { to, last, found } => self.on_chunk_read(to, last, found),
             Input::ChunkStored { name, next, chunks, meta } => {

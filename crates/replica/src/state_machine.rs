@@ -167,9 +167,12 @@ pub trait StateMachine: Send + 'static {
 ///
 /// - `StorageFull` from a checkpoint, `restore` or `clear` pauses the node, which repeats the call
 ///   later.
-/// - `InvalidData` means that the storage is damaged. The node stops, unless it came from `open`,
-///   and replaces the storage from a peer when it starts. Without a peer it refuses to serve.
-/// - Any other error stops the node.
+/// - `InvalidData` means that the storage is damaged: its bytes are not those that were written.
+///   Data that passes its checksums and still makes no sense is a bug, so panic instead.
+/// - An error in a read or in writing a snapshot fails only that operation.
+/// - An error in `apply`, `wake` or a checkpoint stops the node. If it was damage, and the storage
+///   [is still damaged](Self::is_damaged) at the next start, the node waits for a replacement: a
+///   snapshot from a peer, or its own log if that is complete. It keeps the storage until then.
 ///
 /// In `apply`, `wake` and reads, pass errors to [`storage_failed`].
 pub trait OnDisk {
@@ -180,7 +183,9 @@ pub trait OnDisk {
     ///
     /// # Errors
     ///
-    /// After `InvalidData`, the node moves the directory aside and calls this again.
+    /// After `InvalidData`, leave the files as they are. Once the node has a replacement, it calls
+    /// [`StateMachine::restore`] or [`clear`](Self::clear), which must discard them. Any other
+    /// error keeps the node from starting.
     fn open(&mut self, directory: &Path) -> io::Result<EntryId>;
 
     /// Discards all state, in memory and on disk.
@@ -202,14 +207,23 @@ pub trait OnDisk {
     /// uses it to schedule checkpoints, and stops applying entries while it is too large. It is
     /// called after every entry, and must drop as soon as a [`Checkpoint`] has succeeded.
     fn unsaved_bytes(&self) -> u64;
+
+    /// Returns whether damage has been found in the storage, by any thread. The node then reports
+    /// it in its status, and avoids leadership. It asks after each batch and each read.
+    ///
+    /// The result must stay true across restarts until the damage is gone, because the node never
+    /// gives up storage that opens and claims to be intact.
+    fn is_damaged(&self) -> bool;
 }
 
 /// Saves the changes that [`OnDisk::checkpoint`] captured, together with its `last`. After a crash,
 /// the storage must hold either all of them or none.
 pub type Checkpoint = Box<dyn FnOnce() -> io::Result<()> + Send>;
 
-/// Stops this node because the state machine cannot read its storage. The command that is being
-/// applied gets no result here; the other nodes apply it as usual.
+/// Abandons the current call because the state machine cannot read its storage.
+///
+/// In `apply` and `wake`, this stops the node. The command gets no result here, and the other nodes
+/// apply it as usual. In a read or in writing a snapshot, only that operation fails.
 pub fn storage_failed(error: io::Error) -> ! {
     std::panic::resume_unwind(Box::new(StorageFailure(error)))
 }

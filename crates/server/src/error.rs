@@ -150,6 +150,7 @@ impl From<ReadError> for ApiError {
     fn from(error: ReadError) -> Self {
         let mapping = match &error {
             ReadError::NoLeader { .. } | ReadError::TimedOut | ReadError::StateLost => NO_LEADER,
+            ReadError::Storage => UNREADABLE,
             ReadError::Overloaded => OVERLOADED,
             ReadError::DiskFull => DISK_FULL,
             ReadError::Removed => REMOVED,
@@ -191,6 +192,7 @@ impl From<BackupError> for ApiError {
             BackupError::SnapshotFailed => {
                 (ProblemCode::DiskFull, "a backup needs disk space for one more snapshot")
             }
+            BackupError::StorageDamaged => UNREADABLE,
             BackupError::Unreadable(_) => {
                 (ProblemCode::NotReady, "check the disk for further corruption")
             }
@@ -238,11 +240,8 @@ impl From<QueryError> for ApiError {
                 "list the instances again, then watch from the `position` of the list".to_owned(),
                 None,
             ),
-            // The message may name files of the server. The node logs it as it stops.
-            QueryError::Storage { .. } => {
-                let detail = "this node cannot read its data, and is shutting down";
-                return ApiError::new(ProblemCode::Stopping, detail, TRY_ANOTHER_NODE);
-            }
+            // The message may name files of the server, so only the log has it.
+            QueryError::Storage { .. } => return ReadError::Storage.into(),
             QueryError::Compacted { oldest_revision, .. } => (
                 ProblemCode::Compacted,
                 format!("start at `from={oldest_revision}`"),
@@ -290,6 +289,10 @@ const NO_LEADER: (ProblemCode, &str) =
     (ProblemCode::NoLeader, "retry; `GET /v1/cluster` shows which nodes are reachable");
 const OVERLOADED: (ProblemCode, &str) =
     (ProblemCode::Overloaded, "retry later with fewer concurrent requests");
+const UNREADABLE: (ProblemCode, &str) = (
+    ProblemCode::NotReady,
+    "try another node; this node's log names the file, and `GET /v1/cluster` shows which nodes have damage",
+);
 const DISK_FULL: (ProblemCode, &str) =
     (ProblemCode::DiskFull, "try another node, or free disk space on this one");
 const REMOVED: (ProblemCode, &str) =

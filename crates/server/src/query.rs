@@ -3,6 +3,7 @@
 //! The thread that applies commands only hands out a [`View`], which is cheap. The query then runs
 //! on tokio's blocking pool, so a slow disk or a long scan delays no write.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use quorate::{Node, ReadError};
@@ -13,21 +14,21 @@ use crate::net::quota::FairPermit;
 
 const OVERLOAD_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Runs `query` on the blocking pool, and stops the node if its store has failed.
+/// Runs `query` on the blocking pool. If it meets damage or panics, only this call fails.
 ///
 /// The query owns the permit, because it still runs if the caller goes away. Only tasks of which a
 /// server has one may pass `None`.
 pub(crate) async fn run<T: Send + 'static>(
-    node: &Node<Registry>,
     permit: impl Into<Option<FairPermit>>,
     query: impl FnOnce() -> Result<T, QueryError> + Send + 'static,
 ) -> Result<T> {
-    let (node, permit) = (node.clone(), permit.into());
+    let permit = permit.into();
     let run = move || {
         let _permit = permit;
         query().inspect_err(|error| {
-            if let QueryError::Storage { kind, message } = error {
-                node.stop_with_storage_error(std::io::Error::new(*kind, message.clone()));
+            // The store logs damage itself, once for each file.
+            if matches!(error, QueryError::Storage { kind, .. } if *kind != ErrorKind::InvalidData) {
+                tracing::error!(%error, "a query has failed");
             }
         })
     };

@@ -21,6 +21,9 @@ struct State {
     entries_read: u64,
     read_error: Option<io::ErrorKind>,
     commit_error: Option<io::ErrorKind>,
+    damaged_key: Option<Slice>,
+    /// Whether a read has met `damaged_key`.
+    is_damage_known: bool,
 }
 
 impl MemoryStore {
@@ -50,6 +53,19 @@ impl MemoryStore {
         self.state().commit_error = error;
     }
 
+    /// Makes the reads of `key` fail with [`io::ErrorKind::InvalidData`] until the store is cleared,
+    /// as a flipped bit does. `None` undoes the damage.
+    pub fn set_damaged_key(&self, key: Option<Slice>) {
+        let mut state = self.state();
+        state.damaged_key = key;
+        state.is_damage_known = false;
+    }
+
+    /// Returns the key that is [damaged](Self::set_damaged_key), whether or not a read has met it.
+    pub fn damaged_key(&self) -> Option<Slice> {
+        self.state().damaged_key.clone()
+    }
+
     /// Returns how many entries and tombstones all iterations have visited, including those of
     /// views. Tests use it to measure work without a clock.
     pub fn entries_read(&self) -> u64 {
@@ -66,6 +82,15 @@ impl MemoryStore {
 
     fn check_read(&self) -> io::Result<()> {
         self.state().read_error.map_or(Ok(()), |kind| Err(kind.into()))
+    }
+
+    fn check_key(&self, key: &[u8]) -> io::Result<()> {
+        let mut state = self.state();
+        if state.damaged_key.as_deref() != Some(key) {
+            return Ok(());
+        }
+        state.is_damage_known = true;
+        Err(io::Error::new(io::ErrorKind::InvalidData, "the value of a key is damaged"))
     }
 }
 
@@ -105,7 +130,13 @@ impl Store for MemoryStore {
             return Err(kind.into());
         }
         state.entries = Arc::default();
+        state.damaged_key = None;
+        state.is_damage_known = false;
         Ok(())
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.state().is_damage_known
     }
 }
 
@@ -125,6 +156,9 @@ impl View {
             }
             let first = self.entries.range((from, Bound::Unbounded)).next();
             let (key, value) = first.filter(|(key, _)| **key < to)?;
+            if let Err(error) = self.store.check_key(key) {
+                return Some(Err(error));
+            }
             self.store.state().entries_read += 1;
             next = Some(Bound::Excluded(key.clone()));
             Some(Ok((key.clone(), value.clone())))
@@ -135,6 +169,7 @@ impl View {
 impl Reader for View {
     fn get(&self, key: &[u8]) -> io::Result<Option<Slice>> {
         self.store.check_read()?;
+        self.store.check_key(key)?;
         Ok(self.entries.get(key).cloned().flatten())
     }
 

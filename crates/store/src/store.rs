@@ -16,7 +16,7 @@ pub type Records<'a> = Box<dyn Iterator<Item = io::Result<(Slice, Option<Slice>)
 pub type Changes<'a> = dyn Iterator<Item = (Slice, Option<Slice>)> + 'a;
 
 /// Read access to an ordered map of byte strings. Damaged data is never returned; reading it fails
-/// with [`io::ErrorKind::InvalidData`].
+/// with [`io::ErrorKind::InvalidData`], which does not affect other reads or commits.
 pub trait Reader: Send + Sync {
     /// Returns the value of `key`.
     ///
@@ -45,7 +45,8 @@ pub trait Store: Reader + 'static {
     ///
     /// # Errors
     ///
-    /// Fails with [`io::ErrorKind::InvalidData`] if the store is damaged.
+    /// Fails with [`io::ErrorKind::InvalidData`] if the store is too damaged to be read at all. It
+    /// must then stay as it is, until [`clear`](Self::clear) replaces it by an empty one.
     fn open(&self, directory: &Path) -> io::Result<()>;
 
     /// Pins the latest commit. This is cheap, but the store keeps the space of that commit until
@@ -65,4 +66,8 @@ pub trait Store: Reader + 'static {
     ///
     /// Fails if the storage cannot be written.
     fn clear(&self) -> io::Result<()>;
+
+    /// Returns whether the store is known to be damaged, as
+    /// [`OnDisk::is_damaged`](quorate_replica::state_machine::OnDisk::is_damaged) describes.
+    fn is_damaged(&self) -> bool;
 }

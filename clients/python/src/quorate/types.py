@@ -4572,6 +4572,10 @@ class Member(TypedDict):
     """
     Whether the snapshot is corrupt, so that the node needs one from a peer; absent if not.
     """
+    store_damaged: NotRequired[bool]
+    """
+    Whether the node has found damage in its store; absent if not.
+    """
     term: int
     """
     The current term of the node.

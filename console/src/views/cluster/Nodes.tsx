@@ -85,6 +85,7 @@ function Role({ member, isLeader }: { member: Schemas["Member"]; isLeader: boole
     <>
       <Badge tone={isLeader ? "ok" : undefined}>{member.role}</Badge>{" "}
       {member.disk_full && <Badge tone="danger">disk full</Badge>}{" "}
+      {member.store_damaged && <Badge tone="danger">store damaged</Badge>}{" "}
       {member.catching_up && <Badge tone="warn">catching up</Badge>}
     </>
   );

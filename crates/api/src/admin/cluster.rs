@@ -149,6 +149,9 @@ pub struct Member {
     /// Whether the snapshot is corrupt, so that the node needs one from a peer; absent if not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub snapshot_lost: bool,
+    /// Whether the node has found damage in its store; absent if not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub store_damaged: bool,
     /// The current term of the node.
     pub term: u64,
     /// The last index of the log.

@@ -42,6 +42,8 @@ pub enum FindingCode {
     EndpointFailed,
     /// A node has corrupt data, which its peers must repair.
     Damaged,
+    /// The store of a node is damaged, so the requests that need that data fail there.
+    StoreDamaged,
     /// A node is new or has lost data, and does not vote yet.
     Rejoining,
     /// A node is far behind in applying committed entries.
@@ -74,7 +76,8 @@ impl FindingCode {
             | FindingCode::DiskFull
             | FindingCode::Rejected
             | FindingCode::Unreachable
-            | FindingCode::Damaged => FindingSeverity::Error,
+            | FindingCode::Damaged
+            | FindingCode::StoreDamaged => FindingSeverity::Error,
             FindingCode::Bootstrapping
             | FindingCode::StorageQuota
             | FindingCode::PartialPartition
@@ -405,6 +408,14 @@ pub fn of_member(member: &Member) -> Vec<Finding> {
                 "the snapshot of node {id} is corrupt: it cannot become leader until a peer has sent it one"
             ),
             "keep the other nodes running until the repair is done, and check the disk",
+        ),
+        (
+            member.store_damaged,
+            FindingCode::StoreDamaged,
+            format!(
+                "the store of node {id} is damaged: requests and backups that need the damaged data fail on this node"
+            ),
+            "take a backup from another node, and check the disk; the node's log names the file. To replace the store, stop the node, create an empty file STATE_DAMAGED in its data directory, and start it",
         ),
         (
             member.catching_up,

@@ -56,6 +56,7 @@ fn each_problem_is_reported_most_severe_first() {
         &["damaged 2", "damaged 2"],
         "4 corrupt log entries",
     );
+    check(&one(json!({"store_damaged": true})), &["store_damaged 2"], "store of node 2 is damaged");
     check(&one(json!({"catching_up": true})), &["rejoining 2"], "neither votes nor counts");
     let wiped = || json!({"catching_up": true, "voter": false, "last": 0});
     check(

@@ -205,6 +205,9 @@ pub(crate) fn role(member: &Member) -> String {
     if member.bootstrapping {
         role.push_str(" (bootstrapping)");
     }
+    if member.store_damaged {
+        role.push_str(" (store damaged)");
+    }
     match (member.damaged_entries, member.snapshot_lost) {
         (0, false) => {}
         (0, true) => role.push_str(" (snapshot lost, repairing)"),

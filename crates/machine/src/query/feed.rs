@@ -139,7 +139,8 @@ impl View {
     }
 
     /// Returns at most `limit` events that come after `after` and match the filter. A page may be
-    /// shorter, because one call scans a limited part of the feed.
+    /// shorter, because one call scans a limited part of the feed, and ends before an event that
+    /// the store cannot read.
     ///
     /// # Errors
     /// [`QueryError::Gone`] if the feed has evicted a later event that may match the filter, and
@@ -165,8 +166,13 @@ impl View {
                 }
                 true
             }))
-        })?;
-        Ok(FeedPage { events, through: self.position(through) })
+        });
+        let through = match through {
+            Ok(through) => self.position(through),
+            // Another node may have damage further on, so a reader must get as far as it can here.
+            Err(error) => events.last().ok_or(error)?.position,
+        };
+        Ok(FeedPage { events, through })
     }
 
     /// Returns the newest `limit` events that match the filter and of which the machine

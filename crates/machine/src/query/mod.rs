@@ -44,7 +44,7 @@ pub enum QueryError {
     /// a restore has undone, or this view has not reached it.
     #[error("this position is not in the history of this cluster")]
     UnknownPosition,
-    /// The store has failed or is damaged. The node must stop.
+    /// The store cannot read data that the query needs. Other queries and other nodes may succeed.
     #[error("cannot read the stored state: {message}")]
     Storage {
         /// `InvalidData` if the store is damaged.

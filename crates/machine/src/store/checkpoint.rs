@@ -22,7 +22,7 @@ use super::index::build::{IndexWork, Indexes};
 use super::log::Log;
 use super::machine::{Handle, Population, Version};
 use super::retention::Sweep;
-use super::{Head, Totals, View, encode, key, to_slice};
+use super::{Head, Totals, View, encode, inconsistent, key, to_slice};
 use crate::wire::tables;
 
 const MAGIC: [u8; 4] = *b"QREG";
@@ -150,30 +150,30 @@ pub fn snapshot_totals(last_bytes: &[u8]) -> Option<(u64, u64)> {
 pub(crate) fn load_head(table: &Table) -> io::Result<Head> {
     let mut head = Head::new();
     let Some(bytes) = table.get(key::HEAD)? else { return Ok(head) };
-    let (format, bytes) = bytes.split_first().ok_or_else(|| invalid("the head is empty"))?;
+    let (format, bytes) = bytes.split_first().ok_or_else(|| inconsistent("the head is empty"))?;
     check_format(*format)?;
-    let record: HeadRecord = postcard::from_bytes(bytes).map_err(invalid)?;
+    let record: HeadRecord = postcard::from_bytes(bytes).map_err(inconsistent)?;
     for entry in table.range(&key::definition(0), &key::definition(Handle::MAX)) {
         let (_, bytes) = entry?;
         let DefinitionRecord { handle, author, canonical_json } =
-            postcard::from_bytes(&bytes).map_err(invalid)?;
+            postcard::from_bytes(&bytes).map_err(inconsistent)?;
         let definition =
-            Definition::from_canonical_json(canonical_json).map_err(|it| invalid(it.detail))?;
+            Definition::from_canonical_json(canonical_json).map_err(|it| inconsistent(it.detail))?;
         let (definition, author) = (Arc::new(definition), author.map(str::to_owned));
         head.insert_version(Version { definition, author, handle });
     }
     if !head.machines.keys().eq(record.machines.keys()) {
-        return Err(invalid("the machines do not match their definitions"));
+        return Err(inconsistent("the machines do not match their definitions"));
     }
     for (name, (bytes, populations, indexes)) in record.machines {
         let machine = head.machine_mut(&name);
         (machine.bytes, machine.indexes) = (bytes, indexes);
         if !machine.restore(populations) {
-            return Err(invalid("the counts of a machine do not match its definitions"));
+            return Err(inconsistent("the counts of a machine do not match its definitions"));
         }
     }
     head.load_statistics(table)?;
-    let (principals, webhooks) = tables::decode_tables(&record.tables).map_err(invalid)?;
+    let (principals, webhooks) = tables::decode_tables(&record.tables).map_err(inconsistent)?;
     Ok(Head {
         machines: head.machines,
         principals,

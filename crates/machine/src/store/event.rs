@@ -12,7 +12,7 @@ use quorate_replica::request::RequestId;
 use quorate_replica::state_machine::Context;
 use serde::{Deserialize, Serialize};
 
-use super::damaged;
+use super::broken_invariant;
 use super::log::EventId;
 
 /// One event, as it is stored. It spells out all names, because it can outlive its machine; they
@@ -172,7 +172,7 @@ impl<'a> Event<'a> {
         let Event { index, term, time_ms, version, revision, .. } = *self;
         let Details { actor, request_id, data, original_time_ms, signed } = &self.details;
         let context = self.context.map(|json| {
-            serde_json::from_str(json).unwrap_or_else(|_| damaged("invalid context in an event"))
+            serde_json::from_str(json).unwrap_or_else(|_| broken_invariant("invalid context in an event"))
         });
         let signed = signed.map(|signed| Proof {
             text: signed.text.to_owned(),
@@ -225,7 +225,7 @@ impl From<EventKind<'_>> for HistoryKind {
                 to: to.map(Into::into),
                 state: state.into(),
                 code: RejectionCode::from_number(code)
-                    .unwrap_or_else(|| damaged("unknown rejection code")),
+                    .unwrap_or_else(|| broken_invariant("unknown rejection code")),
             },
         }
     }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::event::{Details, Event, EventKind};
 use super::instance::{Instance, Loaded};
 use super::log::{Block, EventId};
-use super::{View, damaged, decode, key, to_slice};
+use super::{View, broken_invariant, decode, key, to_slice};
 use crate::apply::cost::{LOOKUP_COST, WRITE_COST};
 use crate::command::Trigger;
 use crate::registry::Registry;
@@ -106,7 +106,7 @@ impl View {
         let (history, landmark) = (&instance.history, from.next_multiple_of(LANDMARK_INTERVAL));
         let (through, mut id) = if landmark < instance.revision {
             let id = self.get(&key::landmark(history.created, landmark));
-            (landmark, decode(&id.unwrap_or_else(|| damaged("a landmark is missing"))))
+            (landmark, decode(&id.unwrap_or_else(|| broken_invariant("a landmark is missing"))))
         } else {
             (instance.revision, history.last)
         };
@@ -114,7 +114,7 @@ impl View {
         for _ in from..=through {
             block = block.filter(|it| it.number == id.block()).or_else(|| self.block(id.block()));
             let frame = block.iter().flat_map(Block::frames).find(|frame| frame.id == id);
-            let frame = frame.unwrap_or_else(|| damaged("an event of a history is missing"));
+            let frame = frame.unwrap_or_else(|| broken_invariant("an event of a history is missing"));
             id = frame.event().previous;
             run.push(Slice::new(frame.record()));
         }
@@ -130,7 +130,7 @@ impl View {
 
     fn rejection(&self, history: &History, number: u64) -> Slice {
         let record = self.get(&key::rejection(history.created, number));
-        record.unwrap_or_else(|| damaged("a rejection is missing"))
+        record.unwrap_or_else(|| broken_invariant("a rejection is missing"))
     }
 }
 

@@ -19,7 +19,7 @@ use super::lease::Claim;
 use super::log::EventId;
 use super::machine::{Handle, Machine};
 use super::timers::Timers;
-use super::{View, damaged, decode, encode, key};
+use super::{View, broken_invariant, decode, encode, key};
 use crate::apply::cost::{DECODED_ITEMS_PER_UNIT, WRITE_COST};
 use crate::apply::limit::group_cost;
 use crate::registry::Registry;
@@ -194,7 +194,7 @@ impl View {
         id: &'a str,
         meter: &Meter,
     ) -> Loaded<'a> {
-        self.load(machine, id, meter).unwrap_or_else(|| damaged("an indexed instance is missing"))
+        self.load(machine, id, meter).unwrap_or_else(|| broken_invariant("an indexed instance is missing"))
     }
 }
 
@@ -223,7 +223,7 @@ impl Machine {
                 && fields.len() == instance.context.len()
                 && fields.iter().zip(&instance.context).all(is_valid)
         });
-        let version = version.unwrap_or_else(|| damaged("an instance does not fit its definition"));
+        let version = version.unwrap_or_else(|| broken_invariant("an instance does not fit its definition"));
         let definition = Arc::clone(&version.definition);
         let (machine, has_indexes) = (self.handle, !self.indexes.is_empty());
         Loaded { id, instance, definition, machine, version: version.handle, has_indexes, key }

@@ -25,7 +25,7 @@ use quorate_api::feed::LogPosition;
 use quorate_definition::{Hash, StateId};
 use quorate_store::Slice;
 
-use super::damaged;
+use super::broken_invariant;
 use super::log::EventId;
 use super::machine::Handle;
 
@@ -81,7 +81,7 @@ pub(crate) fn instances(machine: Handle, prefix: &str, after: Option<&str>) -> (
 
 pub(crate) fn id_of(instance: &[u8]) -> &str {
     let id = instance.get(1 + size_of::<Handle>()..).and_then(|id| str::from_utf8(id).ok());
-    id.unwrap_or_else(|| damaged("invalid instance id"))
+    id.unwrap_or_else(|| broken_invariant("invalid instance id"))
 }
 
 pub(crate) fn age(version: Handle, state: StateId, entered: EventId) -> Slice {
@@ -138,10 +138,10 @@ pub(crate) const END: &[u8] = &[SIGNATURE + 1];
 /// Returns the `u64` that a key starts with, after its kind.
 pub(crate) fn first_number(key: &[u8]) -> u64 {
     let bytes = key.get(1..).and_then(<[u8]>::first_chunk);
-    u64::from_be_bytes(*bytes.unwrap_or_else(|| damaged("short key")))
+    u64::from_be_bytes(*bytes.unwrap_or_else(|| broken_invariant("short key")))
 }
 
 /// Returns the `u64` that a key ends with.
 pub(crate) fn last_number(key: &[u8]) -> u64 {
-    u64::from_be_bytes(*key.last_chunk().unwrap_or_else(|| damaged("short key")))
+    u64::from_be_bytes(*key.last_chunk().unwrap_or_else(|| broken_invariant("short key")))
 }

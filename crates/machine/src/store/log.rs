@@ -16,7 +16,7 @@ use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 
 use super::event::Event;
-use super::{View, damaged, decode, encode, key};
+use super::{View, broken_invariant, decode, encode, key};
 
 const ORDINAL_BITS: u32 = u16::BITS;
 const FRAME_HEADER_BYTES: usize = 6;
@@ -120,7 +120,7 @@ impl Block {
         std::iter::from_fn(move || {
             let [low, high, length @ ..] = *rest.first_chunk::<FRAME_HEADER_BYTES>()?;
             let length = FRAME_HEADER_BYTES + u32::from_le_bytes(length) as usize;
-            let bytes = rest.split_off(..length).unwrap_or_else(|| damaged("truncated event"));
+            let bytes = rest.split_off(..length).unwrap_or_else(|| broken_invariant("truncated event"));
             Some(Frame { id: EventId::new(self.number, u16::from_le_bytes([low, high])), bytes })
         })
     }

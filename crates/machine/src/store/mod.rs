@@ -13,7 +13,8 @@
 //! what a node has cached cannot influence a result or a metered cost.
 //!
 //! A failed read unwinds with [`storage_failed`]. That stops the node in `apply`, and becomes
-//! [`QueryError::Storage`](crate::QueryError::Storage) in a query.
+//! [`QueryError::Storage`](crate::QueryError::Storage) in a query. A record that contradicts the
+//! rest of the state is a bug, and panics with [`broken_invariant`].
 
 pub(crate) mod checkpoint;
 pub(crate) mod counters;
@@ -40,8 +41,8 @@ mod values;
 pub(crate) mod webhooks;
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use quorate_api::storage::StorageSettings;
 use quorate_definition::Definition;
@@ -203,15 +204,24 @@ pub(crate) fn to_slice(record: &impl Serialize) -> Slice {
 }
 
 pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> T {
-    postcard::from_bytes(bytes).unwrap_or_else(|error| damaged(&error.to_string()))
+    postcard::from_bytes(bytes).unwrap_or_else(|error| broken_invariant(&error.to_string()))
 }
 
 pub(crate) fn id_from(bytes: &[u8]) -> String {
-    str::from_utf8(bytes).unwrap_or_else(|_| damaged("invalid instance id")).to_owned()
+    str::from_utf8(bytes).unwrap_or_else(|_| broken_invariant("invalid instance id")).to_owned()
 }
 
-/// Reports that the table holds something that this crate cannot have written.
-pub(crate) fn damaged(what: &str) -> ! {
-    let message = format!("the stored state is damaged: {what}");
-    storage_failed(io::Error::new(io::ErrorKind::InvalidData, message))
+/// Panics because the table holds something that this crate should not have written.
+///
+/// The store has verified the checksum of whatever it returns, so this is a bug and not damage. The
+/// other nodes probably have the same data, and replacing the store would not help.
+#[track_caller]
+pub(crate) fn broken_invariant(what: &str) -> ! {
+    panic!("the stored state breaks an invariant, which is a bug: {what}")
+}
+
+/// Like [`broken_invariant`], while the head is loaded. The kind is not `InvalidData`, because the
+/// node would take that for damage.
+fn inconsistent(what: impl fmt::Display) -> io::Error {
+    io::Error::other(format!("the stored state breaks an invariant, which is a bug: {what}"))
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::event::Event;
 use super::webhooks::Webhook;
-use super::{View, damaged, decode, key, to_slice};
+use super::{View, broken_invariant, decode, key, to_slice};
 use crate::query::feed::FeedEvent;
 use crate::query::{PAGE_BYTES, QueryError, reading};
 
@@ -126,7 +126,7 @@ impl View {
 
     fn parked_record(&self, webhook: &Webhook, position: LogPosition) -> quorate_store::Slice {
         let record = self.get(&key::parked(webhook.created, position));
-        record.unwrap_or_else(|| damaged("a parked event is missing"))
+        record.unwrap_or_else(|| broken_invariant("a parked event is missing"))
     }
 
     /// Parks an event. Returns false if there is no room, or if the log no longer has the event.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::feed::Start;
 use super::log::{Block, Frame};
-use super::{View, damaged, key};
+use super::{View, broken_invariant, key};
 use crate::apply::cost::{LOOKUP_COST, SEEK_COST};
 
 /// The most segments that one entry evicts.
@@ -84,7 +84,7 @@ impl View {
 
     fn evict_segment(&mut self, machine: &str) {
         let oldest: Vec<_> = self.segments(machine, 0).take(2).collect();
-        let (block, segment) = oldest.first().unwrap_or_else(|| damaged("a segment is missing"));
+        let (block, segment) = oldest.first().unwrap_or_else(|| broken_invariant("a segment is missing"));
         self.table.delete(key::segment(machine, *block));
         let (feed, sweep) = (&mut self.head.feed, &mut self.head.sweep);
         sweep.garbage_bytes += segment.garbage_bytes;

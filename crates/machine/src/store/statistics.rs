@@ -87,8 +87,7 @@ impl Head {
     pub(super) fn load_statistics(&mut self, table: &Table) -> io::Result<()> {
         for machine in Arc::make_mut(&mut self.machines).values_mut().map(Arc::make_mut) {
             let Some(bytes) = table.get(&key::statistics(machine.handle))? else { continue };
-            let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
-            machine.statistics = Some(postcard::from_bytes(&bytes).map_err(invalid)?);
+            machine.statistics = Some(postcard::from_bytes(&bytes).map_err(super::inconsistent)?);
             self.edges += machine.edge_count();
         }
         Ok(())

@@ -2,6 +2,7 @@
 //! read.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::{fmt, io};
 
 use bytes::Bytes;
@@ -112,7 +113,13 @@ impl<S: StateMachine> Node<S> {
             now.snapshot_through >= through.0 || now.replica.snapshots_failed > failures
         });
         let covered = finished.await.map_err(|_| ReadError::Stopped)?.snapshot_through;
-        if covered >= through.0 { Ok(()) } else { Err(BackupError::SnapshotFailed) }
+        if covered >= through.0 {
+            Ok(())
+        } else if self.inner.counters.snapshot_met_damage.load(Ordering::Acquire) {
+            Err(BackupError::StorageDamaged)
+        } else {
+            Err(BackupError::SnapshotFailed)
+        }
     }
 }
 

@@ -12,7 +12,7 @@ mod read;
 use std::fmt;
 use std::marker::PhantomData;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus_client::registry::Registry;
@@ -79,8 +79,6 @@ pub(crate) struct Inner {
     /// Set once all threads have exited.
     pub(crate) exit: watch::Receiver<Option<Result<(), NodeError>>>,
     pub(crate) stop: CancellationToken,
-    /// The error passed to `Node::stop_with_storage_error`.
-    pub(crate) failure: Arc<OnceLock<NodeError>>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) bootstrap: Arc<SharedBootstrap>,
     pub(crate) backups: BackupSource,
@@ -420,16 +418,6 @@ impl<S> Node<S> {
     pub async fn shutdown_now(&self) -> Result<(), NodeError> {
         self.inner.stop.cancel();
         self.stopped().await
-    }
-
-    /// Stops the node because another thread could not read the storage of its
-    /// [`OnDisk`](crate::OnDisk) state machine. Does not wait; [`stopped`](Self::stopped) returns
-    /// [`NodeError::Storage`].
-    ///
-    /// If the kind of `error` is `InvalidData`, the next start replaces the storage from a peer.
-    pub fn stop_with_storage_error(&self, error: std::io::Error) {
-        self.inner.failure.get_or_init(|| NodeError::state(error));
-        self.inner.stop.cancel();
     }
 
     /// Waits until the node has stopped, without stopping it.

@@ -45,6 +45,7 @@ impl<S: StateMachine> Node<S> {
     ///
     /// Fails if no leader confirms the read within
     /// [`Config::read_timeout`](crate::Config::read_timeout), or the node is overloaded or stopped.
+    /// Fails with [`ReadError::Storage`] if `f` calls [`storage_failed`](crate::storage_failed).
     /// Retrying is always safe.
     ///
     /// # Panics

@@ -1,7 +1,6 @@
 //! The events that the event loop receives in its inbox.
 
 use std::any::Any;
-use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
@@ -82,7 +81,7 @@ pub(crate) struct ProposeRequest {
 /// A read closure and the channel for its result, with the type of the state machine erased.
 pub(crate) struct ReadRequest(Box<ReadFn>);
 
-type ReadFn = dyn FnOnce(Result<(&dyn Any, AppliedPosition), ReadError>) -> io::Result<()> + Send;
+type ReadFn = dyn FnOnce(Result<(&dyn Any, AppliedPosition), ReadError>) + Send;
 
 pub(crate) type ReadReceiver<T> = oneshot::Receiver<Result<std::thread::Result<T>, ReadError>>;
 
@@ -112,25 +111,25 @@ impl ReadRequest {
             });
             let result = match result {
                 Ok(Err(panic)) => match panic.downcast::<StorageFailure>() {
-                    // Dropping the sender tells the caller that the node has stopped.
-                    Ok(failure) => return Err(failure.0),
+                    Ok(failure) => {
+                        tracing::warn!(error = %failure.0, "a read has failed");
+                        Err(ReadError::Storage)
+                    }
                     Err(panic) => Ok(Err(panic)),
                 },
                 result => result,
             };
             let _ = sender.send(result);
-            Ok(())
         };
         (ReadRequest(Box::new(job)), receiver)
     }
 
-    /// Fails if the closure calls `storage_failed`.
-    pub(crate) fn run(self, state: &dyn Any, position: AppliedPosition) -> io::Result<()> {
-        (self.0)(Ok((state, position)))
+    pub(crate) fn run(self, state: &dyn Any, position: AppliedPosition) {
+        (self.0)(Ok((state, position)));
     }
 
     pub(crate) fn fail(self, error: ReadError) {
-        let _ = (self.0)(Err(error));
+        (self.0)(Err(error));
     }
 }
 

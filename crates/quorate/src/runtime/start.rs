@@ -235,7 +235,6 @@ async fn assemble<S: StateMachine>(
         published,
         exit,
         stop: CancellationToken::new(),
-        failure: Arc::default(),
         counters: Arc::new(Counters::default()),
         bootstrap: Arc::clone(&bootstrap),
         backups: BackupSource::new(disk.clone(), snapshot_options),
@@ -296,7 +295,6 @@ async fn assemble<S: StateMachine>(
         tasks,
         stop_network,
         stop: inner.stop.clone(),
-        failure: Arc::clone(&inner.failure),
         state_dir,
         exit: exit_sender,
     };

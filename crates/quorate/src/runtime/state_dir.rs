@@ -1,8 +1,8 @@
 //! The directory in which a state machine on disk keeps its state (ADR 44).
 //!
-//! Opening the storage does not read all of it, so damage may show only later. The node then leaves
-//! a marker and stops. The next start moves the directory aside, and keeps it until the state has
-//! been replaced.
+//! A node that damage has stopped leaves a marker. If the storage is still damaged at the next
+//! start, the node does not use it, and waits for a replacement. Nothing here moves or deletes the
+//! storage: only restoring that replacement does (ADR 70).
 
 use std::fs::{self, File};
 use std::io;
@@ -13,7 +13,6 @@ use quorate_replica::state_machine::StateMachine;
 use quorate_wal::{LogError, StateStorage};
 
 pub(crate) const STATE_DIR: &str = "state";
-const DAMAGED_DIR: &str = "state.damaged";
 const DAMAGED_MARKER: &str = "STATE_DAMAGED";
 
 /// The state directory in the data directory at this path.
@@ -28,19 +27,19 @@ impl StateDir {
         max_unsaved_bytes: u64,
     ) -> Result<StateStorage, LogError> {
         let mut open = || {
-            if self.0.join(DAMAGED_MARKER).exists() {
-                self.move_aside()?;
+            let is_marked = self.0.join(DAMAGED_MARKER).try_exists()?;
+            let opened = applier.open(&self.0.join(STATE_DIR), max_unsaved_bytes, is_marked)?;
+            let Some(id) = opened else { return Ok(StateStorage::InMemory) };
+            if let Some(error) = applier.fatal_damage() {
+                tracing::error!(
+                    %error,
+                    "the state is damaged; this node keeps it, but serves nothing until the log or a peer has replaced it"
+                );
+                // The marker also keeps a recovery from a lost quorum from choosing this storage.
+                self.mark_damaged()?;
+            } else {
+                self.unmark_damaged()?;
             }
-            let path = self.0.join(STATE_DIR);
-            let opened = match applier.open(&path, max_unsaved_bytes) {
-                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                    tracing::error!(%error, "cannot open the state machine's storage");
-                    self.move_aside()?;
-                    applier.open(&path, max_unsaved_bytes)
-                }
-                opened => opened,
-            };
-            let Some(id) = opened? else { return Ok(StateStorage::InMemory) };
             // The state machine may have just created its directory.
             sync(&self.0)?;
             Ok(StateStorage::OnDisk(id))
@@ -48,37 +47,21 @@ impl StateDir {
         open().map_err(error)
     }
 
-    fn move_aside(&self) -> io::Result<()> {
-        let (state, damaged) = (self.0.join(STATE_DIR), self.0.join(DAMAGED_DIR));
-        tracing::error!(
-            directory = %damaged.display(),
-            "moving the damaged state aside; this node serves nothing until the log or a peer has replaced it"
-        );
-        // An earlier one has not been replaced yet, so it has more of the data.
-        ignore_missing(if damaged.exists() {
-            fs::remove_dir_all(state)
-        } else {
-            fs::rename(state, damaged)
-        })?;
-        sync(&self.0)?;
-        ignore_missing(fs::remove_file(self.0.join(DAMAGED_MARKER)))?;
-        sync(&self.0)
-    }
-
     pub(super) fn mark_damaged(&self) -> io::Result<()> {
         File::create(self.0.join(DAMAGED_MARKER))?;
         sync(&self.0)
     }
 
-    /// Deletes the damaged state, once a checkpoint has replaced it.
-    pub(super) fn remove_damaged(&self) -> io::Result<()> {
-        ignore_missing(fs::remove_dir_all(self.0.join(DAMAGED_DIR)))
+    pub(super) fn unmark_damaged(&self) -> io::Result<()> {
+        match fs::remove_file(self.0.join(DAMAGED_MARKER)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result,
+        }
     }
 
-    /// Whether there is storage that is not known to be damaged.
+    /// Whether there is storage, and no damage has kept the node from using it.
     pub(crate) fn seems_intact(&self) -> bool {
-        let exists = |name| self.0.join(name).exists();
-        exists(STATE_DIR) && !exists(DAMAGED_DIR) && !exists(DAMAGED_MARKER)
+        self.0.join(STATE_DIR).exists() && !self.0.join(DAMAGED_MARKER).exists()
     }
 
     /// Durably copies the storage, if it seems intact, into another data directory.
@@ -123,11 +106,4 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
 
 fn sync(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
-}
-
-fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
-    }
 }

@@ -162,6 +162,13 @@ pub(super) fn load_state<S: StateMachine>(
         resumed.map_err(|error| classify_restore_error(last, &error))?;
         return Ok(Some(Input::CheckpointTaken { name }));
     }
+    if let Some(damage) = applier.fatal_damage()
+        && !stored.damaged.is_empty()
+    {
+        // The storage may have the only copy of what the damaged entries did.
+        let message = format!("{damage}. The log cannot replace it, because it is damaged too");
+        return Err(state_dir::error(io::Error::new(damage.kind(), message)));
+    }
     let restored = if let Some(file) = SnapshotFile::open(disk, options, last)? {
         tracing::info!(%last, "restoring the state from a snapshot");
         applier.restore(&file.meta().clone(), &mut file.into_reader())

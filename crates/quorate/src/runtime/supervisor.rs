@@ -3,7 +3,6 @@
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, OnceLock};
 
 use quorate_raft::types::NodeId;
 use quorate_replica::state_machine::{StateMachine, StorageFailure};
@@ -28,8 +27,6 @@ pub(super) struct Shutdown {
     pub(super) stop_network: CancellationToken,
     /// Stops the event loop.
     pub(super) stop: CancellationToken,
-    /// The error passed to `Node::stop_with_storage_error`.
-    pub(super) failure: Arc<OnceLock<NodeError>>,
     pub(super) state_dir: StateDir,
     pub(super) exit: watch::Sender<Option<Result<(), NodeError>>>,
 }
@@ -37,12 +34,11 @@ pub(super) struct Shutdown {
 impl Shutdown {
     /// Closes all connections, and publishes why the node stopped.
     pub(super) async fn finish(self, cause: NodeError) {
-        let cause = self.failure.get().cloned().unwrap_or(cause);
         if let NodeError::Storage(error) = &cause
             && matches!(**error, LogError::StateDamaged { .. })
             && let Err(error) = self.state_dir.mark_damaged()
         {
-            tracing::error!(%error, "cannot mark the state as damaged: delete its directory before a restart");
+            tracing::error!(%error, "cannot mark the state as damaged, so the next start will use it again");
         }
         self.stop_network.cancel();
         self.tasks.close();

@@ -37,8 +37,8 @@ pub struct NodeStatus {
     pub voter: bool,
     /// The value of [`Config::priority`](crate::Config::priority).
     pub priority: u8,
-    /// Whether the node is temporarily avoiding leadership, after stepping down because it was too
-    /// slow.
+    /// Whether the node is avoiding leadership: for a while after stepping down because it was too
+    /// slow, or while its store is damaged.
     pub avoids_leadership: bool,
     /// Whether the node knows that it was removed from the cluster. It can then be stopped.
     pub removed: bool,
@@ -75,6 +75,9 @@ pub struct NodeStatus {
     /// Whether the node has lost the snapshot that its log builds on, and is waiting for one from a
     /// peer.
     pub snapshot_lost: bool,
+    /// Whether damage has been found in the storage of the node's [`OnDisk`](crate::OnDisk) state
+    /// machine. Reads and snapshots that need the damaged data fail on this node.
+    pub store_damaged: bool,
     /// The number of proposals from local callers that have no reply yet.
     pub pending_proposals: u64,
     /// The number of voters, according to this node's log.
@@ -232,6 +235,7 @@ impl NodeStatus {
             lease: raft.lease_left_us.map(|us| Duration::from_micros(us).min(MAX_REPORTED_LEASE)),
             damaged_entries: raft.damaged_entries,
             snapshot_lost: raft.snapshot_lost,
+            store_damaged: replica.raft().is_state_damaged(),
             pending_proposals: status.pending_len as u64,
             voters: members.voters.len() as u64,
             voters_active: if raft.role == Role::Leader { active_peers + 1 } else { 0 },

@@ -98,6 +98,8 @@ struct StatusMessage {
     peers: Vec<PeerStatusMessage>,
     #[prost(message, repeated, tag = "37")]
     elections: Vec<ElectionMessage>,
+    #[prost(bool, tag = "40")]
+    store_damaged: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -183,6 +185,7 @@ impl NodeStatus {
             snapshot_index: self.snapshot_index,
             damaged_entries: self.damaged_entries,
             snapshot_lost: self.snapshot_lost,
+            store_damaged: self.store_damaged,
             pending_proposals: self.pending_proposals,
             voters: self.voters,
             voters_active: self.voters_active,
@@ -244,6 +247,7 @@ impl NodeStatus {
             snapshot_index: message.snapshot_index,
             damaged_entries: message.damaged_entries,
             snapshot_lost: message.snapshot_lost,
+            store_damaged: message.store_damaged,
             pending_proposals: message.pending_proposals,
             voters: message.voters,
             voters_active: message.voters_active,
@@ -361,6 +365,7 @@ mod tests {
             lease: Some(Duration::from_millis(800)),
             damaged_entries: 4,
             snapshot_lost: true,
+            store_damaged: true,
             pending_proposals: 6,
             voters: 3,
             voters_active: 2,

@@ -3,7 +3,7 @@
 //! Anything that changes with every proposal is counted inside the replica instead, which needs no
 //! atomics, and is published together with the status.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -49,6 +49,8 @@ pub(crate) struct Counters {
     pub(crate) overloaded: Counter,
     pub(crate) divergences: Counter,
     pub(crate) invalid_messages: Counter,
+    /// Whether damage to the state machine's storage is why the last failed snapshot has failed.
+    pub(crate) snapshot_met_damage: AtomicBool,
     state_checksum: Mutex<Option<StateChecksum>>,
 }
 

@@ -246,6 +246,11 @@ fn snapshots(
         "1 while this node has lost its snapshot and waits for one from a peer",
         status.snapshot_lost,
     )?;
+    out.gauge(
+        "quorate_store_damaged",
+        "1 while this node's store is known to be damaged",
+        status.store_damaged,
+    )?;
     out.histogram(
         "quorate_snapshot_pause",
         "Time for which taking a snapshot held up commands",

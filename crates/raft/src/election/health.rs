@@ -1,5 +1,6 @@
 //! Node health: how suitable this node is as a leader, based on its priority, its disk latency, and
-//! whether it recently failed as leader. Followers report their health in each heartbeat response.
+//! whether it recently failed as leader or has damaged storage. Followers report their health in
+//! each heartbeat response.
 //!
 //! Safety never depends on health. An unhealthy node lets others campaign first, but only a few
 //! times, because it may be the only node that can win (thesis 3.6.1).
@@ -16,9 +17,11 @@ pub(crate) struct NodeHealth {
     /// Active after this node gave up leadership because of a disk or network fault. The node
     /// avoids leadership meanwhile.
     pub(crate) cooldown: Backoff,
-    /// Active after a transfer to a higher-priority node, successful or not. Rate-limits such
+    /// Whether the state machine's storage is damaged. The node avoids leadership meanwhile.
+    pub(crate) is_state_damaged: bool,
+    /// Active after a transfer because of priority or damage, successful or not. Rate-limits such
     /// transfers.
-    pub(crate) priority_backoff: Backoff,
+    pub(crate) transfer_backoff: Backoff,
     /// Consecutive election timeouts at which this node let others campaign first.
     pub(crate) skipped_elections: u64,
 }
@@ -27,10 +30,10 @@ impl Raft {
     pub(crate) fn on_health_tick(&mut self, elapsed: u64) {
         let (timeout, busy) = (self.config.election_timeout_ticks, self.log.pending_writes() > 0);
         let slow_ticks = self.config.slow_disk_ticks();
-        let NodeHealth { disk, cooldown, priority_backoff, skipped_elections: _ } =
+        let NodeHealth { disk, cooldown, transfer_backoff, .. } =
             &mut self.health;
         disk.on_tick(elapsed, busy, timeout);
-        priority_backoff.on_tick(elapsed);
+        transfer_backoff.on_tick(elapsed);
         // The cooldown does not run out while the disk is still slow.
         if !cooldown.is_active() || disk.write_ticks(busy) < slow_ticks {
             cooldown.on_tick(elapsed);
@@ -42,13 +45,22 @@ impl Raft {
         self.health.cooldown.begin(self.config.election_timeout_ticks);
     }
 
+    fn avoids_leadership(&self) -> bool {
+        self.health.cooldown.is_active() || self.health.is_state_damaged
+    }
+
+    /// Whether the caller has reported damage with [`Input::StateDamaged`](crate::ready::Input).
+    pub fn is_state_damaged(&self) -> bool {
+        self.health.is_state_damaged
+    }
+
     /// The report for heartbeat responses.
     pub(crate) fn health_report(&self) -> PeerHealth {
         let disk_ticks = self.own_disk_ticks();
         PeerHealth {
             priority: self.config.priority,
             disk_ticks: u32::try_from(disk_ticks).unwrap_or(u32::MAX),
-            in_cooldown: self.health.cooldown.is_active(),
+            in_cooldown: self.avoids_leadership(),
             // The leader only needs to know that this node cannot help to commit, whatever the
             // reason.
             full: self.is_append_blocked() || !self.log.damage.is_empty() || self.is_rolled_back(),
@@ -64,7 +76,7 @@ impl Raft {
     /// Whether to let this election timeout pass, so that a healthier node can campaign first.
     pub(crate) fn skips_election(&mut self) -> bool {
         let alone = self.membership().voters.len() == 1;
-        let unfit = self.health.cooldown.is_active() || self.config.priority == 0;
+        let unfit = self.avoids_leadership() || self.config.priority == 0;
         let is_candidate = matches!(self.role, RoleState::Candidate(_));
         if alone || !unfit || is_candidate || self.health.skipped_elections >= MAX_SKIPPED_ELECTIONS
         {

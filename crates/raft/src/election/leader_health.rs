@@ -8,6 +8,8 @@
 //! - *Its disk hangs*, and the followers form a quorum without it.
 //! - *Heartbeats get through but entries do not*, for example because a link drops large packets.
 //!   It stays as long as a quorum receives entries.
+//! - *Its state machine's storage is damaged*, and that of an up-to-date voter is not. Followers get
+//!   snapshots from the leader, so this is how they turn to another source (ADR 70).
 //! - *A healthy, up-to-date voter has a higher priority.*
 //!
 //! The first three are faults. They must last for several election timeouts, so that a brief
@@ -108,8 +110,11 @@ impl Raft {
         } else if slow && let Some(to) = self.node_with_faster_disk(leader) {
             self.begin_cooldown();
             self.yield_leadership(to, DISK_SLOW);
+        } else if let Some(to) = self.node_with_intact_state(leader) {
+            self.health.transfer_backoff.begin(timeout);
+            self.yield_leadership(to, STATE_DAMAGED);
         } else if let Some(to) = self.node_of_higher_priority(leader) {
-            self.health.priority_backoff.begin(timeout);
+            self.health.transfer_backoff.begin(timeout);
             self.yield_leadership(to, LOWER_PRIORITY);
         }
     }
@@ -152,6 +157,15 @@ impl Raft {
         })
     }
 
+    /// A voter to hand over to, if this node's storage is damaged. Voters with damaged storage are
+    /// in cooldown, so leadership does not go round in circles.
+    fn node_with_intact_state(&self, leader: &Leader) -> Option<NodeId> {
+        if !self.health.is_state_damaged || self.health.transfer_backoff.is_active() {
+            return None;
+        }
+        self.best_successor(leader, |_, _| true)
+    }
+
     /// A healthy voter of higher priority to hand over to, if leadership and the membership are
     /// stable.
     fn node_of_higher_priority(&self, leader: &Leader) -> Option<NodeId> {
@@ -163,7 +177,7 @@ impl Raft {
         let membership = self.newest_membership();
         let changes =
             membership.is_none_or(|(index, members)| index > self.commit || members.is_joint());
-        if own == MAX_PRIORITY || self.health.priority_backoff.is_active() || !is_stable || changes
+        if own == MAX_PRIORITY || self.health.transfer_backoff.is_active() || !is_stable || changes
         {
             return None;
         }
@@ -183,17 +197,15 @@ impl Raft {
         leader: &Leader,
         suits: impl Fn(&Progress, PeerHealth) -> bool,
     ) -> Option<NodeId> {
-        if self.commit < leader.term_start_index {
-            // A new leader's commit index may be too low until the leader commits an entry of its
-            // own term. Until then, the leader cannot tell which peers hold all committed entries.
-            return None;
-        }
+        // A new leader's commit index may be too low until the leader commits an entry of its own
+        // term. But a peer that holds the first such entry holds all that were committed before.
+        let committed = self.commit.max(leader.term_start_index);
         let (membership, timeout) = (self.membership(), self.config.election_timeout_ticks);
         let fit = leader.peers.iter().filter_map(|(node, peer)| {
             let health = peer.health.filter(|health| !health.in_cooldown && !health.full)?;
             let is_fit = membership.voters.contains(node)
                 && peer.silent_ticks < timeout
-                && peer.matched >= self.commit
+                && peer.matched >= committed
                 && suits(peer, health)
                 && self.can_take_over(leader, *node);
             is_fit.then_some((node, peer, health))
@@ -227,4 +239,5 @@ const STABLE_TIMEOUTS: u64 = 4;
 const DISK_SLOW: &str = "the local disk is slower than those of the peers";
 const DISK_HANGS: &str = "the local disk has not responded for four election timeouts";
 const ENTRIES_LOST: &str = "heartbeats reach the followers but entries do not";
+const STATE_DAMAGED: &str = "the state machine's storage is damaged";
 const LOWER_PRIORITY: &str = "a healthy node has a higher priority";

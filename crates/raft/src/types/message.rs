@@ -55,7 +55,7 @@ pub struct PeerHealth {
     /// write has already taken longer, this is its duration so far.
     pub disk_ticks: u32,
     /// Whether the peer recently gave up leadership because its disk was too slow or its entries
-    /// did not reach the followers.
+    /// did not reach the followers, or avoids it because its state machine's storage is damaged.
     pub in_cooldown: bool,
     /// The peer can acknowledge no more entries for now: its disk or its in-memory window is full,
     /// or it has lost data.

@@ -73,6 +73,10 @@ struct Storage {
     requested: bool,
     /// Whether the last checkpoint failed on a full disk.
     is_full: bool,
+    /// The damage that makes the storage unusable, until a snapshot or the log has replaced it.
+    fatal_damage: Option<io::Error>,
+    /// What the replica was last told about damage.
+    is_damage_reported: bool,
 }
 
 /// A captured checkpoint. Make its file durable first, and then call `save`: storage that has no
@@ -569,16 +573,29 @@ impl<S: StateMachine> Applier<S> {
     /// holds, or `None` if the state is in memory. One of [`resume`](Self::resume),
     /// [`restore`](Self::restore) and [`clear`](Self::clear) must succeed before the state is used.
     ///
+    /// Storage that is too damaged to be opened counts as empty, but is not changed. So does
+    /// storage that is still damaged after it has stopped the node (`was_stopped_by_damage`),
+    /// because the same entry would stop the node again. See [`fatal_damage`](Self::fatal_damage).
+    ///
     /// # Errors
     ///
-    /// As [`OnDisk::open`].
+    /// As [`OnDisk::open`], except for `InvalidData`.
     pub fn open(
         &mut self,
         directory: &Path,
         max_unsaved_bytes: u64,
+        was_stopped_by_damage: bool,
     ) -> io::Result<Option<EntryId>> {
         let Some(machine) = self.machine.on_disk() else { return Ok(None) };
-        let id = machine.open(directory)?;
+        let mut opened = machine.open(directory);
+        if opened.is_ok() && was_stopped_by_damage && machine.is_damaged() {
+            let message = "the damage that has stopped this node is still there";
+            opened = Err(io::Error::new(io::ErrorKind::InvalidData, message));
+        }
+        let (id, fatal_damage) = match opened {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => (EntryId::ZERO, Some(error)),
+            opened => (opened?, None),
+        };
         self.storage = Some(Storage {
             max_unsaved_bytes,
             is_valid: false,
@@ -586,8 +603,24 @@ impl<S: StateMachine> Applier<S> {
             saving: None,
             requested: false,
             is_full: false,
+            fatal_damage,
+            is_damage_reported: false,
         });
         Ok(Some(id))
+    }
+
+    /// The damage that makes the opened storage unusable, until it has been restored or cleared.
+    pub fn fatal_damage(&self) -> Option<&io::Error> {
+        self.storage.as_ref()?.fatal_damage.as_ref()
+    }
+
+    /// Returns the input that tells the replica that damage was found or is gone, once for each
+    /// change. Call it after the start, and after each batch, read and restore.
+    pub fn poll_damage(&mut self) -> Option<Input> {
+        let storage = self.storage.as_mut()?;
+        let is_damaged = storage.fatal_damage.is_some() || self.machine.on_disk()?.is_damaged();
+        let was_reported = std::mem::replace(&mut storage.is_damage_reported, is_damaged);
+        (is_damaged != was_reported).then_some(Input::StateDamaged(is_damaged))
     }
 
     /// Reads the file of the checkpoint that the opened storage holds.
@@ -675,6 +708,9 @@ impl<S: StateMachine> Applier<S> {
     fn set_valid(&mut self, is_valid: bool) {
         if let Some(storage) = &mut self.storage {
             (storage.is_valid, storage.saved, storage.is_full) = (is_valid, Index(0), false);
+            if is_valid {
+                storage.fatal_damage = None;
+            }
         }
     }
 

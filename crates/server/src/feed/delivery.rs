@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use quorate::NodeStatus;
 use quorate_api::feed::LogPosition;
+use quorate_api::problem::ProblemCode;
 use quorate_api::webhooks::MessageId;
 use quorate_client::{Jitter, RetryPolicy};
 use quorate_machine::{Command, FeedEvent, Webhook, WebhookChange};
@@ -20,7 +21,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::request::{MAX_RETRY_AFTER, SendError, WebhookClient};
 use super::{Feed, Reader, WebhookMetrics};
 use crate::config::WebhookSettings;
-use crate::error::Result;
+use crate::error::{ApiError, Result};
 use crate::net::quota::ClientId;
 use crate::query;
 use crate::service::now_ms;
@@ -127,11 +128,23 @@ impl Delivery {
             let backoff = Duration::from_millis(start.next_attempt_ms.saturating_sub(now_ms()));
             sleep(backoff.min(MAX_RETRY_AFTER)).await;
             let follow = async {
-                // This ends if the next event has left the feed, which the status then shows.
-                let _ = self.follow_feed(&start, &mut progress).await;
-                self.report(&mut progress).await;
+                let mut failures = 0;
+                while let Err(error) = self.follow_feed(&start, &mut progress).await {
+                    self.report(&mut progress).await;
+                    // The next event has left the feed, which the status shows.
+                    if error.code() == ProblemCode::Compacted {
+                        break;
+                    }
+                    self.wait_after_read_error(&error, &mut failures).await;
+                }
             };
-            tokio::join!(follow, self.redeliver_parked())
+            let redeliver = async {
+                let mut failures = 0;
+                while let Err(error) = self.redeliver_parked().await {
+                    self.wait_after_read_error(&error, &mut failures).await;
+                }
+            };
+            tokio::join!(follow, redeliver)
         };
         let mut updates = self.webhook.clone();
         tokio::select! {
@@ -141,9 +154,19 @@ impl Delivery {
         self.report(&mut progress).await;
     }
 
+    /// An event that this node cannot read is neither skipped nor parked. A leader with a damaged
+    /// store hands over to another node, which continues from the stored progress.
+    async fn wait_after_read_error(&self, error: &ApiError, failures: &mut u32) {
+        if *failures == 0 {
+            tracing::warn!(webhook = self.name, %error, "cannot read the next event of a webhook, will retry");
+        }
+        *failures = failures.saturating_add(1);
+        sleep(backoff(*failures)).await;
+    }
+
     async fn follow_feed(&self, start: &Webhook, progress: &mut Progress) -> Result<()> {
         let (feed, filter) = (Arc::clone(&self.sender.feed), start.settings.filter.clone());
-        let position = start.position;
+        let position = progress.position;
         let mut reader =
             Reader::open(feed, client(), filter, move |view, _| Ok(view.position(position)))
                 .await?;

@@ -145,7 +145,7 @@ async fn read(node: &Node<Registry>, after: Option<Position>) -> Result<Option<U
         Err(QueryError::Gone) => Ok(at_end(true)),
         Err(error) => Err(error),
     };
-    query::run(node, None, read).await.map(Some)
+    query::run(None, read).await.map(Some)
 }
 
 async fn run(hub: Arc<Hub>, node: Node<Registry>) {
@@ -153,7 +153,8 @@ async fn run(hub: Arc<Hub>, node: Node<Registry>) {
     loop {
         let seen = node.inspect(|status| status.applied_index);
         let Ok(Some(Update { page, has_gap, is_last })) = read(&node, after).await else {
-            // The node is stopping, or the feed has not started.
+            // The node is stopping or cannot read an event, or the feed has not started. The readers
+            // find out which when they catch up.
             *hub.subscribers() = Subscribers::default();
             return;
         };

@@ -94,7 +94,7 @@ impl Feed {
     ) -> Result<T> {
         let permit = self.reads.acquire(client.clone()).await;
         let view = query::local_view(&self.node).await?;
-        query::run(&self.node, permit, move || query(&view)).await
+        query::run(permit, move || query(&view)).await
     }
 }
 

@@ -856,6 +856,7 @@ impl From<Member> for pb::cluster::Node {
             bootstrapping,
             damaged_entries,
             snapshot_lost,
+            store_damaged: _,
             term,
             last,
             commit,

@@ -109,7 +109,7 @@ impl Service {
         let permit = self.scrapes.acquire(context.client.clone()).await;
         let view = query::local_view(&self.node).await?;
         let metrics = Arc::clone(&self.telemetry.machines);
-        query::run(&self.node, permit, move || metrics.update(&view)).await
+        query::run(permit, move || metrics.update(&view)).await
     }
 }
 

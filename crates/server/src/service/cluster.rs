@@ -213,6 +213,7 @@ impl Service {
             bootstrapping: status.bootstrapping,
             damaged_entries: status.damaged_entries,
             snapshot_lost: status.snapshot_lost,
+            store_damaged: status.store_damaged,
             term: status.term,
             last: status.last_index,
             commit: status.commit_index,

@@ -110,7 +110,7 @@ impl Service {
             while !tally.is_complete {
                 let (permit, view) = (self.acquire(context, &self.scans).await?, Arc::clone(&view));
                 let step = move || view.count_step(&mut tally).map(|()| tally);
-                tally = query::run(&self.node, permit, step).await?;
+                tally = query::run(permit, step).await?;
             }
             Ok(Read { value: tally.count, headers })
         };

@@ -118,7 +118,7 @@ impl Service {
         let Read { value: view, headers } =
             self.read(context, |registry, _| Ok(registry.view())).await?;
         let permit = self.acquire(context, &self.lookups).await?;
-        Ok(Read { value: query::run(&self.node, permit, move || query(&view)).await?, headers })
+        Ok(Read { value: query::run(permit, move || query(&view)).await?, headers })
     }
 
     /// Like [`Service::read`], for an expensive query. Only a few of these run at a time, so that
@@ -133,7 +133,7 @@ impl Service {
         let Read { value: (view, now_ms), headers } =
             self.read(context, |registry, now_ms| Ok((registry.view(), now_ms))).await?;
         Ok(Read {
-            value: query::run(&self.node, permit, move || query(&view, now_ms)).await?,
+            value: query::run(permit, move || query(&view, now_ms)).await?,
             headers,
         })
     }

@@ -280,7 +280,7 @@ impl Call<'_> {
                     view.scan_queue(&command, actor.as_deref(), now_ms, &mut scan, budget)?;
                 Ok(is_valid.then_some(scan))
             };
-            let Some(stepped) = query::run(&service.node, permit, step).await? else {
+            let Some(stepped) = query::run(permit, step).await? else {
                 return Ok(None);
             };
             scan = stepped;
@@ -322,7 +322,7 @@ impl Call<'_> {
                 }
                 Ok(instances)
             };
-            query::run(&service.node, permit, read).await
+            query::run(permit, read).await
         };
         let instances = complete.await.map_err(|error| error.with_applied(WasApplied::Yes))?;
         Ok(TakeOutcome::Taken { instances })

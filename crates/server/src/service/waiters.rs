@@ -262,6 +262,14 @@ impl Line {
         })
     }
 
+    /// Lets each waiter search for itself, after a round has failed. If the search fails too, its
+    /// client gets the error and can try another node.
+    fn wake_all(&mut self) {
+        for parked in self.entries.values_mut().filter_map(|entry| entry.parked.take()) {
+            let _ = parked.wake.send(Wake::Search);
+        }
+    }
+
     fn end_round(&mut self, round: &Round, outcome: Outcome, now: Instant) {
         let Outcome { through, is_unknown, may_unblock, offers } = outcome;
         self.rewind(through);
@@ -374,10 +382,13 @@ impl Service {
             };
             let (view, name) = (view.clone(), machine.clone());
             let run = move || round.run(&name, &view, now_ms).map(|outcome| (round, outcome));
-            let (round, outcome) = query::run(&self.node, None, run).await?;
-            cost += outcome.offers.cost;
+            let result = query::run(None, run).await;
+            cost += result.as_ref().map_or(0, |(_, outcome)| outcome.offers.cost);
             if let Some(line) = lock(&self.waiters.lines).get_mut(&machine) {
-                line.end_round(&round, outcome, Instant::now());
+                match result {
+                    Ok((round, outcome)) => line.end_round(&round, outcome, Instant::now()),
+                    Err(_) => line.wake_all(),
+                }
             }
         }
         Ok(cost)

@@ -66,7 +66,7 @@ impl Service {
             }
         };
         let permit = self.acquire(context, &self.lookups).await?;
-        query::run(&self.node, permit, check)
+        query::run(permit, check)
             .await
             .map_err(|error| explain_loss(error, &name, from))?;
         let settings = WebhookSettings {

@@ -23,12 +23,15 @@ pub(crate) struct MachineMetrics {
 }
 
 impl MachineMetrics {
-    /// Takes all values from `view`. This may read the disk.
+    /// Takes all values from `view`. This may read the disk. If that fails, the series of the
+    /// states are absent until it succeeds again, because old values would mislead.
     pub(crate) fn update(&self, view: &View) -> Result<(), QueryError> {
         let counters = view.counters().map(|(series, value)| (series.clone(), value)).collect();
         *self.counters.lock().unwrap_or_else(PoisonError::into_inner) = counters;
-        let states = view.state_usage()?;
-        *self.states.lock().unwrap_or_else(PoisonError::into_inner) = states;
+        let usage = view.state_usage();
+        let mut states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
+        states.clear();
+        *states = usage?;
         Ok(())
     }
 

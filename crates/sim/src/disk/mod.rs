@@ -16,7 +16,7 @@ use std::rc::{Rc, Weak};
 use quorate_wal::disk::Disk;
 
 use crate::disk::inode::{Change, CrashEffect, Inode, SECTOR, sectors};
-pub(crate) use crate::disk::stores::Stores;
+pub(crate) use crate::disk::stores::{StoreDamage, Stores};
 use crate::rng::Rng;
 
 /// A handle of a simulated disk. Clones refer to the same disk.

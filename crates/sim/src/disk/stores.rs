@@ -5,10 +5,35 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use quorate_replica::state_machine::OnDisk;
-use quorate_store::{MemoryStore, Table};
+use quorate_store::{MemoryStore, Reader, Table};
 use quorate_wal::StateStorage;
 
 use super::{Fault, SimDisk};
+use crate::workload::ledger::HEAD_KEY;
+
+/// Where a store is damaged, which decides what meets the damage. Snapshots always do.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(crate) enum StoreDamage {
+    /// In old data, which some reads need.
+    Cold,
+    /// In data that some commands need.
+    Hot,
+    /// In data without which the store does not open.
+    Head,
+}
+
+impl StoreDamage {
+    pub(crate) const ALL: [StoreDamage; 3] = [StoreDamage::Cold, StoreDamage::Hot, StoreDamage::Head];
+
+    /// The ledger reads only its head from the store, so the other two keys stand for such data.
+    fn key(self) -> &'static [u8] {
+        match self {
+            StoreDamage::Cold => b"cold",
+            StoreDamage::Hot => b"hot",
+            StoreDamage::Head => HEAD_KEY,
+        }
+    }
+}
 
 /// The stores of a node's state machines. They always commit in the same simulator event, so they
 /// act as one. Clones share their contents.
@@ -17,11 +42,13 @@ pub(crate) struct Stores {
     pub(crate) ledger: MemoryStore,
     /// For the extension or the user's state machine.
     pub(crate) guest: MemoryStore,
+    /// The marker that a node leaves when damage stops it.
+    is_marked: bool,
 }
 
 impl Stores {
     pub(crate) fn deep_copy(&self) -> Stores {
-        Stores { ledger: self.ledger.deep_copy(), guest: self.guest.deep_copy() }
+        Stores { ledger: self.ledger.deep_copy(), guest: self.guest.deep_copy(), is_marked: self.is_marked }
     }
 
     /// Runs `write`, during which all commits fail with `error`.
@@ -42,6 +69,33 @@ impl SimDisk {
 
     pub(crate) fn set_stores(&self, stores: Stores) {
         self.0.borrow_mut().stores = Some(stores);
+    }
+
+    /// The damage in the state directory, whether or not the node has found it.
+    pub(crate) fn store_damage(&self) -> Option<StoreDamage> {
+        let key = self.0.borrow().stores.as_ref()?.ledger.damaged_key()?;
+        StoreDamage::ALL.into_iter().find(|damage| *damage.key() == *key)
+    }
+
+    pub(crate) fn set_store_damage(&self, damage: Option<StoreDamage>) {
+        if let Some(stores) = &self.0.borrow().stores {
+            stores.ledger.set_damaged_key(damage.map(|damage| damage.key().into()));
+        }
+    }
+
+    /// Reads the data that `damage` would hit, and returns whether that has failed.
+    pub(crate) fn meets_store_damage(&self, damage: StoreDamage) -> bool {
+        self.0.borrow().stores.as_ref().is_some_and(|it| it.ledger.get(damage.key()).is_err())
+    }
+
+    pub(crate) fn is_store_marked(&self) -> bool {
+        self.0.borrow().stores.as_ref().is_some_and(|stores| stores.is_marked)
+    }
+
+    pub(crate) fn set_store_marked(&self, is_marked: bool) {
+        if let Some(stores) = &mut self.0.borrow_mut().stores {
+            stores.is_marked = is_marked;
+        }
     }
 
     /// What a node would find in the state directory.

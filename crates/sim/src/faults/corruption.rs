@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, Index, NodeId};
 
-use super::FaultInjector;
+use super::{FaultInjector, store_damage};
 use crate::disk::SimDisk;
 use crate::disk::corruption::CORRUPTIONS;
 use crate::node::storage;
@@ -24,12 +24,20 @@ impl FaultInjector {
         env: &mut Env,
         members: &mut BTreeMap<NodeId, SimNode>,
     ) -> bool {
+        let has_damaged_store = members.values().any(|member| member.disk().store_damage().is_some());
+        if has_damaged_store && self.rng.chance(200) {
+            // No other disk fault happens until then.
+            store_damage::undo(env, members);
+        }
         let early = env.now_us < env.profile.faults.damage_from_us;
         let all_healthy = members
             .values()
             .all(|member| member.disk_state() == DiskState::Healthy && !member.is_retired());
         if early || env.members_change || !all_healthy || members.len() < 2 {
             return false;
+        }
+        if env.profile.limits.on_disk && self.rng.chance(300) {
+            return store_damage::inject(env, members, &mut self.rng);
         }
         let victims: Vec<NodeId> =
             env.nodes.iter().copied().filter(|_| self.rng.chance(500)).collect();
@@ -95,8 +103,8 @@ impl FaultInjector {
         found.damaged.len()
     }
 
-    /// Empties the state directory of one node in `victims`, as damage does, or replaces it by a copy
-    /// of any node's. Returns true if there was one.
+    /// Empties the state directory of one node in `victims`, or replaces it by a copy of any node's.
+    /// Returns true if there was one.
     fn replace_state(
         &mut self,
         env: &mut Env,

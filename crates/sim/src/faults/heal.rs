@@ -65,6 +65,7 @@ pub(crate) fn heal(
     mut rng: Rng,
 ) -> Result<Vec<NodeId>, Violation> {
     env.end_faults();
+    super::store_damage::heal(env, members);
     let quorum = env.nodes.len() / 2 + 1;
     let comes_back = |member: &SimNode| {
         matches!(member.disk_state(), DiskState::Healthy | DiskState::Repairing | DiskState::Wiped)

@@ -8,6 +8,7 @@ mod forgery;
 pub mod heal;
 mod lease_attack;
 mod refusals;
+mod store_damage;
 pub(crate) mod wipes;
 
 use std::collections::{BTreeMap, BTreeSet};

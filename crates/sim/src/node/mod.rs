@@ -700,6 +700,8 @@ impl SimNode {
             && !env.checks.is_damaged(self.node)
             && !env.checks.is_rolled_back(self.node)
             && self.older.is_none()
+            // A damaged store cannot supply a snapshot, so no other node may lose data meanwhile.
+            && !(env.is_faulty() && self.disk.store_damage().is_some())
             // A restored copy of a disk may have an outdated start number, even if it holds all
             // entries. A peer that sees this number makes the node stop voting. So wait until all
             // peers have accepted the node.

@@ -72,7 +72,8 @@ pub(crate) fn admin_counter(is_transfer: bool, result: &AdminResult) -> &'static
 }
 
 /// The reasons for which a leader steps down voluntarily, each with the name of its counter.
-const STEP_DOWN_REASONS: [(&str, &str); 4] = [
+const STEP_DOWN_REASONS: [(&str, &str); 5] = [
+    ("the state machine's storage is damaged", "stepped down: damaged store"),
     ("the local disk is slower than those of the peers", "stepped down: slow disk"),
     ("the local disk has not responded for four election timeouts", "stepped down: stalled disk"),
     ("heartbeats reach the followers but entries do not", "stepped down: lost entries"),

@@ -50,7 +50,7 @@ const DISK_FAULTS: [(Fault, &str); 9] = [
 
 /// The names of coverage counters. Each counts one consequence of faults, and must be hit at least
 /// once over many runs.
-const CONSEQUENCES: [&str; 95] = [
+const CONSEQUENCES: [&str; 103] = [
     "checkpoint taken",
     "checkpoint: apply held back",
     "checkpoint: no space",
@@ -62,6 +62,14 @@ const CONSEQUENCES: [&str; 95] = [
     "state: read failed",
     "state: snapshot installed",
     "state: unused snapshot deleted",
+    "store: damage failed a read",
+    "store: damage failed a snapshot",
+    "store: damage stopped apply",
+    "store: damage left after the faults",
+    "store: false report of damage",
+    "store: kept while a replacement is awaited",
+    "store: used again after its damage was undone",
+    "stepped down: damaged store",
     "two processes of one node",
     "older of two processes stopped",
     "disk rolled back",

@@ -198,6 +198,10 @@ impl OnDisk for CombinedMachine {
         let ledger = self.storage.as_ref().map_or(0, |storage| storage.unsaved_bytes(&self.ledger));
         ledger + self.guest_unsaved_bytes
     }
+
+    fn is_damaged(&self) -> bool {
+        self.storage.as_ref().is_some_and(LedgerStorage::is_damaged)
+    }
 }
 
 impl<T: Codec> Codec for Combined<T> {

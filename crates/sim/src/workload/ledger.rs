@@ -89,6 +89,10 @@ impl LedgerStorage {
         self.table.checkpoint(last)
     }
 
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.table.is_damaged()
+    }
+
     pub(crate) fn unsaved_bytes(&self, ledger: &Ledger) -> u64 {
         self.table.unsaved_bytes()
             + (ledger.fingerprints.len() - self.changes) as u64 * CHANGE_BYTES
@@ -400,7 +404,7 @@ fn words<const N: usize>(bytes: &Bytes) -> Result<([u64; N], Bytes), DecodeError
 /// The simulator's state machine sets a timer for some client commands: on average, for one command
 /// in this many.
 const TIMER_EVERY: u64 = 8;
-const HEAD_KEY: &[u8] = b"head";
+pub(crate) const HEAD_KEY: &[u8] = b"head";
 /// What each command and timer counts as unsaved.
 const CHANGE_BYTES: u64 = 100;
 /// How many list values are written to or read from a snapshot at a time.

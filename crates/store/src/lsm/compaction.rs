@@ -3,6 +3,9 @@
 //! Leveled compaction keeps the number of runs small. It goes by the size of tables, so it does not
 //! see that a few tombstones free many large values. Commits therefore estimate the garbage that
 //! they create, and a major compaction runs when it is worth rewriting all tables.
+//!
+//! A compaction that meets damage would meet it again each time, so compactions are then suspended.
+//! Commits merge the new runs with each other instead, which reads no old table.
 
 use std::io::{self, ErrorKind};
 use std::panic::resume_unwind;
@@ -39,6 +42,8 @@ pub(super) struct Schedule {
     is_space_short: bool,
     /// When the last compaction failed, if it did so because the disk was full.
     failed_at: Option<Instant>,
+    /// Whether a compaction has met damage.
+    is_suspended: bool,
     /// Whether views have kept files that nothing else will remove.
     pub(super) needs_sweep: bool,
 }
@@ -51,6 +56,7 @@ impl Schedule {
             garbage_bytes,
             is_space_short: false,
             failed_at: None,
+            is_suspended: false,
             needs_sweep: false,
         }
     }
@@ -66,6 +72,7 @@ impl Schedule {
 
     fn is_due(&self) -> bool {
         self.has_work
+            && !self.is_suspended
             && self.not_before.is_none_or(|at| Instant::now() >= at)
             && self.failed_at.is_none_or(|at| at.elapsed() >= RETRY_INTERVAL)
     }
@@ -87,6 +94,10 @@ impl Tree {
         let mut schedule = lock(&self.schedule);
         while self.latest().new_runs >= MAX_NEW_RUNS {
             self.health.check()?;
+            if schedule.is_suspended {
+                drop(schedule);
+                return self.merge_new_runs();
+            }
             if schedule.failed_at.is_some() {
                 return Err(io::Error::new(
                     ErrorKind::StorageFull,
@@ -94,6 +105,18 @@ impl Tree {
                 ));
             }
             schedule = self.changed.wait(schedule).unwrap_or_else(PoisonError::into_inner);
+        }
+        Ok(())
+    }
+
+    /// Merges the first level into one run. No commit may run meanwhile, because `lsm-tree` would
+    /// take the merged run for newer than that commit.
+    fn merge_new_runs(&self) -> io::Result<()> {
+        self.write(|| self.lsm.compact(Arc::new(PullDown(0, 0)), SeqNo::MAX))?;
+        if self.latest().new_runs >= MAX_NEW_RUNS {
+            // `lsm-tree` leaves the tables alone that it was merging when it panicked.
+            let message = "the store is damaged, and cannot be compacted any more";
+            return Err(io::Error::new(ErrorKind::InvalidData, message));
         }
         Ok(())
     }
@@ -112,6 +135,11 @@ impl Tree {
                     if schedule.failed_at.replace(Instant::now()).is_none() {
                         tracing::warn!(%error, "there is no space to compact the store");
                     }
+                }
+                Err(error) if error.kind() == ErrorKind::InvalidData => {
+                    // The store may have been cleared since the compaction failed.
+                    schedule.is_suspended = self.health.is_damaged();
+                    tracing::error!(%error, "a compaction has met damage; deleted data keeps its space from now on");
                 }
                 Err(error) => {
                     tracing::error!(%error, "cannot compact the store");

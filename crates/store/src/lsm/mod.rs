@@ -5,11 +5,12 @@
 
 mod compaction;
 mod damage;
+mod directory;
 mod space;
 mod tree;
 mod version;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::thread::JoinHandle;
 use std::{fmt, io, iter};
@@ -20,9 +21,12 @@ use crate::{Changes, Reader, Records, Slice, Store};
 
 /// A [`Store`] in a directory: a log-structured merge tree with checksums and compression.
 ///
-/// It runs one thread for compactions, and keeps up to 128 files open for reads. Once it has found
-/// damage, it refuses to open that directory again. The caller must make sure that only one store
-/// uses a directory at a time.
+/// It runs one thread for compactions, and keeps up to 128 files open for reads. The caller must
+/// make sure that only one store uses a directory at a time.
+///
+/// A read that meets damage fails, and the store logs the name of the file. Other reads and commits
+/// go on. After a compaction has met damage, only new data is merged, so deleted data keeps its
+/// space.
 ///
 /// # Examples
 ///
@@ -39,6 +43,8 @@ use crate::{Changes, Reader, Records, Slice, Store};
 pub struct LsmStore {
     cache_bytes: u64,
     open: RwLock<Option<Open>>,
+    /// The directory, if the last call to `open` has failed because of damage.
+    unopened: Mutex<Option<PathBuf>>,
 }
 
 struct Open {
@@ -61,7 +67,7 @@ impl LsmStore {
     ///
     /// Looking up absent keys is fastest if the filters fit, which take 1.25 bytes per key.
     pub fn new(cache_bytes: u64) -> LsmStore {
-        LsmStore { cache_bytes, open: RwLock::new(None) }
+        LsmStore { cache_bytes, open: RwLock::new(None), unopened: Mutex::new(None) }
     }
 
     fn with_tree<T>(&self, f: impl FnOnce(&Arc<Tree>) -> T) -> io::Result<T> {
@@ -88,7 +94,11 @@ impl Store for LsmStore {
     fn open(&self, directory: &Path) -> io::Result<()> {
         let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
         *open = None;
-        let tree = Arc::new(Tree::open(directory, self.cache_bytes)?);
+        let tree = Tree::open(directory, self.cache_bytes);
+        let is_damaged =
+            tree.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidData);
+        *lock(&self.unopened) = is_damaged.then(|| directory.to_owned());
+        let tree = Arc::new(tree?);
         let compactor = std::thread::Builder::new().name("quorate-compact".into()).spawn({
             let tree = Arc::clone(&tree);
             move || tree.run_compactions()
@@ -106,7 +116,16 @@ impl Store for LsmStore {
     }
 
     fn clear(&self) -> io::Result<()> {
-        self.with_tree(Arc::clone)?.clear()
+        let unopened = lock(&self.unopened).clone();
+        let Some(path) = unopened else { return self.with_tree(Arc::clone)?.clear() };
+        directory::remove_store(&path)?;
+        // If the disk is full, the caller repeats this call, which must then start over.
+        self.open(&path).inspect_err(|_| *lock(&self.unopened) = Some(path.clone()))
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.with_tree(|tree| tree.health.is_damaged())
+            .unwrap_or_else(|_| lock(&self.unopened).is_some())
     }
 }
 

@@ -18,7 +18,7 @@ use lsm_tree::{
 use super::compaction::{Hooks, Schedule};
 use super::damage::{self, Health};
 use super::version::Version;
-use super::{lock, space};
+use super::{directory, lock, space};
 use crate::Changes;
 
 /// Values of this size go to blob files, which compactions do not rewrite while most of their
@@ -49,8 +49,10 @@ impl Tree {
         let directory = std::path::absolute(directory)?;
         fs::create_dir_all(&directory)?;
         directory.parent().map_or(Ok(()), fsync_directory)?;
+        directory::check_for_stray_files(&directory)?;
         let health = Arc::new(Health::new(directory));
-        Tree::recover(&health, cache_bytes).map_err(|error| health.report(error))
+        Tree::recover(&health, cache_bytes)
+            .map_err(|error| damage::convert(&health.directory, error))
     }
 
     fn recover(health: &Arc<Health>, cache_bytes: u64) -> lsm_tree::Result<Tree> {
@@ -81,6 +83,7 @@ impl Tree {
         seqno.set(lsm.get_highest_persisted_seqno().map_or(1, |highest| highest + 1));
         let latest = Arc::new(Version::current(&lsm, health));
         damage::check_after_open(&latest)?;
+        health.recheck_damaged_files(&latest)?;
         for entry in fs::read_dir(directory)? {
             // A crash while `current` was being replaced leaves its temporary file.
             let entry = entry?;
@@ -120,7 +123,8 @@ impl Tree {
         let mut garbage_bytes = 0;
         for (key, value) in changes {
             if self.change_count.fetch_add(1, Ordering::Relaxed).is_multiple_of(SAMPLE_INTERVAL) {
-                garbage_bytes += SAMPLE_INTERVAL * self.latest().stored_bytes(&key)?;
+                // An estimate is no reason to fail the commit if the old value is damaged.
+                garbage_bytes += SAMPLE_INTERVAL * self.latest().stored_bytes(&key).unwrap_or(0);
             }
             match value {
                 Some(value) => ingestion.write(key, value)?,
@@ -137,7 +141,7 @@ impl Tree {
         self.health.check()?;
         let files = self.lock_files();
         let cleared = self.lsm.clear().and_then(|()| self.publish());
-        cleared.map_err(|error| self.recover_from(error, &files))?;
+        cleared.map_err(|error| self.recover_from(self.explain(error), &files))?;
         self.update_schedule(|schedule| *schedule = Schedule::new(0));
         // `clear` itself removes no files.
         self.sweep(&files)
@@ -154,12 +158,24 @@ impl Tree {
         self.health.check()?;
         let files = self.files.read().unwrap_or_else(PoisonError::into_inner);
         let run = || f().and_then(|result| self.publish().map(|()| result));
-        let result = catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| {
-            damage::check_everything(&self.latest())?;
-            Err(io::Error::other("a write has panicked").into())
-        });
+        // Some damage makes `lsm-tree` panic.
+        let result = catch_unwind(AssertUnwindSafe(run))
+            .unwrap_or_else(|_| Err(io::Error::new(ErrorKind::InvalidData, "a panic").into()));
         drop(files);
-        result.map_err(|error| self.recover_from(error, &self.lock_files()))
+        result.map_err(|error| self.recover_from(self.explain(error), &self.lock_files()))
+    }
+
+    /// Converts the error of a write. If it looks like damage, this reads all files, because
+    /// `lsm-tree` does not say which one it is. If they are intact, the cause is a bug.
+    fn explain(&self, error: lsm_tree::Error) -> io::Error {
+        let description = error.to_string();
+        let error = damage::convert(&self.health.directory, error);
+        if error.kind() != ErrorKind::InvalidData {
+            return error;
+        }
+        self.health.check_all_files(&self.latest()).err().unwrap_or_else(|| {
+            io::Error::other(format!("a write failed although all files are intact: {description}"))
+        })
     }
 
     /// Lets reads see the current version.
@@ -168,6 +184,7 @@ impl Tree {
         // Views hold their own files, so the tree needs to keep no older version.
         self.lsm.get_version_history_lock().maintenance(&self.health.directory, SeqNo::MAX)?;
         let new = Arc::new(Version::current(&self.lsm, &self.health));
+        self.health.forget_unused_files(&new);
         published.retain(|version| version.strong_count() > 0);
         published.push(Arc::downgrade(&new));
         let old =
@@ -184,15 +201,15 @@ impl Tree {
         files
     }
 
-    /// Prepares for a retry if the disk is full or a compaction was interrupted. Any other error
-    /// ends all writing.
-    fn recover_from(&self, error: lsm_tree::Error, files: &RwLockWriteGuard<'_, ()>) -> io::Error {
-        let mut error = self.health.report(error);
+    /// Prepares for further writes if the disk is full, or a compaction was interrupted or has met
+    /// damage. Any other error ends all writing.
+    fn recover_from(&self, mut error: io::Error, files: &RwLockWriteGuard<'_, ()>) -> io::Error {
         if error.kind() == ErrorKind::StorageFull {
             space::release_reserve(&self.health.directory);
             self.update_schedule(Schedule::on_full_disk);
         }
-        if [ErrorKind::StorageFull, ErrorKind::Interrupted].contains(&error.kind()) {
+        let recoverable = [ErrorKind::StorageFull, ErrorKind::Interrupted, ErrorKind::InvalidData];
+        if recoverable.contains(&error.kind()) {
             match self.sweep(files) {
                 Ok(()) => return error,
                 Err(other) => error = other,

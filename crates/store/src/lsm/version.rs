@@ -63,12 +63,11 @@ impl Version {
     }
 
     pub(super) fn get(&self, key: &[u8]) -> io::Result<Option<Slice>> {
-        let value = self.find(key).and_then(|item| item.map(|item| self.value(&item)).transpose());
-        value.map_err(|error| self.health.report(error))
+        self.find(key)?.map(|item| self.value(&item)).transpose()
     }
 
     /// Returns roughly the space that the entry of `key` takes, without reading a blob.
-    pub(super) fn stored_bytes(&self, key: &[u8]) -> lsm_tree::Result<u64> {
+    pub(super) fn stored_bytes(&self, key: &[u8]) -> io::Result<u64> {
         let Some(item) = self.find(key)? else { return Ok(0) };
         let blob_bytes = BlobHandle::of(&item)?.map_or(0, |blob| blob.compressed_len);
         Ok((key.len() + item.value.len() + blob_bytes) as u64)
@@ -80,28 +79,35 @@ impl Version {
             let start = run.partition_point(|table| **table.metadata.key_range.max() < *from);
             let end = run.partition_point(|table| **table.metadata.key_range.min() < *to);
             let (run, bounds) = (Arc::clone(run), bounds.clone());
-            (start..end).flat_map(move |at| run[at].range(bounds.clone()))
+            let health = Arc::clone(&self.health);
+            (start..end).flat_map(move |at| {
+                let health = Arc::clone(&health);
+                let path = Arc::clone(&run[at].path);
+                run[at].range(bounds.clone()).map(move |item| {
+                    item.map_err(|error| lsm_tree::Error::Io(health.on_read_error(&path, error)))
+                })
+            })
         });
         let mut items = Some(MvccStream::new(Merger::new(runs.collect())));
         Box::new(std::iter::from_fn(move || {
-            let entry = items.as_mut()?.next()?.and_then(|item| {
+            let item = items.as_mut()?.next()?.map_err(|error| {
+                if let lsm_tree::Error::Io(error) = error { error } else { io::Error::other(error) }
+            });
+            let entry = item.and_then(|item| {
                 let value = (!item.is_tombstone()).then(|| self.value(&item)).transpose()?;
                 Ok((Slice::new(&item.key.user_key), value))
             });
-            Some(entry.map_err(|error| {
-                items = None;
-                self.health.report(error)
-            }))
+            Some(entry.inspect_err(|_| items = None))
         }))
     }
 
-    fn find(&self, key: &[u8]) -> lsm_tree::Result<Option<InternalValue>> {
+    fn find(&self, key: &[u8]) -> io::Result<Option<InternalValue>> {
         let hash = standard_bloom::Builder::get_hash(key);
         for run in &self.runs {
             let at = run.partition_point(|table| **table.metadata.key_range.max() < *key);
             if let Some(table) = run.get(at)
                 && **table.metadata.key_range.min() <= *key
-                && let Some(item) = table.get(key, SeqNo::MAX, hash)?
+                && let Some(item) = table.get(key, SeqNo::MAX, hash).map_err(|error| self.health.on_read_error(&table.path, error))?
             {
                 return Ok(Some(item).filter(|item| !item.is_tombstone()));
             }
@@ -110,10 +116,13 @@ impl Version {
     }
 
     /// Copies the value, because a slice of a block would keep the whole block in memory.
-    fn value(&self, item: &InternalValue) -> lsm_tree::Result<Slice> {
+    fn value(&self, item: &InternalValue) -> io::Result<Slice> {
         let Some(blob) = BlobHandle::of(item)? else { return Ok(Slice::new(&item.value)) };
-        let file = self.blob_files.get(&blob.file).ok_or(lsm_tree::Error::Unrecoverable)?;
-        blob.read(file.path(), &item.key.user_key)
+        // The table and the manifest have both passed their checksums, so this is not damage.
+        let unknown = || io::Error::other(format!("the manifest lacks blob file {}", blob.file));
+        let path = self.blob_files.get(&blob.file).ok_or_else(unknown)?.path();
+        blob.read(path, &item.key.user_key)
+            .map_err(|error| self.health.on_read_error(path, error.into()))
     }
 }
 
@@ -140,7 +149,7 @@ impl BlobHandle {
     }
 
     /// A blob is a header with a checksum of the rest, the key, and the compressed value.
-    fn read(&self, path: &Path, key: &[u8]) -> lsm_tree::Result<Slice> {
+    fn read(&self, path: &Path, key: &[u8]) -> io::Result<Slice> {
         const HEADER_BYTES: usize = 38;
         const CHECKSUM: std::ops::Range<usize> = 4..20;
         let mut blob = vec![0; HEADER_BYTES + key.len() + self.compressed_len];
@@ -153,8 +162,8 @@ impl BlobHandle {
         if blob[CHECKSUM] != hasher.digest128().to_le_bytes()
             || lz4_flex::decompress_into(compressed, &mut value).ok() != Some(self.len)
         {
-            let message = format!("{} has a wrong checksum at {}", path.display(), self.offset);
-            return Err(io::Error::new(io::ErrorKind::InvalidData, message).into());
+            let message = format!("wrong checksum at offset {}", self.offset);
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         Ok(value.freeze())
     }

@@ -226,7 +226,6 @@ impl Iterator for Range<'_> {
                 }
                 Some(Err(error)) => {
                     self.source = Source::Ended;
-                    self.table.record(&error);
                     return Some(Err(error));
                 }
             }

@@ -11,7 +11,7 @@ mod stream;
 
 use std::hash::BuildHasher;
 use std::path::Path;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::{fmt, io, iter};
 
 use quorate_raft::types::EntryId;
@@ -63,8 +63,6 @@ pub struct Table {
     /// Shared with the running checkpoint, which replaces the contents when it succeeds.
     frozen: Arc<RwLock<Arc<Frozen>>>,
     base: Base,
-    /// The first failed read of this table or one of its views.
-    failure: Arc<OnceLock<(io::ErrorKind, String)>>,
     /// What the writes since the savepoint replaced in the live layer.
     undo: Vec<(Slice, Option<Entry>)>,
     has_savepoint: bool,
@@ -104,7 +102,6 @@ impl Table {
             live: Arc::default(),
             frozen: Arc::default(),
             base: Base::Nothing,
-            failure: Arc::default(),
             undo: Vec::new(),
             has_savepoint: false,
             hashed_prefix: None,
@@ -135,7 +132,8 @@ impl Table {
     ///
     /// # Errors
     ///
-    /// Fails if the store cannot be read or is damaged. All later checkpoints then fail too.
+    /// Fails if the store cannot be read or is damaged. In `apply` and `wake`, pass the error to
+    /// [`storage_failed`](quorate_replica::state_machine::storage_failed).
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Slice>> {
         if !is_valid(key) {
             return Ok(None);
@@ -153,13 +151,13 @@ impl Table {
         });
         match (found, self.reader()) {
             (Some(value), _) => Ok(value),
-            (None, Some(reader)) => reader.get(key).inspect_err(|error| self.record(error)),
+            (None, Some(reader)) => reader.get(key),
             (None, None) => Ok(None),
         }
     }
 
     /// Iterates over the entries with `from <= key < to` in ascending order. An error ends the
-    /// iteration, and has the same effect as in [`get`](Self::get).
+    /// iteration; handle it like one of [`get`](Self::get).
     ///
     /// Deleted keys cost little: the table remembers long runs of them and jumps over those, so a
     /// queue can be searched from its start each time. This does not apply under the hashed prefix.
@@ -254,7 +252,6 @@ impl Table {
             live: Arc::clone(&self.live),
             frozen: Arc::new(RwLock::new(frozen)),
             base,
-            failure: Arc::clone(&self.failure),
             undo: Vec::new(),
             has_savepoint: false,
             hashed_prefix: self.hashed_prefix,
@@ -350,12 +347,8 @@ impl Table {
         }
     }
 
-    fn record(&self, error: &io::Error) {
-        self.failure.get_or_init(|| (error.kind(), error.to_string()));
-    }
-
     fn forget_memory(&mut self) {
-        (self.live, self.frozen, self.failure, self.gaps) = Default::default();
+        (self.live, self.frozen, self.gaps) = Default::default();
         self.release();
     }
 }
@@ -376,7 +369,7 @@ impl OnDisk for Table {
             (&[term, index], []) => {
                 Ok(EntryId::new(u64::from_le_bytes(term), u64::from_le_bytes(index)))
             }
-            _ => Err(io::Error::new(io::ErrorKind::InvalidData, "the checkpoint has no valid id")),
+            _ => Err(io::Error::other("the checkpoint has no valid id")),
         }
     }
 
@@ -404,13 +397,9 @@ impl OnDisk for Table {
             });
         }
         let layers = self.frozen().unsaved.clone();
-        let (frozen, failure) = (Arc::clone(&self.frozen), Arc::clone(&self.failure));
+        let frozen = Arc::clone(&self.frozen);
         let (hashed_prefix, cache_bytes) = (self.hashed_prefix, self.cache_bytes);
         Box::new(move || {
-            // The caller may have gone on after the failed read, and made wrong changes.
-            if let Some((kind, message)) = failure.get() {
-                return Err(io::Error::new(*kind, message.clone()));
-            }
             let id = [last.term.0.to_le_bytes(), last.index.0.to_le_bytes()];
             let id = (Slice::new(LAST_KEY), Some(Slice::new(id.as_flattened())));
             let changes = Merged::new(layers.iter(), hashed_prefix, &[], None);
@@ -422,6 +411,10 @@ impl OnDisk for Table {
 
     fn unsaved_bytes(&self) -> u64 {
         self.live.bytes() + self.frozen().unsaved.iter().map(|layer| layer.bytes()).sum::<u64>()
+    }
+
+    fn is_damaged(&self) -> bool {
+        matches!(&self.base, Base::Store(store) if store.is_damaged())
     }
 }
 

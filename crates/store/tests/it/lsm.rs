@@ -198,9 +198,19 @@ fn is_detected(directory: &Path, model: &Model) -> bool {
         return false;
     };
     assert_eq!(error.kind(), ErrorKind::InvalidData, "{error}");
-    assert_eq!(try_open(directory).unwrap_err().kind(), ErrorKind::InvalidData);
-    fs::remove_file(directory.join("damaged")).unwrap();
+    // The next process must know it too, or a node that it has stopped is never repaired.
+    match try_open(directory) {
+        Ok(store) => assert!(store.is_damaged(), "{error}"),
+        Err(error) => assert_eq!(error.kind(), ErrorKind::InvalidData, "{error}"),
+    }
     true
+}
+
+/// Flips a bit in the first block or blob of a file.
+fn flip_bit(path: &Path) {
+    let mut bytes = fs::read(path).unwrap();
+    bytes[50] ^= 1;
+    fs::write(path, bytes).unwrap();
 }
 
 /// Each detection syncs a directory, which takes no time in memory.
@@ -252,21 +262,107 @@ fn a_missing_or_truncated_file_is_detected() {
 }
 
 #[test]
-fn damage_that_a_compaction_finds_fails_commits_and_the_next_open() {
+fn damage_fails_only_its_reads_and_is_remembered_until_it_is_gone() {
     let directory = fast_directory();
-    let (mut model, originals) = small_store(directory.path());
-    let path = directory.path().join("tables/0");
-    let mut bytes = originals[&path].clone();
-    bytes[40] ^= 0x41;
-    fs::write(path, bytes).unwrap();
-
+    let (mut model, _) = small_store(directory.path());
+    let path = directory.path().join("blobs/0");
+    flip_bit(&path);
     let store = open(directory.path());
-    let mut write = || commit(&store, &mut model, [(0, None), (9, None)]).err();
-    let error = (0..100).find_map(|_| write()).unwrap();
-    wait_until("the damage is recorded", || directory.path().join("damaged").exists());
-    assert_eq!(error.kind(), ErrorKind::InvalidData, "{error}");
+    assert!(!store.is_damaged());
+    let error = store.get(&key(2)).unwrap_err();
+    assert!(error.to_string().contains("blobs/0 is damaged"), "{error}");
+    assert_eq!(store.get(&key(3)).unwrap().as_ref(), model.get(&key(3)));
+    commit(&store, &mut model, [(5, Some("c".into()))]).unwrap();
     drop(store);
-    assert_eq!(try_open(directory.path()).unwrap_err().kind(), ErrorKind::InvalidData);
+    assert!(open(directory.path()).is_damaged());
+
+    flip_bit(&path);
+    let store = open(directory.path());
+    assert!(!store.is_damaged(), "the file is intact again");
+    compare(&store, &model).unwrap();
+
+    flip_bit(&path);
+    assert!(store.get(&key(2)).is_err() && store.is_damaged());
+    store.clear().unwrap();
+    assert!(!store.is_damaged());
+}
+
+/// A commit used to fail at once, and would have to wait at 48 unmerged runs.
+#[test]
+fn commits_go_on_after_a_compaction_has_met_damage() {
+    let directory = fast_directory();
+    let mut model = Model::new();
+    let store = open(directory.path());
+    commit(&store, &mut model, (0..1_000).map(|n| (n, Some(noise(n, 100))))).unwrap();
+    // The first table moves to the last level.
+    wait_until("the store is idle", || !directory.path().join("v1").exists());
+    let path = directory.path().join("tables/0");
+    flip_bit(&path);
+
+    // Replacing this much makes a major compaction due. None of it is in the damaged block.
+    for round in 0..130 {
+        let replaced = (500..700).map(|n| (n, Some(noise(n + round, 100))));
+        commit(&store, &mut model, replaced.chain([(700 + round, None)])).unwrap();
+    }
+    wait_until("a compaction finds the damage", || store.is_damaged());
+    for round in 0..100 {
+        let changes = [(500, Some(noise(round, 100))), (600, None), (900 + round, None)];
+        commit(&store, &mut model, changes).unwrap();
+    }
+    assert!(files(&directory.path().join("tables")).len() < 60);
+    let error = store.get(&key(0)).unwrap_err();
+    assert!(error.to_string().contains("tables/0 is damaged"), "{error}");
+
+    drop(store);
+    flip_bit(&path);
+    compare(&open(directory.path()), &model).unwrap();
+}
+
+#[test]
+fn a_store_that_does_not_open_stays_as_it_is_until_it_is_cleared() {
+    let directory = fast_directory();
+    small_store(directory.path());
+    fs::remove_file(directory.path().join("tables/0")).unwrap();
+    let before = files(directory.path());
+    let store = LsmStore::new(1 << 20);
+    assert_eq!(store.open(directory.path()).unwrap_err().kind(), ErrorKind::InvalidData);
+    assert!(store.is_damaged());
+    assert_eq!(files(directory.path()), before);
+
+    store.clear().unwrap();
+    assert!(!store.is_damaged());
+    let mut model = Model::new();
+    commit(&store, &mut model, [(7, Some(noise(7, 8_000)))]).unwrap();
+    drop(store);
+    compare(&open(directory.path()), &model).unwrap();
+}
+
+#[test]
+fn a_stray_file_is_ignored_or_refused_by_name_and_changes_nothing() {
+    let directory = fast_directory();
+    let (model, _) = small_store(directory.path());
+    let refused = ["blobs/0.bak", "blobs/00", "tables/.nfs0001", "tables/9/file", "v2.bak"];
+    let ignored = ["notes.txt", "lost+found/file", "tables/.DS_Store"];
+    for name in refused.into_iter().chain(ignored) {
+        let path = directory.path().join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&path, "").unwrap();
+        let before = files(directory.path());
+        match try_open(directory.path()) {
+            Ok(_) => assert!(ignored.contains(&name), "{name}"),
+            Err(error) => {
+                assert!(refused.contains(&name), "{error}");
+                assert_eq!(error.kind(), ErrorKind::Other, "{error}");
+                assert!(error.to_string().contains(name.trim_end_matches("/file")), "{error}");
+            }
+        }
+        assert_eq!(files(directory.path()), before, "{name}");
+        fs::remove_file(&path).unwrap();
+        if name.ends_with("/file") {
+            fs::remove_dir(path.parent().unwrap()).unwrap();
+        }
+        compare(&open(directory.path()), &model).unwrap();
+    }
 }
 
 #[test]

@@ -35,22 +35,21 @@ fn a_checkpoint_saves_the_changes_of_failed_ones() {
 }
 
 #[test]
-fn checkpoints_fail_after_a_read_of_a_view_has_failed() {
-    for is_range in [false, true] {
-        let store = MemoryStore::new();
-        let mut table = open(&store, 0);
-        table.put("b".into(), "1".into());
-        store.fail_reads(Some(ErrorKind::InvalidData));
-        let view = table.view();
-        if is_range {
-            assert!(matches!(view.range(b"a", b"z").collect::<Vec<_>>()[..], [Err(_)]));
-        } else {
-            assert!(view.get(b"a").is_err());
-        }
-        store.fail_reads(None);
-        assert_eq!(save(&mut table), Err(ErrorKind::InvalidData));
-        assert_eq!(store.get(b"b").unwrap(), None);
-    }
+fn a_read_that_meets_damage_fails_no_other_read_and_no_checkpoint() {
+    let store = MemoryStore::new();
+    let mut table = open(&store, 0);
+    table.put("a".into(), "1".into());
+    assert_eq!(save(&mut table), Ok(()));
+    store.set_damaged_key(Some("a".into()));
+    table.put("b".into(), "2".into());
+    assert!(!table.is_damaged());
+
+    let view = table.view();
+    assert_eq!(view.get(b"a").unwrap_err().kind(), ErrorKind::InvalidData);
+    assert!(matches!(view.range(b"a", b"z").collect::<Vec<_>>()[..], [Err(_)]));
+    assert!(table.is_damaged());
+    assert_eq!(save(&mut table), Ok(()));
+    assert_eq!(store.get(b"b").unwrap(), Some("2".into()));
 }
 
 #[test]

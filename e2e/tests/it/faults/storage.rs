@@ -7,13 +7,11 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use quorate_api::history::HistoryRecord;
-use quorate_client::{ClientError, HistoryQuery, RetryPolicy};
 use quorate_e2e::fault::disk::TestDisk;
 use quorate_e2e::{Cluster, ClusterOptions, TIMEOUT, http};
 
 use crate::faults::single_node::{CLIENTS, FEW_WRITES, SOME_WRITES, start_load, verify};
-use crate::workload::load::{Load, LoadResult, connect_with, connect_with_retries};
+use crate::workload::load::Load;
 use crate::workload::random::{Random, env_number};
 
 const SETTINGS: &str = r#"
@@ -25,7 +23,7 @@ max_command_bytes = "16KiB"
 segment_bytes = "96KiB"
 min_snapshot_log_bytes = "2KiB"
 "#;
-const MOVED_ASIDE: &str = "moving the damaged state aside";
+const AWAITS_REPLACEMENT: &str = "the state is damaged; this node keeps it";
 
 fn start(size: usize) -> Cluster {
     Cluster::start_with(ClusterOptions { size, settings: SETTINGS, ..ClusterOptions::default() })
@@ -151,7 +149,7 @@ async fn acknowledged_writes_survive_kills_in_checkpoints_compactions_and_instal
     verify(&cluster, load).await;
     for node in 0..3 {
         assert_eq!(
-            count_in_log(&cluster, node, MOVED_ASIDE),
+            count_in_log(&cluster, node, AWAITS_REPLACEMENT),
             0,
             "{}",
             cluster.log_text(node).unwrap()
@@ -159,133 +157,193 @@ async fn acknowledged_writes_survive_kills_in_checkpoints_compactions_and_instal
     }
 }
 
-/// Flips a byte in each full block of events. These are read only when a client asks for them.
-fn flip_blobs(state: &Path) {
-    for path in files(&state.join("blobs")) {
-        let mut bytes = fs::read(&path).unwrap();
-        let starts = (0..bytes.len()).filter(|&at| bytes[at..].starts_with(b"BLOB"));
-        for start in starts.collect::<Vec<_>>() {
-            let len = bytes[start..].get(30..34).map(|len| len.try_into().unwrap());
-            if len.map_or(0, u32::from_le_bytes) > 15_000
-                && let Some(byte) = bytes.get_mut(start + 200)
-            {
-                *byte ^= 0x10;
+const DOCUMENT: &str = r#"
+machine = "doc"
+initial = "Open"
+[context]
+body = { type = "json" }
+[states.Open]
+on.touch = "Open"
+"#;
+const DOCUMENTS: &str = "/v1/machines/doc/instances";
+
+fn send(cluster: &Cluster, node: usize, method: &str, path: &str, body: &str) -> (u16, String) {
+    let media_type = if method == "PUT" { "application/toml" } else { "application/json" };
+    let headers = [("Content-Type", media_type)];
+    let response = http::request(cluster.api(node), method, path, &headers, body).unwrap();
+    (http::status(&response).unwrap_or_default(), response)
+}
+
+fn get(cluster: &Cluster, node: usize, path: &str) -> (u16, String) {
+    send(cluster, node, "GET", path, "")
+}
+
+/// Text that cannot be compressed, so that it can be found in the files of the store.
+fn body_of(id: usize) -> String {
+    let mut random = Random::new(id as u64 + 1);
+    (0..6_000).map(|_| char::from(b'#' + u8::try_from(random.below(56)).unwrap())).collect()
+}
+
+/// Creates documents until no node can rebuild its state from its own log.
+fn fill(cluster: &Cluster) {
+    let (status, response) = send(cluster, 0, "PUT", "/v1/machines/doc", DOCUMENT);
+    assert!(status < 300, "{response}");
+    let has_compacted = |node| cluster.metric(node, "quorate_log_base_index").unwrap() > 30;
+    for id in 0.. {
+        let body = serde_json::json!({ "id": id.to_string(), "context": { "body": body_of(id) } });
+        let (status, response) = send(cluster, 0, "POST", DOCUMENTS, &body.to_string());
+        assert_eq!(status, 201, "{response}");
+        if id % 10 == 0 && (0..cluster.size()).all(has_compacted) {
+            break;
+        }
+    }
+}
+
+/// Flips one bit in the record of a document, or in the event of its creation. Returns the name of
+/// the file.
+fn flip_bit(cluster: &Cluster, node: usize, id: usize, is_event: bool) -> String {
+    // The first byte of a blob's key tells a block of events from an instance.
+    const HEADER_BYTES: usize = 38;
+    let kind = if is_event { 7 } else { 3 };
+    let text = body_of(id);
+    for path in files(&cluster.data_dir(node).join("state/blobs")) {
+        // A compaction may just have removed it.
+        let Ok(bytes) = fs::read(&path) else { continue };
+        let mut blob = 0;
+        for at in 0..bytes.len() {
+            if bytes[at..].starts_with(b"BLOB") {
+                blob = at;
+            }
+            let is_text = text.as_bytes().chunks(16).take(8).any(|it| bytes[at..].starts_with(it));
+            if is_text && bytes[blob + HEADER_BYTES] == kind {
+                let file = File::options().write(true).open(&path).unwrap();
+                file.write_all_at(&[bytes[at] ^ 1], at as u64).unwrap();
+                return format!("blobs/{}", path.file_name().unwrap().display());
             }
         }
-        fs::write(path, bytes).unwrap();
     }
+    panic!("node {} has not saved document {id}", node + 1);
 }
 
-/// Flips one byte near the start of each file in `directory` whose name starts with `prefix`.
-fn flip_first_block(directory: &Path, prefix: &str) {
-    let is_named = |path: &PathBuf| path.file_name().unwrap().to_str().unwrap().starts_with(prefix);
-    for path in files(directory).into_iter().filter(is_named) {
-        let mut bytes = fs::read(&path).unwrap();
-        bytes.iter_mut().skip(40).take(1).for_each(|byte| *byte ^= 1);
-        fs::write(path, bytes).unwrap();
-    }
+/// Waits for a response with the status `expected`, which a change of the leader may delay.
+fn expect(cluster: &Cluster, node: usize, path: &str, expected: u16) -> String {
+    let mut response = String::new();
+    wait_until(&format!("{path} gets {expected}"), || {
+        let status;
+        (status, response) = get(cluster, node, path);
+        status == expected && !response.contains("no_leader")
+    });
+    response
 }
 
-fn remove_files(directory: &Path) {
-    files(directory).into_iter().for_each(|path| fs::remove_file(path).unwrap());
-}
-
-/// Reads the history of an instance from `node`, which reaches the oldest blocks of events.
-async fn read_history(cluster: &Cluster, node: usize) -> Result<Vec<HistoryRecord>, ClientError> {
-    let client = connect_with(&cluster.endpoint(node), RetryPolicy::never());
-    Ok(client.raw().history("lifecycle", "job-0-0", &HistoryQuery::default()).await?.records)
-}
-
-/// Writes until the event log has full blocks, and no node can rebuild its state from its own log.
-/// Then the load ends, or a node that is down would fall behind and get a new state anyway.
-async fn fill(cluster: &Cluster) -> (LoadResult, Vec<HistoryRecord>) {
-    let load = Load::start(cluster, CLIENTS);
-    load.progress(2 * SOME_WRITES).await;
-    let has_compacted = |node| cluster.metric(node, "quorate_log_base_index").unwrap() > 100;
-    wait_until("the logs are compacted", || (0..cluster.size()).all(has_compacted));
-    let result = load.stop().await;
-    result.verify(cluster).await;
-    let client = connect_with_retries(&cluster.endpoints());
-    let history =
-        client.raw().history("lifecycle", "job-0-0", &HistoryQuery::default()).await.unwrap();
-    (result, history.records)
-}
-
-/// Restarts `node` whenever it exits, as a service manager would, until it has moved its state
-/// aside. Any history that it serves meanwhile must be `expected`.
-///
-/// Returns false if the node had fallen behind, and a snapshot replaced the damage before anything
-/// read it. That can happen to a leader, because its successor appends an entry.
-async fn finds_damage(cluster: &mut Cluster, node: usize, expected: &[HistoryRecord]) -> bool {
-    let counts = |cluster: &Cluster| {
-        let log = cluster.log_text(node).unwrap();
-        [MOVED_ASIDE, "restored a snapshot from a peer"].map(|text| log.matches(text).count())
-    };
-    let (before, start) = (counts(cluster), Instant::now());
-    cluster.start_node(node).unwrap();
-    while counts(cluster) == before {
-        assert!(start.elapsed() < TIMEOUT, "node {} has found no damage", node + 1);
-        if let Ok(history) = read_history(cluster, node).await {
-            assert_eq!(history, expected);
-        }
-        if cluster.has_exited(node).unwrap() {
-            let (status, log) = cluster.wait_exit(node).unwrap();
-            assert!(!status.success() && log.contains("is damaged"), "{status}: {log}");
-            println!("node {} has found the damage while it was running", node + 1);
-            cluster.start_node(node).unwrap();
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    counts(cluster)[0] > before[0]
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_store_is_never_served_and_is_replaced_from_a_peer() {
-    let faults: [fn(&Path); 5] = [
-        flip_blobs,
-        |state| flip_first_block(&state.join("tables"), ""),
-        |state| flip_first_block(state, "v"),
-        |state| remove_files(&state.join("tables")),
-        |state| fs::remove_file(state.join("current")).unwrap(),
-    ];
+/// One read used to stop node 1, whose request for a snapshot then stopped the two others.
+#[test]
+fn a_flipped_bit_in_an_old_event_on_each_node_stops_nobody() {
     let mut cluster = start(3);
-    let (result, history) = fill(&cluster).await;
-    for (fault, victim) in faults.into_iter().zip((0..3).cycle()) {
-        let directory = cluster.data_dir(victim);
-        for attempt in 0.. {
-            assert!(attempt < 10, "node {} gets a snapshot at every start", victim + 1);
-            cluster.kill(victim).unwrap();
-            fault(&directory.join("state"));
-            let is_found = finds_damage(&mut cluster, victim, &history).await;
-            cluster.wait_ready(victim).unwrap();
-            if is_found {
-                break;
-            }
+    fill(&cluster);
+    // These are in different blocks of events.
+    let ids = [1, 9, 17];
+    let history = |node: usize| format!("{DOCUMENTS}/{}/history", ids[node]);
+    let names: Vec<String> = (0..3).map(|node| flip_bit(&cluster, node, ids[node], true)).collect();
+
+    for (node, name) in names.iter().enumerate() {
+        for path in [&history(node), "/v1/backup"] {
+            let response = expect(&cluster, node, path, 503);
+            assert!(response.contains("not_ready") && response.contains("storage"), "{response}");
         }
-        wait_until("the damaged state is removed", || !directory.join("state.damaged").exists());
+        expect(&cluster, (node + 1) % 3, &history(node), 200);
+        cluster.wait_log(node, &format!("{name} is damaged")).unwrap();
+        wait_until("it is reported", || cluster.metric(node, "quorate_store_damaged").unwrap() == 1);
     }
-    // Each node now has a state that came from a peer.
-    result.verify(&cluster).await;
+    let doctor = cluster.cli(&["doctor"]).unwrap();
+    let findings = String::from_utf8_lossy(&doctor.stdout);
+    assert!(findings.contains("the store of node 2 is damaged"), "{findings}");
+    for id in ids {
+        let output = cluster.cli(&["history", &format!("doc/{id}")]).unwrap();
+        assert!(output.status.success(), "the client tries another node: {output:?}");
+    }
+
+    // A restart costs no node its store, and a node without one harms nobody by asking for it.
+    cluster.kill(0).unwrap();
+    cluster.start_node(0).unwrap();
+    cluster.wait_ready(0).unwrap();
+    wait_until("it is remembered", || cluster.metric(0, "quorate_store_damaged").unwrap() == 1);
+    cluster.kill(2).unwrap();
+    let failed = |cluster: &Cluster, node| cluster.metric(node, "quorate_snapshots_failed_total").unwrap();
+    let before = [failed(&cluster, 0), failed(&cluster, 1)];
+    let marker = cluster.data_dir(2).join("STATE_DAMAGED");
+    fs::write(&marker, "").unwrap();
+    cluster.start_node(2).unwrap();
+    wait_until("both have tried", || (0..2).all(|node| failed(&cluster, node) > before[node]));
+    for node in 0..2 {
+        cluster.wait_ready(node).unwrap();
+        let output = cluster.cli(&["propose", &format!("doc/{node}"), "touch"]).unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+
+    // No replacement has arrived, so node 3 can go back to its store.
+    cluster.kill(2).unwrap();
+    fs::remove_file(marker).unwrap();
+    cluster.start_node(2).unwrap();
+    cluster.wait_ready(2).unwrap();
+    expect(&cluster, 2, &history(0), 200);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_single_node_refuses_to_serve_a_damaged_store() {
-    let mut cluster = start(1);
-    let (_, history) = fill(&cluster).await;
-    cluster.kill(0).unwrap();
-    flip_blobs(&cluster.data_dir(0).join("state"));
-    assert!(finds_damage(&mut cluster, 0, &history).await);
-    for _ in 0..2 {
-        wait_until("it listens", || http::is_ok(cluster.api(0), "/livez"));
-        assert!(!http::is_ok(cluster.api(0), "/readyz"));
-        let path = "/v1/machines/lifecycle/instances/job-0-0?consistency=stale";
-        let response = http::get(cluster.api(0), path).unwrap();
-        assert_eq!(http::status(&response), Some(503), "{response}");
-        assert!(response.contains("has lost its state"), "{response}");
-        assert!(!files(&cluster.data_dir(0).join("state.damaged/blobs")).is_empty());
-        cluster.kill(0).unwrap();
-        cluster.start_node(0).unwrap();
+#[test]
+fn damage_in_apply_stops_one_node_and_a_peer_replaces_its_store() {
+    let mut cluster = start(3);
+    fill(&cluster);
+    let victim = (cluster.leader().unwrap() + 1) % 3;
+    let other = (victim + 1) % 3;
+    flip_bit(&cluster, victim, 1, false);
+    let (status, response) = send(&cluster, other, "DELETE", &format!("{DOCUMENTS}/1"), "");
+    assert!(status < 300, "{response}");
+    let (status, log) = cluster.wait_exit(victim).unwrap();
+    assert!(!status.success() && log.contains("is damaged"), "{status}: {log}");
+
+    // The second time, the store does not even open.
+    for round in 1..=2 {
+        cluster.start_node(victim).unwrap();
+        cluster.wait_ready(victim).unwrap();
+        assert_eq!(count_in_log(&cluster, victim, AWAITS_REPLACEMENT), round);
+        expect(&cluster, victim, &format!("{DOCUMENTS}/1"), 404);
+        expect(&cluster, victim, &format!("{DOCUMENTS}/2/history"), 200);
+        let directory = cluster.data_dir(victim);
+        wait_until("the marker is removed", || !directory.join("STATE_DAMAGED").exists());
+        wait_until("all is well", || cluster.metric(victim, "quorate_store_damaged").unwrap() == 0);
+        cluster.kill(victim).unwrap();
+        fs::remove_file(directory.join("state/current")).unwrap();
     }
+}
+
+#[test]
+fn a_single_node_loses_nothing_to_a_stray_file_or_a_missing_one() {
+    let mut cluster = start(1);
+    fill(&cluster);
+    cluster.kill(0).unwrap();
+    let state = cluster.data_dir(0).join("state");
+    fs::write(state.join("blobs/0.bak"), "").unwrap();
+    cluster.start_node(0).unwrap();
+    let (status, log) = cluster.wait_exit(0).unwrap();
+    assert!(!status.success() && log.contains("blobs/0.bak does not belong"), "{status}: {log}");
+    fs::remove_file(state.join("blobs/0.bak")).unwrap();
+
+    let aside = cluster.data_dir(0).join("aside");
+    fs::rename(state.join("tables"), &aside).unwrap();
+    cluster.start_node(0).unwrap();
+    wait_until("it listens", || http::is_ok(cluster.api(0), "/livez"));
+    assert!(!http::is_ok(cluster.api(0), "/readyz"));
+    let (status, response) = get(&cluster, 0, &format!("{DOCUMENTS}/1?consistency=stale"));
+    assert!(status == 503 && response.contains("has lost its state"), "{response}");
+    cluster.kill(0).unwrap();
+    fs::rename(aside, state.join("tables")).unwrap();
+
+    for directory in ["", "wal", "snapshot", "state"] {
+        fs::write(cluster.data_dir(0).join(directory).join("0.bak"), "").unwrap();
+    }
+    cluster.start_node(0).unwrap();
+    cluster.wait_ready(0).unwrap();
+    expect(&cluster, 0, &format!("{DOCUMENTS}/1/history"), 200);
 }
 
 /// Only the store is on the small disk, so the log is never the first to run out of space.

@@ -32,7 +32,7 @@ use self::layout::{Indexed, Layout};
 use super::instance::Loaded;
 use super::log::EventId;
 use super::machine::{Handle, Machine, Slot};
-use super::{View, damaged, decode, id_from, key, to_slice};
+use super::{View, broken_invariant, decode, id_from, key, to_slice};
 use crate::apply::cost::SEEK_COST;
 use crate::registry::Registry;
 
@@ -187,7 +187,7 @@ impl View {
     /// Returns the machine and the id of the instance with this deadline.
     pub(crate) fn instance_with_deadline(&self, deadline: DeadlineKey) -> (String, String) {
         let entry = self.get(&key::deadline(deadline));
-        decode(&entry.unwrap_or_else(|| damaged("a deadline is missing")))
+        decode(&entry.unwrap_or_else(|| broken_invariant("a deadline is missing")))
     }
 
     /// The number of instances within `state` whose `limit.per` field has the value `group`.
@@ -215,7 +215,7 @@ impl View {
         let key = key::group(entries.machine, state, value);
         let before = self.count_at(&key);
         let after = before.checked_add_signed(change);
-        let after = after.unwrap_or_else(|| damaged("an instance is not counted in its group"));
+        let after = after.unwrap_or_else(|| broken_invariant("an instance is not counted in its group"));
         match (before, after) {
             (_, 0) => self.table.delete(key),
             (0, _) => self.table.insert(key, to_slice(&after)),

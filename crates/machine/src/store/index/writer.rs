@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::keys::{self, Bytes, Generation, Kind, NO_FILTER};
 use super::layout::{Entries, Indexed, Layout};
 use crate::apply::cost::{INDEX_ENTRY_COST, LOOKUP_COST, SEEK_COST};
-use crate::store::{View, damaged, decode, id_from, to_slice};
+use crate::store::{View, broken_invariant, decode, id_from, to_slice};
 
 /// If a group has more lanes than this for one field, they are never hidden: that would be too much
 /// work for one transition. `take` then steps over their heads.
@@ -198,7 +198,7 @@ impl Writer<'_> {
         let lanes = &mut group.lanes[usize::from(field)];
         *lanes = (*lanes + u64::from(new.is_some()))
             .checked_sub(u64::from(old.is_some()))
-            .unwrap_or_else(|| damaged("a lane is not counted in its group"));
+            .unwrap_or_else(|| broken_invariant("a lane is not counted in its group"));
         let lanes = *lanes;
         if group.hides(field) != was_hidden {
             self.set_heads(name, (field, lanes), was_hidden);

@@ -7,7 +7,7 @@ use std::path::Path;
 use quorate_machine::{EventFilter, Filter, Limits, LogPosition, QueryError, Registry};
 use quorate_raft::types::EntryId;
 use quorate_replica::state_machine::{OnDisk, StorageFailure};
-use quorate_store::MemoryStore;
+use quorate_store::{MemoryStore, Reader, Slice, Store};
 
 use crate::support::Driver;
 
@@ -40,4 +40,58 @@ fn a_failed_read_fails_queries_and_stops_apply() {
     }
     let stop = catch_unwind(AssertUnwindSafe(|| driver.line("create lifecycle/a"))).unwrap_err();
     assert!(stop.is::<StorageFailure>());
+}
+
+/// The first byte of the keys of instances, and of the keys of full blocks of events.
+const INSTANCE: u8 = 3;
+const BLOCK: u8 = 7;
+
+/// Returns a driver whose store holds the instances `a` to `e`, with a block for each event.
+fn saved_instances() -> (Driver, MemoryStore) {
+    let store = MemoryStore::new();
+    let limits = Limits { event_block_bytes: 1, ..Limits::default() };
+    let mut driver = Driver::new(limits.clone());
+    driver.registry = Registry::with_store(store.clone(), 0, limits);
+    driver.registry.open(Path::new("")).unwrap();
+    for id in ["a", "b", "c", "d", "e"] {
+        driver.line(&format!("create lifecycle/{id}"));
+    }
+    driver.registry.checkpoint(EntryId::new(1, 5))().unwrap();
+    (driver, store)
+}
+
+fn keys(store: &MemoryStore, first_byte: u8) -> Vec<Slice> {
+    store.range(&[first_byte], &[first_byte + 1]).map(|entry| entry.unwrap().0).collect()
+}
+
+#[test]
+fn a_page_of_the_feed_ends_before_a_damaged_event() {
+    let (driver, store) = saved_instances();
+    let (view, all) = (driver.registry.view(), EventFilter::default());
+    let start = view.feed_start(&all).unwrap().log;
+    // The search for the start of the page does not read this block.
+    store.set_damaged_key(Some(keys(&store, BLOCK)[2].clone()));
+    let page = view.feed_after(start, &all, 10).unwrap();
+    assert_eq!(page.events.iter().map(|event| &*event.id).collect::<Vec<_>>(), ["a", "b"]);
+    assert!(matches!(view.feed_after(page.through.log, &all, 10), Err(QueryError::Storage { .. })));
+}
+
+/// The node would replace its store after a `StorageFailure` or `InvalidData`, in vain.
+#[test]
+fn a_broken_invariant_is_a_bug_and_not_damage() {
+    let (mut driver, store) = saved_instances();
+    let garbage = Some(Slice::from([0xff; 3]));
+    store.commit(&mut [(keys(&store, INSTANCE).remove(0), garbage)].into_iter()).unwrap();
+    let view = driver.registry.view();
+    let in_query = catch_unwind(AssertUnwindSafe(|| view.instance("lifecycle", "a"))).unwrap_err();
+    let in_apply = catch_unwind(AssertUnwindSafe(|| driver.line("delete lifecycle/a"))).unwrap_err();
+    for panic in [in_query, in_apply] {
+        assert!(panic.downcast::<String>().unwrap().contains("breaks an invariant"));
+    }
+
+    // The head keeps its first byte, which is the format.
+    let head = store.get(&[1]).unwrap().unwrap();
+    store.commit(&mut [(Slice::from([1]), Some(Slice::new(&head[..2])))].into_iter()).unwrap();
+    let error = Registry::with_store(store, 0, Limits::default()).open(Path::new("")).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Other, "{error}");
 }

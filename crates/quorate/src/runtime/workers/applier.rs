@@ -68,6 +68,7 @@ pub(crate) struct ApplierWorker<S: StateMachine> {
 impl<S: StateMachine> ApplierWorker<S> {
     /// Runs until the event loop has exited and the queue is empty.
     pub(crate) fn run(mut self) -> Result<(), NodeError> {
+        self.report_damage();
         while let Some(job) = self.jobs.blocking_recv() {
             match job {
                 ApplierJob::ReadStale(_)
@@ -82,8 +83,15 @@ impl<S: StateMachine> ApplierWorker<S> {
             while let Some(job) = self.next_in_backlog() {
                 self.execute(job)?;
             }
+            self.report_damage();
         }
         Ok(())
+    }
+
+    fn report_damage(&mut self) {
+        if let Some(input) = self.applier.poll_damage() {
+            report(&self.inbox, input);
+        }
     }
 
     /// Whether the backlog waits for a checkpoint that has no space.
@@ -113,8 +121,14 @@ impl<S: StateMachine> ApplierWorker<S> {
     fn execute(&mut self, job: ApplierJob) -> Result<(), NodeError> {
         match job {
             ApplierJob::Apply { batch, callers } => self.apply(batch, callers)?,
-            ApplierJob::Read { read, time_ms } => return serve_read(&self.applier, read, time_ms),
-            ApplierJob::ReadStale(read) => return serve_read(&self.applier, read, 0),
+            ApplierJob::Read { read, time_ms } => {
+                serve_read(&self.applier, read, time_ms);
+                return Ok(());
+            }
+            ApplierJob::ReadStale(read) => {
+                serve_read(&self.applier, read, 0);
+                return Ok(());
+            }
             ApplierJob::TakeSnapshot { term } => self.take_snapshot(term)?,
             ApplierJob::TakeCheckpoint { term } => {
                 let start = Instant::now();
@@ -209,16 +223,11 @@ pub(crate) fn restore_failed(
     Err(NodeError::storage(error))
 }
 
-pub(crate) fn serve_read<S: StateMachine>(
-    applier: &Applier<S>,
-    read: ReadRequest,
-    time_ms: u64,
-) -> Result<(), NodeError> {
+pub(crate) fn serve_read<S: StateMachine>(applier: &Applier<S>, read: ReadRequest, time_ms: u64) {
     if !applier.is_valid() {
-        read.fail(ReadError::StateLost);
-        return Ok(());
+        return read.fail(ReadError::StateLost);
     }
     let position =
         AppliedPosition { applied: applier.applied(), timestamp_ms: applier.read_time_ms(time_ms) };
-    read.run(applier.state() as &dyn Any, position).map_err(NodeError::state)
+    read.run(applier.state() as &dyn Any, position);
 }

@@ -191,7 +191,7 @@ impl WorkerContext {
                 state_dir,
                 jobs: checkpoint_queue,
                 inbox: inbox.clone(),
-                counters,
+                counters: Arc::clone(&counters),
             },
             snapshots: SnapshotWorker {
                 disk: disk.clone(),
@@ -200,6 +200,7 @@ impl WorkerContext {
                 stop,
                 jobs: snapshot_queue,
                 inbox: inbox.clone(),
+                counters,
             },
             chunks: ChunkWorker { disk, options, jobs: queues.chunks, inbox, incoming: None },
         }

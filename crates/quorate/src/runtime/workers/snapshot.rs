@@ -3,7 +3,9 @@
 //! takes minutes, and neither a checkpoint nor a transfer must wait for that.
 
 use std::io::{self, BufWriter, Write};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -11,7 +13,7 @@ use quorate_raft::snapshot::{SnapshotId, SnapshotMeta};
 use quorate_raft::types::{EntryId, NodeId};
 use quorate_replica::apply::PendingCheckpoint;
 use quorate_replica::input::{Chunk, Input};
-use quorate_replica::state_machine::Snapshot;
+use quorate_replica::state_machine::{Snapshot, StorageFailure};
 use quorate_wal::{
     IncomingSnapshot, LogError, RealDisk, SnapshotFile, SnapshotOptions, SnapshotWriter,
     StateStorage, incoming, remove_export,
@@ -49,6 +51,7 @@ pub(crate) struct SnapshotWorker {
     pub(super) stop: CancellationToken,
     pub(super) jobs: mpsc::Receiver<SnapshotJob>,
     pub(super) inbox: mpsc::Sender<Event>,
+    pub(super) counters: Arc<Counters>,
 }
 
 enum WriteError {
@@ -80,6 +83,8 @@ impl SnapshotWorker {
                 }
                 Err(WriteError::Retry(error)) => {
                     tracing::warn!(%last, %error, "cannot write a snapshot, will retry");
+                    let is_damage = matches!(error, LogError::StateDamaged { .. });
+                    self.counters.snapshot_met_damage.store(is_damage, Ordering::Release);
                     Input::SnapshotFailed
                 }
                 Err(WriteError::Fatal(error)) => return Err(NodeError::storage(error)),
@@ -96,22 +101,25 @@ impl SnapshotWorker {
             write(&mut writer)
         } else {
             let mut out = BufWriter::new(Cancellable(&mut writer, &self.stop));
-            write(&mut out).and_then(|()| out.flush())
+            catch_storage_failure(|| write(&mut out)).and_then(|()| out.flush())
         };
         if let Err(error) = written {
-            let is_harmless = self.state == StateStorage::InMemory
-                || state_dir::is_full(&error)
-                || self.stop.is_cancelled();
-            let error = if is_harmless {
-                WriteError::Retry(writer.failure(error))
-            } else {
-                WriteError::Fatal(state_dir::error(error))
-            };
+            let is_damage =
+                self.state != StateStorage::InMemory && error.kind() == io::ErrorKind::InvalidData;
+            let error = if is_damage { state_dir::error(error) } else { writer.failure(error) };
             writer.discard()?;
-            return Err(error);
+            return Err(WriteError::Retry(error));
         }
         Ok(writer.finish()?)
     }
+}
+
+/// Runs `write`, and turns a call to `storage_failed` in it into an error.
+fn catch_storage_failure(write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    catch_unwind(AssertUnwindSafe(write)).unwrap_or_else(|panic| {
+        let failure = panic.downcast::<StorageFailure>();
+        Err(failure.unwrap_or_else(|panic| resume_unwind(panic)).0)
+    })
 }
 
 /// Saves the checkpoints of a state machine on disk.
@@ -134,8 +142,9 @@ impl CheckpointWorker {
                     self.counters.checkpoint.observe(start.elapsed());
                     tracing::debug!(%last, duration = ?start.elapsed(), "saved a checkpoint");
                     report(&self.inbox, Input::CheckpointTaken { name });
-                    if let Err(error) = self.state_dir.remove_damaged() {
-                        tracing::warn!(%error, "cannot delete the damaged state");
+                    // If the state was damaged, this checkpoint completes its replacement.
+                    if let Err(error) = self.state_dir.unmark_damaged() {
+                        tracing::warn!(%error, "cannot remove the marker of a damaged state");
                     }
                 }
                 Err(error @ LogError::Full { .. }) => {

@@ -4,14 +4,14 @@
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate::recovery::{RestoreOptions, Survey, restore};
 use quorate::testing::TestCluster;
 use quorate::{
-    Checkpoint, Context, EntryId, Node, NodeError, NodeId, OnDisk, Proposal, ReadError, RequestId,
+    BackupError, Checkpoint, Context, EntryId, Node, NodeError, NodeId, OnDisk, Proposal, ReadError, RequestId,
     Snapshot, StateMachine, storage_failed,
 };
 
@@ -30,6 +30,8 @@ struct Probe {
     /// Checkpoints wait for this lock, and so do full snapshots for the next.
     checkpoint_gate: tokio::sync::Mutex<()>,
     snapshot_gate: tokio::sync::Mutex<()>,
+    /// Whether the storage is damaged, which snapshots and the command `fail` then find.
+    is_damaged: AtomicBool,
     applied: AtomicU64,
     restores: AtomicU64,
     max_unsaved_bytes: AtomicU64,
@@ -38,6 +40,12 @@ struct Probe {
 impl Probe {
     fn fail_writes(&self, error: Option<ErrorKind>) {
         *self.write_error.lock().expect("no test panics with it") = error;
+    }
+
+    fn read(&self) {
+        if self.is_damaged.load(SeqCst) {
+            storage_failed(io::Error::new(ErrorKind::InvalidData, "bad checksum"));
+        }
     }
 
     fn write(&self) -> io::Result<()> {
@@ -52,8 +60,6 @@ struct Count {
     saved: Arc<AtomicU64>,
     file: PathBuf,
     probe: Arc<Probe>,
-    /// Makes the command `fail` find the storage damaged.
-    is_damaged: bool,
 }
 
 impl Count {
@@ -67,8 +73,8 @@ impl StateMachine for Count {
     type Reply = u64;
 
     fn apply(&mut self, context: &Context, command: String) -> u64 {
-        if self.is_damaged && command == "fail" {
-            storage_failed(io::Error::new(ErrorKind::InvalidData, "bad checksum"));
+        if command == "fail" {
+            self.probe.read();
         }
         self.count += 1;
         self.probe.applied.fetch_add(1, SeqCst);
@@ -80,6 +86,7 @@ impl StateMachine for Count {
         let (count, probe) = (self.count, Arc::clone(&self.probe));
         Box::new(move |out| {
             drop(probe.snapshot_gate.blocking_lock());
+            probe.read();
             write!(out, "{count}")
         })
     }
@@ -111,6 +118,7 @@ impl OnDisk for Count {
 
     fn clear(&mut self) -> io::Result<()> {
         self.probe.write()?;
+        self.probe.is_damaged.store(false, SeqCst);
         self.count = 0;
         self.saved.store(0, SeqCst);
         fs::write(&self.file, "0 0 0")
@@ -130,6 +138,10 @@ impl OnDisk for Count {
 
     fn unsaved_bytes(&self) -> u64 {
         (self.count - self.saved.load(SeqCst)) * CHANGE_BYTES
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.probe.is_damaged.load(SeqCst)
     }
 }
 
@@ -315,47 +327,90 @@ async fn failed_checkpoint_stops_the_node_and_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damaged_storage_stops_the_node_and_is_replaced_from_a_peer() {
+async fn damage_in_apply_stops_the_node_and_a_peer_replaces_its_storage() {
     let cluster = new_cluster(3);
     let mut nodes = start_all(&cluster).await;
-    let (victim, _) = nodes.pop().expect("three nodes");
+    let (victim, probe) = nodes.pop().expect("three nodes");
     let (id, other) = (victim.id(), &nodes[0].0);
     let total = propose_until_compacted(&[other, &victim], 100).await;
-    shutdown(&victim).await;
-    let victim = start(&cluster, id, Count { is_damaged: true, ..Count::default() }).await;
+    assert_eq!(count(&victim).await, total);
+    let restores = probe.restores.load(SeqCst);
+    probe.is_damaged.store(true, SeqCst);
     bounded(other.propose("fail".to_owned())).await.expect("the other nodes apply it");
     let error = failure(&victim).await;
     assert!(matches!(error, NodeError::Storage(_)), "{error}");
     assert!(error.to_string().contains("storage is damaged: bad checksum"), "{error}");
 
-    let probe = Arc::default();
     let victim = start(&cluster, id, Count::with(&probe)).await;
+    bounded(victim.wait(|status| !status.snapshot_lost)).await.expect("the node runs");
     assert_eq!(count(&victim).await, total + 1);
-    assert_eq!(probe.restores.load(SeqCst), 1);
-    until(|| !cluster.data_dir(id).join("state.damaged").exists()).await;
+    assert_eq!(probe.restores.load(SeqCst), restores + 1);
+    bounded(victim.wait(|status| !status.store_damaged)).await.expect("the node runs");
+    until(|| !cluster.data_dir(id).join("STATE_DAMAGED").exists()).await;
     for node in [&victim, other, &nodes[1].0] {
         shutdown(node).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn storage_errors_in_reads_stop_the_node() {
+async fn node_without_a_replacement_keeps_its_damaged_storage_and_uses_it_once_it_is_intact() {
     let cluster = new_cluster(1);
-    let node = start(&cluster, n(1), Count::default()).await;
-    let read = node.read(|_| -> u64 { storage_failed(ErrorKind::TimedOut.into()) });
-    assert_eq!(bounded(read).await, Err(ReadError::Stopped));
+    let (node, probe) = start_all(&cluster).await.remove(0);
+    let total = propose_until_compacted(&[&node], 100).await;
+    probe.is_damaged.store(true, SeqCst);
+    bounded(node.propose("fail".to_owned())).await.expect_err("damage is never a result");
     assert!(matches!(failure(&node).await, NodeError::Storage(_)));
+    let file = cluster.data_dir(n(1)).join("state/count");
+    let saved = fs::read(&file).expect("there is a checkpoint");
 
-    let node = start(&cluster, n(1), Count::default()).await;
-    assert!(!cluster.data_dir(n(1)).join("state.damaged").exists(), "only damage replaces it");
-    propose(&node, 3).await;
-    node.stop_with_storage_error(ErrorKind::InvalidData.into());
-    assert!(matches!(failure(&node).await, NodeError::Storage(_)));
-
-    let node = start(&cluster, n(1), Count::default()).await;
-    assert!(cluster.data_dir(n(1)).join("state.damaged").exists());
-    assert_eq!(count(&node).await, 3, "the log still has every entry");
+    let node = start(&cluster, n(1), Count::with(&probe)).await;
+    let waits = node.wait(|status| status.snapshot_lost && status.store_damaged);
+    bounded(waits).await.expect("the node runs");
     shutdown(&node).await;
+    assert_eq!(fs::read(&file).expect("it is still there"), saved);
+
+    probe.is_damaged.store(false, SeqCst);
+    let node = start(&cluster, n(1), Count::with(&probe)).await;
+    assert_eq!(count(&node).await, total + 1);
+    shutdown(&node).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn read_or_backup_that_meets_damage_fails_alone() {
+    let cluster = new_cluster(1);
+    let (node, probe) = start_all(&cluster).await.remove(0);
+    probe.is_damaged.store(true, SeqCst);
+    assert_eq!(bounded(node.read(|machine| machine.probe.read())).await, Err(ReadError::Storage));
+    assert!(matches!(bounded(node.backup()).await, Err(BackupError::StorageDamaged)));
+    bounded(node.wait(|status| status.store_damaged)).await.expect("the node runs");
+    let total = propose_until_compacted(&[&node], 100).await;
+    shutdown(&node).await;
+
+    let node = start(&cluster, n(1), Count::with(&probe)).await;
+    assert_eq!(count(&node).await, total, "damage that has not stopped the node costs no storage");
+    shutdown(&node).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follower_gets_its_snapshot_from_another_node_if_the_leader_is_damaged() {
+    let cluster = new_cluster(3);
+    let mut nodes = start_all(&cluster).await;
+    let (late, _) = nodes.pop().expect("three nodes");
+    assert_eq!(count(&late).await, 0);
+    shutdown(&late).await;
+    let running = [&nodes[0].0, &nodes[1].0];
+    let total = propose_until_compacted(&running, 100).await;
+    let (_, probe) = nodes.iter().find(|(node, _)| node.status().is_leader()).unwrap_or(&nodes[0]);
+    probe.is_damaged.store(true, SeqCst);
+
+    let late = start(&cluster, late.id(), Count::default()).await;
+    bounded(late.wait(|status| status.applied_index >= total)).await.expect("the node runs");
+    for node in running.into_iter().chain([&late]) {
+        assert_eq!(count(node).await, total);
+    }
+    for node in running.into_iter().chain([&late]) {
+        shutdown(node).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

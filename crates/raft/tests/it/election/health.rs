@@ -332,3 +332,24 @@ fn a_sole_voter_leads_exactly_one_election_timeout_after_its_start() {
     cluster.tick(1);
     assert_eq!(cluster.leaders(), [1]);
 }
+
+#[test]
+fn a_leader_with_damaged_storage_yields_to_an_intact_voter_and_stays_if_there_is_none() {
+    let mut cluster = with_priorities([100, 50, 10]);
+    cluster.elect(1);
+    cluster.step(2, Input::StateDamaged(true));
+    cluster.tick(4);
+    cluster.step(1, Input::StateDamaged(true));
+    cluster.tick(10);
+    assert_eq!(cluster.leaders(), [3]);
+    assert_eq!(yield_reasons(&cluster, 1), ["the state machine's storage is damaged"]);
+
+    cluster.step(3, Input::StateDamaged(true));
+    cluster.tick(200);
+    assert_eq!(cluster.leaders(), [3]);
+    assert_eq!(cluster.raft(3).term(), Term(2));
+
+    cluster.step(2, Input::StateDamaged(false));
+    cluster.tick(10);
+    assert_eq!(cluster.leaders(), [2]);
+}

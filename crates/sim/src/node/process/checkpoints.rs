@@ -11,6 +11,7 @@ use quorate_replica::input::Input;
 use quorate_wal::{LogError, SnapshotWriter, remove_export};
 
 use crate::check::Violation;
+use crate::disk::StoreDamage;
 use crate::node::process::{Process, Stopped};
 use crate::world::env::Env;
 use crate::world::event::{Event, Work};
@@ -23,6 +24,11 @@ impl Process {
         env: &mut Env,
         batch: ApplyBatch,
     ) -> Result<Option<(ApplyResult, bool)>, Violation> {
+        if self.meets_damage(env, StoreDamage::Hot) {
+            env.count("store: damage stopped apply");
+            self.disk.set_store_marked(true);
+            return Ok(None);
+        }
         // The checks of a user's state machine read all of it after each command.
         let fails = env.extension.is_some() && self.disk.store_read_fails();
         let store = self.disk.stores().expect("the state is on disk").guest;
@@ -88,6 +94,7 @@ impl Process {
             }
             Ok(()) => {
                 env.count("checkpoint taken");
+                self.disk.set_store_marked(false);
                 env.log(self.pid.node, || format!("saves the checkpoint up to {}", name.last));
                 self.enqueue(env, Input::CheckpointTaken { name });
                 Stopped::No

@@ -4,6 +4,7 @@
 //! between any two.
 
 mod checkpoints;
+mod damage;
 mod handshake;
 mod log_worker;
 mod rollback;
@@ -37,7 +38,7 @@ use quorate_wal::{
 use self::rollback::RollbackMonitor;
 use crate::check::user_machine::UserMachineCheck;
 use crate::check::{NodeView, Violation};
-use crate::disk::{SimDisk, SimFile};
+use crate::disk::{SimDisk, SimFile, StoreDamage};
 use crate::node::clock::{Clock, Timer};
 use crate::node::config;
 use crate::node::levels;
@@ -185,9 +186,12 @@ impl Process {
             .flatten()
             .unwrap_or_else(|| CombinedMachine::new(node, factory, extension));
         let mut applier = Applier::new(machine, max_level, limits.tables.clone());
-        let id = applier.open(Path::new("state"), max_unsaved_bytes).map_err(|error| {
+        let damaged_store = disk.store_damage().map(|_| disk.state_storage());
+        let id = applier.open(Path::new("state"), max_unsaved_bytes, disk.is_store_marked());
+        let id = id.map_err(|error| {
             StartError::Violation(Violation::safety("an intact store opens", error.to_string()))
         })?;
+        disk.set_store_marked(applier.fatal_damage().is_some());
         let state = id.map_or(StateStorage::InMemory, StateStorage::OnDisk);
         let owner = Owner { cluster, node };
         let opened = storage::open_directory(&disk, owner, incarnation, limits, max_level, state);
@@ -242,6 +246,8 @@ impl Process {
             voted,
         };
         running.load_state(env, resumes)?;
+        running.check_store_is_kept(env, damaged_store).map_err(StartError::Violation)?;
+        running.report_damage(env);
         running.connect(env);
         Ok(running)
     }
@@ -639,6 +645,10 @@ impl Process {
             Some(ToApply::Read { ticket }) if !self.applier.is_valid() => {
                 self.respond(env, ticket, ResponseKind::Refused);
             }
+            Some(ToApply::Read { ticket }) if self.meets_damage(env, StoreDamage::Cold) => {
+                env.count("store: damage failed a read");
+                self.respond(env, ticket, ResponseKind::Refused);
+            }
             Some(ToApply::Read { ticket }) => {
                 let saw = self.state().last().index;
                 let len = match self.requests.get(&ticket).map(|request| &request.kind) {
@@ -659,6 +669,7 @@ impl Process {
             if let Some(input) = self.applier.poll_checkpoint() {
                 self.enqueue(env, input);
             }
+            self.report_damage(env);
             self.wake_applier(env);
         }
         Ok(stopped)

@@ -152,6 +152,11 @@ impl Process {
     /// Writes the snapshot that was taken to a new file. A later event makes it durable.
     pub(crate) fn snapshot_write(&mut self, env: &mut Env) -> Stopped {
         let (meta, write) = self.snapshots.taken.take().expect("a snapshot was taken");
+        if self.disk.store_damage().is_some_and(|damage| self.disk.meets_store_damage(damage)) {
+            env.count("store: damage failed a snapshot");
+            self.enqueue(env, Input::SnapshotFailed);
+            return Stopped::No;
+        }
         let options = self.snapshot_options(env);
         let written = SnapshotWriter::begin(self.disk.clone(), options, meta)
             .and_then(|writer| fill(writer, write));

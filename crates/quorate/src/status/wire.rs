@@ -98,8 +98,10 @@ struct StatusMessage {
     peers: Vec<PeerStatusMessage>,
     #[prost(message, repeated, tag = "37")]
     elections: Vec<ElectionMessage>,
-    #[prost(sint64, tag = "40")]
+    #[prost(sint64, tag = "38")]
     log_time_offset_ms: i64,
+    #[prost(bool, tag = "40")]
+    store_damaged: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -185,6 +187,7 @@ impl NodeStatus {
             snapshot_index: self.snapshot_index,
             damaged_entries: self.damaged_entries,
             snapshot_lost: self.snapshot_lost,
+            store_damaged: self.store_damaged,
             pending_proposals: self.pending_proposals,
             voters: self.voters,
             voters_active: self.voters_active,
@@ -247,6 +250,7 @@ impl NodeStatus {
             snapshot_index: message.snapshot_index,
             damaged_entries: message.damaged_entries,
             snapshot_lost: message.snapshot_lost,
+            store_damaged: message.store_damaged,
             pending_proposals: message.pending_proposals,
             voters: message.voters,
             voters_active: message.voters_active,
@@ -365,6 +369,7 @@ mod tests {
             lease: Some(Duration::from_millis(800)),
             damaged_entries: 4,
             snapshot_lost: true,
+            store_damaged: true,
             pending_proposals: 6,
             voters: 3,
             voters_active: 2,

@@ -229,7 +229,6 @@ async fn assemble<S: StateMachine>(
         published,
         exit,
         stop: CancellationToken::new(),
-        failure: Arc::default(),
         counters: Arc::new(Counters::default()),
         bootstrap: Arc::clone(&bootstrap),
         init_policy,
@@ -292,7 +291,6 @@ async fn assemble<S: StateMachine>(
         tasks,
         stop_network,
         stop: inner.stop.clone(),
-        failure: Arc::clone(&inner.failure),
         state_dir,
         exit: exit_sender,
     };
@@ -337,6 +335,7 @@ fn replica_config(
         epoch_seed: seed,
         startup_grace_ticks: config.ticks(config.election_timeout),
         max_clock_skew_ms: u64::try_from(config.max_clock_skew.as_millis()).unwrap_or(u64::MAX),
+        max_clock_leap_ms: u64::try_from(config.max_clock_leap.as_millis()).unwrap_or(u64::MAX),
         lease: config.lease(),
         ..RaftConfig::new(node)
     };

@@ -522,6 +522,11 @@ impl SimNode {
         self.wall_offset_ms = offset_ms;
     }
 
+    /// What the node's wall clock shows at the true time `now_us`, in milliseconds since 1970.
+    pub(crate) fn wall_ms(&self, now_us: u64) -> u64 {
+        now(now_us, (self.clock, self.monotonic, self.wall_offset_ms)).wall_ms
+    }
+
     /// Ends the node's pause and disk stall, and cancels all pending disk faults.
     pub fn heal(&mut self) {
         self.disk.heal();
@@ -704,6 +709,8 @@ impl SimNode {
             && !env.checks.is_damaged(self.node)
             && !env.checks.is_rolled_back(self.node)
             && self.older.is_none()
+            // A damaged store cannot supply a snapshot, so no other node may lose data meanwhile.
+            && !(env.is_faulty() && self.disk.store_damage().is_some())
             // A restored copy of a disk may have an outdated start number, even if it holds all
             // entries. A peer that sees this number makes the node stop voting. So wait until all
             // peers have accepted the node.

@@ -4,6 +4,7 @@
 //! between any two.
 
 mod checkpoints;
+mod damage;
 mod handshake;
 mod log_worker;
 mod rollback;
@@ -37,7 +38,7 @@ use quorate_wal::{
 use self::rollback::RollbackMonitor;
 use crate::check::user_machine::UserMachineCheck;
 use crate::check::{NodeView, Violation};
-use crate::disk::{SimDisk, SimFile};
+use crate::disk::{SimDisk, SimFile, StoreDamage};
 use crate::node::clock::{Clock, Timer};
 use crate::node::config;
 use crate::node::levels;
@@ -86,9 +87,8 @@ pub(crate) struct Process {
     records_seen: usize,
     pub(crate) snapshots: SnapshotWork,
     requests: BTreeMap<Ticket, Request>,
-    /// The pending operator requests, by ticket. The value is true for a leadership transfer, and
-    /// false for a membership change.
-    cluster_tickets: BTreeMap<Ticket, bool>,
+    /// The pending operator requests, by ticket.
+    cluster_tickets: BTreeMap<Ticket, AdminRequest>,
     ticket_last: u64,
     /// The replica's two read counters at the last update of the run's statistics: reads confirmed
     /// by the lease, and reads confirmed by a heartbeat round.
@@ -185,9 +185,12 @@ impl Process {
             .flatten()
             .unwrap_or_else(|| CombinedMachine::new(node, factory, extension));
         let mut applier = Applier::new(machine, max_level, limits.tables.clone());
-        let id = applier.open(Path::new("state"), max_unsaved_bytes).map_err(|error| {
+        let damaged_store = disk.store_damage().map(|_| disk.state_storage());
+        let id = applier.open(Path::new("state"), max_unsaved_bytes, disk.is_store_marked());
+        let id = id.map_err(|error| {
             StartError::Violation(Violation::safety("an intact store opens", error.to_string()))
         })?;
+        disk.set_store_marked(applier.fatal_damage().is_some());
         let state = id.map_or(StateStorage::InMemory, StateStorage::OnDisk);
         let owner = Owner { cluster, node };
         let opened = storage::open_directory(&disk, owner, incarnation, limits, max_level, state);
@@ -242,6 +245,8 @@ impl Process {
             voted,
         };
         running.load_state(env, resumes)?;
+        running.check_store_is_kept(env, damaged_store).map_err(StartError::Violation)?;
+        running.report_damage(env);
         running.connect(env);
         Ok(running)
     }
@@ -327,8 +332,7 @@ impl Process {
     pub(crate) fn on_cluster(&mut self, env: &mut Env, request: AdminRequest) {
         self.ticket_last += 1;
         let ticket = Ticket(self.ticket_last);
-        let is_transfer = matches!(request, AdminRequest::Transfer { .. });
-        self.cluster_tickets.insert(ticket, is_transfer);
+        self.cluster_tickets.insert(ticket, request.clone());
         self.enqueue(env, Input::Admin { ticket, request });
     }
 
@@ -339,6 +343,7 @@ impl Process {
         self.take_ticks(env);
         let count = self.inbox.len().min(env.profile.limits.max_turn_inputs);
         env.checks.on_wall(self.pid.node, now.wall_ms);
+        let knew_time = self.replica.raft().steady_ms().is_some();
         self.replica.begin_turn(now);
         let mut ticks = 0;
         for input in self.inbox.drain(..count) {
@@ -377,6 +382,7 @@ impl Process {
         });
         let raft = self.replica.raft();
         let node = self.pid.node;
+        env.checks.leaps.on_turn(raft, write, knew_time, env.now_us)?;
         let vote = write.and_then(|write| write.hard_state);
         let vote = vote.and_then(|state| Some((state.term, state.vote?)));
         if let Some((term, candidate)) = vote
@@ -504,10 +510,10 @@ impl Process {
                 self.note_difference(env, index, &from, outvoted)?;
             }
             Effect::RespondAdmin { ticket, result } => {
-                let is_transfer = self.cluster_tickets.remove(&ticket);
-                let is_transfer = is_transfer.expect("each ticket gets exactly one response");
+                let request = self.cluster_tickets.remove(&ticket);
+                let request = request.expect("each ticket gets exactly one response");
                 env.log(node, || format!("{ticket:?}: {result:?}"));
-                env.count(admin_counter(is_transfer, &result));
+                env.count(admin_counter(&request, &result));
             }
             Effect::RaiseStartNumber { known } => {
                 // Reconnect with a start number above the number that the peer knows. If storing it
@@ -639,6 +645,10 @@ impl Process {
             Some(ToApply::Read { ticket }) if !self.applier.is_valid() => {
                 self.respond(env, ticket, ResponseKind::Refused);
             }
+            Some(ToApply::Read { ticket }) if self.meets_damage(env, StoreDamage::Cold) => {
+                env.count("store: damage failed a read");
+                self.respond(env, ticket, ResponseKind::Refused);
+            }
             Some(ToApply::Read { ticket }) => {
                 let saw = self.state().last().index;
                 let len = match self.requests.get(&ticket).map(|request| &request.kind) {
@@ -659,6 +669,7 @@ impl Process {
             if let Some(input) = self.applier.poll_checkpoint() {
                 self.enqueue(env, input);
             }
+            self.report_damage(env);
             self.wake_applier(env);
         }
         Ok(stopped)

@@ -57,10 +57,6 @@ impl<S: StateMachine> Assembled<S> {
         self.event_loop.bootstrap.with(Bootstrap::on_persisted);
         let membership = self.event_loop.replica.raft().membership();
         self.event_loop.update_links(&membership);
-        if membership.voters.len() == 1 {
-            // A sole voter need not wait for an election timeout.
-            let _ = self.workers.inbox.try_send(Event::Input(Input::Campaign));
-        }
         self.spawn().map_err(NodeError::bootstrap)
     }
 

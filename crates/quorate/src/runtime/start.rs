@@ -9,9 +9,10 @@ use std::time::{Duration, Instant};
 use quorate_raft::config::Config as RaftConfig;
 use quorate_raft::level::Level;
 use quorate_raft::raft::Raft;
-use quorate_raft::types::{ClusterId, GroupId, NodeId};
+use quorate_raft::types::{ClusterId, GroupId, NodeId, Term};
 use quorate_replica::apply::Applier;
 use quorate_replica::config::ReplicaConfig;
+use quorate_replica::input::Input;
 use quorate_replica::replica::Replica;
 use quorate_replica::session::{KEY_DELAY_MS, SessionLimits};
 use quorate_replica::state_machine::StateMachine;
@@ -23,6 +24,7 @@ use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::clock::Clock;
+use super::event::Event;
 use super::event_loop::EventLoop;
 use super::inbox_budget::InboxBudget;
 use super::state_dir::StateDir;
@@ -71,6 +73,11 @@ impl<S: StateMachine> Assembled<S> {
                 node = shutdown.node.get(),
                 "this node is new or has lost data: it will not vote or count towards a quorum until it has caught up"
             );
+        }
+        let raft = event_loop.replica.raft();
+        if raft.last().term == Term(0) && raft.membership().voters.len() == 1 {
+            // The only voter of a new cluster need not wait for an election timeout.
+            let _ = workers.inbox.try_send(Event::Input(Input::Campaign));
         }
         Supervisor::start(event_loop, workers.into_workers(*log, applier), shutdown)
     }

@@ -178,6 +178,9 @@ impl Registry {
 
     pub(crate) fn begin(&mut self, context: &Context) {
         let head = &mut self.view.head;
+        if context.timestamp_ms < head.now_ms {
+            head.reset_time(context.entry.index.0, context.timestamp_ms);
+        }
         head.now_ms = context.timestamp_ms;
         head.epochs.observe(context);
         head.feed.begin(context);
@@ -305,5 +308,9 @@ impl OnDisk for Registry {
 
     fn unsaved_bytes(&self) -> u64 {
         self.table.unsaved_bytes()
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.table.is_damaged()
     }
 }

@@ -761,7 +761,7 @@ impl From<MigrationBatch> for pb::Migrated {
 
 impl From<ClusterStatus> for pb::Cluster {
     fn from(
-        ClusterStatus { cluster, node, leader, voters, members, failed, failing_webhooks, storage }: ClusterStatus,
+        ClusterStatus { cluster, node, leader, voters, members, failed, failing_webhooks, storage, .. }: ClusterStatus,
     ) -> Self {
         let webhook = |FailingWebhook { name, state, lag }| pb::cluster::FailingWebhook {
             name,
@@ -857,6 +857,7 @@ impl From<Member> for pb::cluster::Node {
             bootstrapping,
             damaged_entries,
             snapshot_lost,
+            store_damaged: _,
             term,
             last,
             commit,

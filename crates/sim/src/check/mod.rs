@@ -11,6 +11,7 @@ pub mod applied;
 pub(crate) mod budgets;
 mod by_node;
 pub(crate) mod calm;
+mod clock_leaps;
 pub mod commit;
 mod damage;
 mod disk_full;
@@ -38,6 +39,7 @@ use self::acknowledged::Acknowledged;
 use self::applied::Applied;
 use self::budgets::Budgets;
 use self::calm::Calm;
+use self::clock_leaps::ClockLeaps;
 use self::commit::Commits;
 use self::disk_full::DiskFullLeaders;
 use self::election::Elections;
@@ -61,6 +63,7 @@ pub struct Checks {
     members: Members,
     applied: Applied,
     time: LogTime,
+    pub(crate) leaps: ClockLeaps,
     pub(crate) budgets: Budgets,
     pub(crate) calm: Calm,
     rounds: Rounds,
@@ -103,11 +106,11 @@ impl Checks {
         Ok(())
     }
 
-    /// Checks that an initial member starts in the same cluster as the others. `is_new`: the
-    /// cluster replaces an earlier one.
+    /// Checks that a node starts in the same cluster as the others. `is_new`: the cluster
+    /// replaces an earlier one.
     ///
     /// # Errors
-    /// When another initial member's disk names another cluster.
+    /// When another node's disk names another cluster.
     pub fn on_cluster(
         &mut self,
         node: NodeId,
@@ -115,6 +118,11 @@ impl Checks {
         is_new: bool,
     ) -> Result<(), Violation> {
         self.rejoins.on_cluster(node, cluster, is_new)
+    }
+
+    /// Whether the disk of any node belongs to a cluster.
+    pub(crate) fn has_cluster(&self) -> bool {
+        self.rejoins.has_cluster()
     }
 
     /// Records that a node's disk was wiped. Its earlier votes and acknowledgements still count,

@@ -419,12 +419,16 @@ impl SimNode {
         if self.begin_bootstrap(env, pid, fresh).map_err(StartError::Disk)? {
             return Ok(None);
         }
-        if env.voters.contains(&self.node) {
-            let owner =
-                owner_of(&self.disk).map_err(StartError::Disk)?.expect("the node is bootstrapped");
-            env.enter_cluster(self.node, owner.cluster).map_err(StartError::Violation)?;
-        }
-        let cluster = env.cluster.expect("nodes join only a cluster that runs");
+        let cluster = if env.voters.contains(&self.node) {
+            let owner = owner_of(&self.disk).map_err(StartError::Disk)?;
+            owner.expect("the node is bootstrapped").cluster
+        } else if env.checks.has_cluster() {
+            env.cluster.expect("a node has started in a cluster")
+        } else {
+            // All disks are lost, so there is nothing to join. The next cluster ends the run.
+            return Ok(None);
+        };
+        env.enter_cluster(self.node, cluster).map_err(StartError::Violation)?;
         if env.is_replaced {
             return Ok(None);
         }
@@ -516,6 +520,11 @@ impl SimNode {
     /// of the run.
     pub fn set_wall(&mut self, offset_ms: u64) {
         self.wall_offset_ms = offset_ms;
+    }
+
+    /// What the node's wall clock shows at the true time `now_us`, in milliseconds since 1970.
+    pub(crate) fn wall_ms(&self, now_us: u64) -> u64 {
+        now(now_us, (self.clock, self.monotonic, self.wall_offset_ms)).wall_ms
     }
 
     /// Ends the node's pause and disk stall, and cancels all pending disk faults.
@@ -700,6 +709,8 @@ impl SimNode {
             && !env.checks.is_damaged(self.node)
             && !env.checks.is_rolled_back(self.node)
             && self.older.is_none()
+            // A damaged store cannot supply a snapshot, so no other node may lose data meanwhile.
+            && !(env.is_faulty() && self.disk.store_damage().is_some())
             // A restored copy of a disk may have an outdated start number, even if it holds all
             // entries. A peer that sees this number makes the node stop voting. So wait until all
             // peers have accepted the node.

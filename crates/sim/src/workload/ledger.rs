@@ -91,6 +91,10 @@ impl LedgerStorage {
         self.table.checkpoint(last)
     }
 
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.table.is_damaged()
+    }
+
     pub(crate) fn unsaved_bytes(&self, ledger: &Ledger) -> u64 {
         self.table.unsaved_bytes()
             + (ledger.fingerprints.len() - self.changes) as u64 * CHANGE_BYTES
@@ -416,7 +420,7 @@ fn words<const N: usize>(bytes: &Bytes) -> Result<([u64; N], Bytes), DecodeError
 const TIMER_EVERY: u64 = 8;
 /// On average, one command in this many uses up the budget of its entry.
 const FULL_ENTRY_EVERY: u64 = 7;
-const HEAD_KEY: &[u8] = b"head";
+pub(crate) const HEAD_KEY: &[u8] = b"head";
 /// What each command and timer counts as unsaved.
 const CHANGE_BYTES: u64 = 100;
 /// How many list values are written to or read from a snapshot at a time.

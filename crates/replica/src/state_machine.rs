@@ -106,6 +106,20 @@ pub trait StateMachine: Send + 'static {
     /// binary that handles the command, or call `NodeBuilder::skip_entry` on all nodes.
     fn apply(&mut self, context: &Context, command: Self::Command) -> Self::Reply;
 
+    /// Returns whether the commands of the current entry have done as much work as one entry may.
+    ///
+    /// It is called after each [`apply`](Self::apply). If it returns true, the remaining commands
+    /// of a group (`Node::submit_group`) are not applied, and fail with
+    /// [`ProposeError::EntryFull`](crate::error::ProposeError::EntryFull). Override it if a small
+    /// command can take much time or memory, because a node cannot pause within an entry, not even
+    /// for a checkpoint.
+    ///
+    /// All nodes must give the same answer. Add up a deterministic cost of the commands that share
+    /// a [`Context::entry`]; never measure time or memory. Snapshots need not contain the sum.
+    fn is_entry_full(&self) -> bool {
+        false
+    }
+
     /// Returns when the earliest timer is due, in milliseconds since the Unix epoch on the log's
     /// clock ([`Context::timestamp_ms`]).
     ///
@@ -167,9 +181,12 @@ pub trait StateMachine: Send + 'static {
 ///
 /// - `StorageFull` from a checkpoint, `restore` or `clear` pauses the node, which repeats the call
 ///   later.
-/// - `InvalidData` means that the storage is damaged. The node stops, unless it came from `open`,
-///   and replaces the storage from a peer when it starts. Without a peer it refuses to serve.
-/// - Any other error stops the node.
+/// - `InvalidData` means that the storage is damaged: its bytes are not those that were written.
+///   Data that passes its checksums and still makes no sense is a bug, so panic instead.
+/// - An error in a read or in writing a snapshot fails only that operation.
+/// - An error in `apply`, `wake` or a checkpoint stops the node. If it was damage, and the storage
+///   [is still damaged](Self::is_damaged) at the next start, the node waits for a replacement: a
+///   snapshot from a peer, or its own log if that is complete. It keeps the storage until then.
 ///
 /// In `apply`, `wake` and reads, pass errors to [`storage_failed`].
 pub trait OnDisk {
@@ -180,7 +197,9 @@ pub trait OnDisk {
     ///
     /// # Errors
     ///
-    /// After `InvalidData`, the node moves the directory aside and calls this again.
+    /// After `InvalidData`, leave the files as they are. Once the node has a replacement, it calls
+    /// [`StateMachine::restore`] or [`clear`](Self::clear), which must discard them. Any other
+    /// error keeps the node from starting.
     fn open(&mut self, directory: &Path) -> io::Result<EntryId>;
 
     /// Discards all state, in memory and on disk.
@@ -202,14 +221,23 @@ pub trait OnDisk {
     /// uses it to schedule checkpoints, and stops applying entries while it is too large. It is
     /// called after every entry, and must drop as soon as a [`Checkpoint`] has succeeded.
     fn unsaved_bytes(&self) -> u64;
+
+    /// Returns whether damage has been found in the storage, by any thread. The node then reports
+    /// it in its status, and avoids leadership. It asks after each batch and each read.
+    ///
+    /// The result must stay true across restarts until the damage is gone, because the node never
+    /// gives up storage that opens and claims to be intact.
+    fn is_damaged(&self) -> bool;
 }
 
 /// Saves the changes that [`OnDisk::checkpoint`] captured, together with its `last`. After a crash,
 /// the storage must hold either all of them or none.
 pub type Checkpoint = Box<dyn FnOnce() -> io::Result<()> + Send>;
 
-/// Stops this node because the state machine cannot read its storage. The command that is being
-/// applied gets no result here; the other nodes apply it as usual.
+/// Abandons the current call because the state machine cannot read its storage.
+///
+/// In `apply` and `wake`, this stops the node. The command gets no result here, and the other nodes
+/// apply it as usual. In a read or in writing a snapshot, only that operation fails.
 pub fn storage_failed(error: io::Error) -> ! {
     std::panic::resume_unwind(Box::new(StorageFailure(error)))
 }
@@ -230,7 +258,9 @@ pub type Snapshot = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> + Send>
 pub struct Context {
     /// The entry's term and index. The commands of a group (`Node::submit_group`) share an entry.
     pub entry: EntryId,
-    /// When the leader appended the entry, in milliseconds since the Unix epoch. Never decreases.
+    /// When the leader appended the entry, in milliseconds since the Unix epoch. It never decreases
+    /// within a cluster. Only in a new cluster that was restored with
+    /// `RestoreOptions::reset_time` can it be lower than a time in the restored state.
     pub timestamp_ms: u64,
     /// The user or system named by the proposal.
     pub actor: Option<String>,

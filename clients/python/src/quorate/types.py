@@ -28,7 +28,7 @@ class Access(TypedDict):
     """
     roles: list[str]
     """
-    The roles, each as `ROLE` or `ROLE:PREFIX`.
+    The roles, each as `ROLE`, `ROLE:MACHINE` or `ROLE:PREFIX*`.
     """
 
 
@@ -50,7 +50,7 @@ class AddPrincipal(TypedDict):
 
     roles: list[str]
     """
-    The roles, each as `ROLE` or `ROLE:PREFIX`.
+    The roles, each as `ROLE`, `ROLE:MACHINE` or `ROLE:PREFIX*`.
     """
     token_sha256: NotRequired[str | None]
     """
@@ -1181,7 +1181,7 @@ class PrincipalRow(TypedDict):
     """
     roles: list[str]
     """
-    The roles, each as `ROLE` or `ROLE:PREFIX`.
+    The roles, each as `ROLE`, `ROLE:MACHINE` or `ROLE:PREFIX*`.
     """
 
 
@@ -4571,6 +4571,10 @@ class Member(TypedDict):
     snapshot_lost: NotRequired[bool]
     """
     Whether the snapshot is corrupt, so that the node needs one from a peer; absent if not.
+    """
+    store_damaged: NotRequired[bool]
+    """
+    Whether the node has found damage in its store; absent if not.
     """
     term: int
     """

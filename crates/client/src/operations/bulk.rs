@@ -28,6 +28,8 @@ impl Client {
     /// let mut steps = client.bulk("lifecycle", start).stream();
     /// while let Some(step) = steps.try_next().await? {
     ///     println!("started {}; {} were rejected", step.counts.committed, step.counts.rejected);
+    ///     // Something else has changed these meanwhile. A new operation covers them.
+    ///     println!("{} were left out", step.counts.skipped);
     /// }
     /// assert_eq!(client.count("lifecycle").await?.states["Init"], 0);
     /// # Ok(()) }

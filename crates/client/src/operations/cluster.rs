@@ -1,8 +1,8 @@
 //! Cluster status, membership changes, and the health of single nodes.
 
 use quorate_api::cluster::{
-    AddMember, ClusterStatus, Health, LeadershipTransferred, MemberAdded, MemberChanged,
-    NodeConfig, NodeId, Transfer,
+    AddMember, ClusterInitialized, ClusterStatus, ConfirmTime, Health, LeadershipTransferred, MemberAdded, MemberChanged,
+    NodeConfig, NodeId, TimeConfirmed, Transfer,
 };
 use quorate_api::log::{LogLevel, LogLevelChanged};
 use quorate_api::monitoring::{ElectionList, FindingList, RecentMetrics};
@@ -23,6 +23,19 @@ impl Client {
     /// listed in `failed`.
     pub async fn cluster(&self) -> Result<ClusterStatus, ClientError> {
         self.best_status().await.map(|(_, status)| status)
+    }
+
+    /// Forms a new cluster from the initial members, once all of them are running and empty. With
+    /// TLS, this needs the certificate of a node, or one that `access.operators` lists.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::Refused`] if the cluster exists already, so the call is safe to repeat.
+    /// [`ClientError::Unknown`] if an initial member does not respond in time. See also the
+    /// [common errors](Client#errors).
+    pub async fn init_cluster(&self) -> Result<ClusterInitialized, ClientError> {
+        // Not hedged, because a second attempt would be refused if the first one succeeds.
+        self.call(&Operation::post(&["v1", "cluster", "init"])).await
     }
 
     /// Returns the recent elections, newest first.
@@ -72,6 +85,18 @@ impl Client {
     ) -> Result<LeadershipTransferred, ClientError> {
         let operation = Operation::post(&["v1", "cluster", "transfer"]).json(&Transfer { to })?;
         self.call_admin(&Operation { idempotent: to.is_some(), ..operation }).await
+    }
+
+    /// Confirms that it is now `time_ms`, in milliseconds since the Unix epoch, so that log time
+    /// follows the clocks again after they have leapt ahead. All timers up to that time then fire.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `refused` if the clocks of the cluster show another time. See also the
+    /// [common errors](Client#errors); it needs the role `operator`.
+    pub async fn confirm_time(&self, time_ms: u64) -> Result<TimeConfirmed, ClientError> {
+        let operation = Operation::post(&["v1", "cluster", "confirm-time"]).idempotent();
+        self.call_admin(&operation.json(&ConfirmTime { time_ms })?).await
     }
 
     /// Adds a node. It is retried after an unknown outcome only if `member.id` is set. Adding a

@@ -9,7 +9,9 @@
 //!
 //! Either way, the new cluster has a single member and a new id, so nodes of the old cluster can
 //! never connect to it. Start that member, then grow the cluster with
-//! [`Node::add_member`](crate::Node::add_member).
+//! [`Node::add_member`](crate::Node::add_member). If that first member loses its disk later, it
+//! recognizes the [token](Recovered::token), and waits for the others instead of forming an empty
+//! cluster.
 //!
 //! The functions in this module block.
 
@@ -20,6 +22,7 @@ mod survey;
 
 use std::io;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use quorate_raft::types::{ClusterId, EntryId, NodeId};
 use quorate_wal::LogError;
@@ -28,6 +31,9 @@ pub use quorate_wal::Tombstone;
 pub use self::checks::{DataLoss, RecoveryRefusal};
 pub use self::restore::{RestoreOptions, restore};
 pub use self::survey::{Damage, NodeData, Survey, Survivor};
+
+/// Marks the token of a cluster that this module has created.
+pub(crate) const RECOVERED_TOKEN_PREFIX: &str = "recovered-";
 
 /// The cluster that [`restore`] or [`Survey::recover`] has created.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -44,6 +50,9 @@ pub struct Recovered {
     pub last: Option<EntryId>,
     /// The new data directory.
     pub directory: PathBuf,
+    /// How far the log time of the old cluster was ahead of this host's clock; zero if it was not.
+    /// The new cluster inherits this error, unless [`RestoreOptions::reset_time`] was set.
+    pub time_ahead: Duration,
 }
 
 /// No new cluster was created.

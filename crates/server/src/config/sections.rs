@@ -46,8 +46,8 @@ pub struct ClusterSettings {
     #[serde(serialize_with = "value::mask")]
     pub token: String,
     /// The initial members, including this node. Must be the same on all of them. Each is a table
-    /// with `id`, `peer` and optionally `api`, or in a string `ID=PEER[/API]`. If empty, the node
-    /// forms a cluster of one.
+    /// with `id`, `peer` and optionally `api`, or in a string `ID=PEER[/API]`. If empty, this node
+    /// is the only one. `quorate cluster init` forms a cluster from these members.
     #[serde(with = "List")]
     pub members: Vec<MemberSettings>,
     /// The client address of any member of an existing cluster to join.
@@ -217,6 +217,9 @@ pub struct LimitSettings {
     /// How far the timestamp of an entry may be from the clocks of a quorum.
     #[serde(with = "Time")]
     pub max_clock_skew: Duration,
+    /// The largest step forward of the clocks that log time follows without a confirmation.
+    #[serde(with = "Time")]
+    pub max_clock_leap: Duration,
 }
 
 impl Default for LimitSettings {
@@ -239,6 +242,7 @@ impl Default for LimitSettings {
             min_snapshot_log_bytes: node.min_snapshot_log_bytes,
             snapshot_send_bytes_per_second: node.snapshot_send_bytes_per_second,
             max_clock_skew: node.max_clock_skew,
+            max_clock_leap: node.max_clock_leap,
         }
     }
 }
@@ -270,7 +274,11 @@ pub struct TimeoutSettings {
     /// How long a client has to read each MiB of a response.
     #[serde(with = "Time")]
     pub response: Duration,
-    /// How long shutdown waits for requests in progress.
+    /// How long a node keeps serving after SIGTERM or SIGINT while `/readyz` fails, so that load
+    /// balancers can stop sending requests before the port closes. With `0s` it stops at once.
+    #[serde(with = "Time")]
+    pub drain: Duration,
+    /// How long shutdown waits for requests in progress, after `timeouts.drain`.
     #[serde(with = "Time")]
     pub shutdown: Duration,
 }
@@ -286,6 +294,8 @@ impl Default for TimeoutSettings {
             header: Duration::from_secs(30),
             body: Duration::from_secs(30),
             response: Duration::from_secs(30),
+            // Covers a load balancer that checks every second and needs three failures.
+            drain: Duration::from_secs(5),
             shutdown: Duration::from_secs(10),
         }
     }

@@ -344,7 +344,7 @@ impl From<BulkOutcome> for pb::BulkOutcome {
                 };
             }
         };
-        let BulkCounts { scanned, matched, committed, ignored, rejected } = counts;
+        let BulkCounts { scanned, matched, committed, ignored, rejected, skipped } = counts;
         let sample = |BulkRejection { id, code, detail }| pb::bulk_outcome::Rejection {
             id,
             code: code.as_str().to_owned(),
@@ -359,6 +359,7 @@ impl From<BulkOutcome> for pb::BulkOutcome {
             committed,
             ignored,
             rejected,
+            skipped,
             rejections: rejections.into_iter().map(sample).collect(),
             total,
             cursor,
@@ -760,7 +761,7 @@ impl From<MigrationBatch> for pb::Migrated {
 
 impl From<ClusterStatus> for pb::Cluster {
     fn from(
-        ClusterStatus { cluster, node, leader, voters, members, failed, failing_webhooks, storage }: ClusterStatus,
+        ClusterStatus { cluster, node, leader, voters, members, failed, failing_webhooks, storage, .. }: ClusterStatus,
     ) -> Self {
         let webhook = |FailingWebhook { name, state, lag }| pb::cluster::FailingWebhook {
             name,
@@ -856,6 +857,7 @@ impl From<Member> for pb::cluster::Node {
             bootstrapping,
             damaged_entries,
             snapshot_lost,
+            store_damaged: _,
             term,
             last,
             commit,

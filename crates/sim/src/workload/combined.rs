@@ -118,6 +118,10 @@ impl StateMachine for CombinedMachine {
         Combined { builtin: self.ledger.apply(context, command.builtin), user }
     }
 
+    fn is_entry_full(&self) -> bool {
+        self.ledger.is_entry_full()
+    }
+
     fn wake_at_ms(&self) -> Option<u64> {
         let user = self.user.as_ref().and_then(|user| user.wake_at_ms);
         self.ledger.wake_at_ms().into_iter().chain(user).min()
@@ -197,6 +201,10 @@ impl OnDisk for CombinedMachine {
     fn unsaved_bytes(&self) -> u64 {
         let ledger = self.storage.as_ref().map_or(0, |storage| storage.unsaved_bytes(&self.ledger));
         ledger + self.guest_unsaved_bytes
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.storage.as_ref().is_some_and(LedgerStorage::is_damaged)
     }
 }
 

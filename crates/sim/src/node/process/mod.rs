@@ -4,6 +4,7 @@
 //! between any two.
 
 mod checkpoints;
+mod damage;
 mod handshake;
 mod log_worker;
 mod rollback;
@@ -23,6 +24,7 @@ use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term, WriteNumber};
 use quorate_replica::admin::AdminRequest;
 use quorate_replica::apply::{Applier, Divergence, PendingCheckpoint};
 use quorate_replica::effect::{ApplyBatch, Effect, FetchPurpose};
+use quorate_replica::error::ProposeError;
 use quorate_replica::input::{Input, Now, Ticket};
 use quorate_replica::replica::Replica;
 use quorate_replica::request::CommandKind;
@@ -37,7 +39,7 @@ use quorate_wal::{
 use self::rollback::RollbackMonitor;
 use crate::check::user_machine::UserMachineCheck;
 use crate::check::{NodeView, Violation};
-use crate::disk::{SimDisk, SimFile};
+use crate::disk::{SimDisk, SimFile, StoreDamage};
 use crate::node::clock::{Clock, Timer};
 use crate::node::config;
 use crate::node::levels;
@@ -86,9 +88,8 @@ pub(crate) struct Process {
     records_seen: usize,
     pub(crate) snapshots: SnapshotWork,
     requests: BTreeMap<Ticket, Request>,
-    /// The pending operator requests, by ticket. The value is true for a leadership transfer, and
-    /// false for a membership change.
-    cluster_tickets: BTreeMap<Ticket, bool>,
+    /// The pending operator requests, by ticket.
+    cluster_tickets: BTreeMap<Ticket, AdminRequest>,
     ticket_last: u64,
     /// The replica's two read counters at the last update of the run's statistics: reads confirmed
     /// by the lease, and reads confirmed by a heartbeat round.
@@ -185,9 +186,12 @@ impl Process {
             .flatten()
             .unwrap_or_else(|| CombinedMachine::new(node, factory, extension));
         let mut applier = Applier::new(machine, max_level, limits.tables.clone());
-        let id = applier.open(Path::new("state"), max_unsaved_bytes).map_err(|error| {
+        let damaged_store = disk.store_damage().map(|_| disk.state_storage());
+        let id = applier.open(Path::new("state"), max_unsaved_bytes, disk.is_store_marked());
+        let id = id.map_err(|error| {
             StartError::Violation(Violation::safety("an intact store opens", error.to_string()))
         })?;
+        disk.set_store_marked(applier.fatal_damage().is_some());
         let state = id.map_or(StateStorage::InMemory, StateStorage::OnDisk);
         let owner = Owner { cluster, node };
         let opened = storage::open_directory(&disk, owner, incarnation, limits, max_level, state);
@@ -242,6 +246,8 @@ impl Process {
             voted,
         };
         running.load_state(env, resumes)?;
+        running.check_store_is_kept(env, damaged_store).map_err(StartError::Violation)?;
+        running.report_damage(env);
         running.connect(env);
         Ok(running)
     }
@@ -327,8 +333,7 @@ impl Process {
     pub(crate) fn on_cluster(&mut self, env: &mut Env, request: AdminRequest) {
         self.ticket_last += 1;
         let ticket = Ticket(self.ticket_last);
-        let is_transfer = matches!(request, AdminRequest::Transfer { .. });
-        self.cluster_tickets.insert(ticket, is_transfer);
+        self.cluster_tickets.insert(ticket, request.clone());
         self.enqueue(env, Input::Admin { ticket, request });
     }
 
@@ -339,6 +344,7 @@ impl Process {
         self.take_ticks(env);
         let count = self.inbox.len().min(env.profile.limits.max_turn_inputs);
         env.checks.on_wall(self.pid.node, now.wall_ms);
+        let knew_time = self.replica.raft().steady_ms().is_some();
         self.replica.begin_turn(now);
         let mut ticks = 0;
         for input in self.inbox.drain(..count) {
@@ -377,6 +383,7 @@ impl Process {
         });
         let raft = self.replica.raft();
         let node = self.pid.node;
+        env.checks.leaps.on_turn(raft, write, knew_time, env.now_us)?;
         let vote = write.and_then(|write| write.hard_state);
         let vote = vote.and_then(|state| Some((state.term, state.vote?)));
         if let Some((term, candidate)) = vote
@@ -504,10 +511,10 @@ impl Process {
                 self.note_difference(env, index, &from, outvoted)?;
             }
             Effect::RespondAdmin { ticket, result } => {
-                let is_transfer = self.cluster_tickets.remove(&ticket);
-                let is_transfer = is_transfer.expect("each ticket gets exactly one response");
+                let request = self.cluster_tickets.remove(&ticket);
+                let request = request.expect("each ticket gets exactly one response");
                 env.log(node, || format!("{ticket:?}: {result:?}"));
-                env.count(admin_counter(is_transfer, &result));
+                env.count(admin_counter(&request, &result));
             }
             Effect::RaiseStartNumber { known } => {
                 // Reconnect with a start number above the number that the peer knows. If storing it
@@ -639,6 +646,10 @@ impl Process {
             Some(ToApply::Read { ticket }) if !self.applier.is_valid() => {
                 self.respond(env, ticket, ResponseKind::Refused);
             }
+            Some(ToApply::Read { ticket }) if self.meets_damage(env, StoreDamage::Cold) => {
+                env.count("store: damage failed a read");
+                self.respond(env, ticket, ResponseKind::Refused);
+            }
             Some(ToApply::Read { ticket }) => {
                 let saw = self.state().last().index;
                 let len = match self.requests.get(&ticket).map(|request| &request.kind) {
@@ -659,20 +670,39 @@ impl Process {
             if let Some(input) = self.applier.poll_checkpoint() {
                 self.enqueue(env, input);
             }
+            self.report_damage(env);
             self.wake_applier(env);
         }
         Ok(stopped)
     }
 
+    /// Responds to the callers behind a batch that waits for a checkpoint while the disk is full.
+    fn fail_waiting_callers(&mut self, env: &mut Env) {
+        if !self.applier.is_full() || !self.is_apply_held() {
+            return;
+        }
+        for mut task in std::mem::take(&mut self.to_apply) {
+            if let ToApply::Read { ticket } = task {
+                self.respond(env, ticket, ResponseKind::Refused);
+                continue;
+            }
+            if let ToApply::Batch(batch) = &mut task {
+                for waiter in batch.waiters.extract_if(.., |waiter| !waiter.forwarded) {
+                    let timed_out = ResponseKind::Proposed(Err(ProposeError::TimedOut));
+                    self.respond(env, waiter.ticket, timed_out);
+                }
+            }
+            self.to_apply.push_back(task);
+        }
+    }
+
+    fn is_apply_held(&mut self) -> bool {
+        matches!(self.to_apply.front(), Some(ToApply::Batch(_))) && self.applier.is_held()
+    }
+
     /// The position of the applier's next task. Only checkpoints overtake a batch that is held back.
     fn next_to_apply(&mut self) -> Option<usize> {
-        let has_caller = |task: &ToApply| {
-            matches!(task, ToApply::Read { .. })
-                || matches!(task, ToApply::Batch(batch) if batch.waiters.iter().any(|w| !w.forwarded))
-        };
-        let is_held = matches!(self.to_apply.front()?, ToApply::Batch(_))
-            && self.applier.is_held()
-            && !(self.applier.is_full() && self.to_apply.iter().any(has_caller));
+        let is_held = self.is_apply_held();
         self.to_apply.iter().position(|task| {
             !is_held
                 || matches!(
@@ -818,6 +848,7 @@ impl Process {
     }
 
     fn wake_applier(&mut self, env: &mut Env) {
+        self.fail_waiting_callers(env);
         if !self.applier_is_busy && self.next_to_apply().is_some() {
             self.applier_is_busy = true;
             let delay = env.delays.between(1, 100);

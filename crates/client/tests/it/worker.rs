@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_client::{Client, ClientError, ErrorKind, Job, Waited, WorkerError};
+use quorate_api::wait::Arrival;
+use quorate_client::{Client, ClientError, ErrorKind, Job, WaitOutcome, WorkerError};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -44,7 +45,7 @@ async fn handle(job: Job) -> Result<Value, String> {
 
 async fn end_of(client: &Client, id: &str) -> String {
     let waited = client.wait("job", id).max_wait(DEADLINE).await.expect("the job exists");
-    let Waited::Reached { state, context, .. } = waited else { panic!("{waited:?}") };
+    let WaitOutcome::Reached(Arrival { state, context, .. }) = waited else { panic!("{waited:?}") };
     format!("{state} {}", context.get("error").unwrap_or(&Value::Null))
 }
 

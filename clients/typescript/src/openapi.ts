@@ -947,7 +947,7 @@ export interface components {
              *     callers.
              */
             name?: string | null;
-            /** @description The roles, each as `ROLE` or `ROLE:PREFIX`. */
+            /** @description The roles, each as `ROLE`, `ROLE:MACHINE` or `ROLE:PREFIX*`. */
             roles: string[];
         };
         /** @description The body of `PUT /v1/principals/{name}/key`. */
@@ -981,7 +981,7 @@ export interface components {
         };
         /** @description The body of `PUT /v1/principals/{name}`. */
         AddPrincipal: {
-            /** @description The roles, each as `ROLE` or `ROLE:PREFIX`. */
+            /** @description The roles, each as `ROLE`, `ROLE:MACHINE` or `ROLE:PREFIX*`. */
             roles: string[];
             /**
              * @description The SHA-256 of the token as 64 hex digits. If it is absent, the principal authenticates with
@@ -3742,6 +3742,8 @@ export interface components {
             snapshot?: number | null;
             /** @description Whether the snapshot is corrupt, so that the node needs one from a peer; absent if not. */
             snapshot_lost?: boolean;
+            /** @description Whether the node has found damage in its store; absent if not. */
+            store_damaged?: boolean;
             /**
              * Format: int64
              * @description The current term of the node.
@@ -4207,7 +4209,7 @@ export interface components {
             name: string;
             /** @description The public key for signed proposals, in hex. */
             public_key?: string | null;
-            /** @description The roles, each as `ROLE` or `ROLE:PREFIX`. */
+            /** @description The roles, each as `ROLE`, `ROLE:MACHINE` or `ROLE:PREFIX*`. */
             roles: string[];
         };
         /** @description An error response. It never holds a path of the server, a secret or a panic message. */

@@ -25,6 +25,9 @@ pub struct Limits {
     pub event_block_bytes: usize,
     /// The maximum number of instances that one log entry adds to a new index. At least 1.
     pub max_instances_per_build_step: usize,
+    /// The work after which no further command of a group is applied in the same log entry, in
+    /// the units of [`quorate_definition::meter`].
+    pub max_units_per_group: usize,
     /// The maximum number of edges in the statistics of a machine. Transitions along further edges
     /// are counted as dropped.
     pub max_edges_per_machine: usize,
@@ -35,8 +38,9 @@ pub struct Limits {
     pub max_instances_per_timer_step: usize,
     /// The maximum number of instances that one command migrates. At least 1.
     pub max_instances_per_migration_step: usize,
-    /// The maximum number of segments that one log entry evicts from the feed. At least 1.
-    pub max_evictions_per_entry: usize,
+    /// The maximum number of segments that are evicted from the feed after one command, or in one
+    /// timer entry. At least 1.
+    pub max_evictions: usize,
     /// The work that one log entry may spend on removing garbage from the event log, in the units
     /// of a [`Meter`](crate::Meter). An event costs about 10. At least 1.
     pub sweep_budget: usize,
@@ -55,11 +59,12 @@ impl Default for Limits {
             max_rejection_bytes_per_instance: 1 << 20,
             event_block_bytes: 16 << 10,
             max_instances_per_build_step: 1_000,
+            max_units_per_group: 100_000,
             max_edges_per_machine: 1_000,
             max_edges: 20_000,
             max_instances_per_timer_step: 1_000,
             max_instances_per_migration_step: 1_000,
-            max_evictions_per_entry: 64,
+            max_evictions: 64,
             sweep_budget: 20_000,
             landmark_interval: 32,
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use quorate_raft::types::{EntryId, Index, NodeId};
+use quorate_raft::types::{ClusterId, EntryId, Index, NodeId};
 use quorate_replica::error::ReadError;
 use quorate_replica::state_machine::DecodeError;
 use quorate_transport::LinkStatus;
@@ -179,6 +179,25 @@ impl NodeError {
     }
 }
 
+/// Why [`Node::init_cluster`](crate::Node::init_cluster) formed no cluster.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum InitError {
+    /// The node already belongs to a cluster, or has found one while it probed its peers.
+    #[error("the cluster is already initialized, with the id {cluster}")]
+    AlreadyInitialized {
+        /// The id of the existing cluster.
+        cluster: ClusterId,
+    },
+    /// The node's token is that of a [restored or recovered](crate::recovery) cluster. So the node
+    /// has lost its disk, and must wait for the other members, or be restored again.
+    #[error("the token of this node belongs to a cluster that was restored or recovered")]
+    Recovered,
+    /// The node stopped before it had a cluster. The other initial members may have formed one.
+    #[error("the node has stopped")]
+    Stopped,
+}
+
 /// Why the connection to a peer failed or ended. It may have been reported by another node, so it
 /// has a message but no source.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -239,6 +258,10 @@ pub enum BackupError {
         "this node could not write a snapshot: check its log and its free disk space, or use another node"
     )]
     SnapshotFailed,
+    /// The storage of the node's [`OnDisk`](crate::OnDisk) state machine is damaged, so the node
+    /// cannot read all of its state. It keeps running.
+    #[error("this node cannot take a backup because its storage is damaged: use another node")]
+    StorageDamaged,
     /// The latest snapshot is unreadable. The node is replacing it.
     #[error(
         "cannot read the latest snapshot of this node ({0}): a new one is being taken, so retry"
@@ -266,7 +289,7 @@ pub(crate) fn classify_restore_error(last: EntryId, error: &io::Error) -> LogErr
 }
 
 fn start_hint(error: &LogError) -> &'static str {
-    if matches!(error, LogError::Corrupt { .. }) {
+    if matches!(error, LogError::Corrupt { .. } | LogError::StateDamaged { .. }) {
         ". The extent of the damage is unknown, so nothing was changed. Run `quorate log inspect` and check the disk, then \
          start this node with an empty data directory to fetch the data from its peers"
     } else {

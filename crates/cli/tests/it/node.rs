@@ -34,6 +34,7 @@ fn a_server_takes_its_settings_from_file_and_flags_and_stops_at_a_signal() {
         output.split_whitespace().find(|word| word.starts_with("http://")).expect("an address");
     let endpoint = endpoint.trim_end_matches(',');
     let at = ["--endpoint", endpoint];
+    quorate(&[&at[..], &["cluster", "init"]].concat()).check(0, &[]);
     quorate(&[&at[..], &["create", "lifecycle/a"]].concat()).check(0, &["out:Init"]);
     quorate(&[&at[..], &["propose", "lifecycle/a", "start"]].concat()).check(0, &["out:Running"]);
 
@@ -84,6 +85,25 @@ fn a_server_takes_its_settings_from_file_and_flags_and_stops_at_a_signal() {
         &["out:CLOSED:0 clean shutdown", "out:NODE:0 node n1", "out:PEERS:0 0 known peers"],
     );
     damage_is_named(&data);
+}
+
+/// Regression test: SIGTERM closed the port before a load balancer could notice.
+#[test]
+fn after_sigterm_a_server_is_not_ready_but_serves_until_a_second_signal() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let data = dir.path().to_string_lossy().into_owned();
+    let server = Server::start(&["--data-dir", &data, "--set", "timeouts.drain=1h"]);
+    server.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
+
+    server.terminate();
+    server.until(|line| line.contains("draining"));
+    let response = server.get("/readyz");
+    assert!(response.contains(" 503 ") && response.contains("about to shut down"), "{response}");
+    server.run(&["propose", "lifecycle/a", "start"]).check(0, &["out:Running"]);
+
+    server.terminate();
+    server.until(|line| line.contains("server stopped"));
+    assert_eq!(server.wait(), Some(0));
 }
 
 /// Damages the files of a stopped node, one after the other. `log inspect` must report each of
@@ -209,6 +229,7 @@ fn idle_connections_on_both_ports_leave_file_descriptors_for_the_log() {
     };
     // The node starts only because it raises its soft limit.
     let server = Server::spawn(&mut limited("ulimit -Sn 256 && ulimit -Hn 600"));
+    server.init(&[]).check(0, &[]);
     server.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
     let addresses = std::iter::repeat_n(server.address(), 620)
         .chain(std::iter::repeat_n(server.peer_address(), 250));
@@ -282,6 +303,10 @@ fn without_a_quorum_commands_explain_the_wait_and_time_out() {
     // response time to arrive on a busy host.
     let endpoint = server.address();
     std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let run = quorate(&["--endpoint", endpoint, "--timeout", "10s", "cluster", "init"]);
+            run.check(7, &["err:not all initial members have confirmed", "err:; node 3: "]);
+        });
         for change in [&["remove", "3"][..], &["add", "127.0.0.1:9"], &["transfer"]] {
             scope.spawn(move || {
                 let run = quorate(

@@ -139,7 +139,8 @@ impl View {
     }
 
     /// Returns at most `limit` events that come after `after` and match the filter. A page may be
-    /// shorter, because one call scans a limited part of the feed.
+    /// shorter, because one call scans a limited part of the feed, and ends before an event that
+    /// the store cannot read.
     ///
     /// # Errors
     /// [`QueryError::Gone`] if the feed has evicted a later event that may match the filter, and
@@ -165,8 +166,13 @@ impl View {
                 }
                 true
             }))
-        })?;
-        Ok(FeedPage { events, through: self.position(through) })
+        });
+        let through = match through {
+            Ok(through) => self.position(through),
+            // Another node may have damage further on, so a reader must get as far as it can here.
+            Err(error) => events.last().ok_or(error)?.position,
+        };
+        Ok(FeedPage { events, through })
     }
 
     /// Returns the newest `limit` events that match the filter and of which the machine
@@ -251,7 +257,7 @@ impl View {
         if start.time_ms.is_some_and(|evicted_ms| evicted_ms >= time_ms) {
             return None;
         }
-        let is_before = |event: &Event<'_>| event.time_ms < time_ms;
+        let is_before = |event: &Event<'_>| self.head.time_resets.effective_ms(event.index, event.time_ms) < time_ms;
         let block = self.last_block_where(is_before);
         let last_before = block.iter().flat_map(Block::events).take_while(is_before).last();
         Some(last_before.map(|event| event.position()).unwrap_or_default().max(start.position))

@@ -1,14 +1,14 @@
-//! The status of the cluster, membership changes and leadership transfer. Any node accepts a change
-//! and forwards it to the leader.
+//! The initialization and the status of the cluster, membership changes and leadership transfer.
+//! Any node accepts a change and forwards it to the leader.
 
 use std::pin::pin;
 use std::time::{Duration, Instant, SystemTime};
 
-use quorate::{ClusterError, Level, NewMember, NodeId, NodeStatus, PeerStatus, ProposeError};
+use quorate::{ClusterError, InitError, Level, NewMember, NodeId, NodeStatus, PeerStatus, ProposeError};
 use quorate_api::access::Role;
 use quorate_api::cluster::{
-    self as api, AddMember, ClusterStatus, LeadershipTransferred, Member, MemberAdded,
-    MemberChanged, MemberFailure, StateChecksum, Transfer,
+    self as api, AddMember, ClusterInitialized, ClusterStatus, ConfirmTime, LeadershipTransferred, Member, MemberAdded,
+    MemberChanged, MemberFailure, StateChecksum, TimeConfirmed, Transfer,
 };
 use quorate_api::problem::{HintCode, ProblemCode, WasApplied};
 
@@ -22,6 +22,39 @@ const DEFAULT_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Service {
+    /// Forms a new cluster from the initial members, once all of them are running and empty.
+    pub(crate) async fn init_cluster(
+        &self,
+        context: &RequestContext,
+    ) -> Result<ClusterInitialized> {
+        self.authorize_init(context)?;
+        let timeout = context.timeout.unwrap_or(self.timeouts.proposal);
+        // An interrupt would end the request because there is no leader, so only the shutdown does.
+        let init = self.stopping.run_until_cancelled(self.node.init_cluster());
+        match tokio::time::timeout(timeout, init).await {
+            Ok(Some(result)) => Ok(ClusterInitialized { cluster: result?.to_string() }),
+            Ok(None) => Err(InitError::Stopped.into()),
+            Err(_) => Err(self.init_timed_out()),
+        }
+    }
+
+    /// Says which initial members an initialization was waiting for.
+    fn init_timed_out(&self) -> ApiError {
+        let links = self.node.status().peers;
+        let reasons: String = links
+            .iter()
+            .filter_map(failed_link)
+            .map(|peer| format!("; node {}: {}", peer.id, peer.reason))
+            .collect();
+        let error = ApiError::new(
+            ProblemCode::TimedOut,
+            format!("not all initial members have confirmed that they are empty{reasons}"),
+            "start all nodes of `cluster.members`, and repeat the request",
+        );
+        // The last confirmation may be on its way.
+        error.with_applied(WasApplied::Unknown)
+    }
+
     /// Collects the status of every member, waiting at most `timeout` for those that do not
     /// respond.
     pub(crate) async fn get_cluster(
@@ -45,9 +78,8 @@ impl Service {
         let newest = statuses()
             .max_by_key(|status| (status.leader.is_some(), status.term, status.last_index));
         let leader = newest.and_then(|status| status.leader);
-        let leader_links = statuses()
-            .find(|status| Some(status.node) == leader)
-            .map_or(&[][..], |status| &status.peers);
+        let leader_status = statuses().find(|status| Some(status.node) == leader);
+        let leader_links = leader_status.map_or(&[][..], |status| &status.peers);
 
         let own = self.node.status();
         let mut cluster = ClusterStatus {
@@ -61,6 +93,9 @@ impl Service {
                 context.may_monitor(machine)
             }),
             storage: usage.map(|(_, storage)| storage),
+            log_time_offset_ms: leader_status
+                .map(|status| status.log_time_offset_ms)
+                .filter(|offset_ms| *offset_ms != 0),
         };
         for report in &reports {
             let (id, peer) =
@@ -108,6 +143,19 @@ impl Service {
             None => self.ask_leader(context, self.node.transfer_leadership()).await?,
         };
         Ok(LeadershipTransferred { leader: api_id(leader) })
+    }
+
+    /// Lets log time follow the wall clocks after they have leapt ahead.
+    pub(crate) async fn confirm_time(
+        &self,
+        context: &RequestContext,
+        ConfirmTime { time_ms }: ConfirmTime,
+    ) -> Result<TimeConfirmed> {
+        self.authorize_operator(context, &time_ms.to_string())?;
+        // This cannot overflow: on Unix, a `SystemTime` holds 63 bits of seconds.
+        let time = SystemTime::UNIX_EPOCH + Duration::from_millis(time_ms);
+        self.ask_leader(context, self.node.confirm_time(time)).await?;
+        Ok(TimeConfirmed { time_ms })
     }
 
     pub(crate) async fn add_member(
@@ -213,6 +261,7 @@ impl Service {
             bootstrapping: status.bootstrapping,
             damaged_entries: status.damaged_entries,
             snapshot_lost: status.snapshot_lost,
+            store_damaged: status.store_damaged,
             term: status.term,
             last: status.last_index,
             commit: status.commit_index,

@@ -50,7 +50,7 @@ const DISK_FAULTS: [(Fault, &str); 9] = [
 
 /// The names of coverage counters. Each counts one consequence of faults, and must be hit at least
 /// once over many runs.
-const CONSEQUENCES: [&str; 96] = [
+const CONSEQUENCES: [&str; 108] = [
     "checkpoint taken",
     "checkpoint: apply held back",
     "checkpoint: no space",
@@ -63,6 +63,14 @@ const CONSEQUENCES: [&str; 96] = [
     "state: read failed",
     "state: snapshot installed",
     "state: unused snapshot deleted",
+    "store: damage failed a read",
+    "store: damage failed a snapshot",
+    "store: damage stopped apply",
+    "store: damage left after the faults",
+    "store: false report of damage",
+    "store: kept while a replacement is awaited",
+    "store: used again after its damage was undone",
+    "stepped down: damaged store",
     "two processes of one node",
     "older of two processes stopped",
     "disk rolled back",
@@ -78,10 +86,15 @@ const CONSEQUENCES: [&str; 96] = [
     "client sent a refused write as a new request",
     "client's request id expired",
     "client's write was applied in a group",
+    "client's write was left out of a full entry",
     "client retried a request",
     "client retried after its key could expire",
     "clock: skew resolved",
     "clock: skew detected",
+    "clock: leap ignored",
+    "clock: log time ahead",
+    "clock: time confirmed",
+    "clock: time refused",
     "crash loop: process died again",
     "damage: repair is durable",
     "damage: entries repaired by a peer",
@@ -145,6 +158,8 @@ const CONSEQUENCES: [&str; 96] = [
     "wiped node accepted by a peer",
     "bootstrap: disk wiped",
     "bootstrap: power lost",
+    "bootstrap: called by a later member",
+    "all initial members of a grown cluster wiped",
     "bootstrap: new cluster after all disks were lost",
     "stalled after the loss of a quorum",
 ];

@@ -42,7 +42,8 @@ impl Settings {
                 3,
                 ordinary.max_instances_per_migration_step,
             ),
-            max_evictions_per_entry: draw_limit(rng, 3, ordinary.max_evictions_per_entry),
+            max_evictions: draw_limit(rng, 3, ordinary.max_evictions),
+            max_units_per_group: draw_limit(rng, 100, 200),
             sweep_budget: draw_limit(rng, 1_000, ordinary.sweep_budget),
             landmark_interval: draw_limit(rng, 8, ordinary.landmark_interval),
             ..ordinary
@@ -95,6 +96,10 @@ impl ExtensionMachine for ObservedRegistry {
             observer.on_entry(&self.registry, context, Some((command, reply)), feed_before);
         }
         encoded.into()
+    }
+
+    fn is_entry_full(&self) -> bool {
+        self.registry.is_entry_full()
     }
 
     fn wake_at_ms(&self) -> Option<u64> {

@@ -115,7 +115,7 @@ impl Generated {
 
     fn check_entry(&mut self, entry: &Entry) -> Result<(), Violation> {
         self.compared.store(entry.index, Ordering::Relaxed);
-        self.model.begin(entry.now_ms);
+        self.model.begin(entry.index, entry.now_ms);
         if let Some((command, reply)) = &entry.command {
             let expected = self.model.apply(&self.catalog, command, reply);
             let found = reply_text(reply);

@@ -2,8 +2,9 @@
 
 use quorate_machine::{BulkAction, BulkCommand, RejectionCode, Reply, Trigger};
 
-use super::coverage::BULK_RESUMED;
-use super::{Model, Outcome, text};
+use super::coverage::{BULK_RESUMED, BULK_SKIPPED};
+use super::text::{self, BulkCounts};
+use super::{Instance, Model, Outcome};
 use crate::declared::generated::Key;
 use crate::declared::generated::chart::is_within;
 use crate::declared::generated::data::Guard;
@@ -11,11 +12,22 @@ use crate::declared::generated::data::Guard;
 /// How far an operation has come.
 #[derive(Copy, Clone, Debug)]
 pub(super) struct BulkCursor {
-    /// The number of changes before its first step. It leaves instances alone that changed later.
+    /// The entry of its first step.
+    operation: u64,
+    /// The number of changes before that. It leaves instances alone that changed later.
     start: u64,
     start_ms: u64,
     /// The `entered` of the last instance that it has scanned.
     after: u64,
+}
+
+impl BulkCursor {
+    /// Whether something else has changed an instance that existed when the operation began.
+    fn skips(self, instance: &Instance) -> bool {
+        instance.created <= self.start
+            && instance.changed > self.start
+            && instance.bulk_operation != Some(self.operation)
+    }
 }
 
 impl Model {
@@ -23,38 +35,59 @@ impl Model {
     pub(super) fn bulk(&mut self, bulk: &BulkCommand, reply: &Reply) -> Outcome {
         self.check_names(bulk)?;
         self.count(BULK_RESUMED, bulk.cursor.is_some());
-        let first = BulkCursor { start: self.changes, start_ms: self.now_ms, after: 0 };
+        let first = BulkCursor {
+            operation: self.index,
+            start: self.changes,
+            start_ms: self.now_ms,
+            after: 0,
+        };
         let mut cursor = bulk.cursor.as_ref().map_or(first, |cursor| self.bulk_cursors[cursor]);
         let condition = bulk.condition.as_deref().map(Guard::of_condition);
+        let holds =
+            |it: &Instance| condition.is_none_or(|condition| condition.holds(&it.context, None));
+        let is_in_state =
+            |it: &&Instance| bulk.state.as_ref().is_none_or(|state| is_within(&it.leaf, state));
         let mut candidates: Vec<(u64, Key)> = (self.instances_of(&bulk.machine))
-            .filter(|it| bulk.state.as_ref().is_none_or(|state| is_within(&it.leaf, state)))
+            .filter(is_in_state)
             .filter(|it| it.entered > cursor.after && it.entered <= cursor.start)
             .map(|it| (it.entered, it.key))
             .collect();
         candidates.sort();
         let mut has_more = candidates.len() > bulk.limit as usize;
         candidates.truncate(bulk.limit as usize);
-        let mut results = Vec::new();
+        let mut counts = BulkCounts::default();
         for (entered, key) in candidates {
             cursor.after = entered;
             self.fire_timers(key);
-            let unchanged = self.instances.get(&key).filter(|it| it.changed <= cursor.start);
-            let Some(instance) = unchanged else { continue };
+            let unmoved = self.instances.get(&key).filter(|it| it.entered == entered);
+            let Some(instance) = unmoved else { continue };
             if instance.since_ms + bulk.min_age_ms > cursor.start_ms {
                 has_more = false;
                 break;
             }
-            if condition.is_none_or(|condition| condition.holds(&instance.context, None)) {
-                results.push(self.act(key, bulk));
+            if instance.changed > cursor.start {
+                counts.skipped += u64::from(holds(instance) && cursor.skips(instance));
+            } else if holds(instance) {
+                match self.act(key, bulk, cursor.operation) {
+                    Ok(true) => counts.committed += 1,
+                    Ok(false) => counts.ignored += 1,
+                    Err(_) => counts.rejected += 1,
+                }
             }
         }
+        // The last step also counts the instances that have entered their state since the start.
+        if !has_more && bulk.min_age_ms == 0 {
+            let moved = self.instances_of(&bulk.machine).filter(|it| it.entered > cursor.start);
+            let skipped = moved.filter(is_in_state).filter(|it| holds(it) && cursor.skips(it));
+            counts.skipped += skipped.count() as u64;
+        }
+        self.count(BULK_SKIPPED, counts.skipped > 0);
         if let Reply::Bulk(step) = reply
             && let Some(next) = &step.cursor
         {
             self.bulk_cursors.insert(next.clone(), cursor);
         }
-        let count = |wanted| results.iter().filter(|result| result.ok() == wanted).count() as u64;
-        Ok(text::bulk(count(Some(true)), count(Some(false)), count(None), has_more))
+        Ok(text::bulk(&counts, has_more))
     }
 
     /// The state and the event must be those of some version.
@@ -73,7 +106,7 @@ impl Model {
     }
 
     /// Returns false if the instance ignores the event.
-    fn act(&mut self, key: Key, bulk: &BulkCommand) -> Result<bool, RejectionCode> {
+    fn act(&mut self, key: Key, bulk: &BulkCommand, operation: u64) -> Result<bool, RejectionCode> {
         let instance = &self.instances[&key];
         match &bulk.action {
             BulkAction::Delete { force: false } if !instance.has_ended() => {
@@ -82,8 +115,9 @@ impl Model {
             BulkAction::Delete { .. } if bulk.dry_run => {}
             BulkAction::Delete { .. } => self.remove(key),
             BulkAction::Propose { trigger: Trigger::Event(event), .. } => {
-                let Some(step) = self.select(instance, event, None)? else { return Ok(false) };
+                let Some(mut step) = self.select(instance, event, None)? else { return Ok(false) };
                 if !bulk.dry_run {
+                    step.instance.bulk_operation = Some(operation);
                     self.commit(step);
                 }
             }

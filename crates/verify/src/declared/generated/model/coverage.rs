@@ -2,10 +2,11 @@
 //! rare cases.
 
 /// The names of the coverage counters of the declared machines.
-pub const COUNTERS: [&str; 24] = [
+pub const COUNTERS: [&str; 25] = [
     ALREADY_PAST,
     ASSIGNMENT_FAILED,
     BULK_RESUMED,
+    BULK_SKIPPED,
     CHILD_MOVED,
     IMPORTED,
     LEASE_KEPT,
@@ -32,6 +33,7 @@ pub const COUNTERS: [&str; 24] = [
 pub(super) const ALREADY_PAST: &str = "machine: `at` already past on entry";
 pub(super) const ASSIGNMENT_FAILED: &str = "machine: assignment failed";
 pub(super) const BULK_RESUMED: &str = "machine: bulk operation resumed";
+pub(super) const BULK_SKIPPED: &str = "machine: bulk operation skipped an instance";
 pub(super) const CHILD_MOVED: &str = "machine: child changed while a parent's timer ran";
 pub(super) const IMPORTED: &str = "machine: imported into a state";
 pub(super) const LEASE_KEPT: &str = "machine: lease survived a change of the leaf";

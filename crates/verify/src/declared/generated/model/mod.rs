@@ -39,6 +39,8 @@ type Outcome = Result<String, RejectionCode>;
 #[derive(Debug, Default)]
 pub(super) struct Model {
     limits: Limits,
+    /// The index and the timestamp of the current entry.
+    index: u64,
     now_ms: u64,
     /// The versions that have been defined, oldest first.
     versions: BTreeMap<&'static str, Vec<Arc<Chart>>>,
@@ -73,6 +75,10 @@ struct Instance {
     joined: u64,
     /// The number of its last change.
     changed: u64,
+    /// The number of the change that created it.
+    created: u64,
+    /// The first entry of the last bulk operation that has changed it.
+    bulk_operation: Option<u64>,
 }
 
 /// A valid lease, and the state within which it lasts.
@@ -156,8 +162,9 @@ impl Model {
 
 /// # Commands
 impl Model {
-    /// Starts an entry with this timestamp.
-    pub(super) fn begin(&mut self, now_ms: u64) {
+    /// Starts an entry with this index and timestamp.
+    pub(super) fn begin(&mut self, index: u64, now_ms: u64) {
+        self.index = index;
         self.now_ms = now_ms;
         self.events.clear();
     }
@@ -267,6 +274,8 @@ impl Model {
             entered: 0,
             joined: 0,
             changed: 0,
+            created: self.changes + 1,
+            bulk_operation: None,
         };
         let step = Macrostep::new(&new, self.now_ms);
         let step = match state {

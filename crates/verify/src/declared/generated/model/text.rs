@@ -29,7 +29,13 @@ pub(in crate::declared) fn of_reply(reply: &Reply) -> String {
         Reply::Migrated(it) => migrated(it.version, it.moved, it.failed, it.next.is_some()),
         Reply::Bulk(step) => {
             let counts = &step.counts;
-            bulk(counts.committed, counts.ignored, counts.rejected, step.cursor.is_some())
+            let counts = BulkCounts {
+                committed: counts.committed,
+                ignored: counts.ignored,
+                rejected: counts.rejected,
+                skipped: counts.skipped,
+            };
+            bulk(&counts, step.cursor.is_some())
         }
         Reply::Defined(_) | Reply::Table(_) | Reply::Dropped { .. } => format!("{reply:?}"),
     }
@@ -61,6 +67,18 @@ pub(super) fn migrated(version: u64, moved: u64, failed: u64, has_more: bool) ->
     format!("{moved} migrated to version {version}, {failed} failed, more: {has_more}")
 }
 
-pub(super) fn bulk(committed: u64, ignored: u64, rejected: u64, has_more: bool) -> String {
-    format!("{committed} committed, {ignored} ignored, {rejected} rejected, more: {has_more}")
+/// What a step of a bulk operation has done with the instances that match.
+#[derive(Default)]
+pub(super) struct BulkCounts {
+    pub(super) committed: u64,
+    pub(super) ignored: u64,
+    pub(super) rejected: u64,
+    pub(super) skipped: u64,
+}
+
+pub(super) fn bulk(counts: &BulkCounts, has_more: bool) -> String {
+    let BulkCounts { committed, ignored, rejected, skipped } = counts;
+    format!(
+        "{committed} committed, {ignored} ignored, {rejected} rejected, {skipped} skipped, more: {has_more}"
+    )
 }

@@ -1,17 +1,20 @@
-//! `quorate cluster`: status, membership changes and leadership transfer.
+//! `quorate cluster`: initialization, status, membership changes, leadership transfer and the time.
 
 use quorate_api::cluster::{AddMember, ClusterStatus, Member, MemberChanged, NodeId};
 use quorate_api::diagnosis::findings;
 use quorate_api::status_codes::Exit;
-use quorate_client::Endpoint;
+use quorate_client::{ClientError, Endpoint};
 
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::stderr::{note, warn};
-use crate::output::{OutputFormat, number, pluralize};
+use crate::output::{OutputFormat, number, pluralize, timestamp};
+use crate::time::utc_ms;
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum ClusterCommand {
+    /// Form a new cluster from running, empty nodes; needed once, and never after a lost disk
+    Init,
     /// Show the status of every node
     Status,
     /// Add a node; it becomes a voter once it has started and caught up
@@ -44,10 +47,18 @@ pub(crate) enum ClusterCommand {
         /// The new leader [default: the voter that is ready first]
         node: Option<NodeId>,
     },
+    /// Confirm the time after the clocks have leapt ahead; all timers up to it then fire
+    ConfirmTime {
+        /// The current time from a source that you trust, e.g. 2026-01-31T08:00:00Z; UTC unless it
+        /// has an offset
+        #[arg(value_name = "TIME", value_parser = utc_ms)]
+        time_ms: u64,
+    },
 }
 
 pub(crate) async fn run(context: &mut Context, command: ClusterCommand) -> Result<Exit, CliError> {
     match command {
+        ClusterCommand::Init => init(context).await,
         ClusterCommand::Status => status(context).await,
         ClusterCommand::Add { peer, id, learner, replaces } => {
             let (max_feature_level, max_engine_level) = (None, None);
@@ -64,7 +75,23 @@ pub(crate) async fn run(context: &mut Context, command: ClusterCommand) -> Resul
         ClusterCommand::Promote { node } => promote(context, node).await,
         ClusterCommand::Remove { node } => remove(context, node).await,
         ClusterCommand::Transfer { node } => transfer(context, node).await,
+        ClusterCommand::ConfirmTime { time_ms } => confirm_time(context, time_ms).await,
     }
+}
+
+async fn init(context: &mut Context) -> Result<Exit, CliError> {
+    let formed = context.client.init_cluster().await.map_err(|error| match error {
+        ClientError::Unknown { .. } => CliError::from(error)
+            .hint("start all nodes of `cluster.members`, and repeat the command"),
+        error => CliError::from_write(error),
+    })?;
+    match context.output.format {
+        OutputFormat::Json | OutputFormat::Jsonl => context.output.value(&formed)?,
+        OutputFormat::Table => {
+            context.output.line(&format!("initialized cluster {}", formed.cluster))?;
+        }
+    }
+    Ok(Exit::Ok)
 }
 
 /// Fails only if no node responds; missing nodes are warnings.
@@ -141,10 +168,7 @@ fn print_change(
 
 /// Fails if a node other than the requested one became the leader.
 async fn transfer(context: &mut Context, node: Option<NodeId>) -> Result<Exit, CliError> {
-    let now = match node {
-        Some(node) => context.client.transfer_leadership_to(node).await,
-        None => context.client.transfer_leadership().await,
-    };
+    let now = context.client.transfer_leadership(node).await;
     let now = now.map_err(CliError::from_write)?;
     match context.output.format {
         OutputFormat::Json | OutputFormat::Jsonl => context.output.value(&now)?,
@@ -156,6 +180,17 @@ async fn transfer(context: &mut Context, node: Option<NodeId>) -> Result<Exit, C
     if node.is_some_and(|node| node != now.leader) {
         warn("another node won a concurrent election; try again");
         return Ok(Exit::Unavailable);
+    }
+    Ok(Exit::Ok)
+}
+
+async fn confirm_time(context: &mut Context, time_ms: u64) -> Result<Exit, CliError> {
+    let confirmed = context.client.confirm_time(time_ms).await.map_err(CliError::from_write)?;
+    match context.output.format {
+        OutputFormat::Json | OutputFormat::Jsonl => context.output.value(&confirmed)?,
+        OutputFormat::Table => {
+            context.output.line(&format!("confirmed the time {}", timestamp(confirmed.time_ms)))?;
+        }
     }
     Ok(Exit::Ok)
 }
@@ -204,6 +239,9 @@ pub(crate) fn role(member: &Member) -> String {
     }
     if member.bootstrapping {
         role.push_str(" (bootstrapping)");
+    }
+    if member.store_damaged {
+        role.push_str(" (store damaged)");
     }
     match (member.damaged_entries, member.snapshot_lost) {
         (0, false) => {}

@@ -51,11 +51,11 @@ fn revocation_takes_effect_on_all_nodes_immediately() {
     // An operator may have other roles too.
     token(&["create", "dev", "--role", "operator", "--role", "support", "--certificate"])
         .check(0, &["out:operator"]);
-    let made = token(&["create", "ci", "--role", "proposer:life"]);
+    let made = token(&["create", "ci", "--role", "proposer:life*"]);
     let secret = made.check(0, &["err:cannot be shown again"]).stdout.trim().to_owned();
     token(&["create", "ci", "--role", "proposer"])
         .check(3, &["err:already exists", "err:token revoke ci"]);
-    token(&["list"]).check(0, &["out:proposer:life", "out:certificate"]);
+    token(&["list"]).check(0, &["out:proposer:life*", "out:certificate"]);
     for (node, id) in nodes.iter().zip(["a", "b", "c"]) {
         let target = format!("lifecycle/{id}");
         with_token(&secret, node, &ca, &["create", &target]).check(0, &["out:Init"]);
@@ -99,6 +99,26 @@ fn a_leaderless_node_serves_status_but_no_data() {
             "{path}"
         );
     }
+}
+
+/// An empty node may have lost the roles that kept a certificate from being an operator.
+#[test]
+fn only_an_operator_from_the_settings_initializes_a_cluster() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
+    for arguments in [&["init"][..], &["node", "1"], &["client", "ops"], &["client", "ann"]] {
+        quorate(&[&["cert"], arguments, &["--dir", &at("certs")]].concat()).check(0, &[]);
+    }
+    let start = |more: &[&str]| {
+        let own = ["--data-dir", &at("data"), "--certs", &at("certs/node-1")];
+        Server::start_without_init("127.0.0.1:0", "127.0.0.1:0", &[&own, more].concat())
+    };
+    start(&[])
+        .init(&["--certs", &at("certs/client-ann")])
+        .check(1, &["err:cannot know whether ann is an operator", "err:access.operators"]);
+    start(&["--set", "access.operators=ops"])
+        .init(&["--certs", &at("certs/client-ops")])
+        .check(0, &["out:initialized cluster"]);
 }
 
 /// All files below this directory, with their content.

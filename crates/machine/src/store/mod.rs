@@ -13,7 +13,8 @@
 //! what a node has cached cannot influence a result or a metered cost.
 //!
 //! A failed read unwinds with [`storage_failed`]. That stops the node in `apply`, and becomes
-//! [`QueryError::Storage`](crate::QueryError::Storage) in a query.
+//! [`QueryError::Storage`](crate::QueryError::Storage) in a query. A record that contradicts the
+//! rest of the state is a bug, and panics with [`broken_invariant`].
 
 pub(crate) mod checkpoint;
 pub(crate) mod counters;
@@ -35,13 +36,14 @@ pub(crate) mod quota;
 pub(crate) mod retention;
 pub(crate) mod signatures;
 pub(crate) mod statistics;
+pub(crate) mod time_resets;
 pub(crate) mod timers;
 mod values;
 pub(crate) mod webhooks;
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use quorate_api::storage::StorageSettings;
 use quorate_definition::Definition;
@@ -57,6 +59,7 @@ use self::log::Log;
 use self::machine::{Handle, Machine, Version};
 use self::principals::Principals;
 use self::retention::Sweep;
+use self::time_resets::TimeResets;
 use self::webhooks::Webhooks;
 use crate::limits::Limits;
 
@@ -101,6 +104,10 @@ pub(crate) struct Head {
     pub(crate) next_handle: Handle,
     /// No remembered signature expires before this time. `None` if there is none.
     pub(crate) signatures_expire_ms: Option<u64>,
+    /// The latest expiry of any signature that was used and then forgotten, by the cluster id in
+    /// the signed text.
+    pub(crate) signatures_forgotten_ms: Arc<BTreeMap<String, u64>>,
+    pub(crate) time_resets: TimeResets,
     /// The timestamp of the last entry.
     pub(crate) now_ms: u64,
 }
@@ -164,7 +171,7 @@ impl View {
 }
 
 /// Appends a record to `out`, in the [postcard](https://postcard.jamesmunns.com/wire-format)
-/// format. Records are stored without tags, so changing one needs a new `checkpoint::FORMAT`.
+/// format. Records are stored without tags, so changing one needs a new `FORMAT_VERSION`.
 pub(crate) fn encode(record: &impl Serialize, out: &mut Vec<u8>) {
     postcard::serialize_with_flavor(record, Append(out)).expect("a Vec grows as needed");
 }
@@ -203,15 +210,24 @@ pub(crate) fn to_slice(record: &impl Serialize) -> Slice {
 }
 
 pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> T {
-    postcard::from_bytes(bytes).unwrap_or_else(|error| damaged(&error.to_string()))
+    postcard::from_bytes(bytes).unwrap_or_else(|error| broken_invariant(&error.to_string()))
 }
 
 pub(crate) fn id_from(bytes: &[u8]) -> String {
-    str::from_utf8(bytes).unwrap_or_else(|_| damaged("invalid instance id")).to_owned()
+    str::from_utf8(bytes).unwrap_or_else(|_| broken_invariant("invalid instance id")).to_owned()
 }
 
-/// Reports that the table holds something that this crate cannot have written.
-pub(crate) fn damaged(what: &str) -> ! {
-    let message = format!("the stored state is damaged: {what}");
-    storage_failed(io::Error::new(io::ErrorKind::InvalidData, message))
+/// Panics because the table holds something that this crate should not have written.
+///
+/// The store has verified the checksum of whatever it returns, so this is a bug and not damage. The
+/// other nodes probably have the same data, and replacing the store would not help.
+#[track_caller]
+pub(crate) fn broken_invariant(what: &str) -> ! {
+    panic!("the stored state breaks an invariant, which is a bug: {what}")
+}
+
+/// Like [`broken_invariant`], while the head is loaded. The kind is not `InvalidData`, because the
+/// node would take that for damage.
+fn inconsistent(what: impl fmt::Display) -> io::Error {
+    io::Error::other(format!("the stored state breaks an invariant, which is a bug: {what}"))
 }

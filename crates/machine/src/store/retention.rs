@@ -7,19 +7,15 @@
 
 use std::sync::Arc;
 
-use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
+use quorate_definition::meter::{COPY_BYTES_PER_UNIT, ITEMS_PER_UNIT, Meter};
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 
 use super::feed::Start;
 use super::log::{Block, Frame};
-use super::{View, damaged, key};
+use super::{View, broken_invariant, key};
 use crate::apply::cost::{LOOKUP_COST, SEEK_COST};
 
-/// The most segments that one entry evicts.
-const MAX_EVICTIONS_PER_ENTRY: usize = 64;
-/// The budget for sweeping in one entry: about 2,000 events.
-const SWEEP_BUDGET: usize = 20_000;
 /// A sweep starts when garbage is this fraction of the log.
 const GARBAGE_FRACTION: u64 = 4;
 
@@ -43,13 +39,14 @@ impl View {
     }
 
     /// Evicts the segments that the feed's settings no longer cover.
-    pub(crate) fn evict(&mut self) {
+    pub(crate) fn evict(&mut self, meter: &Meter) {
         // In a quiet cluster, the open block may not fill up for a long time.
         if self.head.log.opened_ms.is_some_and(|opened_ms| self.is_too_old(opened_ms)) {
             self.close_block();
         }
-        for _ in 0..MAX_EVICTIONS_PER_ENTRY {
+        for _ in 0..self.limits.max_evictions {
             let Some(machine) = self.next_victim().map(str::to_owned) else { return };
+            meter.charge(SEEK_COST + self.head.feed.shares.len() / ITEMS_PER_UNIT);
             self.evict_segment(&machine);
         }
     }
@@ -84,7 +81,7 @@ impl View {
 
     fn evict_segment(&mut self, machine: &str) {
         let oldest: Vec<_> = self.segments(machine, 0).take(2).collect();
-        let (block, segment) = oldest.first().unwrap_or_else(|| damaged("a segment is missing"));
+        let (block, segment) = oldest.first().unwrap_or_else(|| broken_invariant("a segment is missing"));
         self.table.delete(key::segment(machine, *block));
         let (feed, sweep) = (&mut self.head.feed, &mut self.head.sweep);
         sweep.garbage_bytes += segment.garbage_bytes;
@@ -114,7 +111,7 @@ impl View {
             let next = self.head.log.first_block;
             self.head.sweep = Sweep { garbage_bytes: 0, evicted_below, next, end: evicted_below };
         }
-        let meter = Meter::new(SWEEP_BUDGET);
+        let meter = Meter::new(self.limits.sweep_budget);
         while self.head.sweep.next < self.head.sweep.end && !meter.is_exhausted() {
             let Sweep { next, end, .. } = self.head.sweep;
             let Some(block) = self.block_from(next).filter(|block| block.number < end) else {

@@ -1,18 +1,19 @@
 //! [`Node`], the handle through which an application uses a running node.
 //!
 //! This file has the status and lifecycle methods. The others are in [`propose`], [`read`],
-//! [`admin`] and [`backup`].
+//! [`init`], [`admin`] and [`backup`].
 
 mod admin;
 mod backup;
 mod group;
+mod init;
 mod propose;
 mod read;
 
 use std::fmt;
 use std::marker::PhantomData;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus_client::registry::Registry;
@@ -29,7 +30,7 @@ pub use self::group::{GroupCommand, PendingGroup};
 pub use self::propose::{Pending, Proposal, Proposed};
 pub(crate) use self::read::MAX_CONCURRENT_READS;
 pub use self::read::Stale;
-use crate::builder::NodeBuilder;
+use crate::builder::{InitPolicy, NodeBuilder};
 use crate::config::Config;
 use crate::error::{NodeError, StatusError};
 use crate::runtime::event::Event;
@@ -79,10 +80,11 @@ pub(crate) struct Inner {
     /// Set once all threads have exited.
     pub(crate) exit: watch::Receiver<Option<Result<(), NodeError>>>,
     pub(crate) stop: CancellationToken,
-    /// The error passed to `Node::stop_with_storage_error`.
-    pub(crate) failure: Arc<OnceLock<NodeError>>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) bootstrap: Arc<SharedBootstrap>,
+    pub(crate) init_policy: InitPolicy,
+    /// The random id of the data directory.
+    pub(crate) incarnation: u128,
     pub(crate) backups: BackupSource,
     pub(crate) traces: broadcast::Sender<ProposalTrace>,
 }
@@ -420,16 +422,6 @@ impl<S> Node<S> {
     pub async fn shutdown_now(&self) -> Result<(), NodeError> {
         self.inner.stop.cancel();
         self.stopped().await
-    }
-
-    /// Stops the node because another thread could not read the storage of its
-    /// [`OnDisk`](crate::OnDisk) state machine. Does not wait; [`stopped`](Self::stopped) returns
-    /// [`NodeError::Storage`].
-    ///
-    /// If the kind of `error` is `InvalidData`, the next start replaces the storage from a peer.
-    pub fn stop_with_storage_error(&self, error: std::io::Error) {
-        self.inner.failure.get_or_init(|| NodeError::state(error));
-        self.inner.stop.cancel();
     }
 
     /// Waits until the node has stopped, without stopping it.

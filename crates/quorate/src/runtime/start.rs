@@ -9,9 +9,10 @@ use std::time::{Duration, Instant};
 use quorate_raft::config::Config as RaftConfig;
 use quorate_raft::level::Level;
 use quorate_raft::raft::Raft;
-use quorate_raft::types::{ClusterId, GroupId, NodeId};
+use quorate_raft::types::{ClusterId, GroupId, NodeId, Term};
 use quorate_replica::apply::Applier;
 use quorate_replica::config::ReplicaConfig;
+use quorate_replica::input::Input;
 use quorate_replica::replica::Replica;
 use quorate_replica::session::{KEY_DELAY_MS, SessionLimits};
 use quorate_replica::state_machine::StateMachine;
@@ -23,14 +24,15 @@ use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::clock::Clock;
+use super::event::Event;
 use super::event_loop::EventLoop;
 use super::inbox_budget::InboxBudget;
 use super::state_dir::StateDir;
-use super::storage::{self, Forming, Opened, Storage};
+use super::storage::{self, Opened, Storage};
 use super::supervisor::{Shutdown, Supervisor};
 use super::tickets::Tickets;
 use super::workers::{self, WorkerContext};
-use crate::builder::{ANY_LOCAL_PORT, Listen, NodeOptions};
+use crate::builder::{ANY_LOCAL_PORT, NodeOptions};
 use crate::config::Config;
 use crate::error::{ConfigError, StartError};
 use crate::net::address_book::AddressBook;
@@ -71,6 +73,11 @@ impl<S: StateMachine> Assembled<S> {
                 node = shutdown.node.get(),
                 "this node is new or has lost data: it will not vote or count towards a quorum until it has caught up"
             );
+        }
+        let raft = event_loop.replica.raft();
+        if raft.last().term == Term(0) && raft.membership().voters.len() == 1 {
+            // The only voter of a new cluster need not wait for an election timeout.
+            let _ = workers.inbox.try_send(Event::Input(Input::Campaign));
         }
         Supervisor::start(event_loop, workers.into_workers(*log, applier), shutdown)
     }
@@ -160,12 +167,7 @@ async fn assemble<S: StateMachine>(
     let skipped_entries =
         options.skipped_entries.iter().map(|name| name.parse()).collect::<Result<Vec<_>, _>>();
     let skipped_entries = skipped_entries.map_err(|error| ConfigError::new("skip_entry", error))?;
-    let forming =
-        if options.own_address() == ANY_LOCAL_PORT && matches!(options.listen, Listen::Default) {
-            Forming::Immediately
-        } else {
-            Forming::AfterDelay
-        };
+    let init_policy = options.init_policy();
     let listener =
         net::listen(std::mem::take(&mut options.listen), options.own_address(), links).await?;
     let bound_address = listener.local_addr().to_string();
@@ -181,7 +183,6 @@ async fn assemble<S: StateMachine>(
         &options,
         &mut applier,
         members.keys().copied().collect(),
-        forming,
         supported,
         &identities,
     )?;
@@ -235,9 +236,10 @@ async fn assemble<S: StateMachine>(
         published,
         exit,
         stop: CancellationToken::new(),
-        failure: Arc::default(),
         counters: Arc::new(Counters::default()),
         bootstrap: Arc::clone(&bootstrap),
+        init_policy,
+        incarnation,
         backups: BackupSource::new(disk.clone(), snapshot_options),
         traces: broadcast::Sender::new(TRACE_BUFFER_LEN),
     };
@@ -296,7 +298,6 @@ async fn assemble<S: StateMachine>(
         tasks,
         stop_network,
         stop: inner.stop.clone(),
-        failure: Arc::clone(&inner.failure),
         state_dir,
         exit: exit_sender,
     };
@@ -341,6 +342,7 @@ fn replica_config(
         epoch_seed: seed,
         startup_grace_ticks: config.ticks(config.election_timeout),
         max_clock_skew_ms: u64::try_from(config.max_clock_skew.as_millis()).unwrap_or(u64::MAX),
+        max_clock_leap_ms: u64::try_from(config.max_clock_leap.as_millis()).unwrap_or(u64::MAX),
         lease: config.lease(),
         ..RaftConfig::new(node)
     };

@@ -67,6 +67,12 @@ impl Raft {
         leader.peers.values().map(|peer| peer.inflight().1).max().unwrap_or(0)
     }
 
+    /// The match index of each peer. Empty if this node is not the leader.
+    pub fn match_indexes(&self) -> impl Iterator<Item = (NodeId, Index)> {
+        let peers = self.role.as_leader().into_iter().flat_map(|leader| &leader.peers);
+        peers.map(|(node, peer)| (*node, peer.matched))
+    }
+
     /// The highest value that a quorum has reached, where `own` is this leader's value and `of`
     /// gives each peer's.
     pub(crate) fn quorum_reached<T: Copy + Default + Ord>(
@@ -98,6 +104,7 @@ impl Raft {
     /// heartbeats when they are due.
     pub(crate) fn on_leader_tick(&mut self, elapsed: u64) {
         self.update_quorum_time();
+        self.check_log_time_offset();
         let timeout = self.config.election_timeout_ticks;
         let leader = self.role.expect_leader_mut();
         for peer in leader.peers.values_mut() {
@@ -147,6 +154,7 @@ impl Raft {
     pub(crate) fn broadcast_heartbeat(&mut self) {
         let (from, term, commit) = (self.config.node, self.hard_state.term, self.commit);
         let (now_us, promise_us) = (self.lease_promises.clock_us, self.promise_us());
+        let steady_ms = self.steady_ms().unwrap_or(0);
         let leader = self.role.expect_leader_mut();
         leader.heartbeat_elapsed_ticks = 0;
         leader.round = leader.round.checked_add(1).expect("rounds do not overflow");
@@ -171,6 +179,7 @@ impl Raft {
                 last_acked,
                 mac,
                 rollback,
+                steady_ms,
             };
             self.out.messages.push(Envelope { from, to: *to, term, message });
         }

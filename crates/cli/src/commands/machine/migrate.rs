@@ -7,8 +7,8 @@ use quorate_api::status_codes::Exit;
 use super::lost_fields;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::output::number;
 use crate::output::stderr::note;
+use crate::output::{number, pluralize};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct MigrateArgs {
@@ -45,7 +45,7 @@ pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit
     let (mut moved, mut failed, mut cursor) = (0, 0, None::<String>);
     loop {
         // Only the version of the plan has been checked, so a newer one must stop the migration.
-        let result = context.client.migrate_to(machine, plan.version, cursor.as_deref()).await;
+        let result = context.client.migrate(machine, Some(plan.version), cursor.as_deref()).await;
         let batch = match result {
             Ok(batch) => batch,
             Err(error) => {
@@ -88,7 +88,14 @@ pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit
         let row = vec![machine.to_owned(), plan.version.to_string(), number(moved), number(failed)];
         context.output.table(&["MACHINE", "VERSION", "MOVED", "FAILED"], vec![row])?;
     }
-    Ok(if failed == 0 { Exit::Ok } else { Exit::Error })
+    if failed > 0 {
+        let what = format!("{} not migrated", pluralize(failed, "instance was", "instances were"));
+        return Err(CliError::new(Exit::Error, what).hint(
+            "change those instances, or apply a version whose `migrate` section handles them; \
+             then run the command again",
+        ));
+    }
+    Ok(Exit::Ok)
 }
 
 fn show(context: &mut Context, plan: &MigrationPlan) -> Result<(), CliError> {

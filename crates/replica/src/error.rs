@@ -79,6 +79,11 @@ pub enum ProposeError {
     /// The command was applied, but its reply is unavailable. Do not retry without a request id.
     #[error("the proposal was applied, but this node cannot return its reply: {0}")]
     InvalidReply(ReplyError),
+    /// The command was not applied, because the commands before it in its group used up the budget
+    /// of their log entry. Propose it again, with the same request id if it has one. The first
+    /// command of a group never gets this error.
+    #[error("the log entry of its group was full: the command was not applied")]
+    EntryFull,
     /// The node is shutting down or has failed.
     #[error("the node has stopped{}", if *.sent { ": the outcome is unknown" } else { "" })]
     Stopped {
@@ -98,6 +103,7 @@ impl ProposeError {
             | ProposeError::TooLarge { .. }
             | ProposeError::IdempotencyConflict
             | ProposeError::InvalidCommand(_)
+            | ProposeError::EntryFull
             | ProposeError::Stopped { sent: false } => WasApplied::No,
             ProposeError::TimedOut
             | ProposeError::RequestIdExpired
@@ -173,6 +179,11 @@ pub enum ReadError {
     /// or damaged, and no peer has replaced it yet. Try another node.
     #[error("this node has lost its state, and waits for a copy from a peer")]
     StateLost,
+    /// The read needs data that this node cannot read from its storage, and has called
+    /// [`storage_failed`](crate::state_machine::storage_failed). The node keeps running, and its log
+    /// has the cause. Try another node.
+    #[error("this node cannot read the data that the request needs from its storage")]
+    Storage,
     /// A quorum did not confirm the leader in time.
     #[error("timed out waiting for a quorum")]
     TimedOut,

@@ -56,6 +56,7 @@ fn each_problem_is_reported_most_severe_first() {
         &["damaged 2", "damaged 2"],
         "4 corrupt log entries",
     );
+    check(&one(json!({"store_damaged": true})), &["store_damaged 2"], "store of node 2 is damaged");
     check(&one(json!({"catching_up": true})), &["rejoining 2"], "neither votes nor counts");
     let wiped = || json!({"catching_up": true, "voter": false, "last": 0});
     check(
@@ -67,7 +68,7 @@ fn each_problem_is_reported_most_severe_first() {
     check(
         &[status(None, [empty, down(), down()])],
         &["no_leader null"],
-        "to be up and empty; node 3: refused",
+        "`quorate cluster init` to create one; node 3: refused",
     );
     check(&one(json!({"lag": 9_999})), &[], "");
     check(
@@ -240,4 +241,19 @@ fn risks_are_named_before_they_cause_an_outage() {
             words,
         );
     }
+}
+
+#[test]
+fn log_time_that_differs_from_the_clocks_is_reported_in_both_directions() {
+    let with_offset = |offset_ms| {
+        let mut status = status(Some(1), [json!({}), json!({}), json!({})]);
+        status.log_time_offset_ms = Some(offset_ms);
+        [status]
+    };
+    check(&with_offset(4_999), &[], "");
+    check(&with_offset(-4_999), &[], "");
+    check(&with_offset(7_200_500), &["log_time_ahead null"], "log time is 2h ahead");
+    check(&with_offset(-7_200_500), &["log_time_behind null"], "it is 2h behind");
+    assert!(findings(&with_offset(i64::MAX))[0].action.contains("--reset-time"));
+    assert!(findings(&with_offset(i64::MIN))[0].action.contains("confirm-time"));
 }

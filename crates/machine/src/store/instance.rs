@@ -19,7 +19,7 @@ use super::lease::Claim;
 use super::log::EventId;
 use super::machine::{Handle, Machine};
 use super::timers::Timers;
-use super::{View, damaged, decode, encode, key};
+use super::{View, broken_invariant, decode, encode, key};
 use crate::apply::cost::{DECODED_ITEMS_PER_UNIT, WRITE_COST};
 use crate::apply::limit::group_cost;
 use crate::registry::Registry;
@@ -55,6 +55,8 @@ pub(crate) struct Instance {
     pub(crate) index: u64,
     pub(crate) sub: u32,
     pub(crate) lease: Option<Claim>,
+    /// The last bulk operation that has changed the instance, as the log index of its first step.
+    pub(crate) bulk_operation: Option<u64>,
     pub(crate) history: History,
     /// The values of the fields that the definition declares.
     #[serde(with = "super::values")]
@@ -194,7 +196,7 @@ impl View {
         id: &'a str,
         meter: &Meter,
     ) -> Loaded<'a> {
-        self.load(machine, id, meter).unwrap_or_else(|| damaged("an indexed instance is missing"))
+        self.load(machine, id, meter).unwrap_or_else(|| broken_invariant("an indexed instance is missing"))
     }
 }
 
@@ -223,7 +225,7 @@ impl Machine {
                 && fields.len() == instance.context.len()
                 && fields.iter().zip(&instance.context).all(is_valid)
         });
-        let version = version.unwrap_or_else(|| damaged("an instance does not fit its definition"));
+        let version = version.unwrap_or_else(|| broken_invariant("an instance does not fit its definition"));
         let definition = Arc::clone(&version.definition);
         let (machine, has_indexes) = (self.handle, !self.indexes.is_empty());
         Loaded { id, instance, definition, machine, version: version.handle, has_indexes, key }
@@ -258,6 +260,7 @@ impl Registry {
             index: 0,
             sub: 0,
             lease: None,
+            bulk_operation: None,
             history: History::starting_at(event),
             context: change.context.unwrap_or_default().into(),
         };
@@ -272,7 +275,7 @@ impl Registry {
             has_indexes,
             key,
         };
-        self.view.count_creation(context, &loaded);
+        self.view.count_creation(&loaded);
         let kind = EventKind::Created { to: definition.state_name(change.to) };
         let details = Details { original_time_ms, ..Details::of(context, None) };
         self.record(context, &mut loaded, kind, details, meter);
@@ -353,7 +356,7 @@ impl Registry {
         let machine = &self.head.machines[loaded.definition.name()];
         let latest = Arc::clone(machine.latest());
         let handle = machine.versions[&latest.version()].handle;
-        self.view.keep_start(context, loaded);
+        self.view.keep_start(loaded);
         let kind = EventKind::Migrated { to: latest.state_name(state) };
         self.change(context, loaded, (kind, Details::default()), meter, |loaded| {
             (loaded.definition, loaded.version) = (Arc::clone(&latest), handle);

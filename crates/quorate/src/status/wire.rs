@@ -98,6 +98,10 @@ struct StatusMessage {
     peers: Vec<PeerStatusMessage>,
     #[prost(message, repeated, tag = "37")]
     elections: Vec<ElectionMessage>,
+    #[prost(sint64, tag = "38")]
+    log_time_offset_ms: i64,
+    #[prost(bool, tag = "40")]
+    store_damaged: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -183,12 +187,14 @@ impl NodeStatus {
             snapshot_index: self.snapshot_index,
             damaged_entries: self.damaged_entries,
             snapshot_lost: self.snapshot_lost,
+            store_damaged: self.store_damaged,
             pending_proposals: self.pending_proposals,
             voters: self.voters,
             voters_active: self.voters_active,
             divergences: self.divergences,
             lease_us: self.lease.map(micros),
             timer_lag_us: micros(self.timer_lag),
+            log_time_offset_ms: self.log_time_offset_ms,
             state_checksum: self
                 .state_checksum
                 .map(|StateChecksum { index, value }| ChecksumMessage { index, value }),
@@ -244,12 +250,14 @@ impl NodeStatus {
             snapshot_index: message.snapshot_index,
             damaged_entries: message.damaged_entries,
             snapshot_lost: message.snapshot_lost,
+            store_damaged: message.store_damaged,
             pending_proposals: message.pending_proposals,
             voters: message.voters,
             voters_active: message.voters_active,
             divergences: message.divergences,
             lease: message.lease_us.map(Duration::from_micros),
             timer_lag: Duration::from_micros(message.timer_lag_us),
+            log_time_offset_ms: message.log_time_offset_ms,
             state_checksum: message
                 .state_checksum
                 .map(|ChecksumMessage { index, value }| StateChecksum { index, value }),
@@ -361,10 +369,12 @@ mod tests {
             lease: Some(Duration::from_millis(800)),
             damaged_entries: 4,
             snapshot_lost: true,
+            store_damaged: true,
             pending_proposals: 6,
             voters: 3,
             voters_active: 2,
             timer_lag: Duration::from_millis(9),
+            log_time_offset_ms: -8,
             divergences: 1,
             state_checksum: Some(StateChecksum { index: 96, value: 0xfeed }),
             certificate_expiry: Some(UNIX_EPOCH + Duration::from_secs(1_800_000_000)),

@@ -53,6 +53,8 @@ pub struct Applier<S: StateMachine> {
     /// The encoded reply to the last command. The buffer is reused, and copied only for a waiter or
     /// the session table.
     reply: Vec<u8>,
+    /// Whether the state machine has reported that the current entry has used up its budget.
+    is_entry_full: bool,
     /// Entries that an operator wants skipped.
     skipped: Vec<SkippedEntry>,
     /// Set once a state machine on disk is opened.
@@ -73,6 +75,10 @@ struct Storage {
     requested: bool,
     /// Whether the last checkpoint failed on a full disk.
     is_full: bool,
+    /// The damage that makes the storage unusable, until a snapshot or the log has replaced it.
+    fatal_damage: Option<io::Error>,
+    /// What the replica was last told about damage.
+    is_damage_reported: bool,
 }
 
 /// A captured checkpoint. Make its file durable first, and then call `save`: storage that has no
@@ -154,6 +160,7 @@ impl<S: StateMachine> Applier<S> {
             supported,
             checksums: Vec::new(),
             reply: Vec::new(),
+            is_entry_full: false,
             skipped: Vec::new(),
             storage: None,
         }
@@ -272,6 +279,7 @@ impl<S: StateMachine> Applier<S> {
             Payload::Command(bytes) => {
                 self.reply.clear();
                 self.reply.shrink_to(REPLY_BUFFER_BYTES);
+                self.is_entry_full = false;
                 let applied = self.apply_command(bytes);
                 let outcome = applied.as_ref().map(|()| &self.reply[..]);
                 self.state_hash = mix_outcome(mix(self.state_hash, entry.id.index.0), outcome);
@@ -363,11 +371,17 @@ impl<S: StateMachine> Applier<S> {
         result::<S>(&cached, &body)
     }
 
-    /// Applies the commands of a group in order. Each inherits the fields of `shared`.
+    /// Applies the commands of a group in order, until their entry is full (ADR 71). Each inherits
+    /// the fields of `shared`.
     fn apply_group(&mut self, body: &Bytes, shared: &CommandEnvelope) -> CachedReply {
         let Ok(commands) = group::decode_commands(body) else { return CachedReply::Malformed };
         let mut results = Writer(BytesMut::with_capacity(body.len()));
         for (request_id, body) in commands {
+            if self.is_entry_full || results.0.len() >= group::MAX_GROUP_REPLY_BYTES {
+                // Nothing is cached under the command's id, so a later entry can apply it.
+                group::put_result(&mut results, Err(ProposeError::EntryFull));
+                continue;
+            }
             let result =
                 self.apply_envelope(CommandEnvelope { request_id, body, ..shared.clone() });
             group::put_result(&mut results, result.map(|()| &self.reply[..]));
@@ -437,6 +451,7 @@ impl<S: StateMachine> Applier<S> {
             let Ok(command) = S::Command::decode(body) else { return CachedReply::Malformed };
             let context = self.context(actor, request_id);
             self.machine.apply(&context, command).encode(&mut self.reply);
+            self.is_entry_full = self.machine.is_entry_full();
             CachedReply::Reply(self.reply.as_slice().into())
         }));
         applied.unwrap_or_else(|panic| {
@@ -569,16 +584,29 @@ impl<S: StateMachine> Applier<S> {
     /// holds, or `None` if the state is in memory. One of [`resume`](Self::resume),
     /// [`restore`](Self::restore) and [`clear`](Self::clear) must succeed before the state is used.
     ///
+    /// Storage that is too damaged to be opened counts as empty, but is not changed. So does
+    /// storage that is still damaged after it has stopped the node (`was_stopped_by_damage`),
+    /// because the same entry would stop the node again. See [`fatal_damage`](Self::fatal_damage).
+    ///
     /// # Errors
     ///
-    /// As [`OnDisk::open`].
+    /// As [`OnDisk::open`], except for `InvalidData`.
     pub fn open(
         &mut self,
         directory: &Path,
         max_unsaved_bytes: u64,
+        was_stopped_by_damage: bool,
     ) -> io::Result<Option<EntryId>> {
         let Some(machine) = self.machine.on_disk() else { return Ok(None) };
-        let id = machine.open(directory)?;
+        let mut opened = machine.open(directory);
+        if opened.is_ok() && was_stopped_by_damage && machine.is_damaged() {
+            let message = "the damage that has stopped this node is still there";
+            opened = Err(io::Error::new(io::ErrorKind::InvalidData, message));
+        }
+        let (id, fatal_damage) = match opened {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => (EntryId::ZERO, Some(error)),
+            opened => (opened?, None),
+        };
         self.storage = Some(Storage {
             max_unsaved_bytes,
             is_valid: false,
@@ -586,8 +614,24 @@ impl<S: StateMachine> Applier<S> {
             saving: None,
             requested: false,
             is_full: false,
+            fatal_damage,
+            is_damage_reported: false,
         });
         Ok(Some(id))
+    }
+
+    /// The damage that makes the opened storage unusable, until it has been restored or cleared.
+    pub fn fatal_damage(&self) -> Option<&io::Error> {
+        self.storage.as_ref()?.fatal_damage.as_ref()
+    }
+
+    /// Returns the input that tells the replica that damage was found or is gone, once for each
+    /// change. Call it after the start, and after each batch, read and restore.
+    pub fn poll_damage(&mut self) -> Option<Input> {
+        let storage = self.storage.as_mut()?;
+        let is_damaged = storage.fatal_damage.is_some() || self.machine.on_disk()?.is_damaged();
+        let was_reported = std::mem::replace(&mut storage.is_damage_reported, is_damaged);
+        (is_damaged != was_reported).then_some(Input::StateDamaged(is_damaged))
     }
 
     /// Reads the file of the checkpoint that the opened storage holds.
@@ -624,7 +668,8 @@ impl<S: StateMachine> Applier<S> {
         self.storage.as_ref().is_some_and(|storage| storage.is_full)
     }
 
-    /// Whether further entries should wait until a checkpoint has finished.
+    /// Whether further entries must wait until a checkpoint has finished. That bounds the memory of
+    /// unsaved changes, so it also holds while the disk is full.
     pub fn is_held(&mut self) -> bool {
         self.has_unsaved(2)
     }
@@ -675,6 +720,9 @@ impl<S: StateMachine> Applier<S> {
     fn set_valid(&mut self, is_valid: bool) {
         if let Some(storage) = &mut self.storage {
             (storage.is_valid, storage.saved, storage.is_full) = (is_valid, Index(0), false);
+            if is_valid {
+                storage.fatal_damage = None;
+            }
         }
     }
 

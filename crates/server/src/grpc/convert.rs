@@ -5,33 +5,17 @@
 
 use std::str::FromStr;
 
-use bytes::Bytes;
-use quorate_api::access::{PrincipalChanged, PrincipalList, PrincipalRow};
 use quorate_api::batch::{LineResponse, LineResult, Mutation};
 use quorate_api::bulk::{BulkCounts, BulkOutcome, BulkRejection, BulkStep};
-use quorate_api::cluster::{
-    ClusterStatus, FailingWebhook, Member, MemberChanged, MemberFailure, NodeConfig, NodeId,
-    SettingValue, StateChecksum,
-};
-use quorate_api::definition::{
-    DefinitionApplied, DefinitionError, MachineDefinition, MachineList, MachineSummary,
-};
 use quorate_api::feed::{Event, RecentEvents};
 use quorate_api::history::{HistoryKind, HistoryList, HistoryPage, HistoryRecord};
 use quorate_api::instance::{Count, Instance, InstanceSummary, ListPage, Timer};
-use quorate_api::migration::{MigrationBatch, MigrationFailure, MigrationPlan, MigrationRow};
-use quorate_api::monitoring::{
-    ClusterFinding, Election, ElectionList, FindingList, MetricsSample, RecentMetrics,
-};
 use quorate_api::outcome::{
     Committed, Created, ExplainStep, Ignored, Outcome, ProposalResponse, Rejection, StepKind,
 };
 use quorate_api::proposal::Expect;
 use quorate_api::signed::Proof;
-use quorate_api::simulation::{Simulated, SimulationStep, StepRejection};
-use quorate_api::statistics::{EdgeStatistics, StateStatistics, Statistics};
-use quorate_api::storage::{StorageSettings, StorageUsage};
-use quorate_api::take::{Deleted, DeletedMachine, Deletion, TakeOutcome, Taken};
+use quorate_api::take::{Deleted, Deletion, TakeOutcome, Taken};
 use quorate_api::token::TokenError;
 use quorate_api::transaction::TransactionOutcome;
 use quorate_api::wait::{Arrival, WaitOutcome};
@@ -113,11 +97,6 @@ pub(super) fn parse_line(line: pb::Line) -> Result<Mutation> {
         key,
         request,
     })
-}
-
-pub(super) fn parse_step(step: pb::simulate_request::Step) -> Result<SimulationStep> {
-    let pb::simulate_request::Step { event, data, actor, advance_ms } = step;
-    Ok(SimulationStep { event, data: parse_object("data", data)?, actor, advance_ms })
 }
 
 // Outcomes
@@ -318,17 +297,6 @@ impl From<Deletion> for pb::Outcome {
     }
 }
 
-impl From<Deletion<DeletedMachine>> for pb::Outcome {
-    fn from(value: Deletion<DeletedMachine>) -> Self {
-        match value {
-            Deletion::Deleted(DeletedMachine { machine, index, term }) => {
-                pb::Outcome { machine: Some(machine), ..outcome("deleted", index, term) }
-            }
-            Deletion::Rejected(rejection) => rejection.into(),
-        }
-    }
-}
-
 impl From<BulkOutcome> for pb::BulkOutcome {
     fn from(value: BulkOutcome) -> Self {
         let BulkStep { counts, rejections, total, cursor, index, term } = match value {
@@ -344,7 +312,7 @@ impl From<BulkOutcome> for pb::BulkOutcome {
                 };
             }
         };
-        let BulkCounts { scanned, matched, committed, ignored, rejected } = counts;
+        let BulkCounts { scanned, matched, committed, ignored, rejected, skipped } = counts;
         let sample = |BulkRejection { id, code, detail }| pb::bulk_outcome::Rejection {
             id,
             code: code.as_str().to_owned(),
@@ -359,6 +327,7 @@ impl From<BulkOutcome> for pb::BulkOutcome {
             committed,
             ignored,
             rejected,
+            skipped,
             rejections: rejections.into_iter().map(sample).collect(),
             total,
             cursor,
@@ -629,335 +598,5 @@ impl From<WatchItem> for pb::WatchResponse {
                 pb::WatchResponse { position: position.to_string(), event: None }
             }
         }
-    }
-}
-
-// Machines
-
-impl From<DefinitionApplied> for pb::Defined {
-    fn from(
-        DefinitionApplied { machine, version, hash, created, index, term, warnings }: DefinitionApplied,
-    ) -> Self {
-        let warning =
-            |DefinitionError { line, column, path, message, hint, rendered }| pb::DefinitionError {
-                line: Some(line),
-                column: Some(column),
-                path,
-                message,
-                hint,
-                rendered,
-            };
-        pb::Defined {
-            machine,
-            version,
-            hash,
-            created,
-            index,
-            term,
-            warnings: warnings.into_iter().map(warning).collect(),
-        }
-    }
-}
-
-impl From<MachineDefinition> for pb::Machine {
-    fn from(
-        MachineDefinition { machine, version, hash, definition, building_indexes }: MachineDefinition,
-    ) -> Self {
-        pb::Machine { machine, version, hash, definition: definition.to_string(), building_indexes }
-    }
-}
-
-impl From<MachineList> for pb::MachineList {
-    fn from(MachineList { machines, cursor }: MachineList) -> Self {
-        let row = |MachineSummary {
-                       machine,
-                       version,
-                       versions,
-                       hash,
-                       instances,
-                       built_in,
-                       description,
-                   }| {
-            pb::machine_list::Row {
-                machine,
-                version,
-                versions,
-                hash,
-                instances,
-                built_in,
-                description,
-            }
-        };
-        pb::MachineList { machines: machines.into_iter().map(row).collect(), cursor }
-    }
-}
-
-impl From<Simulated> for pb::Simulated {
-    fn from(Simulated { instance, time_ms, records, rejections }: Simulated) -> Self {
-        let rejection = |StepRejection { step, code, detail }| pb::simulated::Rejection {
-            step,
-            code: code.as_str().to_owned(),
-            detail,
-        };
-        pb::Simulated {
-            instance: instance.map(Into::into),
-            time_ms,
-            records: convert_all(records),
-            rejections: rejections.into_iter().map(rejection).collect(),
-        }
-    }
-}
-
-impl From<Statistics> for pb::Statistics {
-    fn from(statistics: Statistics) -> Self {
-        let Statistics { machine, time_ms, since_ms, position, states, edges, dropped } =
-            statistics;
-        let state = |StateStatistics { state, instances, oldest_since_ms, oldest_version }| {
-            pb::statistics::State { state, instances, oldest_since_ms, oldest_version }
-        };
-        let edge = |EdgeStatistics { from, to, count, triggers, median_ms, p90_ms }| {
-            pb::statistics::Edge { from, to, count, triggers, median_ms, p90_ms }
-        };
-        pb::Statistics {
-            machine,
-            time_ms,
-            since_ms,
-            position: position.map(|position| position.to_string()),
-            states: states.into_iter().map(state).collect(),
-            edges: edges.into_iter().map(edge).collect(),
-            dropped,
-        }
-    }
-}
-
-impl From<MigrationPlan> for pb::MigrationPlan {
-    fn from(MigrationPlan { machine, version, rows, cursor }: MigrationPlan) -> Self {
-        let row = |MigrationRow { version, state, to, instances, error }| pb::migration_plan::Row {
-            version,
-            state,
-            to,
-            instances,
-            error,
-        };
-        pb::MigrationPlan { machine, version, rows: rows.into_iter().map(row).collect(), cursor }
-    }
-}
-
-impl From<MigrationBatch> for pb::Migrated {
-    fn from(
-        MigrationBatch { version, moved, failed, failure, cursor, index, term }: MigrationBatch,
-    ) -> Self {
-        let failure = failure.map(|MigrationFailure { id, rejection }| pb::migrated::Failure {
-            id,
-            code: rejection.code.as_str().to_owned(),
-            detail: rejection.detail,
-        });
-        pb::Migrated { version, moved, failed, failure, cursor, index, term }
-    }
-}
-
-// The cluster
-
-impl From<ClusterStatus> for pb::Cluster {
-    fn from(
-        ClusterStatus { cluster, node, leader, voters, members, failed, failing_webhooks, storage }: ClusterStatus,
-    ) -> Self {
-        let webhook = |FailingWebhook { name, state, lag }| pb::cluster::FailingWebhook {
-            name,
-            state: name_of(&state),
-            lag,
-        };
-        pb::Cluster {
-            cluster,
-            node: node.map(NodeId::get),
-            leader: leader.map(NodeId::get),
-            voters: voters.unwrap_or_default(),
-            members: convert_all(members),
-            failed: convert_all(failed),
-            failing_webhooks: failing_webhooks.into_iter().map(webhook).collect(),
-            storage: storage.map(Into::into),
-        }
-    }
-}
-
-impl From<ElectionList> for pb::ElectionList {
-    fn from(ElectionList { elections }: ElectionList) -> Self {
-        let election = |Election { term, leader, time_ms }| pb::election_list::Election {
-            term,
-            leader: leader.get(),
-            time_ms,
-        };
-        pb::ElectionList { elections: elections.into_iter().map(election).collect() }
-    }
-}
-
-impl From<RecentMetrics> for pb::RecentMetrics {
-    fn from(RecentMetrics { node, interval_ms, samples }: RecentMetrics) -> Self {
-        pb::RecentMetrics { node: node.get(), interval_ms, samples: convert_all(samples) }
-    }
-}
-
-impl From<MetricsSample> for pb::recent_metrics::Sample {
-    fn from(sample: MetricsSample) -> Self {
-        let MetricsSample {
-            time_ms,
-            transitions_per_s,
-            rejections_per_s,
-            commit_p50_us,
-            commit_p99_us,
-            fsync_p99_us,
-            lag,
-            used_bytes,
-        } = sample;
-        pb::recent_metrics::Sample {
-            time_ms,
-            transitions_per_s,
-            rejections_per_s,
-            commit_p50_us,
-            commit_p99_us,
-            fsync_p99_us,
-            lag,
-            used_bytes,
-        }
-    }
-}
-
-impl From<FindingList> for pb::FindingList {
-    fn from(FindingList { findings }: FindingList) -> Self {
-        let finding = |ClusterFinding { severity, code, node, message, hint }| {
-            let (severity, node) = (name_of(&severity), node.map(NodeId::get));
-            pb::finding_list::Finding { severity, code, node, message, hint }
-        };
-        pb::FindingList { findings: findings.into_iter().map(finding).collect() }
-    }
-}
-
-impl From<StorageUsage> for pb::Storage {
-    fn from(StorageUsage { settings, used_bytes, feed_bytes }: StorageUsage) -> Self {
-        let StorageSettings { quota_bytes, feed_max_age_ms, feed_max_bytes } = settings;
-        let settings = Some(pb::storage::Settings { quota_bytes, feed_max_age_ms, feed_max_bytes });
-        pb::Storage { settings, used_bytes, feed_bytes }
-    }
-}
-
-impl From<Member> for pb::cluster::Node {
-    fn from(member: Member) -> Self {
-        let Member {
-            id,
-            peer,
-            api,
-            role,
-            voter,
-            priority,
-            avoiding_leadership,
-            removed,
-            disk_full,
-            catching_up,
-            bootstrapping,
-            damaged_entries,
-            snapshot_lost,
-            term,
-            last,
-            commit,
-            applied,
-            snapshot,
-            base,
-            lag,
-            clock_skew_ms,
-            divergences,
-            checksum,
-            unreachable,
-            certificate_expires_in_s,
-            ca_expires_in_s,
-            fsync_p50_us,
-            fsync_p99_us,
-            commit_p50_us,
-            commit_p99_us,
-            version,
-            feature_level,
-        } = member;
-        pb::cluster::Node {
-            id: id.get(),
-            peer,
-            api,
-            role,
-            voter,
-            priority,
-            avoiding_leadership,
-            removed,
-            disk_full,
-            catching_up,
-            bootstrapping,
-            damaged_entries,
-            snapshot_lost,
-            term,
-            last,
-            commit,
-            applied,
-            snapshot,
-            base,
-            lag,
-            clock_skew_ms,
-            divergences,
-            checksum: checksum
-                .map(|StateChecksum { index, value }| pb::cluster::Checksum { index, value }),
-            unreachable: convert_all(unreachable),
-            certificate_expires_in_s,
-            ca_expires_in_s,
-            fsync_p50_us,
-            fsync_p99_us,
-            commit_p50_us,
-            commit_p99_us,
-            version,
-            feature_level,
-        }
-    }
-}
-
-impl From<MemberFailure> for pb::cluster::Failure {
-    fn from(MemberFailure { id, peer, reason, api, rejected }: MemberFailure) -> Self {
-        pb::cluster::Failure { id: id.get(), peer, reason, api, rejected }
-    }
-}
-
-impl From<MemberChanged> for pb::Member {
-    fn from(MemberChanged { id }: MemberChanged) -> Self {
-        pb::Member { id: id.get(), cluster: None }
-    }
-}
-
-impl From<NodeConfig> for pb::Config {
-    fn from(NodeConfig { node, settings }: NodeConfig) -> Self {
-        let setting = |SettingValue { key, value, origin, description }| pb::config::Setting {
-            key,
-            value,
-            origin,
-            description,
-        };
-        pb::Config { node: node.get(), settings: settings.into_iter().map(setting).collect() }
-    }
-}
-
-impl From<Bytes> for pb::BackupChunk {
-    fn from(data: Bytes) -> Self {
-        pb::BackupChunk { data }
-    }
-}
-
-impl From<PrincipalList> for pb::PrincipalList {
-    fn from(PrincipalList { principals }: PrincipalList) -> Self {
-        let row = |PrincipalRow { name, auth_method, roles, public_key }| pb::principal_list::Row {
-            name,
-            auth_method,
-            roles,
-            public_key,
-        };
-        pb::PrincipalList { principals: principals.into_iter().map(row).collect() }
-    }
-}
-
-impl From<PrincipalChanged> for pb::Changed {
-    fn from(PrincipalChanged { name, cluster }: PrincipalChanged) -> Self {
-        pb::Changed { name, cluster: Some(cluster) }
     }
 }

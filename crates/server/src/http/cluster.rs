@@ -1,8 +1,8 @@
-//! `/v1/cluster`: status, monitoring, membership and leadership.
+//! `/v1/cluster`: initialization, status, monitoring, membership and leadership.
 
 use axum::extract::State;
 use quorate_api::cluster::{
-    AddMember, ClusterStatus, LeadershipTransferred, MemberAdded, MemberChanged, NodeId, Transfer,
+    AddMember, ClusterInitialized, ClusterStatus, ConfirmTime, LeadershipTransferred, MemberAdded, MemberChanged, NodeId, TimeConfirmed, Transfer,
 };
 use quorate_api::monitoring::{ElectionList, FindingList, RecentMetrics};
 use serde::Deserialize;
@@ -21,7 +21,9 @@ pub(super) fn routes() -> OpenApiRouter<Service> {
         .routes(routes!(list_elections))
         .routes(routes!(get_recent_metrics))
         .routes(routes!(list_findings))
+        .routes(routes!(init_cluster))
         .routes(routes!(transfer_leadership))
+        .routes(routes!(confirm_time))
         .routes(routes!(add_member))
         .routes(routes!(promote_member))
         .routes(routes!(remove_member))
@@ -92,6 +94,20 @@ async fn list_findings(
     service.list_findings(&context, context.timeout).await.map(Json)
 }
 
+/// Initialize a new cluster
+///
+/// Waits until all initial members are running and empty. Fails with 409 if the cluster exists.
+#[utoipa::path(
+    post, path = "/v1/cluster/init", tag = "cluster", params(Timeout),
+    responses((status = 200, description = "The cluster was formed.", body = ClusterInitialized)),
+)]
+async fn init_cluster(
+    State(service): State<Service>,
+    context: RequestContext,
+) -> Result<Json<ClusterInitialized>> {
+    service.init_cluster(&context).await.map(Json)
+}
+
 /// Transfer the leadership
 #[utoipa::path(
     post, path = "/v1/cluster/transfer", tag = "cluster", params(Timeout), request_body = Transfer,
@@ -106,6 +122,22 @@ async fn transfer_leadership(
         .transfer_leadership(&context, request.map(|json| json.0).unwrap_or_default())
         .await
         .map(Json)
+}
+
+/// Confirm the time after a leap of the clocks
+///
+/// Log time then follows the clocks again, and all timers up to the new time fire. If the clocks
+/// have not leapt, nothing changes.
+#[utoipa::path(
+    post, path = "/v1/cluster/confirm-time", tag = "cluster", params(Timeout), request_body = ConfirmTime,
+    responses((status = 200, description = "Log time follows the clocks.", body = TimeConfirmed)),
+)]
+async fn confirm_time(
+    State(service): State<Service>,
+    context: RequestContext,
+    Json(request): Json<ConfirmTime>,
+) -> Result<Json<TimeConfirmed>> {
+    service.confirm_time(&context, request).await.map(Json)
 }
 
 /// Add a node

@@ -1,4 +1,4 @@
-//! Each operation requires its role, on both interfaces.
+//! Each operation requires its role, on every interface that offers it.
 
 use std::cell::Cell;
 
@@ -23,20 +23,20 @@ const OPERATIONS: &str = r#"
     reader   GET    /                                               -
     reader   GET    /openapi.json                                   -
     reader   GET    /metrics                                        -
-    reader   GET    /v1/access                                      GetAccess
-    reader   GET    /v1/cluster                                     GetCluster
-    reader   GET    /v1/cluster/elections                           ListElections
-    reader   GET    /v1/cluster/metrics                             GetRecentMetrics
-    reader   GET    /v1/cluster/findings                            ListFindings
-    reader   GET    /v1/storage                                     GetStorage
+    reader   GET    /v1/access                                      -
+    reader   GET    /v1/cluster                                     -
+    reader   GET    /v1/cluster/elections                           -
+    reader   GET    /v1/cluster/metrics                             -
+    reader   GET    /v1/cluster/findings                            -
+    reader   GET    /v1/storage                                     -
     reader   GET    /v1/events                                      ListEvents
     reader   GET    /v1/watch                                       Watch
-    reader   GET    /v1/machines                                    ListMachines
-    reader   GET    /v1/machines/{machine}                          GetMachine
+    reader   GET    /v1/machines                                    -
+    reader   GET    /v1/machines/{machine}                          -
     reader   GET    /v1/machines/{machine}/diagram                  -
-    reader   POST   /v1/machines/{machine}/simulate                 Simulate           {}
-    reader   GET    /v1/machines/{machine}/statistics               GetStatistics
-    reader   GET    /v1/machines/{machine}/migration                PlanMigration
+    reader   POST   /v1/machines/{machine}/simulate                 -                  {}
+    reader   GET    /v1/machines/{machine}/statistics               -
+    reader   GET    /v1/machines/{machine}/migration                -
     reader   GET    /v1/machines/{machine}/count                    Count
     reader   GET    /v1/machines/{machine}/histories                ListHistories
     reader   GET    /v1/machines/{machine}/instances                List
@@ -52,32 +52,34 @@ const OPERATIONS: &str = r#"
     proposer POST   /v1/proposals                                   ProposeAll
     proposer POST   /v1/transactions                                Transact           {"steps":[]}
     proposer POST   /v1/sessions                                    OpenSession        {"id":""}
-    definer  PUT    /v1/machines/{machine}                          Define
-    definer  DELETE /v1/machines/{machine}                          DeleteMachine
-    definer  POST   /v1/machines/{machine}/migration                Migrate
-    operator GET    /v1/backup                                      Backup
-    operator GET    /v1/config                                      GetConfig
-    operator PUT    /v1/log-level                                   SetLogLevel        {"level":"info"}
-    operator PUT    /v1/storage                                     SetStorage         {}
-    operator POST   /v1/cluster/transfer                            TransferLeadership
-    operator POST   /v1/cluster/members                             AddMember          {"peer":""}
-    operator POST   /v1/cluster/members/{node}/promote              PromoteMember
-    operator DELETE /v1/cluster/members/{node}                      RemoveMember
-    operator GET    /v1/principals                                  ListPrincipals
-    operator PUT    /v1/principals/{name}                           AddPrincipal       {"roles":[""]}
-    operator DELETE /v1/principals/{name}                           RevokePrincipal
-    operator PUT    /v1/principals/{name}/key                       AddKey             {"public_key":""}
-    operator DELETE /v1/principals/{name}/key                       RevokeKey
-    operator GET    /v1/webhooks                                    ListWebhooks
-    operator PUT    /v1/webhooks/{name}                             SetWebhook         {"url":""}
-    operator POST   /v1/webhooks/{name}/rotate                      RotateWebhookSecret {}
-    operator GET    /v1/webhooks/{name}/parked                      ListParked
-    operator POST   /v1/webhooks/{name}/parked/redeliver            RedeliverParked    {}
-    operator POST   /v1/webhooks/{name}/parked/discard              DiscardParked      {}
-    operator DELETE /v1/webhooks/{name}                             DeleteWebhook"#;
+    definer  PUT    /v1/machines/{machine}                          -
+    definer  DELETE /v1/machines/{machine}                          -
+    definer  POST   /v1/machines/{machine}/migration                -
+    operator GET    /v1/backup                                      -
+    operator GET    /v1/config                                      -
+    operator PUT    /v1/log-level                                   -                  {"level":"info"}
+    operator PUT    /v1/storage                                     -                  {}
+    operator POST   /v1/cluster/init                                -
+    operator POST   /v1/cluster/transfer                            -
+    operator POST   /v1/cluster/confirm-time                        -                  {"time_ms":0}
+    operator POST   /v1/cluster/members                             -                  {"peer":""}
+    operator POST   /v1/cluster/members/{node}/promote              -
+    operator DELETE /v1/cluster/members/{node}                      -
+    operator GET    /v1/principals                                  -
+    operator PUT    /v1/principals/{name}                           -                  {"roles":[""]}
+    operator DELETE /v1/principals/{name}                           -
+    operator PUT    /v1/principals/{name}/key                       -                  {"public_key":""}
+    operator DELETE /v1/principals/{name}/key                       -
+    operator GET    /v1/webhooks                                    -
+    operator PUT    /v1/webhooks/{name}                             -                  {"url":""}
+    operator POST   /v1/webhooks/{name}/rotate                      -                  {}
+    operator GET    /v1/webhooks/{name}/parked                      -
+    operator POST   /v1/webhooks/{name}/parked/redeliver            -                  {}
+    operator POST   /v1/webhooks/{name}/parked/discard              -                  {}
+    operator DELETE /v1/webhooks/{name}                             -"#;
 
 const GRANTS: [&str; 7] =
-    ["support", "reader:do", "definer:do", "reader", "proposer", "definer", "operator"];
+    ["support", "reader:door", "definer:do*", "reader", "proposer", "definer", "operator"];
 
 #[derive(Debug)]
 struct Operation {
@@ -211,7 +213,7 @@ async fn each_operation_admits_exactly_the_roles_that_it_requires() {
 
 #[tokio::test]
 async fn each_step_and_each_forced_change_is_authorized_separately() {
-    let server = TestServer::start(&["proposer:life"]).await;
+    let server = TestServer::start(&["proposer:lifecycle"]).await;
     let token = ("authorization", "Bearer p0");
     let (own, other) = (r#"{"machine":"lifecycle","id":"a"}"#, r#"{"machine":"job","id":"a"}"#);
     let steps = format!(r#"{{"steps":[{own},{other}]}}"#);
@@ -239,6 +241,32 @@ async fn each_step_and_each_forced_change_is_authorized_separately() {
         server.send("DELETE", &format!("{instance}?force&reason=x"), &[token], "").await.0,
         403
     );
+}
+
+/// Regression test: a role for `acme` also read `acmecorp_orders`.
+#[tokio::test]
+async fn a_role_for_one_machine_reveals_no_machine_with_a_longer_name() {
+    let server = TestServer::start(&["reader:acme", "reader:acme*", "operator"]).await;
+    let operator = [("authorization", "Bearer p2")];
+    for machine in ["acme", "acmecorp_orders"] {
+        let path = format!("/v1/machines/{machine}");
+        let definition = format!(
+            r#"{{"format":1,"machine":"{machine}","version":1,"initial":"A","states":{{"A":{{}}}}}}"#
+        );
+        assert_eq!(server.send("PUT", &path, &operator, &definition).await.0, 201);
+        assert_eq!(server.send("POST", &format!("{path}/instances"), &operator, "{}").await.0, 201);
+    }
+    for (token, may_read) in [("Bearer p0", false), ("Bearer p1", true)] {
+        let headers = [("authorization", token)];
+        let (status, _) =
+            server.send("GET", "/v1/machines/acmecorp_orders/instances", &headers, "").await;
+        assert_eq!(status, if may_read { 200 } else { 403 }, "{token}");
+        for path in ["/v1/machines", "/v1/events"] {
+            let (_, body) = server.send("GET", path, &headers, "").await;
+            assert!(body.contains(r#""machine":"acme""#), "{path} with {token}: {body}");
+            assert_eq!(body.contains("acmecorp"), may_read, "{path} with {token}: {body}");
+        }
+    }
 }
 
 #[tokio::test]
@@ -287,7 +315,7 @@ async fn recent_events_and_metrics_reveal_nothing_of_a_machine_that_the_caller_m
 /// Regression test: the lag of a webhook told any reader how many events its machine had.
 #[tokio::test]
 async fn a_webhook_is_reported_only_to_those_who_may_read_its_events() {
-    let server = TestServer::start(&["reader:life", "reader:door", "reader", "operator"]).await;
+    let server = TestServer::start(&["reader:life*", "reader:door", "reader", "operator"]).await;
     let operator = [("authorization", "Bearer p3")];
     for (name, filter) in [("hook-one", r#"{"machine":"lifecycle"}"#), ("hook-all", "{}")] {
         let body = format!(r#"{{"url":"http://127.0.0.1:1/","filter":{filter}}}"#);

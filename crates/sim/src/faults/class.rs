@@ -63,11 +63,14 @@ pub enum Class {
     Suspend,
     /// One disk stops for a while.
     DiskStall,
+    /// A checkpoint hangs until its node has fallen behind and installed a snapshot.
+    StalledCheckpoint,
     /// One disk is slow for a while.
     SlowDisk,
     /// The leader's disk is slow for seconds, and the others are not.
     SlowDiskOfLeader,
-    /// A wall clock jumps by minutes, days or months, forwards or back.
+    /// One wall clock or all of them jump by minutes, days or months, forwards or back. Sometimes
+    /// an operator confirms the new time.
     WallJump,
     /// A clock changes its rate.
     ClockRate,
@@ -118,7 +121,7 @@ pub enum Class {
 }
 
 /// All classes of fault that the simulator can schedule.
-pub const CLASSES: [Class; 51] = [
+pub const CLASSES: [Class; 52] = [
     Class::PowerLoss,
     Class::Kill,
     Class::PowerLossOfLeader,
@@ -170,6 +173,7 @@ pub const CLASSES: [Class; 51] = [
     Class::DivergentLog,
     Class::SecondProcess,
     Class::FalseRefusal,
+    Class::StalledCheckpoint,
 ];
 
 impl Class {
@@ -203,6 +207,7 @@ impl Class {
             Class::Pause => "pause",
             Class::Suspend => "suspended",
             Class::DiskStall => "disk stall",
+            Class::StalledCheckpoint => "checkpoint stalled",
             Class::SlowDisk => "disk becomes slow",
             Class::SlowDiskOfLeader => "disk of the leader becomes slow",
             Class::WallJump => "wall clock jump",

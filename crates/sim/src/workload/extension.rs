@@ -88,8 +88,17 @@ pub trait Extension: fmt::Debug {
 /// The replicated state of an [`Extension`]. The methods correspond to those of `StateMachine`, on
 /// encoded commands and replies.
 pub trait ExtensionMachine: Any + Send + fmt::Debug {
+    /// Draws the sizes of the machine's caches, before a start of its node. They must not affect
+    /// any result.
+    fn tune(&mut self, _rng: &mut Rng) {}
+
     /// Applies a command and returns its reply, which must not be empty.
     fn apply(&mut self, context: &Context, command: &Bytes) -> Bytes;
+
+    /// Whether the commands of the current entry have used up its budget.
+    fn is_entry_full(&self) -> bool {
+        false
+    }
 
     /// When the next timer is due, in milliseconds since 1970.
     fn wake_at_ms(&self) -> Option<u64>;

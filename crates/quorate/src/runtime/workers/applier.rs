@@ -9,7 +9,7 @@ use std::time::Instant;
 use quorate_raft::types::{EntryId, Term};
 use quorate_replica::apply::{Applier, PendingCheckpoint};
 use quorate_replica::effect::{ApplyBatch, ProposalResponse};
-use quorate_replica::error::ReadError;
+use quorate_replica::error::{ProposeError, ReadError};
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::state_machine::StateMachine;
 use quorate_wal::{LogError, RealDisk, SnapshotFile, SnapshotOptions, StateStorage};
@@ -68,12 +68,12 @@ pub(crate) struct ApplierWorker<S: StateMachine> {
 impl<S: StateMachine> ApplierWorker<S> {
     /// Runs until the event loop has exited and the queue is empty.
     pub(crate) fn run(mut self) -> Result<(), NodeError> {
+        self.report_damage();
         while let Some(job) = self.jobs.blocking_recv() {
             match job {
                 ApplierJob::ReadStale(_)
                 | ApplierJob::TakeCheckpoint { .. }
                 | ApplierJob::CheckpointFinished { .. } => self.execute(job)?,
-                ApplierJob::Read { read, .. } if self.is_stuck() => read.fail(ReadError::DiskFull),
                 ApplierJob::Apply { .. }
                 | ApplierJob::Read { .. }
                 | ApplierJob::TakeSnapshot { .. }
@@ -82,25 +82,41 @@ impl<S: StateMachine> ApplierWorker<S> {
             while let Some(job) = self.next_in_backlog() {
                 self.execute(job)?;
             }
+            self.report_damage();
         }
         Ok(())
     }
 
-    /// Whether the backlog waits for a checkpoint that has no space.
-    fn is_stuck(&self) -> bool {
-        !self.backlog.is_empty() && self.applier.is_full()
+    fn report_damage(&mut self) {
+        if let Some(input) = self.applier.poll_damage() {
+            report(&self.inbox, input);
+        }
+    }
+
+    /// Responds to the callers in the backlog, who would otherwise wait until the disk has space
+    /// for a checkpoint. Their entries stay in the backlog, and are applied then.
+    fn fail_waiting_callers(&mut self) {
+        for mut job in std::mem::take(&mut self.backlog) {
+            if let ApplierJob::Read { read, .. } = job {
+                read.fail(ReadError::DiskFull);
+                continue;
+            }
+            if let ApplierJob::Apply { batch, callers } = &mut job {
+                batch.waiters.retain(|waiter| waiter.forwarded);
+                for (_, caller) in callers.drain(..) {
+                    let outcome = Err(ProposeError::TimedOut);
+                    let _ = caller.send(ProposalResponse { outcome, trace: None });
+                }
+            }
+            self.backlog.push_back(job);
+        }
     }
 
     fn next_in_backlog(&mut self) -> Option<ApplierJob> {
-        let has_caller = |job: &ApplierJob| {
-            matches!(job, ApplierJob::Read { .. })
-                || matches!(job, ApplierJob::Apply { callers, .. } if !callers.is_empty())
-        };
-        let is_held = matches!(self.backlog.front()?, ApplierJob::Apply { .. })
-            && self.applier.is_held()
-            // Callers must not wait until there is space. A paused node takes no new ones.
-            && !(self.is_stuck() && self.backlog.iter().any(has_caller));
-        if is_held {
+        if matches!(self.backlog.front()?, ApplierJob::Apply { .. }) && self.applier.is_held() {
+            if self.applier.is_full() {
+                self.fail_waiting_callers();
+            }
             self.held_since.get_or_insert_with(Instant::now);
             return None;
         }
@@ -113,8 +129,14 @@ impl<S: StateMachine> ApplierWorker<S> {
     fn execute(&mut self, job: ApplierJob) -> Result<(), NodeError> {
         match job {
             ApplierJob::Apply { batch, callers } => self.apply(batch, callers)?,
-            ApplierJob::Read { read, time_ms } => return serve_read(&self.applier, read, time_ms),
-            ApplierJob::ReadStale(read) => return serve_read(&self.applier, read, 0),
+            ApplierJob::Read { read, time_ms } => {
+                serve_read(&self.applier, read, time_ms);
+                return Ok(());
+            }
+            ApplierJob::ReadStale(read) => {
+                serve_read(&self.applier, read, 0);
+                return Ok(());
+            }
             ApplierJob::TakeSnapshot { term } => self.take_snapshot(term)?,
             ApplierJob::TakeCheckpoint { term } => {
                 let start = Instant::now();
@@ -209,16 +231,11 @@ pub(crate) fn restore_failed(
     Err(NodeError::storage(error))
 }
 
-pub(crate) fn serve_read<S: StateMachine>(
-    applier: &Applier<S>,
-    read: ReadRequest,
-    time_ms: u64,
-) -> Result<(), NodeError> {
+pub(crate) fn serve_read<S: StateMachine>(applier: &Applier<S>, read: ReadRequest, time_ms: u64) {
     if !applier.is_valid() {
-        read.fail(ReadError::StateLost);
-        return Ok(());
+        return read.fail(ReadError::StateLost);
     }
     let position =
         AppliedPosition { applied: applier.applied(), timestamp_ms: applier.read_time_ms(time_ms) };
-    read.run(applier.state() as &dyn Any, position).map_err(NodeError::state)
+    read.run(applier.state() as &dyn Any, position);
 }

@@ -88,6 +88,7 @@ fn responses() -> Vec<ForwardResponse> {
         ProposeError::Stopped { sent: false },
         ProposeError::DiskFull,
         ProposeError::Removed,
+        ProposeError::EntryFull,
     ];
     let mut responses = vec![
         ForwardResponse::NotLeader,
@@ -181,6 +182,7 @@ fn cluster_messages() -> Vec<PeerMessage> {
         AdminRefusal::TransferInProgress { to: node },
         AdminRefusal::NoSuccessor,
         AdminRefusal::TransferTimedOut { to: node },
+        AdminRefusal::TimeMismatch { ahead_ms: -600_000 },
     ];
     results.extend(reasons.map(|reason| Err(ClusterError::Refused(reason))));
     let responses =
@@ -202,6 +204,7 @@ fn cluster_messages() -> Vec<PeerMessage> {
         .clone()
         .map(|change| AdminRequest::Join { change, max_level: Level { engine: 1, machine: 7 } });
     let requests = requests.chain(changes.map(AdminRequest::Change)).chain(joins);
+    let requests = requests.chain([AdminRequest::ConfirmTime { time_ms: 1_790_000_000_000 }]);
     let requests = requests.map(|request| PeerMessage::AdminRequest { ticket, request });
     let introduced = vec![(node, "żółw:1".to_owned()), (NodeId::new(4), String::new())];
     let introductions = [PeerMessage::MemberAddresses { members: introduced }];
@@ -240,7 +243,7 @@ fn message_encodings_match_the_golden_file() {
     };
     let actual: String = messages().into_iter().map(line).collect();
     assert!(
-        actual == include_str!("../../../golden/messages-v1.txt"),
+        actual == include_str!("../../../golden/messages.txt"),
         "the encoding is now:\n{actual}"
     );
 }
@@ -266,7 +269,7 @@ fn envelope_encodings_match_the_golden_file() {
     });
     let line = |envelope: CommandEnvelope| hex::encode(envelope.encode().unwrap()) + "\n";
     let actual: String = envelopes().into_iter().chain(others).map(line).collect();
-    let expected = include_str!("../../../golden/envelopes-v1.txt");
+    let expected = include_str!("../../../golden/envelopes.txt");
     assert!(actual == expected, "the encoding is now:\n{actual}");
 }
 

@@ -35,6 +35,14 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: bash .ci/run
 
+  # `.ci/run` installs its tools first, so only this job proves that the README's command needs none.
+  readme:
+    runs-on: ubuntu-24.04
+    container: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo test --workspace
+
   msrv:
     runs-on: ubuntu-24.04
     steps:

@@ -50,7 +50,7 @@ const DISK_FAULTS: [(Fault, &str); 9] = [
 
 /// The names of coverage counters. Each counts one consequence of faults, and must be hit at least
 /// once over many runs.
-const CONSEQUENCES: [&str; 108] = [
+const CONSEQUENCES: [&str; 111] = [
     "checkpoint taken",
     "checkpoint: apply held back",
     "checkpoint: no space",

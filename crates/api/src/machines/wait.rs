@@ -7,20 +7,19 @@ use crate::feed::Position;
 use crate::status_codes::{Exit, StatusCodes, of};
 
 /// How the wait for an instance has ended.
-// The Rust client sets `S` and `C` to the types of the machine's states and context.
+// The Rust client sets `S` to the machine's state type, and `A` to an `Arrival` with its types.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[cfg_attr(feature = "openapi", schema(bound = ""))]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 #[must_use = "the instance may not have reached the state"]
-pub enum WaitOutcome<S = String, C = Map<String, Value>> {
+pub enum WaitOutcome<S = String, A = Arrival> {
     /// The instance has reached one of the states, or a final state if none was named. It may have
     /// moved on since.
     #[cfg_attr(feature = "openapi", schema(value_type = Arrival))]
-    Reached(Arrival<S, C>),
+    Reached(A),
     /// The instance has reached a final state other than those that were named.
     #[cfg_attr(feature = "openapi", schema(value_type = Arrival))]
-    Ended(Arrival<S, C>),
+    Ended(A),
     /// The instance was deleted first.
     Deleted {
         /// Its last state.
@@ -53,7 +52,7 @@ pub struct Arrival<S = String, C = Map<String, Value>> {
     pub context: C,
 }
 
-impl<S, C> WaitOutcome<S, C> {
+impl<S, A> WaitOutcome<S, A> {
     /// Returns the HTTP status and the CLI exit code for this outcome.
     pub const fn status_codes(&self) -> StatusCodes {
         match self {

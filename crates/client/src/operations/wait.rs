@@ -4,7 +4,7 @@ use std::marker::PhantomData;
 use std::time::{Duration, Instant};
 
 use quorate_api::feed::Start;
-use quorate_api::wait::WaitOutcome;
+use quorate_api::wait::{Arrival, WaitOutcome};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -93,8 +93,8 @@ where
     S: DeserializeOwned + Send + 'static,
     C: DeserializeOwned + Send + 'static,
 {
-    type Output = Result<WaitOutcome<S, C>, ClientError>;
-    type IntoFuture = ResponseFuture<WaitOutcome<S, C>>;
+    type Output = Result<WaitOutcome<S, Arrival<S, C>>, ClientError>;
+    type IntoFuture = ResponseFuture<WaitOutcome<S, Arrival<S, C>>>;
 
     fn into_future(self) -> Self::IntoFuture {
         let Wait { draft, id, states, max_wait, mut from, .. } = self;

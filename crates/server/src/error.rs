@@ -1,6 +1,6 @@
 //! [`ApiError`], the error of every operation, and its conversions from the errors of the node.
 
-use quorate::{AdminRefusal, BackupError, ClusterError, ProposeError, ReadError};
+use quorate::{AdminRefusal, BackupError, ClusterError, InitError, ProposeError, ReadError};
 use quorate_api::problem::{HintCode, Location, Problem, ProblemCode, WasApplied};
 use quorate_machine::QueryError;
 
@@ -150,6 +150,7 @@ impl From<ReadError> for ApiError {
     fn from(error: ReadError) -> Self {
         let mapping = match &error {
             ReadError::NoLeader { .. } | ReadError::TimedOut | ReadError::StateLost => NO_LEADER,
+            ReadError::Storage => UNREADABLE,
             ReadError::Overloaded => OVERLOADED,
             ReadError::DiskFull => DISK_FULL,
             ReadError::Removed => REMOVED,
@@ -181,6 +182,24 @@ impl From<ClusterError> for ApiError {
     }
 }
 
+impl From<InitError> for ApiError {
+    fn from(error: InitError) -> Self {
+        let mapping = match &error {
+            InitError::AlreadyInitialized { .. } => {
+                (ProblemCode::Refused, "a cluster is initialized only once; nothing was changed")
+            }
+            InitError::Recovered => (
+                ProblemCode::Refused,
+                "wait for the other members to contact this node, or restore a backup again. For a \
+                 new, empty cluster, choose another `cluster.token`",
+            ),
+            InitError::Stopped => return ApiError::stopping().with_applied(WasApplied::Unknown),
+            _ => UNEXPECTED,
+        };
+        ApiError::from_node(&error, mapping)
+    }
+}
+
 impl From<BackupError> for ApiError {
     fn from(error: BackupError) -> Self {
         let mapping = match &error {
@@ -191,6 +210,7 @@ impl From<BackupError> for ApiError {
             BackupError::SnapshotFailed => {
                 (ProblemCode::DiskFull, "a backup needs disk space for one more snapshot")
             }
+            BackupError::StorageDamaged => UNREADABLE,
             BackupError::Unreadable(_) => {
                 (ProblemCode::NotReady, "check the disk for further corruption")
             }
@@ -238,11 +258,8 @@ impl From<QueryError> for ApiError {
                 "list the instances again, then watch from the `position` of the list".to_owned(),
                 None,
             ),
-            // The message may name files of the server. The node logs it as it stops.
-            QueryError::Storage { .. } => {
-                let detail = "this node cannot read its data, and is shutting down";
-                return ApiError::new(ProblemCode::Stopping, detail, TRY_ANOTHER_NODE);
-            }
+            // The message may name files of the server, so only the log has it.
+            QueryError::Storage { .. } => return ReadError::Storage.into(),
             QueryError::Compacted { oldest_revision, .. } => (
                 ProblemCode::Compacted,
                 format!("start at `from={oldest_revision}`"),
@@ -281,6 +298,9 @@ fn refusal_hint(refusal: &AdminRefusal) -> &'static str {
         AdminRefusal::TransferTimedOut { .. } => {
             "check with `GET /v1/cluster` that the node is up and has caught up, or choose another node"
         }
+        AdminRefusal::TimeMismatch { .. } => {
+            "check the time and its zone; if it is right, correct the clocks of the hosts instead"
+        }
         _ => "`GET /v1/cluster` lists the members",
     }
 }
@@ -290,6 +310,10 @@ const NO_LEADER: (ProblemCode, &str) =
     (ProblemCode::NoLeader, "retry; `GET /v1/cluster` shows which nodes are reachable");
 const OVERLOADED: (ProblemCode, &str) =
     (ProblemCode::Overloaded, "retry later with fewer concurrent requests");
+const UNREADABLE: (ProblemCode, &str) = (
+    ProblemCode::NotReady,
+    "try another node; this node's log names the file, and `GET /v1/cluster` shows which nodes have damage",
+);
 const DISK_FULL: (ProblemCode, &str) =
     (ProblemCode::DiskFull, "try another node, or free disk space on this one");
 const REMOVED: (ProblemCode, &str) =

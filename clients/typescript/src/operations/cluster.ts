@@ -47,12 +47,30 @@ export class Cluster {
   }
 
   /**
+   * Forms a new cluster from the initial members, once all of them are running and empty. Fails
+   * with the code `refused` if the cluster exists already.
+   */
+  async init(options: CallOptions = {}) {
+    const waitMs = this.#timeoutMs(options);
+    const request = { method: "POST", path: "/v1/cluster/init", waitMs, once: true } as const;
+    return this.#api.send<Schemas["ClusterInitialized"]>(request, options);
+  }
+
+  /**
    * Transfers leadership to the node `to`, or else to the voter that can take over soonest. Without
    * `to`, the call is not retried after an unknown outcome.
    */
   async transferLeadership(options: CallOptions & Schemas["Transfer"] = {}) {
     type Response = Schemas["LeadershipTransferred"];
     return this.#change<Response>("/v1/cluster/transfer", options, options.to == null);
+  }
+
+  /**
+   * Confirms the current time, so that log time follows the clocks again after they have leapt
+   * ahead. All timers up to that time then fire.
+   */
+  async confirmTime(options: CallOptions & Schemas["ConfirmTime"]) {
+    return this.#change<Schemas["TimeConfirmed"]>("/v1/cluster/confirm-time", options, false);
   }
 
   /** Adds a node. Without an `id`, the call is not retried after an unknown outcome. */

@@ -4,7 +4,8 @@
 //! snapshot = "QREG" format:u8 table definitions:u64 instances:u64 "QREG"
 //! ```
 //!
-//! The totals at the end let tools describe a backup without reading it.
+//! The totals at the end let tools describe a backup without reading it. `format` is
+//! [`FORMAT_VERSION`], which must be raised whenever a key or a record of the table changes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 
 use quorate_api::storage::StorageSettings;
 use quorate_definition::Definition;
+use quorate_raft::types::FORMAT_VERSION;
 use quorate_replica::state_machine::Snapshot;
 use quorate_store::Table;
 use serde::{Deserialize, Serialize};
@@ -22,12 +24,11 @@ use super::index::build::{IndexWork, Indexes};
 use super::log::Log;
 use super::machine::{Handle, Population, Version};
 use super::retention::Sweep;
-use super::{Head, Totals, View, encode, key, to_slice};
+use super::time_resets::TimeResets;
+use super::{Head, Totals, View, encode, inconsistent, key, to_slice};
 use crate::wire::tables;
 
 const MAGIC: [u8; 4] = *b"QREG";
-/// The format of all keys and records in the table.
-const FORMAT: u8 = 4;
 const TRAILER_BYTES: usize = 2 * size_of::<u64>() + MAGIC.len();
 
 /// The head as it is stored, after one byte with the format. Definitions have keys of their own,
@@ -47,6 +48,8 @@ struct HeadRecord {
     totals: Totals,
     next_handle: Handle,
     signatures_expire_ms: Option<u64>,
+    signatures_forgotten_ms: Arc<BTreeMap<String, u64>>,
+    time_resets: TimeResets,
     now_ms: u64,
 }
 
@@ -101,9 +104,11 @@ impl View {
             totals: head.totals,
             next_handle: head.next_handle,
             signatures_expire_ms: head.signatures_expire_ms,
+            signatures_forgotten_ms: head.signatures_forgotten_ms,
+            time_resets: head.time_resets,
             now_ms: head.now_ms,
         };
-        let mut bytes = vec![FORMAT];
+        let mut bytes = vec![FORMAT_VERSION];
         encode(&record, &mut bytes);
         self.table.put(key::HEAD.into(), bytes.into());
     }
@@ -114,7 +119,7 @@ impl View {
             let machines = self.head.machines.values();
             let definitions: u64 = machines.map(|machine| machine.versions.len() as u64).sum();
             out.write_all(&MAGIC)?;
-            out.write_all(&[FORMAT])?;
+            out.write_all(&[FORMAT_VERSION])?;
             self.table.snapshot()(out)?;
             out.write_all(&definitions.to_le_bytes())?;
             out.write_all(&self.head.totals.instances.to_le_bytes())?;
@@ -150,30 +155,30 @@ pub fn snapshot_totals(last_bytes: &[u8]) -> Option<(u64, u64)> {
 pub(crate) fn load_head(table: &Table) -> io::Result<Head> {
     let mut head = Head::new();
     let Some(bytes) = table.get(key::HEAD)? else { return Ok(head) };
-    let (format, bytes) = bytes.split_first().ok_or_else(|| invalid("the head is empty"))?;
+    let (format, bytes) = bytes.split_first().ok_or_else(|| inconsistent("the head is empty"))?;
     check_format(*format)?;
-    let record: HeadRecord = postcard::from_bytes(bytes).map_err(invalid)?;
+    let record: HeadRecord = postcard::from_bytes(bytes).map_err(inconsistent)?;
     for entry in table.range(&key::definition(0), &key::definition(Handle::MAX)) {
         let (_, bytes) = entry?;
         let DefinitionRecord { handle, author, canonical_json } =
-            postcard::from_bytes(&bytes).map_err(invalid)?;
+            postcard::from_bytes(&bytes).map_err(inconsistent)?;
         let definition =
-            Definition::from_canonical_json(canonical_json).map_err(|it| invalid(it.detail))?;
+            Definition::from_canonical_json(canonical_json).map_err(|it| inconsistent(it.detail))?;
         let (definition, author) = (Arc::new(definition), author.map(str::to_owned));
         head.insert_version(Version { definition, author, handle });
     }
     if !head.machines.keys().eq(record.machines.keys()) {
-        return Err(invalid("the machines do not match their definitions"));
+        return Err(inconsistent("the machines do not match their definitions"));
     }
     for (name, (bytes, populations, indexes)) in record.machines {
         let machine = head.machine_mut(&name);
         (machine.bytes, machine.indexes) = (bytes, indexes);
         if !machine.restore(populations) {
-            return Err(invalid("the counts of a machine do not match its definitions"));
+            return Err(inconsistent("the counts of a machine do not match its definitions"));
         }
     }
     head.load_statistics(table)?;
-    let (principals, webhooks) = tables::decode_tables(&record.tables).map_err(invalid)?;
+    let (principals, webhooks) = tables::decode_tables(&record.tables).map_err(inconsistent)?;
     Ok(Head {
         machines: head.machines,
         principals,
@@ -189,15 +194,17 @@ pub(crate) fn load_head(table: &Table) -> io::Result<Head> {
         counters: head.counters,
         next_handle: record.next_handle,
         signatures_expire_ms: record.signatures_expire_ms,
+        signatures_forgotten_ms: record.signatures_forgotten_ms,
+        time_resets: record.time_resets,
         now_ms: record.now_ms,
     })
 }
 
 fn check_format(format: u8) -> io::Result<()> {
-    if format == FORMAT {
+    if format == FORMAT_VERSION {
         return Ok(());
     }
-    let advice = if format > FORMAT { "a newer" } else { "an older" };
+    let advice = if format > FORMAT_VERSION { "a newer" } else { "an older" };
     let message = format!("format {format} of declared machines requires {advice} binary");
     Err(io::Error::new(io::ErrorKind::Unsupported, message))
 }

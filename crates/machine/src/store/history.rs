@@ -1,7 +1,7 @@
 //! The history of an instance: a chain of events in the log, and its newest rejections.
 //!
 //! Each event links to the one before it. So that a page of a long history does not have to be
-//! reached from its end, every [`LANDMARK_INTERVAL`]th event is also listed in the table.
+//! reached from its end, some events are also listed in the table, as *landmarks*.
 
 use quorate_api::outcome::RejectionCode;
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
@@ -12,18 +12,16 @@ use serde::{Deserialize, Serialize};
 use super::event::{Details, Event, EventKind};
 use super::instance::{Instance, Loaded};
 use super::log::{Block, EventId};
-use super::{View, damaged, decode, key, to_slice};
+use super::{View, broken_invariant, decode, key, to_slice};
 use crate::apply::cost::{LOOKUP_COST, WRITE_COST};
 use crate::command::Trigger;
 use crate::registry::Registry;
-
-const LANDMARK_INTERVAL: u64 = 32;
 
 /// Where the history of an instance is stored.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct History {
     /// The event that created the instance.
-    pub(super) created: EventId,
+    pub(crate) created: EventId,
     /// The event with the current revision.
     last: EventId,
     /// The oldest revision that the `history` limit of the definition keeps.
@@ -75,7 +73,7 @@ impl View {
     ) {
         let (id, revision) = (self.head.log.next_id(), event.revision);
         event.previous = std::mem::replace(&mut history.last, id);
-        if revision.is_multiple_of(LANDMARK_INTERVAL) {
+        if revision.is_multiple_of(self.limits.landmark_interval) {
             event.landmark = Some(history.created);
             self.table.insert(key::landmark(history.created, revision), to_slice(&id));
         }
@@ -103,10 +101,11 @@ impl View {
     /// Reads the events of an instance from the revision `from` up to the next landmark, oldest
     /// first and still encoded. `from` must be in the history.
     pub(crate) fn history_run(&self, instance: &Instance, from: u64) -> Vec<Slice> {
-        let (history, landmark) = (&instance.history, from.next_multiple_of(LANDMARK_INTERVAL));
+        let history = &instance.history;
+        let landmark = from.next_multiple_of(self.limits.landmark_interval);
         let (through, mut id) = if landmark < instance.revision {
             let id = self.get(&key::landmark(history.created, landmark));
-            (landmark, decode(&id.unwrap_or_else(|| damaged("a landmark is missing"))))
+            (landmark, decode(&id.unwrap_or_else(|| broken_invariant("a landmark is missing"))))
         } else {
             (instance.revision, history.last)
         };
@@ -114,7 +113,7 @@ impl View {
         for _ in from..=through {
             block = block.filter(|it| it.number == id.block()).or_else(|| self.block(id.block()));
             let frame = block.iter().flat_map(Block::frames).find(|frame| frame.id == id);
-            let frame = frame.unwrap_or_else(|| damaged("an event of a history is missing"));
+            let frame = frame.unwrap_or_else(|| broken_invariant("an event of a history is missing"));
             id = frame.event().previous;
             run.push(Slice::new(frame.record()));
         }
@@ -130,7 +129,7 @@ impl View {
 
     fn rejection(&self, history: &History, number: u64) -> Slice {
         let record = self.get(&key::rejection(history.created, number));
-        record.unwrap_or_else(|| damaged("a rejection is missing"))
+        record.unwrap_or_else(|| broken_invariant("a rejection is missing"))
     }
 }
 

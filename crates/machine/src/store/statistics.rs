@@ -24,7 +24,6 @@ use super::log::EventId;
 use super::machine::Machine;
 use super::{Head, View, decode, key, to_slice};
 use crate::apply::timers::label;
-use crate::registry::FEATURE_LEVEL_2;
 
 /// The most triggers that an edge counts by name.
 pub const MAX_TRIGGERS_PER_EDGE: usize = 16;
@@ -87,8 +86,7 @@ impl Head {
     pub(super) fn load_statistics(&mut self, table: &Table) -> io::Result<()> {
         for machine in Arc::make_mut(&mut self.machines).values_mut().map(Arc::make_mut) {
             let Some(bytes) = table.get(&key::statistics(machine.handle))? else { continue };
-            let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
-            machine.statistics = Some(postcard::from_bytes(&bytes).map_err(invalid)?);
+            machine.statistics = Some(postcard::from_bytes(&bytes).map_err(super::inconsistent)?);
             self.edges += machine.edge_count();
         }
         Ok(())
@@ -97,10 +95,8 @@ impl Head {
 
 impl View {
     /// Counts a new instance.
-    pub(super) fn count_creation(&mut self, context: &Context, loaded: &Loaded<'_>) {
-        if context.level >= FEATURE_LEVEL_2 {
-            self.count_edge(loaded, (None, loaded.instance.state), "(create)", None);
-        }
+    pub(super) fn count_creation(&mut self, loaded: &Loaded<'_>) {
+        self.count_edge(loaded, (None, loaded.instance.state), "(create)", None);
     }
 
     /// Counts a transition. Call this before the instance is changed and its event is appended.
@@ -111,9 +107,6 @@ impl View {
         (cause, to): (Cause, StateId),
         original_time_ms: Option<u64>,
     ) {
-        if context.level < FEATURE_LEVEL_2 {
-            return;
-        }
         let start_ms = self.take_start(loaded);
         if let Some(time_ms) = original_time_ms {
             self.store_start(loaded, time_ms);
@@ -130,11 +123,9 @@ impl View {
     }
 
     /// Lets the duration of an instance run on through its migration, which is the next event.
-    pub(super) fn keep_start(&mut self, context: &Context, loaded: &Loaded<'_>) {
-        if context.level >= FEATURE_LEVEL_2 {
-            let start_ms = self.take_start(loaded);
-            self.store_start(loaded, start_ms);
-        }
+    pub(super) fn keep_start(&mut self, loaded: &Loaded<'_>) {
+        let start_ms = self.take_start(loaded);
+        self.store_start(loaded, start_ms);
     }
 
     /// Returns the time of the instance's last transition or creation, and removes its start.

@@ -120,7 +120,7 @@ async fn a_body_that_arrives_after_the_revocation_is_refused() {
         ),
         send_while_revoked(
             "POST",
-            "/quorate.v1.Quorate/GetConfig",
+            "/quorate.v1.Quorate/Get",
             "application/grpc",
             &["\0\0\0\0\0"]
         ),
@@ -206,6 +206,7 @@ async fn a_node_without_a_leader_soon_accepts_no_token() {
         );
     }
     let server = others.pop().unwrap();
+    server.service.node.init_cluster().await.unwrap();
     server.service.node.ready().await.unwrap();
     server.add_principal("p0", "operator").await;
     let read_until = async |status| {

@@ -50,10 +50,11 @@ const DISK_FAULTS: [(Fault, &str); 9] = [
 
 /// The names of coverage counters. Each counts one consequence of faults, and must be hit at least
 /// once over many runs.
-const CONSEQUENCES: [&str; 95] = [
+const CONSEQUENCES: [&str; 111] = [
     "checkpoint taken",
     "checkpoint: apply held back",
     "checkpoint: no space",
+    "checkpoint: still running at an install",
     "checkpoint: power lost before the store committed",
     "checkpoint: power lost after the store committed",
     "start from a checkpoint",
@@ -62,6 +63,14 @@ const CONSEQUENCES: [&str; 95] = [
     "state: read failed",
     "state: snapshot installed",
     "state: unused snapshot deleted",
+    "store: damage failed a read",
+    "store: damage failed a snapshot",
+    "store: damage stopped apply",
+    "store: damage left after the faults",
+    "store: false report of damage",
+    "store: kept while a replacement is awaited",
+    "store: used again after its damage was undone",
+    "stepped down: damaged store",
     "two processes of one node",
     "older of two processes stopped",
     "disk rolled back",
@@ -77,10 +86,15 @@ const CONSEQUENCES: [&str; 95] = [
     "client sent a refused write as a new request",
     "client's request id expired",
     "client's write was applied in a group",
+    "client's write was left out of a full entry",
     "client retried a request",
     "client retried after its key could expire",
     "clock: skew resolved",
     "clock: skew detected",
+    "clock: leap ignored",
+    "clock: log time ahead",
+    "clock: time confirmed",
+    "clock: time refused",
     "crash loop: process died again",
     "damage: repair is durable",
     "damage: entries repaired by a peer",
@@ -144,6 +158,8 @@ const CONSEQUENCES: [&str; 95] = [
     "wiped node accepted by a peer",
     "bootstrap: disk wiped",
     "bootstrap: power lost",
+    "bootstrap: called by a later member",
+    "all initial members of a grown cluster wiped",
     "bootstrap: new cluster after all disks were lost",
     "stalled after the loss of a quorum",
 ];

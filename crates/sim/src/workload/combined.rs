@@ -11,6 +11,7 @@ use quorate_replica::state_machine::{
 };
 
 use crate::disk::SimDisk;
+use crate::rng::Rng;
 use crate::workload::extension::Extension;
 use crate::workload::ledger::{Append, Appended, Ledger, LedgerStorage};
 use crate::workload::user_machine::{UserFactory, UserMachine};
@@ -86,6 +87,11 @@ impl CombinedMachine {
         })
     }
 
+    /// Draws the sizes of the extension's caches.
+    pub(crate) fn tune(&mut self, rng: &mut Rng) {
+        self.ledger.tune_extension(rng);
+    }
+
     fn guest(&mut self) -> Option<&mut dyn OnDisk> {
         match &mut self.user {
             Some(user) => Some(user.storage()),
@@ -116,6 +122,10 @@ impl StateMachine for CombinedMachine {
             (None, _) | (_, None) => None,
         };
         Combined { builtin: self.ledger.apply(context, command.builtin), user }
+    }
+
+    fn is_entry_full(&self) -> bool {
+        self.ledger.is_entry_full()
     }
 
     fn wake_at_ms(&self) -> Option<u64> {
@@ -197,6 +207,10 @@ impl OnDisk for CombinedMachine {
     fn unsaved_bytes(&self) -> u64 {
         let ledger = self.storage.as_ref().map_or(0, |storage| storage.unsaved_bytes(&self.ledger));
         ledger + self.guest_unsaved_bytes
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.storage.as_ref().is_some_and(LedgerStorage::is_damaged)
     }
 }
 

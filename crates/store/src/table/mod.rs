@@ -8,10 +8,11 @@ mod gaps;
 mod layer;
 mod merge;
 mod stream;
+mod tuning;
 
 use std::hash::BuildHasher;
 use std::path::Path;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::{fmt, io, iter};
 
 use quorate_raft::types::EntryId;
@@ -22,12 +23,12 @@ use self::layer::{Entry, Hashed, Layer, Write};
 use self::merge::{Merged, Overlay, has_hashed};
 use crate::{Reader, Records, Slice, Store};
 
+pub use self::tuning::Tuning;
+
 /// Holds the term and index of the last checkpoint. A store without it counts as empty.
 const LAST_KEY: &[u8] = b"\0last";
 const FIRST_USER_KEY: &[u8] = &[1];
 const MAX_KEY_BYTES: usize = u16::MAX as usize;
-/// Every read of an absent key looks at all cached layers.
-const MAX_CACHED_LAYERS: usize = 8;
 
 /// An ordered map of byte strings that a state machine keeps its state in.
 ///
@@ -63,14 +64,13 @@ pub struct Table {
     /// Shared with the running checkpoint, which replaces the contents when it succeeds.
     frozen: Arc<RwLock<Arc<Frozen>>>,
     base: Base,
-    /// The first failed read of this table or one of its views.
-    failure: Arc<OnceLock<(io::ErrorKind, String)>>,
     /// What the writes since the savepoint replaced in the live layer.
     undo: Vec<(Slice, Option<Entry>)>,
     has_savepoint: bool,
     hashed_prefix: Option<u8>,
     hasher: foldhash::fast::RandomState,
     cache_bytes: u64,
+    tuning: Tuning,
     gaps: GapCache,
 }
 
@@ -104,12 +104,12 @@ impl Table {
             live: Arc::default(),
             frozen: Arc::default(),
             base: Base::Nothing,
-            failure: Arc::default(),
             undo: Vec::new(),
             has_savepoint: false,
             hashed_prefix: None,
             hasher: foldhash::fast::RandomState::default(),
             cache_bytes: 0,
+            tuning: Tuning::default(),
             gaps: GapCache::default(),
         }
     }
@@ -126,6 +126,11 @@ impl Table {
         Table { hashed_prefix: Some(first_byte), ..self }
     }
 
+    /// Sets the sizes and thresholds of the caches. Views inherit them.
+    pub fn set_tuning(&mut self, tuning: Tuning) {
+        self.tuning = tuning;
+    }
+
     /// Returns whether the table can take checkpoints. Views and in-memory tables cannot.
     pub fn is_on_disk(&self) -> bool {
         matches!(self.base, Base::Store(_))
@@ -135,7 +140,8 @@ impl Table {
     ///
     /// # Errors
     ///
-    /// Fails if the store cannot be read or is damaged. All later checkpoints then fail too.
+    /// Fails if the store cannot be read or is damaged. In `apply` and `wake`, pass the error to
+    /// [`storage_failed`](quorate_replica::state_machine::storage_failed).
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Slice>> {
         if !is_valid(key) {
             return Ok(None);
@@ -153,13 +159,13 @@ impl Table {
         });
         match (found, self.reader()) {
             (Some(value), _) => Ok(value),
-            (None, Some(reader)) => reader.get(key).inspect_err(|error| self.record(error)),
+            (None, Some(reader)) => reader.get(key),
             (None, None) => Ok(None),
         }
     }
 
     /// Iterates over the entries with `from <= key < to` in ascending order. An error ends the
-    /// iteration, and has the same effect as in [`get`](Self::get).
+    /// iteration; handle it like one of [`get`](Self::get).
     ///
     /// Deleted keys cost little: the table remembers long runs of them and jumps over those, so a
     /// queue can be searched from its start each time. This does not apply under the hashed prefix.
@@ -245,7 +251,7 @@ impl Table {
             Base::Store(store) => Base::Pinned(store.view()),
             Base::Pinned(reader) => Base::Pinned(Arc::clone(reader)),
         };
-        let mut gaps = self.gaps.for_view(&self.live);
+        let mut gaps = self.gaps.for_view(&self.live, &self.tuning);
         if self.has_savepoint {
             // A rollback brings keys back without an entry in the live layer.
             gaps.disconnect();
@@ -254,12 +260,12 @@ impl Table {
             live: Arc::clone(&self.live),
             frozen: Arc::new(RwLock::new(frozen)),
             base,
-            failure: Arc::clone(&self.failure),
             undo: Vec::new(),
             has_savepoint: false,
             hashed_prefix: self.hashed_prefix,
             hasher: self.hasher.clone(),
             cache_bytes: 0,
+            tuning: self.tuning,
             gaps,
         }
     }
@@ -315,12 +321,12 @@ impl Table {
         let hash = self.hash(write.key());
         self.gaps.stop_reporting();
         if hash.is_none() && !write.is_delete() {
-            self.gaps.on_write(write.key());
+            self.gaps.on_write(write.key(), &self.tuning);
         }
         let live = Arc::make_mut(&mut self.live);
         match hash {
             Some(hash) => live.hashed.write(hash, write),
-            None => live.ordered.write(write),
+            None => live.ordered.write(write, self.tuning.max_chunk_len),
         }
     }
 
@@ -350,12 +356,8 @@ impl Table {
         }
     }
 
-    fn record(&self, error: &io::Error) {
-        self.failure.get_or_init(|| (error.kind(), error.to_string()));
-    }
-
     fn forget_memory(&mut self) {
-        (self.live, self.frozen, self.failure, self.gaps) = Default::default();
+        (self.live, self.frozen, self.gaps) = Default::default();
         self.release();
     }
 }
@@ -376,7 +378,7 @@ impl OnDisk for Table {
             (&[term, index], []) => {
                 Ok(EntryId::new(u64::from_le_bytes(term), u64::from_le_bytes(index)))
             }
-            _ => Err(io::Error::new(io::ErrorKind::InvalidData, "the checkpoint has no valid id")),
+            _ => Err(io::Error::other("the checkpoint has no valid id")),
         }
     }
 
@@ -404,18 +406,15 @@ impl OnDisk for Table {
             });
         }
         let layers = self.frozen().unsaved.clone();
-        let (frozen, failure) = (Arc::clone(&self.frozen), Arc::clone(&self.failure));
+        let frozen = Arc::clone(&self.frozen);
         let (hashed_prefix, cache_bytes) = (self.hashed_prefix, self.cache_bytes);
+        let max_layers = self.tuning.max_cached_layers;
         Box::new(move || {
-            // The caller may have gone on after the failed read, and made wrong changes.
-            if let Some((kind, message)) = failure.get() {
-                return Err(io::Error::new(*kind, message.clone()));
-            }
             let id = [last.term.0.to_le_bytes(), last.index.0.to_le_bytes()];
             let id = (Slice::new(LAST_KEY), Some(Slice::new(id.as_flattened())));
             let changes = Merged::new(layers.iter(), hashed_prefix, &[], None);
             store.commit(&mut iter::once(id).chain(changes))?;
-            replace(&frozen, |old| old.after_saving(&layers, cache_bytes));
+            replace(&frozen, |old| old.after_saving(&layers, max_layers, cache_bytes));
             Ok(())
         })
     }
@@ -423,17 +422,21 @@ impl OnDisk for Table {
     fn unsaved_bytes(&self) -> u64 {
         self.live.bytes() + self.frozen().unsaved.iter().map(|layer| layer.bytes()).sum::<u64>()
     }
+
+    fn is_damaged(&self) -> bool {
+        matches!(&self.base, Base::Store(store) if store.is_damaged())
+    }
 }
 
 impl Frozen {
-    fn after_saving(&self, saved: &[Arc<Layer>], cache_bytes: u64) -> Frozen {
+    fn after_saving(&self, saved: &[Arc<Layer>], max_layers: usize, cache_bytes: u64) -> Frozen {
         let is_saved = |layer: &Arc<Layer>| saved.iter().any(|other| Arc::ptr_eq(layer, other));
         let (saved, unsaved): (Vec<_>, _) = self.unsaved.iter().cloned().partition(is_saved);
         let hashed = saved.iter().map(|layer| &layer.hashed).filter(|hashed| hashed.bytes > 0);
         let cache = hashed.map(|hashed| Arc::new(hashed.clone())).chain(self.cache.iter().cloned());
         // No layer may be skipped: older ones would then return values that it has replaced.
         let mut bytes = 0;
-        let cache = cache.take(MAX_CACHED_LAYERS).take_while(|hashed| {
+        let cache = cache.take(max_layers).take_while(|hashed| {
             bytes += hashed.bytes;
             bytes <= cache_bytes
         });

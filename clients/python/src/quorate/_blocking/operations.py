@@ -393,7 +393,9 @@ class Operations:
     def bulk(self, machine: AnyMachine, operation: types.Bulk) -> types.BulkOutcomeProcessed:
         """Proposes an event to, or deletes, all matching instances. Returns the sum of all steps.
 
-        Rejections of single instances are counted, not raised, and the first few are listed.
+        Rejections of single instances are counted, not raised, and the first few are listed. Check
+        `skipped` too: it counts the matches that were left out because something else changed them
+        during the call. Another call covers them.
 
         Args:
             machine: The machine.
@@ -404,7 +406,7 @@ class Operations:
         total = self.bulk_step(machine, operation)
         while cursor := total.get("cursor"):
             step = self.bulk_step(machine, {**operation, "cursor": cursor})
-            for name in ("scanned", "matched", "committed", "ignored", "rejected"):
+            for name in ("scanned", "matched", "committed", "ignored", "rejected", "skipped"):
                 step[name] += total[name]
             step["rejections"] = (total["rejections"] + step["rejections"])[:3]
             total = step
@@ -602,6 +604,11 @@ class Operations:
         """Returns the problems that `quorate doctor` would report, errors first."""
         request = Request("GET", path("cluster", "findings"), wait=1)
         return cast(types.FindingList, self._json(request))
+
+    def init_cluster(self) -> types.ClusterInitialized:
+        """Forms a new cluster from the initial members. Refused if the cluster exists already."""
+        result = self._admin("POST", path("cluster", "init"), idempotent=False)
+        return cast(types.ClusterInitialized, result)
 
     def transfer_leadership(self, to: int | None = None) -> types.LeadershipTransferred:
         """Makes another node the leader. Without `to`, an unknown outcome is not retried."""

@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
-use quorate_api::bulk::{Bulk, BulkCounts, BulkOutcome, BulkRejection, MAX_BULK_STEP};
+use quorate_api::bulk::{Bulk, BulkCounts, BulkRejection, MAX_BULK_STEP};
 use quorate_api::status_codes::Exit;
-use quorate_client::WriteOptions;
 use serde::Serialize;
 
 use crate::context::Context;
 use crate::error::CliError;
 use crate::options::{duration, json_object};
-use crate::output::number;
 use crate::output::stderr::note;
+use crate::output::{number, pluralize};
 use crate::signals::Signals;
 
 const MAX_SHOWN_REJECTIONS: usize = 10;
@@ -112,29 +111,42 @@ pub(crate) async fn run(context: &mut Context, command: BulkCommand) -> Result<E
     let older_than = older_than.map(|age| format!("{}ms", age.as_millis()));
     let limit = Some(args.step_size);
     let bulk = Bulk { state, condition, older_than, all, dry_run, limit, ..action };
-    let mut options = WriteOptions::default();
-    options.actor = args.actor;
 
     let mut summary = Summary { dry_run, cursor, ..Summary::default() };
     let mut signals = Signals::new()?;
     // A step that is abandoned may still be applied, but resuming will not repeat its changes.
     let result = tokio::select! {
-        result = run_steps(context, &machine, bulk, &options, &mut summary) => result,
+        result = run_steps(context, &machine, bulk, args.actor.as_deref(), &mut summary) => result,
         () = signals.stop_or_hang_up() => Err(CliError::new(Exit::Error, "interrupted")),
     };
     if result.is_ok() || summary.counts.scanned > 0 {
         show(context, &summary)?;
     }
     match (result, summary.cursor) {
+        (Ok(()), _) if summary.counts.skipped > 0 && !dry_run => Err(incomplete(summary.counts)),
         (Ok(()), _) => Ok(if summary.counts.rejected == 0 { Exit::Ok } else { Exit::Rejected }),
         (Err(failure), Some(cursor)) if is_resumable(failure.exit) => {
             // The other exit codes would say that nothing was changed.
             let exit = if summary.counts.committed > 0 { Exit::Error } else { failure.exit };
+            if summary.counts.skipped > 0 && !dry_run {
+                // The resumed command will not count these again.
+                incomplete(summary.counts).report();
+            }
             let hint = format!("to resume, repeat the command with --cursor {cursor}");
             Err(CliError { exit, ..failure }.hint(hint))
         }
         (Err(failure), _) => Err(failure),
     }
+}
+
+/// The error of an operation that has left out some matches.
+fn incomplete(counts: BulkCounts) -> CliError {
+    let instances = pluralize(counts.skipped, "matching instance", "matching instances");
+    let what = format!("left out {instances} that changed while the operation ran");
+    CliError::new(Exit::Conflict, what).hint(
+        "to finish, run the command again without --cursor, with a filter that excludes the \
+         instances that are done; if workers keep changing the others, stop them first",
+    )
 }
 
 fn is_resumable(exit: Exit) -> bool {
@@ -145,7 +157,7 @@ async fn run_steps(
     context: &Context,
     machine: &str,
     mut bulk: Bulk,
-    options: &WriteOptions,
+    actor: Option<&str>,
     summary: &mut Summary,
 ) -> Result<(), CliError> {
     let (step_size, mut total) = (bulk.limit, None);
@@ -153,13 +165,11 @@ async fn run_steps(
         // The first step only fetches a cursor, so that there is one before anything changes.
         bulk.limit = if summary.cursor.is_some() { step_size } else { Some(0) };
         bulk.cursor.clone_from(&summary.cursor);
-        let step = match context.client.raw().bulk(machine, &bulk, options).await? {
-            BulkOutcome::Processed(step) => step,
-            BulkOutcome::Rejected(rejection) => {
-                let message = format!("{}: {}", rejection.code.as_str(), rejection.detail);
-                return Err(CliError::new(rejection.code.status_codes().exit, message));
-            }
-        };
+        let mut operation = context.client.bulk(machine, bulk.clone());
+        if let Some(actor) = actor {
+            operation = operation.actor(actor);
+        }
+        let step = operation.step().await?;
         summary.counts += step.counts;
         summary.rejections.extend(step.rejections);
         summary.rejections.truncate(MAX_SHOWN_REJECTIONS);
@@ -180,9 +190,10 @@ fn show(context: &mut Context, summary: &Summary) -> Result<(), CliError> {
     if !context.output.is_table() {
         return context.output.value(summary);
     }
-    let BulkCounts { scanned, matched, committed, ignored, rejected } = summary.counts;
-    let row = [scanned, matched, committed, ignored, rejected].map(number).to_vec();
-    context.output.table(&["SCANNED", "MATCHED", "COMMITTED", "IGNORED", "REJECTED"], vec![row])?;
+    let BulkCounts { scanned, matched, committed, ignored, rejected, skipped } = summary.counts;
+    let head = ["SCANNED", "MATCHED", "COMMITTED", "IGNORED", "REJECTED", "SKIPPED"];
+    let row = [scanned, matched, committed, ignored, rejected, skipped].map(number).to_vec();
+    context.output.table(&head, vec![row])?;
     for BulkRejection { id, code, detail } in &summary.rejections {
         note(&format!("{id}: {}: {detail}", code.as_str()));
     }

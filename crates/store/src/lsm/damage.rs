@@ -64,9 +64,12 @@ impl Health {
         let is_bad_sector = |error: &io::Error| {
             rustix::io::Errno::from_io_error(error) == Some(rustix::io::Errno::IO)
         };
-        let error = match error {
-            lsm_tree::Error::Io(error) if is_bad_sector(&error) => damaged(path, &error),
-            error => convert(path, error),
+        let error = if let lsm_tree::Error::Io(error) = &error
+            && is_bad_sector(error)
+        {
+            damaged(path, error)
+        } else {
+            convert(path, error)
         };
         if error.kind() == ErrorKind::InvalidData {
             let mut files = lock(&self.damaged_files);

@@ -50,7 +50,7 @@ pub(crate) fn limits_of(pid: ProcessId, profile: &Profile) -> Limits {
 }
 
 /// Varies the settings of the replica that [`Limits`] does not have.
-pub(crate) fn vary_replica(config: ReplicaConfig, rng: &mut Rng) -> ReplicaConfig {
+pub(crate) fn vary_replica(config: &ReplicaConfig, rng: &mut Rng) -> ReplicaConfig {
     ReplicaConfig {
         checkpoint_interval_ticks: draw_limit(rng, 200, config.checkpoint_interval_ticks),
         max_pending_len: draw_limit(rng, 4, config.max_pending_len),
@@ -65,7 +65,7 @@ pub(crate) fn vary_replica(config: ReplicaConfig, rng: &mut Rng) -> ReplicaConfi
         max_snapshot_requests_len: draw_limit(rng, 4, config.max_snapshot_requests_len),
         snapshot_pin_ticks: draw_limit(rng, 100, config.snapshot_pin_ticks),
         max_snapshot_pin_log_bytes: draw_limit(rng, 4_000, config.max_snapshot_pin_log_bytes),
-        ..config
+        ..*config
     }
 }
 

@@ -74,7 +74,7 @@ impl Client {
             55..72 => self.take(machine, model),
             72..78 => Command::Delete {
                 machine: machine.to_owned(),
-                id: (*pick(&mut self.rng, &IDS)).to_owned(),
+                id: pick(&mut self.rng, &IDS).to_owned(),
                 force: self.rng.chance(600),
                 etag: None,
             },
@@ -153,7 +153,7 @@ impl Client {
                 chart.map_or(vec!["Nowhere"], |chart| chart.paths().collect())
             }
         };
-        (*pick(&mut self.rng, &paths)).to_owned()
+        pick(&mut self.rng, &paths).to_owned()
     }
 
     /// Usually an event for which the instance has a handler.
@@ -161,7 +161,7 @@ impl Client {
         let mut handled = EVENTS.to_vec();
         handled.retain(|event| model.handles(key, event));
         let is_handled = !handled.is_empty() && self.rng.chance(850);
-        pick(&mut self.rng, if is_handled { &handled } else { &EVENTS[..] })
+        pick(&mut self.rng, if is_handled { &handled[..] } else { &EVENTS[..] })
     }
 
     /// Like `event`, for commands that send no payload.
@@ -179,10 +179,10 @@ impl Client {
         let rng = &mut self.rng;
         Command::Take(TakeCommand {
             condition: rng.chance(300).then(|| pick(rng, &CONDITIONS).text()),
-            max: *pick(rng, &[1, 1, 2, 6]),
+            max: pick(rng, &[1, 1, 2, 6]),
             candidates: rng
                 .chance(150)
-                .then(|| (0..3).map(|_| (*pick(rng, &IDS)).to_owned()).collect()),
+                .then(|| (0..3).map(|_| pick(rng, &IDS).to_owned()).collect()),
             ..TakeCommand::new(machine, state, event)
         })
     }
@@ -209,6 +209,6 @@ impl Client {
     }
 
     fn bulk_limit(&mut self) -> u32 {
-        *pick(&mut self.rng, &[0, 1, 2, 1_000])
+        pick(&mut self.rng, &[0, 1, 2, 1_000])
     }
 }

@@ -43,7 +43,7 @@ pub(super) struct Version {
 /// # Panics
 /// If the parser refuses a definition for an unexpected reason.
 pub(super) fn versions(machine: &'static str, len: usize, rng: &mut Rng) -> Vec<Version> {
-    let mut generator = Generator { max_depth: *pick(rng, &[1, 2, 3, 3]), rng, names: 0 };
+    let mut generator = Generator { max_depth: pick(rng, &[1, 2, 3, 3]), rng, names: 0 };
     let mut versions: Vec<Version> = Vec::new();
     while versions.len() < len {
         let chart = match versions.last() {
@@ -148,7 +148,7 @@ impl Generator<'_> {
     /// A state that is not final.
     fn live_state(&mut self, chart: &Chart) -> String {
         let live: Vec<&str> = chart.paths().filter(|path| !chart.states[*path].is_final).collect();
-        (*pick(self.rng, &live)).to_owned()
+        pick(self.rng, &live).to_owned()
     }
 
     /// Some states that are not final, but at least one.
@@ -160,7 +160,7 @@ impl Generator<'_> {
     }
 
     fn target(&mut self, chart: &Chart) -> String {
-        (*pick(self.rng, &chart.paths().collect::<Vec<_>>())).to_owned()
+        pick(self.rng, &chart.paths().collect::<Vec<_>>()).to_owned()
     }
 }
 
@@ -225,11 +225,11 @@ impl Generator<'_> {
                 state.on_done = self.transitions(chart, None);
             }
             state.limit = self.rng.chance(300).then(|| Limit {
-                max: *pick(self.rng, &[1, 1, 2]),
-                per: *pick(self.rng, &[None, Some(Field::Owner), Some(Field::Account)]),
+                max: pick(self.rng, &[1, 1, 2]),
+                per: pick(self.rng, &[None, Some(Field::Owner), Some(Field::Account)]),
             });
             state.order = self.rng.chance(300).then(|| Order {
-                field: *pick(self.rng, &[Field::Priority, Field::Account]),
+                field: pick(self.rng, &[Field::Priority, Field::Account]),
                 is_descending: self.rng.chance(500),
             });
         }
@@ -239,7 +239,7 @@ impl Generator<'_> {
     fn timers(&mut self, chart: &Chart, path: &str) -> Vec<Timer> {
         let mut timers = Vec::new();
         if self.rng.chance(250) {
-            let (name, delay_ms) = *pick(self.rng, &[("400ms", 400), ("800ms", 800)]);
+            let (name, delay_ms) = pick(self.rng, &[("400ms", 400), ("800ms", 800)]);
             let transitions = self.transitions(chart, None);
             timers.push(Timer { name, schedule: Schedule::Fixed(delay_ms), transitions });
         }
@@ -324,7 +324,7 @@ impl Generator<'_> {
             0 | 1 => Assignment::CountTry,
             2 => Assignment::Set(Field::Tries, Some(0)),
             3 => Assignment::Set(Field::Owner, Some(self.rng.below(2))),
-            4 => Assignment::Set(Field::Account, *pick(self.rng, &[None, Some(0), Some(1)])),
+            4 => Assignment::Set(Field::Account, pick(self.rng, &[None, Some(0), Some(1)])),
             5 => Assignment::Swap,
             _ => Assignment::Mark(self.rng.between(1, 9)),
         }

@@ -57,8 +57,8 @@ impl Key {
     }
 }
 
-fn pick<'a, T>(rng: &mut Rng, items: &'a [T]) -> &'a T {
-    rng.pick(items).expect("the list is not empty")
+fn pick<T: Copy>(rng: &mut Rng, items: &[T]) -> T {
+    *rng.pick(items).expect("the list is not empty")
 }
 
 /// The generated machines of one run, with the model of their instances.

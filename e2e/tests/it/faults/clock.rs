@@ -62,14 +62,16 @@ fn run(endpoints: &str, args: &[&str], code: i32) -> String {
 }
 
 fn hours_from_now(hours: u64) -> String {
-    humantime::format_rfc3339_seconds(SystemTime::now() + Duration::from_hours(hours)).to_string()
+    let time = SystemTime::now() + Duration::from_secs(hours * 3_600);
+    humantime::format_rfc3339_seconds(time).to_string()
 }
 
 /// Creates the instance `lifecycle/ID`, and returns by how many hours its time is ahead.
 fn hours_ahead(endpoints: &str, id: &str) -> u64 {
     let name = format!("lifecycle/{id}");
     run(endpoints, &["create", &name], 0);
-    let instance: Value = serde_json::from_str(&run(endpoints, &["get", &name, "-o", "json"], 0)).unwrap();
+    let instance: Value =
+        serde_json::from_str(&run(endpoints, &["get", &name, "-o", "json"], 0)).unwrap();
     let created = UNIX_EPOCH + Duration::from_millis(instance["created_ms"].as_u64().unwrap());
     let ahead = (created + TOLERANCE).duration_since(SystemTime::now()).expect("it is not behind");
     ahead.as_secs() / 3_600

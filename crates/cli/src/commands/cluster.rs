@@ -80,11 +80,14 @@ pub(crate) async fn run(context: &mut Context, command: ClusterCommand) -> Resul
 }
 
 async fn init(context: &mut Context) -> Result<Exit, CliError> {
-    let formed = context.client.init_cluster().await.map_err(|error| match error {
-        ClientError::Unknown { .. } => CliError::from(error)
-            .hint("start all nodes of `cluster.members`, and repeat the command"),
-        error => CliError::from_write(error),
-    })?;
+    let formed = match context.client.init_cluster().await {
+        Ok(formed) => formed,
+        Err(error @ ClientError::Unknown { .. }) => {
+            let hint = "start all nodes of `cluster.members`, and repeat the command";
+            return Err(CliError::from(error).hint(hint));
+        }
+        Err(error) => return Err(CliError::from_write(error)),
+    };
     match context.output.format {
         OutputFormat::Json | OutputFormat::Jsonl => context.output.value(&formed)?,
         OutputFormat::Table => {

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use quorate_raft::bootstrap::{Bootstrap, ClusterRecord};
 use quorate_raft::raft::Raft;
-use quorate_replica::input::Input;
 use quorate_replica::state_machine::StateMachine;
 use quorate_wal::Owner;
 

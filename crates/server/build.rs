@@ -1,5 +1,4 @@
-//! Generates the gRPC code from `proto/quorate.proto`, and embeds the web console if it was built.
-//! Neither `protoc` nor Node.js is needed.
+//! Embeds the web console if it was built. Node.js is not needed.
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -12,20 +11,7 @@ use flate2::write::GzEncoder;
 
 fn main() -> Result<(), Box<dyn Error>> {
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
-    generate_grpc(&out)?;
     embed_console(&out)
-}
-
-fn generate_grpc(out: &Path) -> Result<(), Box<dyn Error>> {
-    println!("cargo::rerun-if-changed=proto");
-    let mut compiler = protox::Compiler::new(["proto"])?;
-    compiler.include_source_info(true).open_file("quorate.proto")?;
-    fs::write(out.join("quorate_descriptor.bin"), compiler.encode_file_descriptor_set())?;
-    tonic_prost_build::configure()
-        .build_transport(false)
-        .btree_map(".")
-        .compile_fds(compiler.file_descriptor_set())?;
-    Ok(())
 }
 
 /// Writes the table of `src/http/console.rs`, with the files that `cargo xtask console` has copied

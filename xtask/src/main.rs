@@ -3,6 +3,7 @@
 mod crate_graph;
 mod dist;
 mod package;
+mod proto;
 mod references;
 mod site;
 
@@ -16,8 +17,11 @@ use clap::Parser;
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
 enum Task {
-    /// Check the dependencies between crates and the code that the documentation refers to
+    /// Check the dependencies between crates, the generated gRPC code, and the code that the
+    /// documentation refers to
     Tidy,
+    /// Generate the gRPC code of the server from its .proto file
+    Proto,
     /// Build the web console, which the next build of the server embeds; needs Node.js
     Console,
     /// Build the documentation site in target/site and check all links; needs mdbook and lychee
@@ -51,6 +55,7 @@ fn main() -> Result<()> {
         Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask has no parent directory")?;
     match Task::parse() {
         Task::Tidy => tidy(root),
+        Task::Proto => proto::update(root),
         Task::Console => xtask_demo::build_console(root),
         Task::Dist(args) => dist::build(root, args),
         Task::Package { quick } => package::check(root, quick),
@@ -84,6 +89,7 @@ fn main() -> Result<()> {
 
 fn tidy(root: &Path) -> Result<()> {
     let mut problems = crate_graph::check(root)?;
+    problems.extend(proto::check(root)?);
     problems.extend(references::check(root)?);
     for problem in &problems {
         eprintln!("{problem}");

@@ -37,11 +37,11 @@ use crate::service::Service;
     reason = "generated code"
 )]
 pub mod proto {
-    tonic::include_proto!("quorate.v1");
+    // `cargo xtask proto` writes these two files.
+    include!("generated/quorate.v1.rs");
 
     /// The encoded `FileDescriptorSet` of `quorate.proto`.
-    pub const FILE_DESCRIPTOR_SET: &[u8] =
-        tonic::include_file_descriptor_set!("quorate_descriptor");
+    pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/descriptor.bin");
 }
 
 /// The descriptors of all services on this port.

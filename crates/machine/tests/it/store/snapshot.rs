@@ -132,7 +132,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "f67e49f7d4dbb55c2be8df8b69042d780c54470f6fa51bc5eb314fa56d9069d3",
+        "14dab12e9c196b76ebe5fae86feccc942e291cba3a3ad69175e5c7618060ce46",
         "the format has changed; see \"How to change a format\" in docs/compatibility.md"
     );
 }

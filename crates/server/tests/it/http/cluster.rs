@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, DEADLINE, get, post, send};
+use crate::support::{Cluster, DEADLINE, get, post};
 
 const INSTANCES: &str = "/v1/machines/lifecycle/instances";
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_api::outcome::{ExplainStep, Rejection, RejectionCode};
+use quorate_api::outcome::{Rejection, RejectionCode};
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use quorate_api::status_codes::Exit;
 use quorate_tls::TlsError;
@@ -112,9 +112,6 @@ pub enum ClientError {
         rejection: Box<Rejection>,
         /// In a transaction, the position of the rejected step, from 0.
         step: Option<u64>,
-        /// With [`explain`](crate::request::Propose::explain), the proposal's steps through the
-        /// cluster.
-        explain: Option<Vec<ExplainStep>>,
     },
     /// Some lines of a batch have failed, or were rejected. The others were applied.
     #[error("{}", summarize(results))]
@@ -417,7 +414,7 @@ fn summarize(results: &[Result<Accepted, ClientError>]) -> String {
 
 impl From<Rejection> for ClientError {
     fn from(rejection: Rejection) -> ClientError {
-        ClientError::Rejected { rejection: Box::new(rejection), step: None, explain: None }
+        ClientError::Rejected { rejection: Box::new(rejection), step: None }
     }
 }
 

@@ -13,7 +13,8 @@
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let cluster = quorate_client::TestCluster::builder().binary(quorate_e2e::quorate()?).start().await?;
+//! # let builder = quorate_client::TestCluster::builder();
+//! # let cluster = builder.binary(quorate_e2e::quorate()?).start().await?;
 //! # let config = cluster.config();
 //! use quorate_client::Client;
 //!
@@ -36,8 +37,8 @@
 //! # Source layout
 //!
 //! `operations` has one method of [`Client`] for each operation of the API, with its builder. Each
-//! makes an `http::Operation` and passes it to the retry loop in `client`, which picks an `endpoint`
-//! and follows the rules in `retry`. `worker` builds on them.
+//! makes an `http::Operation` and passes it to the retry loop in `client`, which picks an
+//! `endpoint` and follows the rules in `retry`. `worker` builds on them.
 
 #![deny(clippy::missing_errors_doc)]
 

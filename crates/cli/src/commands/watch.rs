@@ -85,7 +85,10 @@ pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, 
 }
 
 /// Returns the next change. The first call connects, and stores the result in `watch`.
-async fn next(watch: &mut Option<Watch>, request: &mut ResponseFuture<Watch>) -> Result<Event, ClientError> {
+async fn next(
+    watch: &mut Option<Watch>,
+    request: &mut ResponseFuture<Watch>,
+) -> Result<Event, ClientError> {
     match watch {
         Some(watch) => watch.next().await,
         None => watch.insert(request.await?).next().await,

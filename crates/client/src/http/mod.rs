@@ -168,8 +168,7 @@ impl Transport {
             // The node times out first, so that its error, which says whether the write was
             // accepted, still arrives.
             let timeout = left.saturating_sub((left / 10).max(MIN_RESPONSE_TIME));
-            let _ =
-                write!(url, "{separator}timeout={}ms", timeout.as_millis().max(1));
+            let _ = write!(url, "{separator}timeout={}ms", timeout.as_millis().max(1));
         }
         let mut request = Request::builder().method(call.method.clone()).uri(url);
         if !call.is_read() {

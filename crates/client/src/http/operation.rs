@@ -91,7 +91,11 @@ impl Operation {
         self
     }
 
-    pub(crate) fn header(mut self, name: &'static str, value: &str) -> Result<Operation, ClientError> {
+    pub(crate) fn header(
+        mut self,
+        name: &'static str,
+        value: &str,
+    ) -> Result<Operation, ClientError> {
         let value = HeaderValue::from_str(value).map_err(|_| {
             ClientError::InvalidArgument(format!(
                 "invalid {name} header {value:?}: must be printable ASCII"

@@ -331,7 +331,7 @@ impl<'a> Line<'a> {
                 Err(problem.with_applied(WasApplied::Unknown).into())
             }
             LineResult::Problem(problem) => Err(problem.into()),
-            LineResult::Outcome(outcome) => Accepted::new(outcome, None),
+            LineResult::Outcome(outcome) => outcome.try_into(),
         }
     }
 }

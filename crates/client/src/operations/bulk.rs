@@ -24,7 +24,7 @@ impl Client {
     /// use quorate_client::api::bulk::Bulk;
     ///
     /// # client.create("lifecycle", ()).await?;
-    /// let start = Bulk { state: Some("Init".into()), event: Some("start".into()), ..Bulk::default() };
+    /// let start = Bulk { all: true, event: Some("start".into()), ..Bulk::default() };
     /// let mut steps = client.bulk("lifecycle", start).stream();
     /// while let Some(step) = steps.try_next().await? {
     ///     println!("started {}; {} were rejected", step.counts.committed, step.counts.rejected);

@@ -1,8 +1,8 @@
 //! Cluster status, membership changes, and the health of single nodes.
 
 use quorate_api::cluster::{
-    AddMember, ClusterInitialized, ClusterStatus, ConfirmTime, Health, LeadershipTransferred, MemberAdded, MemberChanged,
-    NodeConfig, NodeId, TimeConfirmed, Transfer,
+    AddMember, ClusterInitialized, ClusterStatus, ConfirmTime, Health, LeadershipTransferred,
+    MemberAdded, MemberChanged, NodeConfig, NodeId, TimeConfirmed, Transfer,
 };
 use quorate_api::log::{LogLevel, LogLevelChanged};
 use quorate_api::monitoring::{ElectionList, FindingList, RecentMetrics};

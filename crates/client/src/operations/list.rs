@@ -60,7 +60,7 @@ impl Client {
     ///
     /// ```
     #[doc = connect!()]
-    /// # client.propose_all(["a", "b", "c"].map(|id| client.create("lifecycle", ()).id(id))).await?;
+    /// # for id in ["a", "b", "c"] { client.create("lifecycle", ()).id(id).await?; }
     /// let mut instances = client.list("lifecycle").state("Init").stream();
     /// while let Some(instance) = instances.try_next().await? {
     ///     println!("{} has waited since {}", instance.id, instance.since_ms);

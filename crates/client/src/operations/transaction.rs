@@ -70,11 +70,22 @@ fn derive_id(request_id: &RequestId, suffix: &str) -> String {
 
 impl<M> From<Propose<M>> for Write {
     fn from(Propose { mut draft, id, body, explain, signer, .. }: Propose<M>) -> Write {
-        let proposal::Propose { event, to, data, expect, create, context, force, original_time_ms } = body;
+        let proposal::Propose { event, to, data, expect, create, context, force, original_time_ms } =
+            body;
         if force.is_some() || signer.is_some() || explain {
             draft.fail(format!("{LINE} cannot be forced, signed or explained"));
         }
-        let line = Mutation { id, event, to, data, expect, create, context, original_time_ms, ..Mutation::default() };
+        let line = Mutation {
+            id,
+            event,
+            to,
+            data,
+            expect,
+            create,
+            context,
+            original_time_ms,
+            ..Mutation::default()
+        };
         Write::new(draft, line)
     }
 }
@@ -138,10 +149,10 @@ impl IntoFuture for Transact {
             let transaction = Transaction { steps: steps.collect::<Result<_, _>>()? };
             match draft.send(Operation::post(&["v1", "transactions"]).json(&transaction)?).await? {
                 TransactionOutcome::Committed { steps } => {
-                    steps.into_iter().map(|step| Accepted::new(step, None)).collect()
+                    steps.into_iter().map(Accepted::try_from).collect()
                 }
                 TransactionOutcome::Rejected { step, rejection } => {
-                    Err(ClientError::Rejected { rejection: Box::new(rejection), step, explain: None })
+                    Err(ClientError::Rejected { rejection: Box::new(rejection), step })
                 }
             }
         })

@@ -110,14 +110,13 @@ where
                 let request = base.clone().query("wait", Some(text)).query("from", from);
                 let request = Operation { wait, ..request };
                 let outcome = draft.client.call_typed::<_, WaitOutcome>(&request).await?;
+                let WaitOutcome::TimedOut { position } = outcome else { return Ok(outcome) };
                 let left = max_wait.saturating_sub(started.elapsed());
-                match outcome {
-                    WaitOutcome::TimedOut { position } if !left.is_zero() => {
-                        from = Some(position.into());
-                        wait = left.clamp(MIN_REQUEST_WAIT, MAX_REQUEST_WAIT);
-                    }
-                    outcome => return Ok(outcome),
+                if left.is_zero() {
+                    return Ok(outcome);
                 }
+                from = Some(position.into());
+                wait = left.clamp(MIN_REQUEST_WAIT, MAX_REQUEST_WAIT);
             }
         })
     }

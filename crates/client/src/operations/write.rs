@@ -53,21 +53,18 @@ impl Accepted {
             | Accepted::Ignored(Ignored { state, revision, etag, .. }) => (state, *revision, *etag),
         }
     }
+}
 
-    /// Turns a rejection into an error, which keeps the steps of [`Propose::explain`].
-    pub(super) fn new(
-        outcome: Outcome,
-        explain: Option<&[ExplainStep]>,
-    ) -> Result<Accepted, ClientError> {
+/// Turns a rejection into an error.
+impl TryFrom<Outcome> for Accepted {
+    type Error = ClientError;
+
+    fn try_from(outcome: Outcome) -> Result<Accepted, ClientError> {
         match outcome {
             Outcome::Created(created) => Ok(Accepted::Created(created)),
             Outcome::Committed(committed) => Ok(Accepted::Committed(committed)),
             Outcome::Ignored(ignored) => Ok(Accepted::Ignored(ignored)),
-            Outcome::Rejected(rejection) => Err(ClientError::Rejected {
-                rejection: Box::new(rejection),
-                step: None,
-                explain: explain.map(<[_]>::to_vec),
-            }),
+            Outcome::Rejected(rejection) => Err(rejection.into()),
         }
     }
 }
@@ -324,7 +321,7 @@ impl<M: Machine> Propose<M> {
     }
 
     /// Asks for the steps of the proposal through the cluster, with timings. They are in
-    /// [`Proposed::explain`], or in [`ClientError::Rejected`].
+    /// [`Proposed::explain`]; a rejection has none.
     pub fn explain(mut self) -> Self {
         self.explain = true;
         self
@@ -385,7 +382,7 @@ async fn propose<S: DeserializeOwned>(
     operation: Result<Operation, ClientError>,
 ) -> Result<Proposed<S>, ClientError> {
     let ProposalResponse { outcome, explain, .. } = client.call(&operation?).await?;
-    let outcome = Accepted::new(outcome, explain.as_deref())?;
+    let outcome = Accepted::try_from(outcome)?;
     let state =
         convert(outcome.state()).map_err(|error| ClientError::mismatch(&error, WasApplied::Yes))?;
     Ok(Proposed { state, revision: outcome.revision(), etag: outcome.etag(), outcome, explain })

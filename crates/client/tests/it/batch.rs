@@ -31,11 +31,12 @@ async fn a_batch_is_retried_only_if_each_line_has_a_key() {
     // not overtake it.
     let fake = FakeServer::start(vec![reply(200, &committed(1)), reply(200, &committed(1))]).await;
     let other = Mutation { id: "b".to_owned(), ..line(Some("k4")) };
-    let actual = client(&[&fake])
-        .propose_all([line(Some("k1")), line(None), line(Some("k3")), other])
-        .await;
+    let actual =
+        client(&[&fake]).propose_all([line(Some("k1")), line(None), line(Some("k3")), other]).await;
     let Err(ClientError::Batch { results, .. }) = actual else { panic!("{actual:?}") };
-    let fates = results.iter().map(|line| line.as_ref().map_or_else(ClientError::applied, |_| WasApplied::Yes));
+    let fates = results
+        .iter()
+        .map(|line| line.as_ref().map_or_else(ClientError::applied, |_| WasApplied::Yes));
     assert_eq!(
         fates.collect::<Vec<_>>(),
         [WasApplied::Yes, WasApplied::Unknown, WasApplied::Unknown, WasApplied::Yes]

@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use quorate_api::cluster::NodeId;
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
-use quorate_client::{
-    AttemptError, AttemptErrorKind, Client, ClientConfig, ClientError, Endpoint,
-};
+use quorate_client::{AttemptError, AttemptErrorKind, Client, ClientConfig, ClientError, Endpoint};
 
 use crate::fake::{FakeServer, Step, closed_port};
 use crate::support::{
@@ -105,7 +103,8 @@ async fn applied_errors_are_reported_and_not_retried() {
     check(vec![applied.clone(), applied.clone()], true, "refused", 1).await;
     let fake = FakeServer::start(vec![Step::HangUp, applied]).await;
     let error = client(&[&fake])
-        .propose("m", "a", "start").key("k1")
+        .propose("m", "a", "start")
+        .key("k1")
         .await
         .expect_err("no response arrives");
     assert_eq!(
@@ -164,11 +163,7 @@ async fn an_invalid_response_makes_only_writes_unknown() {
     assert_eq!(written.expect_err("it is none").applied(), WasApplied::Unknown);
     let fake = FakeServer::start(html_page()).await;
     assert_eq!(
-        client(&[&fake])
-            .machines().all()
-            .await
-            .expect_err("it is none")
-            .applied(),
+        client(&[&fake]).machines().all().await.expect_err("it is none").applied(),
         WasApplied::No
     );
 }
@@ -222,7 +217,8 @@ async fn timeout_messages_never_say_zero() {
     {
         let error = client
             .with_timeout(call_timeout)
-            .machines().all()
+            .machines()
+            .all()
             .await
             .expect_err("it is silent")
             .to_string();
@@ -241,8 +237,7 @@ async fn timeout_messages_never_say_zero() {
 async fn a_late_timeout_does_not_hide_the_error_response() {
     let fake =
         FakeServer::start(vec![reply(503, &problem("timed_out", "no")), Step::Silence]).await;
-    let error =
-        client(&[&fake]).with_timeout(SHORT_TIMEOUT).machines().all().await;
+    let error = client(&[&fake]).with_timeout(SHORT_TIMEOUT).machines().all().await;
     let error = error.expect_err("it has no quorum").to_string();
     assert!(!error.contains("did not respond"), "{error}");
 }
@@ -256,8 +251,7 @@ async fn connection_errors_name_every_endpoint() {
     let [a, b, c] = addresses;
     // After the first call the circuit breakers are open, and the second call sends nothing.
     for _ in 0..2 {
-        let error =
-            client.machines().all().await.expect_err("there is no listener");
+        let error = client.machines().all().await.expect_err("there is no listener");
         assert_eq!(error.applied(), WasApplied::No);
         assert_eq!(
             error.to_string(),
@@ -270,10 +264,8 @@ async fn connection_errors_name_every_endpoint() {
 async fn a_dead_endpoint_is_skipped() {
     let (_socket, dead) = closed_port();
     let alive = FakeServer::start(vec![reply(200, r#"{"machines":[]}"#)]).await;
-    let list = client_of(&[dead, alive.address])
-        .machines().all()
-        .await
-        .expect("the other one responds");
+    let list =
+        client_of(&[dead, alive.address]).machines().all().await.expect("the other one responds");
     assert!(list.is_empty());
 }
 
@@ -306,10 +298,7 @@ async fn a_refusal_is_unknown_while_another_attempt_is_in_flight() {
     let mut config = config_of(&[hung.address, refuses.address]);
     config.hedge_after = Duration::from_millis(20);
     let client = Client::new(config).expect("endpoints are given");
-    let error = client
-        .propose("m", "a", "start").key("k1")
-        .await
-        .expect_err("it is refused");
+    let error = client.propose("m", "a", "start").key("k1").await.expect_err("it is refused");
     assert!(matches!(error, ClientError::Unknown { .. }), "{error:?}");
     assert_eq!(error.applied(), WasApplied::Unknown);
     // The age counts from the first attempt.
@@ -330,10 +319,7 @@ async fn non_idempotent_writes_are_not_hedged() {
     config.hedge_after = Duration::from_millis(1);
     config.request_timeout = SHORT_TIMEOUT;
     let client = Client::new(config).expect("endpoints are given");
-    let error = client
-        .propose("m", "a", "start")
-        .await
-        .expect_err("it is silent");
+    let error = client.propose("m", "a", "start").await.expect_err("it is silent");
     assert!(matches!(error, ClientError::Unknown { attempts: 1, .. }), "{error:?}");
     assert!(lives.seen().is_empty());
 }
@@ -375,15 +361,9 @@ async fn admin_calls_go_to_a_node_that_reaches_the_leader() {
 #[tokio::test]
 async fn reads_are_retried_and_never_unknown() {
     let fake = FakeServer::start(vec![Step::HangUp, reply(200, r#"{"machines":[]}"#)]).await;
-    client(&[&fake])
-        .machines().all()
-        .await
-        .expect("the second attempt succeeds");
+    client(&[&fake]).machines().all().await.expect("the second attempt succeeds");
     let fake = FakeServer::start(vec![Step::HangUp; 3]).await;
-    let error = client(&[&fake])
-        .machines().all()
-        .await
-        .expect_err("every attempt fails");
+    let error = client(&[&fake]).machines().all().await.expect_err("every attempt fails");
     assert!(matches!(error, ClientError::NotAccepted { .. }), "{error:?}");
 }
 
@@ -394,10 +374,7 @@ async fn a_removed_node_is_skipped() {
     let member =
         FakeServer::start(vec![reply(200, COMMITTED), reply(200, r#"{"machines":[]}"#)]).await;
     let client = client(&[&removed, &member]);
-    client
-        .propose("m", "a", "start")
-        .await
-        .expect("the member responds");
+    client.propose("m", "a", "start").await.expect("the member responds");
     client.machines().all().await.expect("the member responds");
     assert_eq!(member.seen().len(), 2);
 }
@@ -436,10 +413,7 @@ async fn writes_get_a_key_by_default() {
     let endpoints = Endpoint::parse_list(&fake.address.to_string()).expect("an address");
     let client = Client::new(ClientConfig::new(endpoints)).expect("endpoints are given");
     for _ in 0..2 {
-        client
-            .propose("m", "a", "start")
-            .await
-            .expect("a response");
+        client.propose("m", "a", "start").await.expect("a response");
     }
     let seen = fake.seen();
     let key = |at: usize| {

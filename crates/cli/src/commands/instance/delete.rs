@@ -4,7 +4,9 @@ use quorate_api::status_codes::Exit;
 use quorate_api::take::{DeletedMachine, Deletion};
 use quorate_client::request::Delete;
 
-use crate::commands::instance::write::{WriteArgs, decision, print_rejection, report_rejection, with_args, with_key};
+use crate::commands::instance::write::{
+    WriteArgs, decision, print_rejection, report_rejection, with_args, with_key,
+};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::entry;

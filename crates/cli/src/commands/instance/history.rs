@@ -35,7 +35,11 @@ pub(crate) async fn run(context: &mut Context, args: HistoryArgs) -> Result<Exit
     let head = ["REVISION", "OUTCOME", "EVENT", "FROM", "TO", "TIME", "ENTRY", last];
     let invalid = Cell::new(0);
     let request = async |context: &Context, page_len, from| {
-        let page = context.client.history(&machine, &id).page_size(page_len).page(from)
+        let page = context
+            .client
+            .history(&machine, &id)
+            .page_size(page_len)
+            .page(from)
             .await
             .map_err(|error| CliError::from_read(error, &machine))?;
         if verify {

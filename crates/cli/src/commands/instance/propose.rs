@@ -96,9 +96,11 @@ pub(crate) async fn run(context: &mut Context, args: ProposeArgs) -> Result<Exit
         key = format!("{key} --until {until_ms}");
     }
     let response = match request.await {
-        Ok(proposed) => ProposalResponse { outcome: proposed.outcome.into(), explain: proposed.explain },
-        Err(ClientError::Rejected { rejection, explain, .. }) => {
-            ProposalResponse { outcome: Outcome::Rejected(*rejection), explain }
+        Ok(proposed) => {
+            ProposalResponse { outcome: proposed.outcome.into(), explain: proposed.explain }
+        }
+        Err(ClientError::Rejected { rejection, .. }) => {
+            ProposalResponse { outcome: Outcome::Rejected(*rejection), explain: None }
         }
         Err(error) => {
             let failure = CliError::from_write(error);
@@ -141,7 +143,11 @@ fn retry_hint(target: &Target, key: &str) -> String {
     format!("check with `quorate get {machine}/{id}`, or {}", WriteArgs::retry_hint(key))
 }
 
-fn request(client: &Client, target: &Target, args: &ProposeArgs) -> Result<Propose<String>, CliError> {
+fn request(
+    client: &Client,
+    target: &Target,
+    args: &ProposeArgs,
+) -> Result<Propose<String>, CliError> {
     let data = args.data.as_deref().map(|text| json_object("--data", text)).transpose()?;
     let context = args.context.as_deref().map(|text| json_object("--context", text)).transpose()?;
     let machine = target.machine.clone();

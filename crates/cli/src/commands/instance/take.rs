@@ -8,7 +8,9 @@ use quorate_client::Job;
 use quorate_machine::MAX_TAKE;
 use serde::Serialize;
 
-use crate::commands::instance::write::{WriteArgs, decision, report_rejection, with_args, with_key};
+use crate::commands::instance::write::{
+    WriteArgs, decision, report_rejection, with_args, with_key,
+};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::options::{duration, json_object};

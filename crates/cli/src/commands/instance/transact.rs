@@ -8,7 +8,9 @@ use quorate_api::status_codes::Exit;
 use quorate_api::transaction::{Transaction, TransactionOutcome};
 use quorate_client::ClientError;
 
-use crate::commands::instance::write::{WriteArgs, outcome_name, report_rejection, with_args, with_key};
+use crate::commands::instance::write::{
+    WriteArgs, outcome_name, report_rejection, with_args, with_key,
+};
 use crate::context::Context;
 use crate::error::CliError;
 
@@ -36,7 +38,9 @@ pub(crate) async fn run(context: &mut Context, args: TransactArgs) -> Result<Exi
     let key = write.choose_key();
     let request = context.client.transact(transaction.steps.clone());
     let outcome = match with_args!(request, write, &key).await {
-        Ok(steps) => TransactionOutcome::Committed { steps: steps.into_iter().map(Outcome::from).collect() },
+        Ok(steps) => {
+            TransactionOutcome::Committed { steps: steps.into_iter().map(Outcome::from).collect() }
+        }
         Err(ClientError::Rejected { rejection, step, .. }) => {
             TransactionOutcome::Rejected { step, rejection: *rejection }
         }

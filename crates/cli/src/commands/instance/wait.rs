@@ -30,7 +30,8 @@ pub(crate) struct WaitArgs {
 pub(crate) async fn run(context: &mut Context, args: WaitArgs) -> Result<Exit, CliError> {
     let WaitArgs { target, states, max_wait, from } = args;
     let Target { machine, id } = Target::parse(&target)?;
-    let mut request = context.client.wait(&machine, &id).max_wait(max_wait.unwrap_or(Duration::MAX));
+    let mut request =
+        context.client.wait(&machine, &id).max_wait(max_wait.unwrap_or(Duration::MAX));
     for state in states {
         request = request.state(state);
     }

@@ -56,7 +56,9 @@ macro_rules! with_args {
 pub(super) use with_args;
 
 /// Separates a rejection from the other errors of a write, because it is printed as a result.
-pub(crate) fn decision<T>(result: Result<T, ClientError>) -> Result<Result<T, Rejection>, CliError> {
+pub(crate) fn decision<T>(
+    result: Result<T, ClientError>,
+) -> Result<Result<T, Rejection>, CliError> {
     match result {
         Ok(accepted) => Ok(Ok(accepted)),
         Err(ClientError::Rejected { rejection, .. }) => Ok(Err(*rejection)),

@@ -24,7 +24,6 @@ pub(crate) fn is_file(source: &str) -> Result<bool, CliError> {
 pub(crate) struct DefinitionFile {
     pub(crate) path: PathBuf,
     pub(crate) text: String,
-    pub(crate) format: Format,
     pub(crate) checked: quorate_machine::Checked,
 }
 
@@ -47,7 +46,7 @@ impl DefinitionFile {
         // A lossy conversion is enough: `parse_bytes` reports invalid UTF-8, and then the text is
         // only used to display that error.
         let text = String::from_utf8_lossy(&bytes).into_owned();
-        Ok(DefinitionFile { path: path.to_owned(), text, format, checked })
+        Ok(DefinitionFile { path: path.to_owned(), text, checked })
     }
 
     /// Reads a definition that must be valid, and writes its errors and warnings to stderr.

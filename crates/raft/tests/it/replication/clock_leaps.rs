@@ -164,7 +164,7 @@ fn suspended_hosts_are_no_leap() {
     hosts.assert_log_time(1, 0);
     hosts.elect(2);
     hosts.assert_log_time(2, 0);
-    assert_eq!(hosts.reported_offsets(), []);
+    assert_eq!(hosts.reported_offsets(), [0_i64; 0]);
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn clocks_that_return_from_a_short_jump_back_need_no_confirmation() {
     hosts.set_clocks(0);
     hosts.assert_log_time(1, 0);
     let reported = hosts.reported_offsets();
-    assert!(matches!(reported[..], [1.., 0]), "reported once each way: {reported:?}");
+    assert!(matches!(reported[..], [(1..), 0]), "reported once each way: {reported:?}");
 }
 
 #[test]

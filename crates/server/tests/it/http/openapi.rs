@@ -254,8 +254,16 @@ async fn each_response_matches_the_schema_of_its_status() {
         ("get_recent_metrics", 200, get("/v1/cluster/metrics?after_ms=1")),
         ("init_cluster", 409, post("/v1/cluster/init", "")),
         ("transfer_leadership", 200, post("/v1/cluster/transfer", r#"{"to":1}"#)),
-        ("confirm_time", 200, post("/v1/cluster/confirm-time", &json!({"time_ms": now_ms}).to_string())),
-        ("confirm_time", 409, post("/v1/cluster/confirm-time", r#"{"time_ms":18446744073709551615}"#)),
+        (
+            "confirm_time",
+            200,
+            post("/v1/cluster/confirm-time", &json!({"time_ms": now_ms}).to_string()),
+        ),
+        (
+            "confirm_time",
+            409,
+            post("/v1/cluster/confirm-time", r#"{"time_ms":18446744073709551615}"#),
+        ),
         ("add_member", 200, post("/v1/cluster/members", r#"{"peer":"127.0.0.1:9","voter":false}"#)),
         ("list_findings", 200, get("/v1/cluster/findings")),
         ("promote_member", 409, get("/v1/cluster/members/7/promote").method("POST")),
@@ -323,6 +331,7 @@ async fn the_document_suits_code_generators() {
         assert_eq!(
             operation.get("requestBody").is_some(),
             matches!(method, "post" | "put")
+                && !path.ends_with("init")
                 && !path.ends_with("promote")
                 && !path.ends_with("migration"),
             "{method} {path}"

@@ -163,6 +163,8 @@ def use_cluster(client: Client) -> None:
     client.set_storage({"feed_max_age_ms": 86_400_000})
     assert client.get_storage()["settings"]["feed_max_age_ms"] == 86_400_000
     assert client.get_cluster()["leader"] == 1
+    now_ms = int(time.time() * 1000)
+    assert client.confirm_time(now_ms)["time_ms"] == now_ms
     assert client.list_elections()["elections"][0]["leader"] == 1
     assert client.get_recent_metrics(after_ms=2**60)["samples"] == []
     assert all(finding["severity"] == "warning" for finding in client.list_findings()["findings"])

@@ -87,7 +87,8 @@ class Bulk(TypedDict):
     One step of a bulk operation. It needs a filter or `all`, and one of `event`, `to` and `delete`.
 
     Repeat the request with the `cursor` of each response until there is none. The operation covers
-    the instances that have not changed since its first step, so it changes none of them twice.
+    the instances that have not changed since its first step, so it changes none of them twice. It is
+    complete only if no step reports `skipped` instances.
     """
 
     all: NotRequired[bool]
@@ -121,7 +122,7 @@ class Bulk(TypedDict):
     limit: NotRequired[int | None]
     """
     The most instances to examine in this step: at most 1,000, which is the default. With 0, the
-    step only returns a cursor.
+    step changes nothing and returns a cursor.
     """
     older_than: NotRequired[str | None]
     """
@@ -170,6 +171,35 @@ class BulkCounts(TypedDict):
     scanned: int
     """
     The instances that were examined.
+    """
+    skipped: int
+    """
+    The instances that match the filter, but were left out because something else changed them
+    after the operation began. They are not part of `matched`. One that keeps changing may be
+    counted more than once. A new operation covers them.
+    """
+
+
+class ClusterInitialized(TypedDict):
+    """
+    The response to `POST /v1/cluster/init`.
+    """
+
+    cluster: str
+    """
+    The id of the new cluster: 32 hex digits.
+    """
+
+
+class ConfirmTime(TypedDict):
+    """
+    The body of `POST /v1/cluster/confirm-time`.
+    """
+
+    time_ms: int
+    """
+    The current time, in milliseconds since the Unix epoch. The clocks of the cluster must be
+    within `limits.max_clock_leap` of it.
     """
 
 
@@ -1731,6 +1761,17 @@ class Taken(_From, Generic[StateT, ContextT]):
     """
 
 
+class TimeConfirmed(TypedDict):
+    """
+    The response to `POST /v1/cluster/confirm-time`.
+    """
+
+    time_ms: int
+    """
+    The time that was confirmed, in milliseconds since the Unix epoch.
+    """
+
+
 class Timer(TypedDict):
     """
     A running timer of an instance.
@@ -2237,6 +2278,12 @@ class BulkStep(TypedDict):
     scanned: int
     """
     The instances that were examined.
+    """
+    skipped: int
+    """
+    The instances that match the filter, but were left out because something else changed them
+    after the operation began. They are not part of `matched`. One that keeps changing may be
+    counted more than once. A new operation covers them.
     """
     term: int
     """
@@ -4370,6 +4417,12 @@ class BulkOutcomeProcessed(TypedDict):
     """
     The instances that were examined.
     """
+    skipped: int
+    """
+    The instances that match the filter, but were left out because something else changed them
+    after the operation began. They are not part of `matched`. One that keeps changing may be
+    counted more than once. A new operation covers them.
+    """
     term: int
     """
     The term of the entry at `index`.
@@ -4571,6 +4624,10 @@ class Member(TypedDict):
     snapshot_lost: NotRequired[bool]
     """
     Whether the snapshot is corrupt, so that the node needs one from a peer; absent if not.
+    """
+    store_damaged: NotRequired[bool]
+    """
+    Whether the node has found damage in its store; absent if not.
     """
     term: int
     """
@@ -4783,6 +4840,12 @@ class ClusterStatus(TypedDict):
     none.
     """
     leader: NotRequired[NodeId | None]
+    log_time_offset_ms: NotRequired[int | None]
+    """
+    How far log time is ahead of the wall clocks of a quorum, in milliseconds. Negative if the
+    clocks have leapt ahead and log time has not followed. Absent if the two agree, or if the
+    leader did not respond.
+    """
     members: list[Member]
     """
     The members that responded to the status request, sorted by node id.

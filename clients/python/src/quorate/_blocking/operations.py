@@ -616,6 +616,14 @@ class Operations:
         result = self._admin("POST", route, present(to=to), idempotent=to is not None)
         return cast(types.LeadershipTransferred, result)
 
+    def confirm_time(self, time_ms: int) -> types.TimeConfirmed:
+        """Lets log time follow the clocks after a leap. All timers up to the new time then fire.
+
+        `time_ms` is the current Unix time in milliseconds, from a clock that you trust.
+        """
+        result = self._admin("POST", path("cluster", "confirm-time"), {"time_ms": time_ms})
+        return cast(types.TimeConfirmed, result)
+
     def add_member(self, member: types.AddMember) -> types.MemberAdded:
         """Adds a node. Without an `id`, an unknown outcome is not retried."""
         route, has_id = path("cluster", "members"), member.get("id") is not None

@@ -24,10 +24,10 @@ fn revoke(driver: &mut Driver, name: &str) -> String {
 #[test]
 fn a_principal_stays_as_it_was_added_until_it_is_revoked() {
     let mut driver = Driver::new(Limits { max_principals: 2, ..Limits::default() });
-    assert_eq!(add(&mut driver, "ann", 1, "reader:do"), "Done");
-    assert_eq!(add(&mut driver, "ann", 1, "reader:do"), "Done", "a retry");
+    assert_eq!(add(&mut driver, "ann", 1, "reader:do*"), "Done");
+    assert_eq!(add(&mut driver, "ann", 1, "reader:do*"), "Done", "a retry");
     assert_eq!(
-        add(&mut driver, "ann", 2, "reader:do"),
+        add(&mut driver, "ann", 2, "reader:do*"),
         "AlreadyExists",
         "no token is replaced by mistake"
     );

@@ -112,9 +112,8 @@ impl FaultInjector {
             env.count(class.name());
         }
         // Cut links stay cut until they are healed. Schedule a `Heal` event with a probability of
-        // 50%. Skip this for the faults that heal their own links.
-        let heals_itself = matches!(class, Class::LeaseAttack | Class::StalledCheckpoint);
-        if !heals_itself && self.rng.chance(500) {
+        // 50%. Skip this for the fault `Class::LeaseAttack`, which heals its own links.
+        if class != Class::LeaseAttack && self.rng.chance(500) {
             let lasts_us = 1 + self.rng.exponential(env.profile.faults.pause_us);
             env.after(lasts_us, Event::Heal);
         }

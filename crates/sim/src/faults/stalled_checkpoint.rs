@@ -8,32 +8,43 @@ use std::collections::BTreeMap;
 use quorate_raft::types::NodeId;
 
 use super::FaultInjector;
-use super::heal::isolate;
 use crate::node::SimNode;
 use crate::runner::profile::SECOND_US;
 use crate::world::env::Env;
 use crate::world::event::Event;
 
 impl FaultInjector {
-    /// Stalls a checkpoint of a follower, and isolates it while the others compact their logs.
+    /// Stalls a checkpoint of a follower, and keeps all messages from it while the others commit
+    /// enough writes to compact their logs.
     pub(super) fn stall_checkpoint(
         &mut self,
         env: &mut Env,
         members: &mut BTreeMap<NodeId, SimNode>,
-        node: NodeId,
+        anyone: NodeId,
     ) -> bool {
-        let member = members.get_mut(&node).expect("the node exists");
-        let isolated_us = self.rng.between(SECOND_US, 3 * SECOND_US);
-        let until_us = env.now_us + isolated_us + MAX_INSTALL_US;
+        let Some(leader) = members.values().find(|member| member.leads()).map(SimNode::node) else {
+            return false;
+        };
         // With fewer than three nodes, the others would commit nothing meanwhile.
-        if env.nodes.len() < 3 || member.leads() || !member.stall_checkpoint(env, until_us) {
+        if env.nodes.len() < 3 || self.lease_attack.is_some() {
             return false;
         }
-        isolate(env, node, true, true);
-        env.after(isolated_us, Event::Heal);
+        // The node drops the messages itself, because other faults would soon heal its links.
+        let deaf_us = self.rng.between(2 * SECOND_US, 4 * SECOND_US);
+        let deaf_until_us = env.now_us + deaf_us;
+        let mut followers: Vec<&mut SimNode> =
+            members.values_mut().filter(|member| !member.leads()).collect();
+        followers.sort_by_key(|member| member.node() != anyone);
+        if !followers.iter_mut().any(|member| member.stall_checkpoint(env, deaf_until_us)) {
+            return false;
+        }
+        for _ in 0..WRITES {
+            let request = Box::new(self.probes.next_write());
+            env.after(self.rng.below(deaf_us), Event::Request { node: leader, request });
+        }
         true
     }
 }
 
-/// How long the checkpoint waits for an install after the isolation, in microseconds.
-const MAX_INSTALL_US: u64 = 4 * SECOND_US;
+/// These writes fill more than the smallest log segment.
+const WRITES: u64 = 80;

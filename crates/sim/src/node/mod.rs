@@ -516,10 +516,10 @@ impl SimNode {
         self.stalled_until_us = until_us;
     }
 
-    /// Stalls a checkpoint until the node has installed a snapshot, or until `until_us`. Returns
-    /// false if the node is down, or has no changes to save.
-    pub(crate) fn stall_checkpoint(&mut self, env: &mut Env, until_us: u64) -> bool {
-        self.running.as_mut().is_some_and(|running| running.stall_checkpoint(env, until_us))
+    /// Stalls a checkpoint until the node has installed a snapshot. Until `deaf_until_us`, the node
+    /// receives no messages. Returns false if the node is down, or has no changes to save.
+    pub(crate) fn stall_checkpoint(&mut self, env: &mut Env, deaf_until_us: u64) -> bool {
+        self.running.as_mut().is_some_and(|running| running.stall_checkpoint(env, deaf_until_us))
     }
 
     /// Sets the node's wall clock: from now on it shows `offset_ms` plus the time since the start
@@ -590,6 +590,9 @@ impl SimNode {
         else {
             return Ok(());
         };
+        if running.is_deaf(env) {
+            return Ok(());
+        }
         let message = match wire::decode(kind, body) {
             Ok(message) => message,
             Err(_) if env.impersonated == Some(from) => return Ok(()),

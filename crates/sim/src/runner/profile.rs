@@ -205,7 +205,7 @@ impl Profile {
     fn with_stalled_checkpoints(mut self, rng: &mut Rng) -> Profile {
         for (class, weight) in CLASSES.iter().zip(&mut self.faults.weights) {
             if *class == Class::StalledCheckpoint && self.limits.on_disk && rng.chance(750) {
-                *weight = rng.between(5, 20);
+                *weight = rng.between(3, 10);
             }
         }
         self

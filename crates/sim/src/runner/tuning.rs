@@ -61,7 +61,12 @@ pub(crate) fn vary_replica(config: &ReplicaConfig, rng: &mut Rng) -> ReplicaConf
         max_apply_inflight: draw_limit(rng, 4, config.max_apply_inflight),
         max_apply_lag_len: draw_limit(rng, 16, config.max_apply_lag_len),
         snapshot_window_len: draw_limit(rng, 4, config.snapshot_window_len),
-        snapshot_send_bytes_per_tick: draw_limit(rng, 4_000, config.snapshot_send_bytes_per_tick),
+        snapshot_send_bytes_per_tick: if rng.chance(250) {
+            // This is a rate. Much lower, no transfer would end within the time for healing.
+            rng.between(1_000, 4_000)
+        } else {
+            config.snapshot_send_bytes_per_tick
+        },
         max_snapshot_requests_len: draw_limit(rng, 4, config.max_snapshot_requests_len),
         snapshot_pin_ticks: draw_limit(rng, 100, config.snapshot_pin_ticks),
         max_snapshot_pin_log_bytes: draw_limit(rng, 4_000, config.max_snapshot_pin_log_bytes),

@@ -21,29 +21,36 @@ use crate::world::event::{Event, Work};
 pub(super) struct Stall {
     /// How many snapshots the node had installed when the fault began.
     installs: u64,
-    /// When the fault ends even without an install, in microseconds.
-    until_us: u64,
+    /// Until when the node receives no messages, in microseconds.
+    deaf_until_us: u64,
 }
 
 impl Process {
     /// Starts a checkpoint unless one is running, and stalls it. Returns false if there is nothing
     /// to save.
-    pub(crate) fn stall_checkpoint(&mut self, env: &mut Env, until_us: u64) -> bool {
+    pub(crate) fn stall_checkpoint(&mut self, env: &mut Env, deaf_until_us: u64) -> bool {
         let has_changes = self.raft().takes_checkpoints()
             && self.applier.is_valid()
             && self.applier.applied().index > self.raft().snapshot().index;
         if has_changes {
             let installs = self.replica.metrics().snapshots_installed;
-            self.snapshots.stall = Some(Stall { installs, until_us });
+            self.snapshots.stall = Some(Stall { installs, deaf_until_us });
             self.enqueue(env, Input::CheckpointWanted);
         }
         has_changes
     }
 
+    /// Whether the fault keeps messages from the node, so that it falls behind.
+    pub(crate) fn is_deaf(&self, env: &Env) -> bool {
+        self.snapshots
+            .stall
+            .is_some_and(|stall| env.is_faulty() && env.now_us < stall.deaf_until_us)
+    }
+
     /// How much longer a stalled checkpoint waits, in microseconds. `None`: it goes on now.
     fn stalled_us(&mut self, env: &mut Env) -> Option<u64> {
         let stall = self.snapshots.stall.take()?;
-        if !env.is_faulty() || env.now_us >= stall.until_us {
+        if !env.is_faulty() || env.now_us >= stall.deaf_until_us + MAX_INSTALL_WAIT_US {
             return None;
         }
         if self.replica.metrics().snapshots_installed == stall.installs {
@@ -184,6 +191,8 @@ impl Process {
 
 /// How often a stalled checkpoint looks for an install, in microseconds.
 const STALL_POLL_US: u64 = 50_000;
+/// How long it waits for one once the node receives messages again, in microseconds.
+const MAX_INSTALL_WAIT_US: u64 = 6_000_000;
 
 /// Whether to inject a fault between two steps.
 pub(super) fn is_unlucky(env: &mut Env) -> bool {

@@ -59,7 +59,7 @@ impl Client {
         let machine = self.machine();
         let defined = model.versions(machine).len();
         if let Some(next) = catalog[machine].get(defined)
-            && self.rng.chance(if defined == 0 { 900 } else { 15 })
+            && self.rng.chance(if defined == 0 { 900 } else { 25 })
         {
             return next.define.clone();
         }
@@ -78,8 +78,8 @@ impl Client {
                 force: self.rng.chance(600),
                 etag: None,
             },
-            78..83 => Command::Migrate { machine: machine.to_owned(), after: None, version: None },
-            83..89 => self.bulk(machine, model),
+            78..81 => Command::Migrate { machine: machine.to_owned(), after: None, version: None },
+            81..88 => self.bulk(machine, model),
             _ => Command::Transact((0..self.rng.between(1, 3)).map(|_| self.step(model)).collect()),
         }
     }

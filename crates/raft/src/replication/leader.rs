@@ -312,6 +312,13 @@ impl Raft {
                         progress.sent_round = round;
                         if let Some(last) = self.snapshot_to_offer() {
                             self.send(to, Message::SnapshotOffer { last });
+                        } else {
+                            // If this node's storage is damaged, there may never be a snapshot. So
+                            // ask whether the peer still needs one: it may have its state back.
+                            let prev = self.log.base;
+                            let entries = Vec::new();
+                            let commit = self.commit;
+                            self.send(to, Message::AppendRequest { prev, entries, commit });
                         }
                     }
                     // If the entries are no longer in memory, the leader sends an empty probe. It

@@ -41,6 +41,7 @@ async fn with_saved_instances() -> (TestServer, MemoryStore) {
     config.storage.max_unsaved_bytes = 1;
     let registry = Registry::with_store(store.clone(), 0, limits);
     let server = TestServer::launch(config, Listeners::default(), registry).await;
+    server.service.node.init_cluster().await.unwrap();
     server.service.node.ready().await.unwrap();
     server.add_principal("ann", "operator").await;
     for id in ["a", "b", "c"] {
@@ -64,7 +65,8 @@ async fn a_broken_invariant_fails_its_query_and_is_not_reported_as_damage() {
     store.commit(&mut [(first_key(&store, 3), garbage)].into_iter()).unwrap();
     for (id, expected) in [("a", 500), ("b", 200)] {
         let path = format!("/v1/machines/lifecycle/instances/{id}");
-        let (status, body) = server.send("GET", &path, &[("authorization", "Bearer ann")], "").await;
+        let (status, body) =
+            server.send("GET", &path, &[("authorization", "Bearer ann")], "").await;
         assert_eq!(status, expected, "{body}");
     }
     assert!(!server.service.node.status().store_damaged);
@@ -73,7 +75,8 @@ async fn a_broken_invariant_fails_its_query_and_is_not_reported_as_damage() {
 #[tokio::test]
 async fn a_scrape_that_meets_damage_still_reports_it() {
     let (server, store) = with_saved_instances().await;
-    let scrape = async || server.send("GET", "/metrics", &[("authorization", "Bearer ann")], "").await;
+    let scrape =
+        async || server.send("GET", "/metrics", &[("authorization", "Bearer ann")], "").await;
     assert!(scrape().await.1.contains("quorate_state_instances{"));
     // The age of a state's oldest instance comes from these keys.
     store.set_damaged_key(Some(first_key(&store, 4)));
@@ -88,7 +91,8 @@ async fn a_webhook_waits_for_an_event_that_the_store_cannot_read() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/", listener.local_addr().unwrap());
     let (sender, mut received) = tokio::sync::mpsc::unbounded_channel();
-    let receiver = axum::Router::new().fallback(async move |body: String| sender.send(body).unwrap());
+    let receiver =
+        axum::Router::new().fallback(async move |body: String| sender.send(body).unwrap());
     tokio::spawn(axum::serve(listener, receiver).into_future());
 
     store.set_damaged_key(Some(first_key(&store, 7)));

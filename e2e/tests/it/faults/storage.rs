@@ -158,7 +158,9 @@ async fn acknowledged_writes_survive_kills_in_checkpoints_compactions_and_instal
 }
 
 const DOCUMENT: &str = r#"
+format = 1
 machine = "doc"
+version = 1
 initial = "Open"
 [context]
 body = { type = "json" }
@@ -253,7 +255,9 @@ fn a_flipped_bit_in_an_old_event_on_each_node_stops_nobody() {
         }
         expect(&cluster, (node + 1) % 3, &history(node), 200);
         cluster.wait_log(node, &format!("{name} is damaged")).unwrap();
-        wait_until("it is reported", || cluster.metric(node, "quorate_store_damaged").unwrap() == 1);
+        wait_until("it is reported", || {
+            cluster.metric(node, "quorate_store_damaged").unwrap() == 1
+        });
     }
     let doctor = cluster.cli(&["doctor"]).unwrap();
     let findings = String::from_utf8_lossy(&doctor.stdout);
@@ -269,7 +273,8 @@ fn a_flipped_bit_in_an_old_event_on_each_node_stops_nobody() {
     cluster.wait_ready(0).unwrap();
     wait_until("it is remembered", || cluster.metric(0, "quorate_store_damaged").unwrap() == 1);
     cluster.kill(2).unwrap();
-    let failed = |cluster: &Cluster, node| cluster.metric(node, "quorate_snapshots_failed_total").unwrap();
+    let failed =
+        |cluster: &Cluster, node| cluster.metric(node, "quorate_snapshots_failed_total").unwrap();
     let before = [failed(&cluster, 0), failed(&cluster, 1)];
     let marker = cluster.data_dir(2).join("STATE_DAMAGED");
     fs::write(&marker, "").unwrap();
@@ -294,10 +299,9 @@ fn damage_in_apply_stops_one_node_and_a_peer_replaces_its_store() {
     let mut cluster = start(3);
     fill(&cluster);
     let victim = (cluster.leader().unwrap() + 1) % 3;
-    let other = (victim + 1) % 3;
     flip_bit(&cluster, victim, 1, false);
-    let (status, response) = send(&cluster, other, "DELETE", &format!("{DOCUMENTS}/1"), "");
-    assert!(status < 300, "{response}");
+    let output = cluster.cli(&["propose", "doc/1", "touch"]).unwrap();
+    assert!(output.status.success(), "{output:?}");
     let (status, log) = cluster.wait_exit(victim).unwrap();
     assert!(!status.success() && log.contains("is damaged"), "{status}: {log}");
 
@@ -306,8 +310,8 @@ fn damage_in_apply_stops_one_node_and_a_peer_replaces_its_store() {
         cluster.start_node(victim).unwrap();
         cluster.wait_ready(victim).unwrap();
         assert_eq!(count_in_log(&cluster, victim, AWAITS_REPLACEMENT), round);
-        expect(&cluster, victim, &format!("{DOCUMENTS}/1"), 404);
-        expect(&cluster, victim, &format!("{DOCUMENTS}/2/history"), 200);
+        let history = expect(&cluster, victim, &format!("{DOCUMENTS}/1/history"), 200);
+        assert!(history.contains(r#""touch""#), "{history}");
         let directory = cluster.data_dir(victim);
         wait_until("the marker is removed", || !directory.join("STATE_DAMAGED").exists());
         wait_until("all is well", || cluster.metric(victim, "quorate_store_damaged").unwrap() == 0);

@@ -84,7 +84,8 @@ fn a_broken_invariant_is_a_bug_and_not_damage() {
     store.commit(&mut [(keys(&store, INSTANCE).remove(0), garbage)].into_iter()).unwrap();
     let view = driver.registry.view();
     let in_query = catch_unwind(AssertUnwindSafe(|| view.instance("lifecycle", "a"))).unwrap_err();
-    let in_apply = catch_unwind(AssertUnwindSafe(|| driver.line("delete lifecycle/a"))).unwrap_err();
+    let in_apply =
+        catch_unwind(AssertUnwindSafe(|| driver.line("propose lifecycle/a start"))).unwrap_err();
     for panic in [in_query, in_apply] {
         assert!(panic.downcast::<String>().unwrap().contains("breaks an invariant"));
     }

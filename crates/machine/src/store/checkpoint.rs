@@ -162,8 +162,8 @@ pub(crate) fn load_head(table: &Table) -> io::Result<Head> {
         let (_, bytes) = entry?;
         let DefinitionRecord { handle, author, canonical_json } =
             postcard::from_bytes(&bytes).map_err(inconsistent)?;
-        let definition =
-            Definition::from_canonical_json(canonical_json).map_err(|it| inconsistent(it.detail))?;
+        let definition = Definition::from_canonical_json(canonical_json)
+            .map_err(|it| inconsistent(it.detail))?;
         let (definition, author) = (Arc::new(definition), author.map(str::to_owned));
         head.insert_version(Version { definition, author, handle });
     }

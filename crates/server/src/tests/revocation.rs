@@ -118,12 +118,7 @@ async fn a_body_that_arrives_after_the_revocation_is_refused() {
             "application/x-ndjson",
             std::slice::from_ref(&line)
         ),
-        send_while_revoked(
-            "POST",
-            "/quorate.v1.Quorate/Get",
-            "application/grpc",
-            &["\0\0\0\0\0"]
-        ),
+        send_while_revoked("POST", "/quorate.v1.Quorate/Get", "application/grpc", &["\0\0\0\0\0"]),
     );
     assert!(principal.contains("p0 was revoked"), "{principal}");
     assert!(batch.contains("p0 was revoked") && !batch.contains("created"), "{batch}");

@@ -223,8 +223,13 @@ fn probes_replies_and_the_rollback_flag_round_trip() {
     assert_eq!(Hello::decode(&sent.encode()), Ok(sent));
     let founders = (1..=31).map(|node| (NodeId::new(node), node << 40)).collect();
     let member = ProbeReply::Member(ClusterRecord { id: sent.from.cluster, founders });
-    let replies =
-        [ProbeReply::Empty { incarnation: 5, init_requested: false }, ProbeReply::Empty { incarnation: 5, init_requested: true }, member, ProbeReply::Busy, ProbeReply::Mismatch];
+    let replies = [
+        ProbeReply::Empty { incarnation: 5, init_requested: false },
+        ProbeReply::Empty { incarnation: 5, init_requested: true },
+        member,
+        ProbeReply::Busy,
+        ProbeReply::Mismatch,
+    ];
     let storage = StorageIdentity { incarnation: 1, start: START, rolled_back: true };
     let ack = HandshakeResponse::Accepted(HandshakeAck { version: 1, node: sent.to, storage });
     for response in replies.map(HandshakeResponse::Probed).into_iter().chain([ack]) {

@@ -69,8 +69,7 @@ impl Dev {
             let status = self.run(&["cluster", "status", "-o", "json"]).json();
             let members = status["members"].as_array().expect("a list of members");
             let same = |member: &serde_json::Value| {
-                member["last"] == members[0]["last"]
-                    && member["applied"] == member["last"]
+                member["last"] == members[0]["last"] && member["applied"] == member["last"]
             };
             if status["failed"].as_array().is_some_and(Vec::is_empty) && members.iter().all(same) {
                 return;

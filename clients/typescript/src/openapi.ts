@@ -84,7 +84,7 @@ export interface paths {
         };
         /**
          * Readiness probe
-         * @description Fails with 503 while requests to this node would wait or fail.
+         * @description Fails with 503 while requests to this node would wait or fail, and before it shuts down.
          */
         get: operations["readyz"];
         put?: never;
@@ -218,6 +218,27 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/cluster/confirm-time": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Confirm the time after a leap of the clocks
+         * @description Log time then follows the clocks again, and all timers up to the new time fire. If the clocks
+         *     have not leapt, nothing changes.
+         */
+        post: operations["confirm_time"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/cluster/elections": {
         parameters: {
             query?: never;
@@ -249,6 +270,26 @@ export interface paths {
         get: operations["list_findings"];
         put?: never;
         post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/cluster/init": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Initialize a new cluster
+         * @description Waits until all initial members are running and empty. Fails with 409 if the cluster exists.
+         */
+        post: operations["init_cluster"];
         delete?: never;
         options?: never;
         head?: never;
@@ -1213,7 +1254,8 @@ export interface components {
          * @description One step of a bulk operation. It needs a filter or `all`, and one of `event`, `to` and `delete`.
          *
          *     Repeat the request with the `cursor` of each response until there is none. The operation covers
-         *     the instances that have not changed since its first step, so it changes none of them twice.
+         *     the instances that have not changed since its first step, so it changes none of them twice. It is
+         *     complete only if no step reports `skipped` instances.
          */
         Bulk: {
             /** @description Confirms that a request without a filter is meant for every instance. */
@@ -1235,7 +1277,7 @@ export interface components {
             /**
              * Format: int32
              * @description The most instances to examine in this step: at most 1,000, which is the default. With 0, the
-             *     step only returns a cursor.
+             *     step changes nothing and returns a cursor.
              */
             limit?: number | null;
             /**
@@ -1279,6 +1321,13 @@ export interface components {
              * @description The instances that were examined.
              */
             scanned: number;
+            /**
+             * Format: int64
+             * @description The instances that match the filter, but were left out because something else changed them
+             *     after the operation began. They are not part of `matched`. One that keeps changing may be
+             *     counted more than once. A new operation covers them.
+             */
+            skipped: number;
         };
         /** @description The response to a [`Bulk`] request. */
         BulkOutcome: components["schemas"]["BulkOutcome_processed"] | components["schemas"]["BulkOutcome_rejected"];
@@ -1319,6 +1368,13 @@ export interface components {
              * @description The instances that were examined.
              */
             scanned: number;
+            /**
+             * Format: int64
+             * @description The instances that match the filter, but were left out because something else changed them
+             *     after the operation began. They are not part of `matched`. One that keeps changing may be
+             *     counted more than once. A new operation covers them.
+             */
+            skipped: number;
             /**
              * Format: int64
              * @description The term of the entry at `index`.
@@ -1410,6 +1466,13 @@ export interface components {
             scanned: number;
             /**
              * Format: int64
+             * @description The instances that match the filter, but were left out because something else changed them
+             *     after the operation began. They are not part of `matched`. One that keeps changing may be
+             *     counted more than once. A new operation covers them.
+             */
+            skipped: number;
+            /**
+             * Format: int64
              * @description The term of the entry at `index`.
              */
             term: number;
@@ -1432,6 +1495,11 @@ export interface components {
             /** @description How urgent the problem is. */
             severity: components["schemas"]["FindingSeverity"];
         };
+        /** @description The response to `POST /v1/cluster/init`. */
+        ClusterInitialized: {
+            /** @description The id of the new cluster: 32 hex digits. */
+            cluster: string;
+        };
         /**
          * @description The response to `GET /v1/cluster`: the state of each member, or the reason why it did not
          *     respond.
@@ -1450,6 +1518,13 @@ export interface components {
              */
             failing_webhooks?: components["schemas"]["FailingWebhook"][];
             leader?: components["schemas"]["NodeId"] | null;
+            /**
+             * Format: int64
+             * @description How far log time is ahead of the wall clocks of a quorum, in milliseconds. Negative if the
+             *     clocks have leapt ahead and log time has not followed. Absent if the two agree, or if the
+             *     leader did not respond.
+             */
+            log_time_offset_ms?: number | null;
             /** @description The members that responded to the status request, sorted by node id. */
             members: components["schemas"]["Member"][];
             node?: components["schemas"]["NodeId"] | null;
@@ -1492,6 +1567,15 @@ export interface components {
              * @description The definition version that was used.
              */
             version: number;
+        };
+        /** @description The body of `POST /v1/cluster/confirm-time`. */
+        ConfirmTime: {
+            /**
+             * Format: int64
+             * @description The current time, in milliseconds since the Unix epoch. The clocks of the cluster must be
+             *     within `limits.max_clock_leap` of it.
+             */
+            time_ms: number;
         };
         /** @description The response to `GET /v1/machines/{machine}/count`. */
         Count: {
@@ -4947,6 +5031,14 @@ export interface components {
              */
             version: number;
         };
+        /** @description The response to `POST /v1/cluster/confirm-time`. */
+        TimeConfirmed: {
+            /**
+             * Format: int64
+             * @description The time that was confirmed, in milliseconds since the Unix epoch.
+             */
+            time_ms: number;
+        };
         /** @description A running timer of an instance. */
         Timer: {
             /**
@@ -5538,6 +5630,46 @@ export interface operations {
             };
         };
     };
+    confirm_time: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ConfirmTime"];
+            };
+        };
+        responses: {
+            /** @description Log time follows the clocks. */
+            200: {
+                headers: {
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TimeConfirmed"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     list_elections: {
         parameters: {
             query?: {
@@ -5591,6 +5723,42 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["FindingList"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    init_cluster: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The cluster was formed. */
+            200: {
+                headers: {
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ClusterInitialized"];
                 };
             };
             /** @description An error. */

@@ -244,7 +244,8 @@ impl Report {
 
     /// Returns the first error as `path: message`.
     pub(crate) fn first_error(&self) -> Option<String> {
-        let PendingDiagnostic { path, message, .. } = self.errors.kept.iter().chain(&self.todos.kept).next()?;
+        let PendingDiagnostic { path, message, .. } =
+            self.errors.kept.iter().chain(&self.todos.kept).next()?;
         Some(if path.is_empty() { message.clone() } else { format!("{path}: {message}") })
     }
 

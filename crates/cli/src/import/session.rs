@@ -134,7 +134,8 @@ impl Session {
             let sent = &*lines;
             let propose = |client: Client| async move {
                 let result = propose_each(&client, sent).await;
-                let is_refused = |response| failure(response).is_some_and(|it| it.applied() == WasApplied::No);
+                let is_refused =
+                    |response| failure(response).is_some_and(|it| it.applied() == WasApplied::No);
                 let refused = result.as_ref().map_or_else(
                     |error| error.applied() == WasApplied::No,
                     |responses| responses.iter().all(is_refused),
@@ -156,8 +157,10 @@ impl Session {
             for ((response, line), place) in responses.into_iter().zip(&*lines).zip(places) {
                 match response {
                     Ok(accepted) => outcomes[place] = Some(accepted.into()),
- Err(ClientError::Rejected { rejection, .. }) => outcomes[place] = Some(Outcome::Rejected(*rejection)),
- Err(error) => {
+                    Err(ClientError::Rejected { rejection, .. }) => {
+                        outcomes[place] = Some(Outcome::Rejected(*rejection))
+                    }
+                    Err(error) => {
                         if self.should_retry(error, Some(rows[place].line))? {
                             again.push((line.clone(), place));
                         }

@@ -427,7 +427,9 @@ fn an_import_stops_at_the_quota_and_resumes_without_applying_a_row_twice() {
     let rows: String = (0..IDS * EVENTS).map(row).collect();
     let file = write(dir.path(), "rows.csv", format!("id,event,data.n,text\n{rows}"));
     let run = ["import", &file, "--machine", "m", "--inflight", "8", "-o", "json"];
-    let set_quota = |size: &str| drop(dev.run(&["storage", "set", "--quota", size]).check(0, &[]));
+    let set_quota = |size: &str| {
+        dev.run(&["storage", "set", "--quota", size]).check(0, &[]);
+    };
 
     // The quota rejects first creations, then the same ones again, and then events too.
     for quota in ["1KiB", "1KiB", "20KiB", "60KiB"] {

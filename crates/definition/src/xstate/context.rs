@@ -33,7 +33,7 @@ pub(super) fn import(
             field.members = members.to_vec();
         } else if has_function(item) {
             let hint = Some("replace its `TODO` by a type and a default".to_owned());
-            report.todo(item.span, &place, "a field cannot hold a JavaScript function", hint);
+            report.error(item.span, &place, "a field cannot hold a JavaScript function", hint);
             fields.put(&name, field.with("TODO", item.clone()).item());
             continue;
         } else {

@@ -47,7 +47,12 @@ const V4_OPTIONS: [&str; 2] = ["predictableActionArguments", "preserveActionOrde
 const TYPE_KEYS: [&str; 4] = ["types", "schemas", "schema", "tsTypes"];
 
 /// Converts a config. Returns `None` if it is refused.
-pub(super) fn definition(mut root: Item, name: &str, version: Option<Version>, report: &mut Report) -> Option<Item> {
+pub(super) fn definition(
+    mut root: Item,
+    name: &str,
+    version: Option<Version>,
+    report: &mut Report,
+) -> Option<Item> {
     let had_timer_lists = key_timers_by_delay(&mut root);
     let root = &root;
     let members = object(root, "", report)?;
@@ -70,7 +75,9 @@ pub(super) fn definition(mut root: Item, name: &str, version: Option<Version>, r
     let delays = get_object(saved, "delays").iter().map(|delay| (delay.key.as_str(), &delay.item));
     let mut importer = Importer {
         tree: &tree,
-        version: version.or(had_timer_lists.then_some(Version::V4)).or_else(|| detect_version(&tree)),
+        version: version
+            .or(had_timer_lists.then_some(Version::V4))
+            .or_else(|| detect_version(&tree)),
         events: Names::new(events.map(|event| event.key.as_str()), is_descriptor),
         fields: field_names,
         delays: delays.collect(),
@@ -625,7 +632,11 @@ impl Importer<'_, '_> {
             Some(target) => {
                 let first = written.and_then(|written| as_str(as_list(written).first()?));
                 let is_relative = first.is_some_and(|target| target.starts_with('.'));
-                self.reenters(Edge { source, target, trigger, asked, is_relative }, item.span, place)
+                self.reenters(
+                    Edge { source, target, trigger, asked, is_relative },
+                    item.span,
+                    place,
+                )
             }
             None => false,
         };
@@ -684,7 +695,8 @@ impl Importer<'_, '_> {
         }
         // An event of the root leaves its target alone if that is active.
         let spared = (source == ROOT && trigger == Trigger::Event).then_some(target);
-        let entered = tree.ancestors(tree.initial_leaf(target)).take_while(|state| *state != source);
+        let entered =
+            tree.ancestors(tree.initial_leaf(target)).take_while(|state| *state != source);
         let keys = ["entry", "exit", "onEntry", "onExit", "after", "invoke"];
         entered.filter(|state| Some(*state) != spared).find(|state| tree.declares(*state, &keys))
     }

@@ -116,13 +116,25 @@ impl From<BulkReply> for BulkReplyProto {
         let rejections = (rejections.into_iter())
             .map(|(id, reason)| SampleProto { id, reason: Some(reason.into()) })
             .collect();
-        BulkReplyProto { scanned, matched, committed, ignored, rejected, rejections, total, cursor, skipped }
+        BulkReplyProto {
+            scanned,
+            matched,
+            committed,
+            ignored,
+            rejected,
+            rejections,
+            total,
+            cursor,
+            skipped,
+        }
     }
 }
 
 impl BulkReplyProto {
     pub(super) fn at(self, index: u64, term: u64) -> Result<BulkReply, DecodeError> {
-        let BulkReplyProto { scanned, matched, committed, ignored, rejected, skipped, total, .. } = self;
+        let BulkReplyProto {
+            scanned, matched, committed, ignored, rejected, skipped, total, ..
+        } = self;
         let counts = BulkCounts { scanned, matched, committed, ignored, rejected, skipped };
         let sample = |SampleProto { id, reason }| Ok((id, required(reason, "reason")?.try_into()?));
         let rejections = self.rejections.into_iter().map(sample);

@@ -65,7 +65,9 @@ pub(crate) fn run(output: &mut Output, args: ConvertArgs) -> Result<Exit, CliErr
             }
             xstate::export(&source, format)
         }
-        (Format::Json, None | Some(Target::Toml)) => xstate::import(&source, &stem, version, Format::Toml),
+        (Format::Json, None | Some(Target::Toml)) => {
+            xstate::import(&source, &stem, version, Format::Toml)
+        }
         (Format::Json, Some(Target::Json)) => xstate::import(&source, &stem, version, Format::Json),
     };
     if let Some(text) = &converted.text {

@@ -184,7 +184,9 @@ fn an_internal_transition_of_xstate_4_that_would_restart_a_child_gets_a_warning(
     assert_eq!(warnings(json!({})), [""; 0]);
     assert_eq!(
         warnings(json!({ "after": { "100": "#(machine).b" } })),
-        [r#"states.a.on.ping: if "a.x" is already active, XState 4 stays in it, but Quorate enters it again"#]
+        [
+            r#"states.a.on.ping: if "a.x" is already active, XState 4 stays in it, but Quorate enters it again"#
+        ]
     );
 }
 
@@ -308,7 +310,8 @@ fn each_invocation_gets_its_own_events() {
 
 #[test]
 fn an_edited_delay_keeps_its_change() {
-    let (mut config, _) = exported("states.A.after.n = { delay = \"5m\", target = \"A\" }");
+    let (mut config, _) =
+        exported("states.A.after.n = { delay = \"5m\", target = \"A\", reenter = true }");
     assert_eq!(imported(&config).1.warnings, []);
     config["meta"]["quorate"]["delays"]["n"]["ms"] = 7.into();
     let (definition, converted) = imported(&config);

@@ -72,7 +72,11 @@ fn step(driver: &mut Driver, bulk: &BulkCommand) -> BulkReply {
 
 /// Runs an operation to its end, with `meanwhile` between the steps. Returns the numbers of
 /// scanned, matched, committed, ignored and rejected instances.
-fn run_with(driver: &mut Driver, bulk: BulkCommand, meanwhile: impl FnMut(&mut Driver)) -> [u64; 5] {
+fn run_with(
+    driver: &mut Driver,
+    bulk: BulkCommand,
+    meanwhile: impl FnMut(&mut Driver),
+) -> [u64; 5] {
     let sum = sum_of_steps(driver, bulk, meanwhile);
     assert_eq!(sum.skipped, 0);
     [sum.scanned, sum.matched, sum.committed, sum.ignored, sum.rejected]
@@ -151,7 +155,10 @@ fn an_operation_ends_while_jobs_die_again_and_new_ones_arrive() {
     let counts = run_with(driver, redrive, |driver| {
         create(driver, next);
         next += 1;
-        assert_eq!(run(driver, in_state("Queued", propose("die")))[2], 2);
+        // The new job, and the one that was just redriven.
+        for id in [next - 1, next - 11] {
+            assert!(driver.line(&format!("propose job/{id} die")).starts_with("Queued -die->"));
+        }
     });
     assert_eq!(counts, [10, 10, 10, 0, 0]);
     assert_eq!(revisions(driver, 10), [4, 4, 4, 4, 4, 4, 4, 4, 4, 3]);
@@ -188,7 +195,10 @@ fn matches_that_others_have_changed_are_counted_as_skipped() {
 #[test]
 fn counting_skipped_instances_is_metered_and_finds_one_that_moves_on() {
     let driver = &mut Driver::new(Limits::default());
-    let text = format!("context.text = {{ type = 'string', default = '{}' }}", "x".repeat(200_000));
+    let text = format!(
+        "context.text = {{ type = 'list', items = 'string', default = ['{}'] }}",
+        "x".repeat(200_000)
+    );
     driver.define(&JOB.replace("[states.Queued]", &format!("{text}\n[states.Queued]")));
     (0..150).for_each(|n| create(driver, n));
     let bulk = BulkCommand { condition: Some("ctx.n == 149".into()), ..propose("finish") };

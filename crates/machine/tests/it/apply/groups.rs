@@ -44,7 +44,11 @@ impl Node {
             command.encode(&mut bytes);
             body.extend(encode_command(None, &bytes).unwrap());
         }
-        let group = CommandEnvelope { kind: CommandKind::Group, body: body.into(), ..CommandEnvelope::default() };
+        let group = CommandEnvelope {
+            kind: CommandKind::Group,
+            body: body.into(),
+            ..CommandEnvelope::default()
+        };
         let results = decode_results(&self.apply_entry(&group)).unwrap();
         let fitted = results.into_iter().filter(|result| *result != Err(ProposeError::EntryFull));
         fitted.map(|result| Reply::decode(&result.unwrap()).unwrap()).collect()
@@ -81,7 +85,7 @@ fn define_large(version: u64) -> Command {
         machine = "m"
         version = {version}
         initial = "Idle"
-        context.text = {{ type = "string", default = "{text}" }}
+        context.text = {{ type = "list", items = "string", default = ["{text}"] }}
         states.Idle.on.touch = "Idle"
         states.Idle.on.go = "Loop"
         states.Loop.on.stop = "Idle"
@@ -145,7 +149,8 @@ fn ordinary_lines_share_one_entry_even_after_a_full_one() {
 #[test]
 fn a_line_that_starts_within_the_budget_is_not_cut_short() {
     let mut node = Node::new();
-    let transaction = |ids: std::ops::Range<usize>| Command::Transact(ids.map(|id| create("m", id)).collect());
+    let transaction =
+        |ids: std::ops::Range<usize>| Command::Transact(ids.map(|id| create("m", id)).collect());
     let replies = node.apply(&[transaction(0..10), transaction(10..20), transaction(20..30)]);
     let created: Vec<_> = replies.iter().map(|it| summary(it).matches("created").count()).collect();
     assert_eq!(created, [10, 10]);

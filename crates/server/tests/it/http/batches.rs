@@ -59,7 +59,7 @@ async fn lines_that_do_not_fit_in_one_entry_are_applied_in_order_and_once() {
     // Each event costs some thousand units, but little time.
     let source = format!(
         "format = 1\nmachine = 'm'\nversion = 1\ninitial = 'A'\nstates.A.on.go = 'A'\n\
-         context.text = {{ type = 'string', default = '{}' }}",
+         context.text = {{ type = 'list', items = 'string', default = ['{}'] }}",
         "x".repeat(40_000)
     );
     assert_eq!(cluster.check(put_toml("/v1/machines/m", &source)).await.0, 201);

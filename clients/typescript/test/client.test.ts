@@ -182,7 +182,7 @@ test("lists, histories, bulk operations and migrations cover all pages", async (
   assert.deepEqual(histories[0]?.records, history);
   assert.equal((await client.bulk("many", { all: true, event: "tick" })).committed, 1001);
   const tick = { all: true, event: "tick" };
-  const { cursor } = await client.bulkStep("many", { ...tick, limit: 0 });
+  const { cursor = null } = await client.bulkStep("many", { ...tick, limit: 0 });
   await client.propose("many", "1", "tick");
   assert.equal((await client.bulk("many", { ...tick, cursor })).skipped, 1);
   await client.apply("many", { ...definition, version: 2 });

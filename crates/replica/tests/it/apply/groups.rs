@@ -11,7 +11,9 @@ use quorate_replica::input::Ticket;
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 use quorate_replica::session::SessionLimits;
 use quorate_replica::state_machine::{Codec, Context, Snapshot, StateMachine};
-use quorate_replica::wire::group::{MAX_GROUP_LEN, MAX_GROUP_REPLY_BYTES, decode_results, encode_command};
+use quorate_replica::wire::group::{
+    MAX_GROUP_LEN, MAX_GROUP_REPLY_BYTES, decode_results, encode_command,
+};
 
 use super::applier::{FULL_ENTRY_SUM, Tally, envelope};
 

@@ -609,14 +609,18 @@ fn log_time(offset_ms: i64) -> Option<Finding> {
         finding(
             FindingCode::LogTimeBehind,
             None,
-            format!("the clocks have leapt ahead, and log time has kept its pace: it is {offset} behind them"),
+            format!(
+                "the clocks have leapt ahead, and log time has kept its pace: it is {offset} behind them"
+            ),
             "if the clocks are wrong, correct them, and until then restart at most one node at a time. If they are right, as after a pause of all virtual machines, run `quorate cluster confirm-time TIME` with the current time; all timers up to it then fire",
         )
     } else {
         finding(
             FindingCode::LogTimeAhead,
             None,
-            format!("log time is {offset} ahead of the clocks: timers for a date fire early, other timers take twice as long, and signatures expire early"),
+            format!(
+                "log time is {offset} ahead of the clocks: timers for a date fire early, other timers take twice as long, and signatures expire early"
+            ),
             "if the clocks are wrong, correct them. Otherwise log time catches up by itself, in twice that time. To reset it now, take a backup and restore it with `quorate backup restore --reset-time`; see docs/clocks.md",
         )
     })

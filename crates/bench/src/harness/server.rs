@@ -321,7 +321,9 @@ pub(crate) async fn init_cluster(address: &str, certificates: Option<&Path>) -> 
             // A refusal means that an earlier attempt has succeeded, or that the server is of a
             // version that needs no initialization.
             Ok(_) | Err(ClientError::Refused { .. }) => return Ok(()),
-            Err(error) => ensure!(started.elapsed() < STARTUP_TIMEOUT, "no cluster formed: {error}"),
+            Err(error) => {
+                ensure!(started.elapsed() < STARTUP_TIMEOUT, "no cluster formed: {error}")
+            }
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -435,10 +437,7 @@ async fn batch_loop(
                 let responses =
                     client.propose_all(ids.iter().map(line).collect::<Vec<_>>()).await?;
                 for response in &responses {
-                    ensure!(
-                        matches!(response, Accepted::Committed(_)),
-                        "{response:?}"
-                    );
+                    ensure!(matches!(response, Accepted::Committed(_)), "{response:?}");
                 }
                 let now = Instant::now();
                 let latency = micros(now - since);

@@ -145,14 +145,13 @@ async fn serve(
         initialize_once(args, cluster).await?;
         first_leader(cluster).await
     };
-    let leader =
-        tokio::time::timeout(ELECTION_TIMEOUT, ready).await.map_err(|_| {
-            CliError::new(
-                Exit::Error,
-                format!("no leader was elected within {} s", ELECTION_TIMEOUT.as_secs()),
-            )
-            .hint("set QUORATE_LOG__LEVEL=info for details; the host or its disk may be overloaded")
-        })?;
+    let leader = tokio::time::timeout(ELECTION_TIMEOUT, ready).await.map_err(|_| {
+        CliError::new(
+            Exit::Error,
+            format!("no leader was elected within {} s", ELECTION_TIMEOUT.as_secs()),
+        )
+        .hint("set QUORATE_LOG__LEVEL=info for details; the host or its disk may be overloaded")
+    })?;
     print_summary(output, args, cluster, leader?, started.elapsed())?;
     tokio::select! {
         result = demo::run(cluster.client.clone()), if args.demo => result,
@@ -427,7 +426,9 @@ async fn initialize_once(args: &DevArgs, cluster: &Cluster) -> Result<(), CliErr
         match client.init_cluster().await {
             Ok(_) => break,
             // An earlier attempt has succeeded after all.
-            Err(error) if error.problem().is_some_and(|it| it.code == ProblemCode::Refused) => break,
+            Err(error) if error.problem().is_some_and(|it| it.code == ProblemCode::Refused) => {
+                break;
+            }
             Err(_) => cluster.nodes.iter().try_for_each(check_running)?,
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -2,7 +2,8 @@
 
 use axum::extract::State;
 use quorate_api::cluster::{
-    AddMember, ClusterInitialized, ClusterStatus, ConfirmTime, LeadershipTransferred, MemberAdded, MemberChanged, NodeId, TimeConfirmed, Transfer,
+    AddMember, ClusterInitialized, ClusterStatus, ConfirmTime, LeadershipTransferred, MemberAdded,
+    MemberChanged, NodeId, TimeConfirmed, Transfer,
 };
 use quorate_api::monitoring::{ElectionList, FindingList, RecentMetrics};
 use serde::Deserialize;

@@ -4,11 +4,13 @@
 use std::pin::pin;
 use std::time::{Duration, Instant, SystemTime};
 
-use quorate::{ClusterError, InitError, Level, NewMember, NodeId, NodeStatus, PeerStatus, ProposeError};
+use quorate::{
+    ClusterError, InitError, Level, NewMember, NodeId, NodeStatus, PeerStatus, ProposeError,
+};
 use quorate_api::access::Role;
 use quorate_api::cluster::{
-    self as api, AddMember, ClusterInitialized, ClusterStatus, ConfirmTime, LeadershipTransferred, Member, MemberAdded,
-    MemberChanged, MemberFailure, StateChecksum, TimeConfirmed, Transfer,
+    self as api, AddMember, ClusterInitialized, ClusterStatus, ConfirmTime, LeadershipTransferred,
+    Member, MemberAdded, MemberChanged, MemberFailure, StateChecksum, TimeConfirmed, Transfer,
 };
 use quorate_api::problem::{HintCode, ProblemCode, WasApplied};
 

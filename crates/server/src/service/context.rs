@@ -155,7 +155,10 @@ impl Service {
                 allowed: false,
             });
             return Err(ApiError::forbidden(
-                format!("a node without a cluster cannot know whether {} is an operator", caller.name),
+                format!(
+                    "a node without a cluster cannot know whether {} is an operator",
+                    caller.name
+                ),
                 "use the certificate of a node, or a client certificate that `access.operators` lists",
             ));
         }

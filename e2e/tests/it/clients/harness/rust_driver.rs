@@ -9,8 +9,7 @@ use std::time::Duration;
 use quorate_api::batch::Mutation;
 use quorate_api::feed::Start;
 use quorate_client::{
-    Accepted, Client, ClientConfig, ClientError, ClientTls, Endpoint, Job, Token, Watch,
-    Worker,
+    Accepted, Client, ClientConfig, ClientError, ClientTls, Endpoint, Job, Token, Watch, Worker,
 };
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
@@ -84,7 +83,9 @@ impl RustDriver {
             "apply" => json!(client.apply(machine, text("definition")).await?),
             "create" => {
                 let mut create = client.create(machine, args["context"].clone());
- if let Some(key) = args["key"].as_str() { create = create.key(key); }
+                if let Some(key) = args["key"].as_str() {
+                    create = create.key(key);
+                }
                 if !id.is_empty() {
                     create = create.id(id);
                 }
@@ -93,7 +94,9 @@ impl RustDriver {
             "propose" => {
                 let event = (text("event"), args["data"].clone());
                 let mut propose = client.propose(machine, id, event);
- if let Some(key) = args["key"].as_str() { propose = propose.key(key); }
+                if let Some(key) = args["key"].as_str() {
+                    propose = propose.key(key);
+                }
                 if let Some(revision) = args["revision"].as_u64() {
                     propose = propose.revision(revision);
                 }

@@ -24,7 +24,8 @@ impl FaultInjector {
         env: &mut Env,
         members: &mut BTreeMap<NodeId, SimNode>,
     ) -> bool {
-        let has_damaged_store = members.values().any(|member| member.disk().store_damage().is_some());
+        let has_damaged_store =
+            members.values().any(|member| member.disk().store_damage().is_some());
         if has_damaged_store && self.rng.chance(200) {
             // No other disk fault happens until then.
             store_damage::undo(env, members);
@@ -36,7 +37,7 @@ impl FaultInjector {
         if early || env.members_change || !all_healthy || members.len() < 2 {
             return false;
         }
-        if env.profile.limits.on_disk && self.rng.chance(300) {
+        if env.profile.limits.on_disk && self.rng.chance(600) {
             return store_damage::inject(env, members, &mut self.rng);
         }
         let victims: Vec<NodeId> =

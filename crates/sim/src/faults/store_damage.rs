@@ -15,7 +15,11 @@ use crate::world::env::Env;
 use crate::world::event::Event;
 
 /// Damages the stores of some nodes, all of which are healthy. Returns whether it has hit any.
-pub(super) fn inject(env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>, rng: &mut Rng) -> bool {
+pub(super) fn inject(
+    env: &mut Env,
+    members: &mut BTreeMap<NodeId, SimNode>,
+    rng: &mut Rng,
+) -> bool {
     let mut is_injected = false;
     for member in members.values_mut().filter(|member| member.disk().stores().is_some()) {
         if rng.chance(500) {
@@ -28,13 +32,14 @@ pub(super) fn inject(env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>, rng
             member.disk().set_store_damage(Some(damage));
             member.record_damage(DiskState::Repairing);
             is_injected = true;
-        } else if rng.chance(200) {
+        } else if rng.chance(400) {
             // A bug looks like damage, and stops the node. Its disk stays healthy, so the node must
             // start with all its data.
             env.count("store: false report of damage");
             member.disk().set_store_marked(true);
             member.crash(env, false);
-            env.after(rng.below(SECOND_US), Event::Restart(member.node()));
+            // After a long outage, it needs a snapshot from nodes that may be damaged.
+            env.after(rng.below(10 * SECOND_US), Event::Restart(member.node()));
         }
     }
     is_injected

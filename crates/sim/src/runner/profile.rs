@@ -198,16 +198,40 @@ impl Profile {
                 .with_outages(&mut rng)
                 .with_short_log(&mut Rng::stream(seed, "short log"))
                 .with_stalled_checkpoints(&mut Rng::stream(seed, "stalled checkpoints"))
+                .with_damaged_stores(&mut Rng::stream(seed, "damaged stores"))
         }
     }
 
-    /// In most runs with the state on disk, lets installs find a checkpoint running.
-    fn with_stalled_checkpoints(mut self, rng: &mut Rng) -> Profile {
+    /// Stores get damaged only while all disks are intact and the members stay the same, which is
+    /// rare. So some runs with the state on disk leave out the faults that prevent it.
+    fn with_damaged_stores(mut self, rng: &mut Rng) -> Profile {
+        if !self.limits.on_disk || !rng.chance(150) {
+            return self;
+        }
+        self.faults.damage_from_us /= 4;
         for (class, weight) in CLASSES.iter().zip(&mut self.faults.weights) {
-            if *class == Class::StalledCheckpoint && self.limits.on_disk && rng.chance(750) {
-                *weight = rng.between(3, 10);
+            if class.damages() || *class == Class::Members {
+                *weight = 0;
+            } else if *class == Class::Corruption {
+                *weight = 30;
             }
         }
+        self
+    }
+
+    /// Dedicates half of the runs with the state on disk to installs into a running node, which are
+    /// otherwise rare. Half of their faults are stalled checkpoints, and the others leave the
+    /// cluster enough time to move on without the stalled node.
+    fn with_stalled_checkpoints(mut self, rng: &mut Rng) -> Profile {
+        if !self.limits.on_disk || self.nodes < 3 || rng.chance(500) {
+            return self;
+        }
+        self.limits.segment_bytes = SEGMENTS_BYTES[0];
+        self.limits.min_snapshot_log_bytes = self.limits.min_snapshot_log_bytes.min(256);
+        self.limits.max_pending_bytes = Limits::ordinary().max_pending_bytes;
+        self.faults.pause_us = self.faults.pause_us.max(2 * SECOND_US);
+        let place = CLASSES.iter().position(|class| *class == Class::StalledCheckpoint);
+        self.faults.weights[place.expect("the class is listed")] = self.faults.weights.iter().sum();
         self
     }
 

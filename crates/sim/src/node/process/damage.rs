@@ -8,7 +8,7 @@ use crate::node::process::Process;
 use crate::world::env::Env;
 
 /// How many of a thousand reads or batches need the damaged data.
-const MEETS_DAMAGE_PER_MILLE: u64 = 5;
+const MEETS_DAMAGE_PER_MILLE: u64 = 50;
 
 impl Process {
     /// Decides whether a read or a batch needs the data that `damage` has hit, and fails.

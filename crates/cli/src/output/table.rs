@@ -3,10 +3,13 @@
 
 use comfy_table::{ColumnConstraint, ContentArrangement, Table, Width, presets};
 use quorate_api::text::escape;
-use unicode_width::UnicodeWidthStr;
+use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 /// The number of spaces between columns.
 const GAP: u16 = 2;
+/// The most columns in one line of a cell. comfy-table 8.0.1 computes widths as `u16`, and has
+/// panicked on an overflow.
+const MAX_LINE_WIDTH: usize = 60_000;
 
 /// Carries the column widths from the first page of a table to the later ones.
 #[derive(Default, Debug)]
@@ -59,7 +62,10 @@ pub(super) fn lines(
 
 fn render(rows: &[Vec<String>], min_widths: &[u16], max_width: Option<u16>) -> Vec<String> {
     let mut table = Table::new();
-    table.load_style(presets::NOTHING).add_rows(rows);
+    table.load_style(presets::NOTHING);
+    for row in rows {
+        table.add_row(row.iter().map(|cell| break_lines(cell, MAX_LINE_WIDTH)));
+    }
     if let Some(max_width) = max_width {
         // The gap after the last column is trimmed below.
         table
@@ -75,6 +81,22 @@ fn render(rows: &[Vec<String>], min_widths: &[u16], max_width: Option<u16>) -> V
         }
     }
     table.lines().map(|line| line.trim_end().to_owned()).collect()
+}
+
+/// Breaks a text without line breaks into lines of at most `max_width` columns.
+fn break_lines(text: &str, max_width: usize) -> String {
+    let mut broken = String::with_capacity(text.len());
+    let mut line_width = 0;
+    for character in text.chars() {
+        let width = character.width().unwrap_or(0);
+        if line_width + width > max_width {
+            broken.push('\n');
+            line_width = 0;
+        }
+        broken.push(character);
+        line_width += width;
+    }
+    broken
 }
 
 /// The maximum of `measure` in each of the first `len` columns.
@@ -137,6 +159,12 @@ mod tests {
     fn wide_and_control_characters_keep_the_columns_aligned() {
         let rows: &[&[&str]] = &[&["日本", "x"], &["a\u{1b}[2J", "y"]];
         assert_eq!(table(&["ID", "B"], rows, None), "ID          B\n日本        x\na\\u{1b}[2J  y");
+    }
+
+    #[test]
+    fn a_cell_is_broken_into_lines_of_a_maximum_width() {
+        assert_eq!(break_lines("abcd", 4), "abcd");
+        assert_eq!(break_lines("abc日本語x", 4), "abc\n日本\n語x");
     }
 
     #[test]

@@ -25,8 +25,9 @@ impl FaultInjector {
         let Some(leader) = members.values().find(|member| member.leads()).map(SimNode::node) else {
             return false;
         };
-        // With fewer than three nodes, the others would commit nothing meanwhile.
-        if env.nodes.len() < 3 || self.lease_attack.is_some() {
+        // The others need a quorum to commit anything meanwhile.
+        let has_quorum = env.nodes.len() >= 3 && !members.values().any(SimNode::has_stall);
+        if !has_quorum || self.lease_attack.is_some() {
             return false;
         }
         // The node drops the messages itself, because other faults would soon heal its links.

@@ -516,6 +516,11 @@ impl SimNode {
         self.stalled_until_us = until_us;
     }
 
+    /// Whether a checkpoint of the node is stalled, or is about to be.
+    pub(crate) fn has_stall(&self) -> bool {
+        self.running.as_ref().is_some_and(Process::has_stall)
+    }
+
     /// Stalls a checkpoint until the node has installed a snapshot. Until `deaf_until_us`, the node
     /// receives no messages. Returns false if the node is down, or has no changes to save.
     pub(crate) fn stall_checkpoint(&mut self, env: &mut Env, deaf_until_us: u64) -> bool {

@@ -40,6 +40,10 @@ impl Process {
         has_changes
     }
 
+    pub(crate) fn has_stall(&self) -> bool {
+        self.snapshots.stall.is_some()
+    }
+
     /// Whether the fault keeps messages from the node, so that it falls behind.
     pub(crate) fn is_deaf(&self, env: &Env) -> bool {
         self.snapshots

@@ -93,7 +93,8 @@ impl Generated {
     /// Creates the observer for one node.
     pub(super) fn observer(&self) -> Observer {
         let catalog = Arc::clone(&self.catalog);
-        Observer { catalog, compared: Arc::clone(&self.compared), observations: Vec::new() }
+        let compared = Arc::clone(&self.compared);
+        Observer { catalog, compared, entries: 0, observations: Vec::new() }
     }
 
     pub(super) fn next_command(&self, client: &mut Client) -> Command {

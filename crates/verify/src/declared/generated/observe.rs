@@ -14,8 +14,9 @@ use quorate_sim::check::Violation;
 use super::data::{CONDITIONS, Context};
 use super::{Catalog, IDS, Key, MACHINES};
 
-/// Every node audits its indexes and reads its whole feed at the multiples of this index.
-const AUDIT_INTERVAL: u64 = 64;
+/// Every node audits its indexes and reads its whole feed after this many entries that it observes.
+/// These reads also fill the caches of its table, as the queries of clients would.
+const AUDIT_INTERVAL: u64 = 24;
 
 /// What the model and a node must agree on about an instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -92,6 +93,8 @@ pub(in crate::declared) struct Observer {
     /// The last entry that was compared with the model. Reading all instances is expensive, so only
     /// the first node to apply an entry does it; the simulator compares the others with that one.
     pub(super) compared: Arc<AtomicU64>,
+    /// How many entries it has observed.
+    pub(super) entries: u64,
     pub(super) observations: Vec<Observation>,
 }
 
@@ -122,7 +125,8 @@ impl Observer {
             });
             self.record(entry.map(|entry| vec![Observation::Entry(Box::new(entry))]));
         }
-        if index.is_multiple_of(AUDIT_INTERVAL) {
+        self.entries += 1;
+        if self.entries.is_multiple_of(AUDIT_INTERVAL) {
             self.audit(registry);
         }
     }

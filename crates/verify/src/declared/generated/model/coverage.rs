@@ -2,7 +2,7 @@
 //! rare cases.
 
 /// The names of the coverage counters of the declared machines.
-pub const COUNTERS: [&str; 25] = [
+pub const COUNTERS: [&str; 24] = [
     ALREADY_PAST,
     ASSIGNMENT_FAILED,
     BULK_RESUMED,
@@ -27,7 +27,6 @@ pub const COUNTERS: [&str; 25] = [
     TIMEOUT_FELL_BACK,
     TIMER_SPENT,
     TIMERS_LEFT,
-    UNSETTLED,
 ];
 
 pub(super) const ALREADY_PAST: &str = "machine: `at` already past on entry";
@@ -54,4 +53,3 @@ pub(super) const TAKE_SEQUENCE: &str = "machine: sequence held an instance back"
 pub(super) const TIMEOUT_FELL_BACK: &str = "machine: timeout dropped its assignments";
 pub(super) const TIMER_SPENT: &str = "machine: timer spent without a transition";
 pub(super) const TIMERS_LEFT: &str = "machine: timers left for a later entry";
-pub(super) const UNSETTLED: &str = "machine: endless chain rejected";

@@ -22,7 +22,7 @@ use quorate_machine::{
 use self::bulk::BulkCursor;
 use self::coverage::{
     ASSIGNMENT_FAILED, CHILD_MOVED, IMPORTED, LEASE_KEPT, LEASE_USED, LIMIT_REACHED, REVIVED,
-    ROLLED_BACK, UNSETTLED,
+    ROLLED_BACK,
 };
 use self::macrostep::Macrostep;
 use self::migration::MigrationCursor;
@@ -193,7 +193,6 @@ impl Model {
         };
         self.count(LIMIT_REACHED, outcome == Err(RejectionCode::LimitReached));
         self.count(ASSIGNMENT_FAILED, outcome == Err(RejectionCode::InvariantViolated));
-        self.count(UNSETTLED, outcome == Err(RejectionCode::CostExceeded));
         outcome.unwrap_or_else(|code| code.as_str().to_owned())
     }
 

@@ -333,7 +333,11 @@ impl Config {
             self.max_clock_skew >= three_heartbeats,
             "at least three heartbeats, because nodes report their clocks in heartbeat responses",
         )?;
-        require("max_clock_leap", self.max_clock_leap >= self.max_clock_skew, "at least max_clock_skew")?;
+        require(
+            "max_clock_leap",
+            self.max_clock_leap >= self.max_clock_skew,
+            "at least max_clock_skew",
+        )?;
         require(
             "max_clock_drift_percent",
             (1..=100).contains(&self.max_clock_drift_percent),

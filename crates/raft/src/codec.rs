@@ -268,7 +268,15 @@ impl Envelope {
                 out.put_u64_le(prev.0);
                 put_id(out, *hint);
             }
-            Message::Heartbeat { commit, round, requests_lease, last_acked, mac, rollback, steady_ms } => {
+            Message::Heartbeat {
+                commit,
+                round,
+                requests_lease,
+                last_acked,
+                mac,
+                rollback,
+                steady_ms,
+            } => {
                 out.put_u64_le(commit.0);
                 out.put_u64_le(*round);
                 out.put_u8(u8::from(*requests_lease));
@@ -509,7 +517,11 @@ impl Reader<'_> {
                 };
                 Message::VoteRequest { last, reason, two_voters }
             }
-            3 => Message::VoteResponse { granted: self.bool()?, wall_ms: self.u64()?, steady_ms: self.u64()? },
+            3 => Message::VoteResponse {
+                granted: self.bool()?,
+                wall_ms: self.u64()?,
+                steady_ms: self.u64()?,
+            },
             4 => {
                 let (prev, commit) = (self.id()?, self.index()?);
                 Message::AppendRequest { prev, entries: self.entries()?, commit }

@@ -182,7 +182,10 @@ impl Config {
             (self.max_reads_len >= 1, "max_reads_len must be at least 1"),
             (self.priority <= MAX_PRIORITY, "priority must be between 0 and 100"),
             (self.max_clock_skew_ms >= 1, "max_clock_skew_ms must be at least 1"),
-            (self.max_clock_leap_ms >= self.max_clock_skew_ms, "max_clock_leap_ms must be at least max_clock_skew_ms"),
+            (
+                self.max_clock_leap_ms >= self.max_clock_skew_ms,
+                "max_clock_leap_ms must be at least max_clock_skew_ms",
+            ),
             (
                 self.lease.is_none_or(|lease| lease.is_valid()),
                 "a lease needs a maximum clock drift of 1 to 100 percent and a promise of between 2 ms and one hour",

@@ -481,7 +481,15 @@ impl Raft {
             Message::AppendResponse { matched } => self.on_append_response(from, matched),
             Message::AppendRejected { prev, hint } => self.on_append_rejected(from, prev, hint),
             Message::SnapshotOffer { last } => self.on_snapshot_offer(from, last),
-            Message::Heartbeat { commit, round, requests_lease, last_acked, mac, rollback, steady_ms } => {
+            Message::Heartbeat {
+                commit,
+                round,
+                requests_lease,
+                last_acked,
+                mac,
+                rollback,
+                steady_ms,
+            } => {
                 self.raise_steady_time(steady_ms);
                 self.on_heartbeat(from, commit, round, requests_lease, (last_acked, mac, rollback));
             }

@@ -27,7 +27,8 @@ pub(crate) async fn run<T: Send + 'static>(
         let _permit = permit;
         query().inspect_err(|error| {
             // The store logs damage itself, once for each file.
-            if matches!(error, QueryError::Storage { kind, .. } if *kind != ErrorKind::InvalidData) {
+            if matches!(error, QueryError::Storage { kind, .. } if *kind != ErrorKind::InvalidData)
+            {
                 tracing::error!(%error, "a query has failed");
             }
         })

@@ -100,7 +100,9 @@ pub(crate) fn build(root: &Path, args: DistArgs) -> Result<()> {
         "{}\n{}\nIn the web console:\n\n{}",
         licenses::notices(&metadata, &cli.id)?,
         "=".repeat(80),
-        crate::references::read(&root.join(xtask_demo::EMBEDDED_CONSOLE).join("assets/licenses.txt"))?
+        crate::references::read(
+            &root.join(xtask_demo::EMBEDDED_CONSOLE).join("assets/licenses.txt")
+        )?
     );
     let release = Release { root: root.to_owned(), cli, target, binary, notices };
 

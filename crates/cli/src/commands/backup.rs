@@ -67,7 +67,9 @@ pub(crate) async fn run(
             create(&mut Context::new(global)?, global, file, overwrite).await
         }
         BackupCommand::Verify { file } => verify(output, &file),
-        BackupCommand::Restore { file, data_dir, id, reset_time } => restore(output, &file, &data_dir, id, reset_time),
+        BackupCommand::Restore { file, data_dir, id, reset_time } => {
+            restore(output, &file, &data_dir, id, reset_time)
+        }
     }
 }
 
@@ -163,7 +165,9 @@ fn restore(
             "the backup's time is {ahead} ahead of this host's clock, so timers will be wrong. If the clock is right, delete {} and restore again with --reset-time",
             data_dir.display()
         )),
-        (None, true) => note("the backup's time is not ahead of this host's clock; there was nothing to reset"),
+        (None, true) => {
+            note("the backup's time is not ahead of this host's clock; there was nothing to reset")
+        }
         (None, false) => {}
     }
     show_cluster(

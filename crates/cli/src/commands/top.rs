@@ -62,9 +62,7 @@ pub(crate) async fn run(
                 let rate = rate(&mut before, status);
                 let mut lines = vec![summary(status, rate), String::new()];
                 lines.extend(output.table_lines(&HEAD, rows(status)));
-                if let Ok(page) =
-                    client.machines().page_size(MAX_MACHINES).page(None).await
-                {
+                if let Ok(page) = client.machines().page_size(MAX_MACHINES).page(None).await {
                     let rows = page
                         .machines
                         .into_iter()

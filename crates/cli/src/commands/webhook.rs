@@ -124,10 +124,7 @@ pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Resul
         WebhookCommand::Parked { name } => {
             let head = ["ID", "INSTANCE", "STATE", "ATTEMPTS", "LAST ATTEMPT", "ERROR"];
             let request = async |context: &Context, limit, cursor: Option<String>| {
-                Ok(context
-                    .client
-                    .parked_events(&name).page_size(limit).page(cursor)
-                    .await?)
+                Ok(context.client.parked_events(&name).page_size(limit).page(cursor).await?)
             };
             pages::show::<ParkedPage>(context, None, None, &head, parked_row, request).await?;
             return Ok(Exit::Ok);

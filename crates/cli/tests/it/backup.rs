@@ -28,9 +28,7 @@ async fn load(
             return;
         }
         let id = format!("{writer}-{number}");
-        client.create("lifecycle", ()).id(&id)
-            .await
-            .expect("the cluster serves");
+        client.create("lifecycle", ()).id(&id).await.expect("the cluster serves");
         acknowledged.lock().expect("no writer panics").insert(id);
     }
 }

@@ -346,7 +346,8 @@ fn a_deletion_with_an_unknown_outcome_names_its_key() {
 #[test]
 fn convert_takes_the_version_of_xstate_or_says_that_it_guesses() {
     let dir = tempfile::tempdir().expect("a directory");
-    let chart = r#"{"initial": "a", "states": {"a": {"after": {"9": "b"}, "on": {"ping": "a"}}, "b": {}}}"#;
+    let chart =
+        r#"{"initial": "a", "states": {"a": {"after": {"9": "b"}, "on": {"ping": "a"}}, "b": {}}}"#;
     let file = write(dir.path(), "chart.json", chart);
     quorate(&["convert", &file]).check(0, &["err:assumed XState 5", "err:--xstate-version 4"]);
     let named = quorate(&["convert", &file, "--xstate-version", "4"]);

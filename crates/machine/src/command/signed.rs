@@ -77,7 +77,9 @@ pub enum SignatureError {
     #[error("this signed proposal was already applied; sign a new one for another transition")]
     Repeated,
     /// The signature had expired before a restore set log time back, so it may be a replay.
-    #[error("the signature had expired before the cluster's time was reset; revoke the signer's key and create a new one")]
+    #[error(
+        "the signature had expired before the cluster's time was reset; revoke the signer's key and create a new one"
+    )]
     ExpiredBeforeReset,
 }
 

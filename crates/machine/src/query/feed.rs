@@ -257,7 +257,9 @@ impl View {
         if start.time_ms.is_some_and(|evicted_ms| evicted_ms >= time_ms) {
             return None;
         }
-        let is_before = |event: &Event<'_>| self.head.time_resets.effective_ms(event.index, event.time_ms) < time_ms;
+        let is_before = |event: &Event<'_>| {
+            self.head.time_resets.effective_ms(event.index, event.time_ms) < time_ms
+        };
         let block = self.last_block_where(is_before);
         let last_before = block.iter().flat_map(Block::events).take_while(is_before).last();
         Some(last_before.map(|event| event.position()).unwrap_or_default().max(start.position))

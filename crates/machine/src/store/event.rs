@@ -172,7 +172,8 @@ impl<'a> Event<'a> {
         let Event { index, term, time_ms, version, revision, .. } = *self;
         let Details { actor, request_id, data, original_time_ms, signed } = &self.details;
         let context = self.context.map(|json| {
-            serde_json::from_str(json).unwrap_or_else(|_| broken_invariant("invalid context in an event"))
+            serde_json::from_str(json)
+                .unwrap_or_else(|_| broken_invariant("invalid context in an event"))
         });
         let signed = signed.map(|signed| Proof {
             text: signed.text.to_owned(),

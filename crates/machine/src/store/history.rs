@@ -113,7 +113,8 @@ impl View {
         for _ in from..=through {
             block = block.filter(|it| it.number == id.block()).or_else(|| self.block(id.block()));
             let frame = block.iter().flat_map(Block::frames).find(|frame| frame.id == id);
-            let frame = frame.unwrap_or_else(|| broken_invariant("an event of a history is missing"));
+            let frame =
+                frame.unwrap_or_else(|| broken_invariant("an event of a history is missing"));
             id = frame.event().previous;
             run.push(Slice::new(frame.record()));
         }

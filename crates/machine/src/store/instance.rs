@@ -196,7 +196,8 @@ impl View {
         id: &'a str,
         meter: &Meter,
     ) -> Loaded<'a> {
-        self.load(machine, id, meter).unwrap_or_else(|| broken_invariant("an indexed instance is missing"))
+        self.load(machine, id, meter)
+            .unwrap_or_else(|| broken_invariant("an indexed instance is missing"))
     }
 }
 
@@ -225,7 +226,8 @@ impl Machine {
                 && fields.len() == instance.context.len()
                 && fields.iter().zip(&instance.context).all(is_valid)
         });
-        let version = version.unwrap_or_else(|| broken_invariant("an instance does not fit its definition"));
+        let version =
+            version.unwrap_or_else(|| broken_invariant("an instance does not fit its definition"));
         let definition = Arc::clone(&version.definition);
         let (machine, has_indexes) = (self.handle, !self.indexes.is_empty());
         Loaded { id, instance, definition, machine, version: version.handle, has_indexes, key }

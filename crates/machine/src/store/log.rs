@@ -120,7 +120,8 @@ impl Block {
         std::iter::from_fn(move || {
             let [low, high, length @ ..] = *rest.first_chunk::<FRAME_HEADER_BYTES>()?;
             let length = FRAME_HEADER_BYTES + u32::from_le_bytes(length) as usize;
-            let bytes = rest.split_off(..length).unwrap_or_else(|| broken_invariant("truncated event"));
+            let bytes =
+                rest.split_off(..length).unwrap_or_else(|| broken_invariant("truncated event"));
             Some(Frame { id: EventId::new(self.number, u16::from_le_bytes([low, high])), bytes })
         })
     }

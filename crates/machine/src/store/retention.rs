@@ -81,7 +81,8 @@ impl View {
 
     fn evict_segment(&mut self, machine: &str) {
         let oldest: Vec<_> = self.segments(machine, 0).take(2).collect();
-        let (block, segment) = oldest.first().unwrap_or_else(|| broken_invariant("a segment is missing"));
+        let (block, segment) =
+            oldest.first().unwrap_or_else(|| broken_invariant("a segment is missing"));
         self.table.delete(key::segment(machine, *block));
         let (feed, sweep) = (&mut self.head.feed, &mut self.head.sweep);
         sweep.garbage_bytes += segment.garbage_bytes;

@@ -206,7 +206,8 @@ enum ConstraintKind {
 
 const SIGNATURE_ERRORS: [SignatureError; 8] = {
     use SignatureError::{
-        Expired, ExpiredBeforeReset, Invalid, NoRole, OtherCluster, OtherRequest, Repeated, UnknownKey,
+        Expired, ExpiredBeforeReset, Invalid, NoRole, OtherCluster, OtherRequest, Repeated,
+        UnknownKey,
     };
     [UnknownKey, Invalid, OtherCluster, NoRole, Expired, OtherRequest, Repeated, ExpiredBeforeReset]
 };

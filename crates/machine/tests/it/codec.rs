@@ -400,7 +400,14 @@ fn replies() -> Vec<Reply> {
     ];
     replies.extend(outcomes.map(|outcome| Reply::Table(TableChanged { outcome, index, term })));
     replies.push(Reply::Bulk(BulkReply {
-        counts: BulkCounts { scanned: 7, matched: 6, committed: 3, ignored: 2, rejected: 1, skipped: 4 },
+        counts: BulkCounts {
+            scanned: 7,
+            matched: 6,
+            committed: 3,
+            ignored: 2,
+            rejected: 1,
+            skipped: 4,
+        },
         rejections: vec![(text("7"), Reason::UnknownCursor)],
         total: 9,
         cursor: Some(text("c")),

@@ -130,7 +130,12 @@ impl Destination<'_> {
         Ok((Tombstone { cluster, founder: node, token }, plan))
     }
 
-    pub(super) fn into_recovered(self, tombstone: Tombstone, last: Option<EntryId>, ahead_ms: u64) -> Recovered {
+    pub(super) fn into_recovered(
+        self,
+        tombstone: Tombstone,
+        last: Option<EntryId>,
+        ahead_ms: u64,
+    ) -> Recovered {
         let Tombstone { cluster, founder: node, token } = tombstone;
         let time_ahead = Duration::from_millis(ahead_ms);
         Recovered { cluster, token, node, last, directory: self.path.to_owned(), time_ahead }

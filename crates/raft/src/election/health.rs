@@ -30,8 +30,7 @@ impl Raft {
     pub(crate) fn on_health_tick(&mut self, elapsed: u64) {
         let (timeout, busy) = (self.config.election_timeout_ticks, self.log.pending_writes() > 0);
         let slow_ticks = self.config.slow_disk_ticks();
-        let NodeHealth { disk, cooldown, transfer_backoff, .. } =
-            &mut self.health;
+        let NodeHealth { disk, cooldown, transfer_backoff, .. } = &mut self.health;
         disk.on_tick(elapsed, busy, timeout);
         transfer_backoff.on_tick(elapsed);
         // The cooldown does not run out while the disk is still slow.

@@ -136,7 +136,8 @@ impl Raft {
         // readings. Otherwise the timestamp would be in the past, and a timeout that is counted
         // from it would expire early.
         let bound = self.config.max_clock_skew_ms;
-        let age_ms = leader.elapsed_ms(self.lease_promises.clock_us) - leader.clocks.sampled_after_ms;
+        let age_ms =
+            leader.elapsed_ms(self.lease_promises.clock_us) - leader.clocks.sampled_after_ms;
         let ahead_ms = bound.max(age_ms);
         Some(own_ms.clamp(reached.saturating_sub(bound), reached.saturating_add(ahead_ms)))
     }

@@ -48,7 +48,11 @@ fn envelopes() -> Vec<Envelope> {
             reason: CampaignReason::Transfer { round: 6 },
             two_voters: false,
         },
-        Message::VoteResponse { granted: false, wall_ms: 1_790_000_000_000, steady_ms: 1_780_000_000_000 },
+        Message::VoteResponse {
+            granted: false,
+            wall_ms: 1_790_000_000_000,
+            steady_ms: 1_780_000_000_000,
+        },
         Message::AppendRequest { prev: last, entries: entries.clone(), commit: Index(4) },
         Message::AppendRequest { prev: EntryId::ZERO, entries: vec![], commit: Index(0) },
         Message::AppendResponse { matched: Index(1 << 62) },
@@ -59,7 +63,9 @@ fn envelopes() -> Vec<Envelope> {
             requests_lease: true,
             last_acked: EntryId::new(2, 4),
             mac: 0,
-            rollback: Some(Rollback { id: 9, rejoin_at: EntryId::new(2, 7) }), steady_ms: 1_770_000_000_000 },
+            rollback: Some(Rollback { id: 9, rejoin_at: EntryId::new(2, 7) }),
+            steady_ms: 1_770_000_000_000,
+        },
         Message::HeartbeatResponse {
             round: 8,
             health: PeerHealth::default(),

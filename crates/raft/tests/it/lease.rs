@@ -274,7 +274,10 @@ fn s6_4_1_stale_timeout_now_does_not_release_later_promises() {
         cluster.raft(3).term().0 + 1,
         Message::VoteRequest { last, reason, two_voters: false },
     );
-    assert_eq!(responses[0].message, Message::VoteResponse { granted: false, wall_ms: 0, steady_ms: 0 });
+    assert_eq!(
+        responses[0].message,
+        Message::VoteResponse { granted: false, wall_ms: 0, steady_ms: 0 }
+    );
 }
 
 /// A follower with leases turned off gives no promises, so its heartbeat responses do not count for

@@ -84,7 +84,9 @@ fn second_leader_of_a_term_is_refused() {
             requests_lease: true,
             last_acked: EntryId::ZERO,
             mac: 0,
-            rollback: None, steady_ms: 0 },
+            rollback: None,
+            steady_ms: 0,
+        },
     );
     refused(1, &appends(EntryId::new(1, 10), vec![]));
     refused(1, &Message::SnapshotOffer { last: EntryId::new(1, 10) });

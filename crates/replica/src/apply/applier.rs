@@ -604,7 +604,9 @@ impl<S: StateMachine> Applier<S> {
             opened = Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         let (id, fatal_damage) = match opened {
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => (EntryId::ZERO, Some(error)),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                (EntryId::ZERO, Some(error))
+            }
             opened => (opened?, None),
         };
         self.storage = Some(Storage {

@@ -38,7 +38,11 @@ fn reply(from: NodeId, ticket: Ticket, result: AdminResult) -> Input {
 fn leader_of_three() -> SingleNode {
     let mut driver = SingleNode::new(3, |config| config.proposal_timeout_ticks = 2_000);
     driver.turn(vec![Input::Campaign]);
-    driver.turn(vec![raft(PEER, 1, Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 })]);
+    driver.turn(vec![raft(
+        PEER,
+        1,
+        Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 },
+    )]);
     driver.turn(vec![raft(PEER, 1, Message::AppendResponse { matched: Index(2) })]);
     driver.sent.clear();
     driver

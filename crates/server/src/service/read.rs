@@ -132,10 +132,7 @@ impl Service {
         let permit = self.acquire(context, &self.scans).await?;
         let Read { value: (view, now_ms), headers } =
             self.read(context, |registry, now_ms| Ok((registry.view(), now_ms))).await?;
-        Ok(Read {
-            value: query::run(permit, move || query(&view, now_ms)).await?,
-            headers,
-        })
+        Ok(Read { value: query::run(permit, move || query(&view, now_ms)).await?, headers })
     }
 
     /// Takes a permit. If that means waiting, the request counts as waiting and can be interrupted.

@@ -18,8 +18,8 @@ use super::read::page_len;
 use super::{Page, Read, RequestContext, Service};
 use crate::error::{ApiError, Result};
 use crate::feed::{decode_event, has_lost_events, resolve, webhook_statuses};
-use crate::query;
 use crate::net::url::parse_http_url;
+use crate::query;
 
 impl Service {
     pub(crate) async fn list_webhooks(
@@ -66,9 +66,7 @@ impl Service {
             }
         };
         let permit = self.acquire(context, &self.lookups).await?;
-        query::run(permit, check)
-            .await
-            .map_err(|error| explain_loss(error, &name, from))?;
+        query::run(permit, check).await.map_err(|error| explain_loss(error, &name, from))?;
         let settings = WebhookSettings {
             url,
             filter,

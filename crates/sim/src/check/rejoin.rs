@@ -35,10 +35,7 @@ impl Rejoins {
         if self.clusters.values().all(|other| *other == cluster) {
             return Ok(());
         }
-        Err(Violation::safety(
-            "all nodes belong to one cluster",
-            format!("{:?}", self.clusters),
-        ))
+        Err(Violation::safety("all nodes belong to one cluster", format!("{:?}", self.clusters)))
     }
 
     pub(super) fn has_cluster(&self) -> bool {

@@ -23,7 +23,8 @@ pub(crate) enum StoreDamage {
 }
 
 impl StoreDamage {
-    pub(crate) const ALL: [StoreDamage; 3] = [StoreDamage::Cold, StoreDamage::Hot, StoreDamage::Head];
+    pub(crate) const ALL: [StoreDamage; 3] =
+        [StoreDamage::Cold, StoreDamage::Hot, StoreDamage::Head];
 
     /// The ledger reads only its head from the store, so the other two keys stand for such data.
     fn key(self) -> &'static [u8] {
@@ -48,7 +49,11 @@ pub(crate) struct Stores {
 
 impl Stores {
     pub(crate) fn deep_copy(&self) -> Stores {
-        Stores { ledger: self.ledger.deep_copy(), guest: self.guest.deep_copy(), is_marked: self.is_marked }
+        Stores {
+            ledger: self.ledger.deep_copy(),
+            guest: self.guest.deep_copy(),
+            is_marked: self.is_marked,
+        }
     }
 
     /// Runs `write`, during which all commits fail with `error`.

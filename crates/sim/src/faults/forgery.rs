@@ -104,7 +104,9 @@ fn forge(rng: &mut Rng, from: NodeId, status: &Status, is_whole: bool) -> PeerMe
                 requests_lease: false,
                 last_acked: held,
                 mac: seal,
-                rollback: None, steady_ms: 0 };
+                rollback: None,
+                steady_ms: 0,
+            };
             raft(from, status, status.term.0 + 1, claim)
         }
         10 => {
@@ -177,7 +179,9 @@ fn any(rng: &mut Rng, last: EntryId) -> Message {
             requests_lease: true,
             last_acked: last,
             mac: 0,
-            rollback: None, steady_ms: 0 },
+            rollback: None,
+            steady_ms: 0,
+        },
         1 => Message::VoteRequest {
             last,
             reason: CampaignReason::ElectionTimeout,

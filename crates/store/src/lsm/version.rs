@@ -107,7 +107,9 @@ impl Version {
             let at = run.partition_point(|table| **table.metadata.key_range.max() < *key);
             if let Some(table) = run.get(at)
                 && **table.metadata.key_range.min() <= *key
-                && let Some(item) = table.get(key, SeqNo::MAX, hash).map_err(|error| self.health.on_read_error(&table.path, error))?
+                && let Some(item) = table
+                    .get(key, SeqNo::MAX, hash)
+                    .map_err(|error| self.health.on_read_error(&table.path, error))?
             {
                 return Ok(Some(item).filter(|item| !item.is_tombstone()));
             }

@@ -51,9 +51,7 @@ fn keep_full(cluster: &Cluster, disk: &TestDisk, nodes: std::ops::Range<usize>) 
 async fn assert_rejects_writes(cluster: &Cluster, node: usize) {
     let client = connect_with(&cluster.endpoint(node), RetryPolicy::never());
     let start = Instant::now();
-    let refused = client
-.create("lifecycle", ())
-        .await;
+    let refused = client.create("lifecycle", ()).await;
     let took = start.elapsed();
     let Err(error @ ClientError::NotAccepted { .. }) = refused else {
         panic!("node {} must refuse: {refused:?}", node + 1)

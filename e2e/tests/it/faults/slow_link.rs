@@ -153,7 +153,11 @@ async fn make_state(cluster: &Cluster, count: usize) {
                 }
                 let id = format!("large-{number}");
                 client.create("lifecycle", ()).id(&id).key(format!("create-{id}")).await.unwrap();
-                client.propose("lifecycle", &id, large(number)).key(format!("move-{id}")).await.unwrap();
+                client
+                    .propose("lifecycle", &id, large(number))
+                    .key(format!("move-{id}"))
+                    .await
+                    .unwrap();
             }
         })
     });
@@ -176,7 +180,8 @@ async fn force_snapshot(cluster: &Cluster, node: usize) {
             let (client, propose) = (connect_with_retries(&cluster.endpoints()), large(0));
             tokio::spawn(async move {
                 let key = format!("fill-{:x}", random_id());
-let error = client.propose("lifecycle", "missing", propose).key(key).await.unwrap_err();
+                let error =
+                    client.propose("lifecycle", "missing", propose).key(key).await.unwrap_err();
                 assert!(error.rejection().is_some(), "there is no such instance: {error:?}");
             })
         });

@@ -46,8 +46,7 @@ async fn a_retry_is_deduplicated_after_all_clocks_jump() {
     let mut events = ["start", "stop", "reset"].into_iter().cycle().enumerate();
     while time_ms("witness").await < before_ms + 24 * 60 * 60 * 1_000 {
         let (round, event) = events.next().unwrap();
-        propose(&client, "witness", event, &format!("witness-{round}"))
-            .await;
+        propose(&client, "witness", event, &format!("witness-{round}")).await;
     }
     assert_eq!(
         propose(&client, "job", "start", start).await,
@@ -125,11 +124,7 @@ async fn a_request_whose_key_was_evicted_is_not_applied_again() {
         (problem.code, problem.applied),
         (ProblemCode::RequestIdExpired, WasApplied::Unknown)
     );
-    assert_eq!(
-        client.get("lifecycle", "job").await.unwrap().revision,
-        2,
-        "it started once"
-    );
+    assert_eq!(client.get("lifecycle", "job").await.unwrap().revision, 2, "it started once");
 }
 
 /// The number of keys that the cluster keeps (docs/limits.md).

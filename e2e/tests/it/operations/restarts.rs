@@ -42,7 +42,7 @@ impl Writers {
                     }
                     let start = Instant::now();
                     let key = format!("{id}-{position}");
- client.propose("lifecycle", &id, *event).key(key).await.unwrap();
+                    client.propose("lifecycle", &id, *event).key(key).await.unwrap();
                     writes.lock().unwrap().push((Instant::now(), start.elapsed()));
                 }
             })

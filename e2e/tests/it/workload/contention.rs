@@ -202,7 +202,7 @@ impl Worker {
         let revision = (self.random.below(3) == 0).then_some(self.seen);
         self.process.call(id, Call::Propose { event, revision });
         let write = Write::Propose { event: name, revision };
- let output = write.send_with_retry(client, id, &request_id).await;
+        let output = write.send_with_retry(client, id, &request_id).await;
         if let Some(Output::Moved(instance_state) | Output::Rejected(Some(instance_state))) =
             &output
         {
@@ -215,9 +215,7 @@ impl Worker {
     /// of a read.
     async fn read_history(&mut self, client: &Client, id: &str) {
         self.process.call(id, Call::Read);
-        let page = client
-.history("lifecycle", id).page_size(1_000).page(None)
-            .await;
+        let page = client.history("lifecycle", id).page_size(1_000).page(None).await;
         let last = page.ok().filter(|page| page.next.is_none()).and_then(|page| {
             page.records.iter().rev().find_map(|record| match &record.kind {
                 HistoryKind::Created { to }

@@ -308,9 +308,7 @@ pub(crate) fn creation_output(result: &Result<Created, ClientError>) -> Option<O
 
 /// Converts the result of a proposal for the linearizability check; `None` if its effect is
 /// unknown.
-pub(crate) fn proposal_output(
-    result: &Result<Proposed, ClientError>,
-) -> Option<Output> {
+pub(crate) fn proposal_output(result: &Result<Proposed, ClientError>) -> Option<Output> {
     match result {
         Ok(Proposed { outcome: Accepted::Committed(moved), .. }) => {
             Some(Output::Moved(instance_state(&moved.to, moved.revision)))

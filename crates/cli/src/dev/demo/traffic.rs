@@ -64,7 +64,8 @@ impl Traffic {
         self.waiting.clear();
         for wait in self.model.waits {
             let list = client.list(self.model.machine).state(wait.0).summaries(false);
-            let rows = list.page_size(MAX_INSTANCES_PER_STATE).page(None).await?.instances.into_iter();
+            let rows =
+                list.page_size(MAX_INSTANCES_PER_STATE).page(None).await?.instances.into_iter();
             let current = rows.filter(|row| row.version >= self.model.versions.len() as u64);
             self.waiting.extend(current.map(|row| Waiting { id: row.id, wait, since_ms: None }));
         }

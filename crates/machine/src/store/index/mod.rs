@@ -213,7 +213,8 @@ impl View {
         let key = key::group(entries.machine, state, value);
         let before = self.count_at(&key);
         let after = before.checked_add_signed(change);
-        let after = after.unwrap_or_else(|| broken_invariant("an instance is not counted in its group"));
+        let after =
+            after.unwrap_or_else(|| broken_invariant("an instance is not counted in its group"));
         match (before, after) {
             (_, 0) => self.table.delete(key),
             (0, _) => self.table.insert(key, to_slice(&after)),

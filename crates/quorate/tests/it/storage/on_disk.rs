@@ -11,8 +11,8 @@ use std::time::Duration;
 use quorate::recovery::{RestoreOptions, Survey, restore};
 use quorate::testing::TestCluster;
 use quorate::{
-    BackupError, Checkpoint, Context, EntryId, Node, NodeError, NodeId, OnDisk, Proposal, ReadError, RequestId,
-    Snapshot, StateMachine, WasApplied, storage_failed,
+    BackupError, Checkpoint, Context, EntryId, Node, NodeError, NodeId, OnDisk, Proposal,
+    ReadError, RequestId, Snapshot, StateMachine, WasApplied, storage_failed,
 };
 
 use super::recovery::copy;
@@ -259,7 +259,8 @@ async fn unsaved_changes_stay_bounded_while_callers_wait_for_a_full_disk() {
     let gate = probe.checkpoint_gate.lock().await;
     let submit = |_| node.submit(Proposal::new("x".to_owned())).expect("the node accepts it");
     propose(&node, 2 * MAX_UNSAVED_BYTES / CHANGE_BYTES).await;
-    let is_quiet = node.wait(|status| status.applied_index >= 40 && status.applied_index == status.commit_index);
+    let is_quiet = node
+        .wait(|status| status.applied_index >= 40 && status.applied_index == status.commit_index);
     let commit_index = bounded(is_quiet).await.expect("it runs").commit_index;
     let waiting: Vec<_> = (0..5).map(submit).collect();
     bounded(node.wait(|status| status.commit_index >= commit_index + 5)).await.expect("it runs");

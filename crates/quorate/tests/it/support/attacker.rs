@@ -189,7 +189,9 @@ fn raft_message(entropy: &mut Entropy, target: Target) -> Message {
             requests_lease: yes,
             last_acked: EntryId::new(number, number),
             mac: 0,
-            rollback: None, steady_ms: number },
+            rollback: None,
+            steady_ms: number,
+        },
         10 => {
             let (standing, features) = (PeerHealth::default(), Level::MAX);
             Message::HeartbeatResponse {

@@ -202,7 +202,9 @@ fn a_heartbeat_that_commits_beyond_the_log_commits_nothing() {
             requests_lease: false,
             last_acked: EntryId { term: Term(1), index: Index(99) },
             mac: 7,
-            rollback: None, steady_ms: 0 },
+            rollback: None,
+            steady_ms: 0,
+        },
     );
     assert_eq!(cluster.raft(3).commit_index(), Index(0));
     assert!(matches!(cluster.node(3).events.last(), Some(RaftEvent::InvalidMessage { .. })));

@@ -133,7 +133,9 @@ fn damaged_node_votes_by_entry_ids_and_never_campaigns() {
         cluster.heal();
         let sent = cluster.ask(1, 2, term, vote(last));
         cluster.cut(2);
-        sent.iter().any(|sent| sent.message == Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 })
+        sent.iter().any(|sent| {
+            sent.message == Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 }
+        })
     };
     assert!(!response(&mut cluster, EntryId::new(1, 3), 5), "its log ends with 1:4");
     assert!(response(&mut cluster, EntryId::new(1, 4), 6));

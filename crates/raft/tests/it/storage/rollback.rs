@@ -35,7 +35,15 @@ fn restored() -> Cluster {
 /// is valid, because all test nodes use the key 0.
 fn heartbeat_naming(commit: u64, last_acked: EntryId) -> Message {
     let (commit, mac) = (Index(commit), mac(0, [last_acked.term.0, 0]));
-    Message::Heartbeat { commit, round: 90, requests_lease: false, last_acked, mac, rollback: None, steady_ms: 0 }
+    Message::Heartbeat {
+        commit,
+        round: 90,
+        requests_lease: false,
+        last_acked,
+        mac,
+        rollback: None,
+        steady_ms: 0,
+    }
 }
 
 fn has_emitted(cluster: &Cluster, number: u64, event: impl Fn(&RaftEvent) -> bool) -> bool {
@@ -362,7 +370,9 @@ fn rollback_evidence_needs_this_nodes_mac() {
         requests_lease: false,
         last_acked,
         mac,
-        rollback: None, steady_ms: 0 };
+        rollback: None,
+        steady_ms: 0,
+    };
     for (from, term) in [(1, 1), (3, 2)] {
         assert!(cluster.ask(from, 2, term, claim(7)).is_empty());
         assert!(!cluster.raft(2).is_rolled_back() && cluster.raft(2).term().0 == 1);
@@ -388,7 +398,9 @@ fn rejoin_needs_the_matching_rollback_id() {
         requests_lease: false,
         last_acked: EntryId::ZERO,
         mac: 0,
-        rollback: rollback_id, steady_ms: 0 };
+        rollback: rollback_id,
+        steady_ms: 0,
+    };
     let reported = |cluster: &mut Cluster| {
         let responses = cluster.ask(1, 2, 1, heartbeat(None));
         let Message::HeartbeatResponse { rollback_id, .. } = responses[0].message else {

@@ -44,7 +44,15 @@ pub(crate) fn heartbeat_response(round: u64, wall_ms: u64) -> Message {
 /// follower has acknowledged any entry.
 pub(crate) fn heartbeat(commit: u64, round: u64) -> Message {
     let (commit, last_acked) = (Index(commit), EntryId::ZERO);
-    Message::Heartbeat { commit, round, requests_lease: false, last_acked, mac: 0, rollback: None, steady_ms: 0 }
+    Message::Heartbeat {
+        commit,
+        round,
+        requests_lease: false,
+        last_acked,
+        mac: 0,
+        rollback: None,
+        steady_ms: 0,
+    }
 }
 
 /// A snapshot of a cluster of three voters that ends with `last`.

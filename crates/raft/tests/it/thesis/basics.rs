@@ -155,7 +155,10 @@ fn s3_4_one_vote_per_term_even_across_a_restart() {
                 two_voters: false,
             },
         );
-        matches!(responses[0].message, Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 })
+        matches!(
+            responses[0].message,
+            Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 }
+        )
     };
     assert!(granted(&mut cluster, 1, 1));
     assert!(!granted(&mut cluster, 2, 1), "the vote of term 1 is gone");
@@ -514,7 +517,10 @@ fn s3_8_a_vote_and_an_acknowledgement_wait_for_the_disk() {
             .is_empty()
     );
     cluster.persist(3, 1);
-    assert_eq!(cluster.sent()[0].message, Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 });
+    assert_eq!(
+        cluster.sent()[0].message,
+        Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 }
+    );
 
     let request =
         Message::AppendRequest { prev: last, entries: vec![entry(1, 2)], commit: Index(0) };

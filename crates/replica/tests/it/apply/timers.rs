@@ -138,7 +138,11 @@ fn a_leader_that_returns_replaces_its_lost_wake_entry() {
     driver.turn(vec![raft(PEER, 2, append)]);
     assert_eq!(driver.replica.raft().last().index.0, held.index.0 + 1);
     driver.turn(vec![Input::Campaign]);
-    driver.turn(vec![raft(PEER, 3, Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 })]);
+    driver.turn(vec![raft(
+        PEER,
+        3,
+        Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 },
+    )]);
     let matched = driver.replica.raft().last().index;
     driver.turn(vec![raft(PEER, 3, Message::AppendResponse { matched })]);
     driver.apply();

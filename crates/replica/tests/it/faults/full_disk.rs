@@ -132,7 +132,11 @@ fn proposals_that_wait_for_a_leader_are_refused_when_the_disk_becomes_full() {
     let mut node = Node::new();
     let from = node.take_entry();
     // The node has seen a newer term that has no leader yet.
-    node.turn(vec![raft(PEER, 2, Message::VoteResponse { granted: false, wall_ms: 0, steady_ms: 0 })]);
+    node.turn(vec![raft(
+        PEER,
+        2,
+        Message::VoteResponse { granted: false, wall_ms: 0, steady_ms: 0 },
+    )]);
     let effects = node.turn(vec![propose(1, key(), 1, false)]);
     assert_eq!(refusals(&effects), []);
     let effects = node.turn(vec![Input::DiskFull { from }]);

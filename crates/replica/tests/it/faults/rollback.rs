@@ -75,7 +75,9 @@ fn a_node_that_catches_up_between_two_rejections_raises_its_start_number() {
                 requests_lease: false,
                 last_acked: EntryId::ZERO,
                 mac: 0,
-                rollback: loss.map(|number| Rollback { id: number, rejoin_at: through }), steady_ms: 0 },
+                rollback: loss.map(|number| Rollback { id: number, rejoin_at: through }),
+                steady_ms: 0,
+            },
         )]);
     }
     assert!(!driver.replica.raft().is_rolled_back() && driver.starts.is_empty());

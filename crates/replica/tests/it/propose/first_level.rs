@@ -20,7 +20,11 @@ fn leader() -> SingleNode {
     let node = Raft::new(Config { features: SECOND, ..Config::new(ME) }, stored);
     let mut driver = SingleNode::with_raft(node, |config| config.proposal_timeout_ticks = 100_000);
     driver.turn(vec![Input::Campaign]);
-    driver.turn(vec![raft(PEER, 1, Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 })]);
+    driver.turn(vec![raft(
+        PEER,
+        1,
+        Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 },
+    )]);
     driver.turn(vec![propose(1, key(), 1, false)]);
     report(&mut driver, PEER, SECOND);
     assert_eq!(appended(&driver), []);

@@ -265,7 +265,11 @@ fn a_follower_responds_not_leader_to_forwarded_requests() {
 fn forwarding_peers_are_notified_when_leadership_is_lost() {
     let mut driver = SingleNode::new(3, |_| {});
     driver.turn(vec![Input::Campaign]);
-    driver.turn(vec![raft(PEER, 1, Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 })]);
+    driver.turn(vec![raft(
+        PEER,
+        1,
+        Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 },
+    )]);
     let proposals = vec![(Ticket(8), envelope(key(), 5).encode().unwrap(), false)];
     driver.turn(vec![Input::Received { from: PEER, message: PeerMessage::Forward { proposals } }]);
     assert_eq!(driver.replica.status().forwarded_len, 1);
@@ -379,7 +383,11 @@ fn a_leader_that_cannot_read_back_unapplied_entries_transfers_leadership() {
     stored.tail.drain(..2);
     let mut driver = SingleNode::of(stored, |_| {});
     driver.turn(vec![Input::Campaign]);
-    driver.turn(vec![raft(PEER, 2, Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 })]);
+    driver.turn(vec![raft(
+        PEER,
+        2,
+        Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 },
+    )]);
     driver.turn(vec![raft(PEER, 2, Message::AppendResponse { matched: Index(4) })]);
     assert_eq!(driver.fetches, [(Index(1), Index(4))], "the first entries are no longer in memory");
     let leads = |driver: &SingleNode| driver.replica.status().raft.role == Role::Leader;

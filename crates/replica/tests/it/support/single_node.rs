@@ -128,8 +128,13 @@ impl SingleNode {
 
     fn elect(mut driver: SingleNode, voters: u64) -> SingleNode {
         driver.turn(vec![Input::Campaign]);
-        let vote =
-            |peer| raft(NodeId::new(peer), 1, Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 });
+        let vote = |peer| {
+            raft(
+                NodeId::new(peer),
+                1,
+                Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 },
+            )
+        };
         driver.turn((2..=voters).map(vote).collect());
         driver.turn(vec![propose(1_000_000, None, 0, false)]);
         while driver.responses.is_empty() {
@@ -312,5 +317,7 @@ pub(crate) fn heartbeat(commit: u64, round: u64) -> Message {
         requests_lease: false,
         last_acked: EntryId::ZERO,
         mac: 0,
-        rollback: None, steady_ms: 0 }
+        rollback: None,
+        steady_ms: 0,
+    }
 }

@@ -285,34 +285,38 @@ fn without_a_quorum_commands_explain_the_wait_and_time_out() {
         "--log-level",
         "error",
     ]);
-    let run = server.run(&["--timeout", "4s", "propose", "lifecycle/a", "start"]);
-    let words = [
-        "err:waiting: there is no leader: node 1 has an empty data directory",
-        "err:; node 2 at 127.0.0.1:1: ",
-        "err:; node 3 at",
-        "err:giving up after 4s",
-        "err:not applied: ",
-        "err:quorate cluster status",
-    ];
-    run.check(6, &words);
-    server
-        .run(&["--timeout", "3s", "get", "lifecycle/a"])
-        .check(6, &["err:timed out waiting for a quorum"]);
-    // Regression test: changes of the cluster that no leader had accepted were reported with the
-    // outcome "unknown". The node responds shortly before the timeout. A long timeout leaves that
-    // response time to arrive on a busy host.
+    // A node responds shortly before the timeout, counted from when it reads the request. On a busy
+    // host that response arrives in time only if the node already serves, and the timeout is long.
+    server.get("/livez");
     let endpoint = server.address();
+    let run = |arguments: &[&str]| {
+        quorate(&[&["--endpoint", endpoint, "--timeout", "10s"], arguments].concat())
+    };
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            let run = quorate(&["--endpoint", endpoint, "--timeout", "10s", "cluster", "init"]);
-            run.check(7, &["err:not all initial members have confirmed", "err:; node 3: "]);
+            let words = [
+                "err:waiting: there is no leader: node 1 has an empty data directory",
+                "err:; node 2 at 127.0.0.1:1: ",
+                "err:; node 3 at",
+                "err:giving up after 10s",
+                "err:not applied: ",
+                "err:quorate cluster status",
+            ];
+            run(&["propose", "lifecycle/a", "start"]).check(6, &words);
         });
+        scope.spawn(|| {
+            run(&["get", "lifecycle/a"]).check(6, &["err:timed out waiting for a quorum"]);
+        });
+        scope.spawn(|| {
+            let words = ["err:not all initial members have confirmed", "err:; node 3: "];
+            run(&["cluster", "init"]).check(7, &words);
+        });
+        // Regression test: changes of the cluster that no leader had accepted were reported with
+        // the outcome "unknown".
         for change in [&["remove", "3"][..], &["add", "127.0.0.1:9"], &["transfer"]] {
             scope.spawn(move || {
-                let run = quorate(
-                    &[&["--endpoint", endpoint, "--timeout", "10s", "cluster"], change].concat(),
-                );
-                run.check(6, &["err:no leader is known: nothing was changed"]);
+                let words = ["err:no leader is known: nothing was changed"];
+                run(&[&["cluster"], change].concat()).check(6, &words);
             });
         }
     });

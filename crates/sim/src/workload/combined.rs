@@ -87,9 +87,12 @@ impl CombinedMachine {
         })
     }
 
-    /// Draws the sizes of the extension's caches.
+    /// Draws the sizes of the caches.
     pub(crate) fn tune(&mut self, rng: &mut Rng) {
         self.ledger.tune_extension(rng);
+        if let Some(storage) = &mut self.storage {
+            storage.tune(rng);
+        }
     }
 
     fn guest(&mut self) -> Option<&mut dyn OnDisk> {
@@ -170,7 +173,8 @@ impl StateMachine for CombinedMachine {
         if let Some(user) = &mut self.user {
             user.restore((len > 0).then(|| bytes.into()))?;
         }
-        self.ledger.restore(source)
+        self.ledger.restore(source)?;
+        self.storage.as_mut().map_or(Ok(()), |storage| storage.on_restored(&self.ledger))
     }
 
     fn on_disk(&mut self) -> Option<&mut dyn OnDisk> {

@@ -14,7 +14,9 @@ use quorate_replica::state_machine::{
 use quorate_store::{MemoryStore, Slice, Store, Table};
 
 use crate::rng::{HASH_START, Rng, hash_bytes, hash_word};
+use crate::runner::tuning::draw_table;
 use crate::workload::extension::{ExtensionMachine, Formats};
+use crate::workload::token;
 
 /// The built-in test state machine: a list of values for each client, timers, and the state of the
 /// extension.
@@ -39,7 +41,7 @@ pub struct Ledger {
 #[derive(Debug)]
 pub(crate) struct LedgerStorage {
     store: MemoryStore,
-    /// Holds `HEAD_KEY`, and the values that each checkpoint has added to each list.
+    /// Holds `HEAD_KEY`, the [`token`], and the values that each checkpoint has added to each list.
     table: Table,
     /// How many values of each list are in the table.
     lens: BTreeMap<u32, usize>,
@@ -51,6 +53,15 @@ impl LedgerStorage {
     pub(crate) fn new(store: MemoryStore) -> LedgerStorage {
         let table = Table::new(store.clone(), 0);
         LedgerStorage { store, table, lens: BTreeMap::new(), changes: 0 }
+    }
+
+    pub(crate) fn tune(&mut self, rng: &mut Rng) {
+        self.table.set_tuning(draw_table(rng));
+    }
+
+    /// Ends a restore of `ledger`. The next checkpoint saves its lists.
+    pub(crate) fn on_restored(&mut self, ledger: &Ledger) -> io::Result<()> {
+        token::restore(&mut self.table, ledger.fingerprint)
     }
 
     pub(crate) fn open(&mut self, directory: &Path, ledger: &mut Ledger) -> io::Result<EntryId> {
@@ -87,6 +98,7 @@ impl LedgerStorage {
                     .put(Slice::from([&b"v"[..], &client, &position].concat()), values.into());
             }
         }
+        token::advance(&mut self.table, ledger.fingerprint);
         self.changes = ledger.fingerprints.len();
         self.table.checkpoint(last)
     }

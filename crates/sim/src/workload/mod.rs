@@ -11,4 +11,5 @@ pub mod ledger;
 pub mod probes;
 pub mod recorder;
 pub mod request;
+mod token;
 pub(crate) mod user_machine;

@@ -58,12 +58,15 @@ pub(super) struct ObservedRegistry {
     pub(super) registry: Registry,
     pub(super) observer: RefCell<Observer>,
     feed_max_bytes: u64,
+    /// Whether a command was applied since the start or the last restore, so that the state is whole.
+    has_applied: bool,
 }
 
 impl ObservedRegistry {
     pub(super) fn new(registry: Registry, observer: Observer, settings: &Settings) -> Self {
         let observer = RefCell::new(observer);
-        ObservedRegistry { registry, observer, feed_max_bytes: settings.feed_max_bytes }
+        let feed_max_bytes = settings.feed_max_bytes;
+        ObservedRegistry { registry, observer, feed_max_bytes, has_applied: false }
     }
 
     fn feed_end(&self) -> LogPosition {
@@ -89,6 +92,7 @@ impl ExtensionMachine for ObservedRegistry {
         }
         let feed_before = self.feed_end();
         let reply = self.registry.apply(&newest, command);
+        self.has_applied = true;
         let mut encoded = Vec::new();
         reply.encode(&mut encoded);
         if let Some(command) = generated {
@@ -119,8 +123,12 @@ impl ExtensionMachine for ObservedRegistry {
     }
 
     fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()> {
+        // The first audit fills the caches from the old state, and the second shows whether any of
+        // them has survived.
+        if std::mem::take(&mut self.has_applied) {
+            self.observer.get_mut().audit(&self.registry);
+        }
         self.registry.restore(source)?;
-        // This is when a cache is most likely to be out of date.
         self.observer.get_mut().audit(&self.registry);
         Ok(())
     }

@@ -184,7 +184,7 @@ impl Generator<'_> {
             (sources, self.transition(chart, None))
         });
         let indexed = [Field::Owner, Field::Priority, Field::Account, Field::Tries];
-        chart.indexes = indexed.into_iter().filter(|_| self.rng.chance(400)).collect();
+        chart.indexes = indexed.into_iter().filter(|_| self.rng.chance(600)).collect();
         chart.sequence = if self.rng.chance(400) { self.live_states(chart) } else { Vec::new() };
     }
 

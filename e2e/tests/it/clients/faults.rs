@@ -118,6 +118,13 @@ fn a_rotated_ca(clients: &[&'static str]) {
     let settings = |certs: &str| json!({ "endpoints": api, "certs": dir.path().join(certs) });
 
     let mut node = Some(start_node(&["old"], "old"));
+    wait_until("the cluster is initialized", || {
+        let init = format!("cluster init --endpoint {api} --certs node-1");
+        let (status, _) = output(&mut command(&init)).unwrap();
+        // It exits with 3 if an earlier attempt has succeeded after its timeout.
+        matches!(status.code(), Some(0 | 3))
+    })
+    .unwrap();
     let queues =
         each(clients, |client| Queue::with_settings(client, &settings("client-app"), SHORT_LEASE));
     under_load(&queues, |wait_progress| {

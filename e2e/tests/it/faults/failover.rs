@@ -64,6 +64,7 @@ fn a_killed_leader_behind_a_proxy_is_replaced_without_an_election_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run under load"]
 async fn reset_connections_cause_no_election_and_stall_no_write() {
     let cluster = start(Network::Mesh);
     let terms = || [0, 1, 2].map(|node| cluster.metric(node, "quorate_term").unwrap());

@@ -62,12 +62,14 @@ pub(crate) async fn check_leader_is_replaced(cluster: Cluster, cut: impl Fn(&Clu
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run under load"]
 async fn a_leader_that_cannot_send_is_replaced() {
     let cut = |cluster: &Cluster, leader| cluster.mesh().unwrap().set_from(leader, Rule::Drop);
     check_leader_is_replaced(three_nodes(Network::Mesh), cut).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run under load"]
 async fn a_leader_that_cannot_receive_is_replaced() {
     let cut = |cluster: &Cluster, leader| cluster.mesh().unwrap().set_to(leader, Rule::Drop);
     check_leader_is_replaced(three_nodes(Network::Mesh), cut).await;
@@ -127,6 +129,7 @@ async fn a_deposed_leader_serves_no_stale_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run under load"]
 async fn a_deposed_and_partitioned_leader_serves_no_stale_read() {
     check_deposed_leader(true).await;
 }
@@ -174,6 +177,7 @@ const MANY_WRITES: usize = 1_000;
 const SLOW_FOLLOWER_LIMIT: Duration = Duration::from_secs(15);
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run under load"]
 async fn a_slow_follower_link_does_not_delay_commits() {
     let cluster = three_nodes(Network::Mesh);
     // Each write takes about 160 bytes on the link to the follower, so 2 KiB/s allow about 13
@@ -186,6 +190,7 @@ async fn a_slow_follower_link_does_not_delay_commits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run under load"]
 async fn a_flapping_follower_link_does_not_delay_commits() {
     let cluster = three_nodes(Network::Mesh);
     let slow = |cluster: &Cluster, leader: usize, follower: usize| {

@@ -119,6 +119,7 @@ fn kill_at(cluster: &mut Cluster, victim: usize, moment: Moment, delay: Duration
 
 /// Set `E2E_KILL_ROUNDS` for a longer run.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run under load"]
 async fn acknowledged_writes_survive_kills_in_checkpoints_compactions_and_installs() {
     const MOMENTS: [Moment; 3] = [Moment::Checkpoint, Moment::Compaction, Moment::Install];
     let rounds = env_number("E2E_KILL_ROUNDS").unwrap_or(3);

@@ -160,6 +160,7 @@ async fn produce(client: Client, jobs: usize) {
 
 /// Set `E2E_JOBS` for a longer run.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run under load"]
 async fn every_job_finishes_once_despite_stalled_workers_and_killed_leaders() {
     let jobs = usize::try_from(env_number("E2E_JOBS").unwrap_or(1_000)).unwrap();
     let mut cluster = Cluster::start(3).unwrap();

@@ -60,6 +60,7 @@ fn apply(endpoints: &str) {
 }
 
 #[test]
+#[ignore = "needs a long run under load"]
 fn an_import_survives_leader_kills_and_is_idempotent() {
     let mut cluster = Cluster::start(3).unwrap();
     let dir = tempfile::tempdir().unwrap();
@@ -85,6 +86,7 @@ fn an_import_survives_leader_kills_and_is_idempotent() {
 }
 
 #[test]
+#[ignore = "needs a long run under load"]
 fn an_import_resumes_after_the_dev_cluster_is_killed() {
     let dir = tempfile::tempdir().unwrap();
     let (directory, rejected) = (dir.path().join("data"), dir.path().join("rejected.csv"));

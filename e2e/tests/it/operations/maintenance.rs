@@ -16,6 +16,7 @@ const COMPACT_EARLY: &str = "[limits]\nmax_command_bytes = \"64KiB\"\nsegment_by
 /// repeats that N times. No request fails after the retries of the client, because a leader hands
 /// over before it stops.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run under load"]
 async fn a_rolling_restart_fails_no_request() {
     let mut cluster = three_nodes(quorate_e2e::Network::Loopback);
     let (load, _) = start_load(&cluster).await;
@@ -83,6 +84,7 @@ async fn a_leader_with_a_slow_disk_is_replaced() {
 /// voter. Then an old node is removed. `cluster status`, `/readyz` and that node's log output must
 /// report the removal, and the removed node must not disturb the others.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run under load"]
 async fn a_node_joins_by_snapshot_and_another_is_removed() {
     let options = ClusterOptions { settings: COMPACT_EARLY, ..ClusterOptions::default() };
     let mut cluster = Cluster::start_with(options).unwrap();

@@ -1,5 +1,7 @@
 //! A snapshot contains the whole state, and a damaged snapshot is refused.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use quorate_machine::{Command, Filter, Limits, Registry, StorageChange, snapshot_totals};
 use quorate_raft::types::EntryId;
 use quorate_replica::state_machine::{Context, StateMachine};
@@ -137,8 +139,10 @@ fn the_snapshot_format_is_pinned() {
     );
 }
 
+/// A node verifies the checksums of a snapshot before it restores it, so these bytes could come only
+/// from a bug. `restore` must survive them, and a query may fail only by reporting that bug.
 #[test]
-fn a_torn_snapshot_is_refused_and_a_flipped_bit_never_panics() {
+fn a_torn_snapshot_is_refused_and_a_flipped_bit_at_worst_breaks_an_invariant() {
     let bytes = snapshot_bytes(&full().registry);
     for end in 0..bytes.len() {
         assert!(Registry::new().restore(&mut &bytes[..end]).is_err(), "cut at {end}");
@@ -148,8 +152,11 @@ fn a_torn_snapshot_is_refused_and_a_flipped_bit_never_panics() {
             let mut bytes = bytes.clone();
             bytes[at] ^= bit;
             let mut registry = Registry::new();
-            if registry.restore(&mut &bytes[..]).is_ok() {
-                let _ = everything(&registry);
+            if registry.restore(&mut &bytes[..]).is_ok()
+                && let Err(panic) = catch_unwind(AssertUnwindSafe(|| everything(&registry)))
+            {
+                let message = panic.downcast_ref::<String>().map_or("", String::as_str);
+                assert!(message.contains("breaks an invariant"), "bit {bit} at {at}: {message}");
             }
         }
     }

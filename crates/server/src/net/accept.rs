@@ -171,7 +171,8 @@ impl Acceptor {
         let handshake = async {
             let mut first = [0];
             if stream.peek(&mut first).await? > 0 && first != [TLS_HANDSHAKE] {
-                let hint = "use https:// instead of http://, and pass the CA certificate";
+                let hint = "use https://, and give the client the CA certificate; \
+                            the CLI takes it from --certs or QUORATE_CERTS";
                 let problem =
                     Problem::new(ProblemCode::InvalidArgument, "this node requires TLS", hint);
                 refuse(stream, "400 Bad Request", &problem).await?;

@@ -36,7 +36,9 @@ pub(crate) async fn join(config: &mut ServerConfig) -> Result<Listeners, CliErro
         // The join is complete, so remove the marker file `JOINING`. A failure to remove it does no
         // harm.
         let _ = std::fs::remove_file(marker);
-        note("this node is already a member; --join is only used to find members that have moved");
+        note(
+            "this data directory already belongs to a cluster; --join only finds members that have moved",
+        );
         return Ok(Listeners::default());
     }
     let previous_address = std::fs::read_to_string(&marker).ok();

@@ -7,7 +7,7 @@
 use quorate_replica::config::ReplicaConfig;
 
 use crate::rng::Rng;
-use crate::runner::profile::{Limits, Profile};
+use crate::runner::profile::{Limits, MIN_CHUNK_BYTES, Profile};
 use crate::world::event::ProcessId;
 
 /// Draws a limit: 1 in an eighth of the cases, a number up to `few` in another eighth, and
@@ -50,8 +50,8 @@ pub(crate) fn limits_of(pid: ProcessId, profile: &Profile) -> Limits {
 }
 
 /// Varies the settings of the replica that [`Limits`] does not have.
-pub(crate) fn vary_replica(config: &ReplicaConfig, rng: &mut Rng) -> ReplicaConfig {
-    ReplicaConfig {
+pub(crate) fn vary_replica(config: &ReplicaConfig, run: &Limits, rng: &mut Rng) -> ReplicaConfig {
+    let mut varied = ReplicaConfig {
         checkpoint_interval_ticks: draw_limit(rng, 200, config.checkpoint_interval_ticks),
         max_pending_len: draw_limit(rng, 4, config.max_pending_len),
         max_forward_bytes: draw_limit(rng, 1_000, config.max_forward_bytes),
@@ -71,7 +71,13 @@ pub(crate) fn vary_replica(config: &ReplicaConfig, rng: &mut Rng) -> ReplicaConf
         snapshot_pin_ticks: draw_limit(rng, 100, config.snapshot_pin_ticks),
         max_snapshot_pin_log_bytes: draw_limit(rng, 4_000, config.max_snapshot_pin_log_bytes),
         ..*config
+    };
+    // A short queue drops most requests for chunks, and each loss costs a timeout. A snapshot of
+    // thousands of tiny chunks would then not arrive within the time for healing.
+    if run.chunk_bytes == MIN_CHUNK_BYTES {
+        varied.max_snapshot_requests_len = config.max_snapshot_requests_len;
     }
+    varied
 }
 
 /// Draws the sizes and thresholds of a [`Table`](quorate_store::Table).

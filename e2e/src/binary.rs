@@ -33,17 +33,10 @@ fn profile_directory() -> Result<PathBuf> {
 fn build() -> Result<PathBuf> {
     let profile = profile_directory()?;
     let mut command = Command::new(env!("CARGO"));
-    // Select the features that `cargo test --workspace` selects, so that its binary is up to date.
-    // `--examples` adds those of dev-dependencies.
-    command.args([
-        "build",
-        "--quiet",
-        "--workspace",
-        "--bin",
-        "quorate",
-        "--examples",
-        "--target-dir",
-    ]);
+    // Select the targets of `cargo test --workspace`, so that its binary is up to date. With fewer,
+    // Cargo gives some dependencies other features or flags, and builds the server a second time.
+    command.args(["build", "--quiet", "--workspace", "--bin", "quorate", "--tests"]);
+    command.arg("--target-dir");
     command.arg(profile.parent().context("no target directory")?);
     command.args(["--profile", if profile.ends_with("release") { "release" } else { "test" }]);
     // Cargo sets these variables for the test. Build scripts watch them (that of `ring` does), and

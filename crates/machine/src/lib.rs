@@ -33,8 +33,7 @@ pub use command::error::CheckError;
 pub use command::import::ImportCommand;
 pub use command::reason::{FieldSource, Reason};
 pub use command::reply::{
-    DefineOutcome, Defined, InstanceState, Migrated, Rejected, Reply, TableChanged, TakenInstance,
-    TakenReply, Transacted,
+    DefineOutcome, Defined, InstanceState, Migrated, Rejected, Reply, TableChanged, Transacted,
 };
 pub use command::signed::{
     MAX_SIGNED_BYTES, SignatureError, SignedProposal, Statement, verify_signature,
@@ -44,8 +43,7 @@ pub use command::webhook::{
     DeliveryFailure, FailureKind, MAX_WEBHOOK_ERROR_BYTES, WebhookChange, WebhookSettings,
 };
 pub use command::{
-    Command, MAX_CANDIDATES, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TAKE, MAX_TRANSACTION_STEPS,
-    ProposeCommand, TakeCommand, Trigger,
+    Command, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, ProposeCommand, Trigger,
 };
 pub use limits::{Limits, MAX_STATES_IN_USE, Tuning};
 pub use query::QueryError;
@@ -53,13 +51,12 @@ pub use query::count::Tally;
 pub use query::feed::{FeedEvent, FeedPage};
 pub use query::instances::{Filter, MAX_LIST_SCAN};
 pub use query::metrics::{Activity, StateUsage};
-pub use query::take::{Changes, Offers, Scan, Waiter};
 pub use quorate_api::feed::{EventFilter, LogPosition, Position};
 pub use quorate_api::history::HistoryKind;
 pub use quorate_api::outcome::{Committed, Created, Ignored, RejectionCode};
 pub use quorate_api::proposal::Expect;
 pub use quorate_api::storage::{StorageChange, StorageSettings, StorageUsage};
-pub use quorate_api::token::{Etag, Lease};
+pub use quorate_api::token::Etag;
 pub use quorate_definition::expr::{EvalError, EvalErrorKind, Kind, Timestamp};
 pub use quorate_definition::field::{Field, FieldError, FieldErrorKind};
 pub use quorate_definition::meter::Meter;

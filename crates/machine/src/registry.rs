@@ -193,17 +193,8 @@ impl Registry {
 
     /// Counts from the reply, because a rollback would also undo the count of its own rejection.
     fn dispatch_and_count(&mut self, context: &Context, command: Command, meter: &Meter) -> Reply {
-        let source = if let Command::Take(take) = &command {
-            self.head.take_source(&take.machine, &take.state)
-        } else {
-            None
-        };
         let reply = self.dispatch(context, command, meter);
         let head = &mut self.view.head;
-        if let Some(source) = source {
-            let len = if let Reply::Taken(taken) = &reply { taken.instances.len() } else { 0 };
-            head.counters.count_taken(source, len);
-        }
         let first = if let Reply::Transacted(all) = &reply { all.replies.first() } else { None };
         if let Reply::Rejected(rejected) = first.unwrap_or(&reply) {
             head.count_rejection(&rejected.machine, rejected.reason.code());
@@ -237,10 +228,6 @@ impl StateMachine for Registry {
 
     fn max_feature_level(&self) -> u16 {
         MAX_FEATURE_LEVEL
-    }
-
-    fn identity(command: &[u8]) -> &[u8] {
-        crate::wire::without_hints(command)
     }
 
     fn apply(&mut self, context: &Context, command: Command) -> Reply {

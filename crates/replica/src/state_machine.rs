@@ -87,16 +87,6 @@ pub trait StateMachine: Send + 'static {
         Ok(())
     }
 
-    /// Returns the part of an encoded command that a retry with the same request id must repeat. By
-    /// default that is all of it.
-    ///
-    /// Override this if commands carry hints that may differ between attempts. A retry still gets
-    /// the reply of the first attempt. The rules of [`apply`](Self::apply) hold, and `command` may
-    /// be any bytes.
-    fn identity(command: &[u8]) -> &[u8] {
-        command
-    }
-
     /// Applies a committed command. Called once per command, in log order, on every node.
     ///
     /// # Panics

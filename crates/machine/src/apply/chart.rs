@@ -83,7 +83,6 @@ impl<'a> Macrostep<'a> {
             to: eval.state,
             context: None,
             exited: None,
-            stayed_within: Some(eval.state),
             started: Timers::default(),
             event_name: None,
         };
@@ -197,12 +196,6 @@ impl<'a> Macrostep<'a> {
         self.exit_up_to(domain)?;
         self.assign(&transition.assign, values)?;
         self.change.to = self.definition.initial_leaf(target);
-        let (definition, change) = (self.definition, &mut self.change);
-        while let Some(state) = change.stayed_within
-            && !definition.is_within(change.to, state)
-        {
-            change.stayed_within = definition.parent(state);
-        }
         self.enter_down_to(self.change.to, domain, event)
     }
 

@@ -1,4 +1,4 @@
-//! The `where` expression that filters instances in a list query or a `Take` command. It is parsed
+//! The `where` expression that filters instances in a list query or a `Bulk` command. It is parsed
 //! once for each version of the machine.
 
 use std::collections::BTreeMap;

@@ -28,7 +28,7 @@ mod tests {
     use quorate_raft::types::EntryId;
     use quorate_replica::state_machine::Context;
 
-    use crate::{Command, Format, ProposeCommand, Registry, Reply, TakeCommand, Trigger, parse};
+    use crate::{Command, Format, ProposeCommand, Registry, Reply, Trigger, parse};
 
     /// Applies a command, and returns its reply and its cost.
     fn apply(registry: &mut Registry, command: Command) -> (Reply, usize) {
@@ -110,29 +110,16 @@ mod tests {
         }
         apply(registry, define(2, "new"));
         apply(registry, define(3, "new"));
-        let take = TakeCommand {
-            machine: "m".into(),
-            state: "A".into(),
-            event: "go".into(),
-            // Valid only for version 1.
-            condition: Some("ctx.old".into()),
-            data: None,
-            roles: None,
-            max: 1,
-            candidates: None,
-            nonce: 0,
-        };
         let context = Some(r#"{"owner":"ann"}"#.into());
         let costs = [
             Command::Create { machine: "m".into(), id: "2".into(), context },
             propose("go"),
             propose("stop"),
             Command::Transact(vec![propose("go"); 2]),
-            Command::Take(take),
             Command::Migrate { machine: "m".into(), after: None, version: None },
             Command::Delete { machine: "m".into(), id: "1".into(), force: true, etag: None },
         ]
         .map(|command| apply(registry, command).1);
-        assert_eq!(costs, [55, 107, 40, 214, 240, 157, 222]);
+        assert_eq!(costs, [55, 107, 40, 214, 157, 222]);
     }
 }

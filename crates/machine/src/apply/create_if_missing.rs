@@ -49,10 +49,6 @@ impl Registry {
         meter: &Meter,
     ) -> Reply {
         let ProposeCommand { machine, id, create, .. } = proposal;
-        if proposal.expect.lease.is_some() {
-            // The instance that had the lease is gone, whatever a creation would do.
-            return self.propose(context, proposal, source, meter);
-        }
         let origin = Origin { state: None, time_ms: source.original_time_ms() };
         let creation =
             self.create(context, machine.clone(), id.clone(), create.as_deref(), origin, meter);

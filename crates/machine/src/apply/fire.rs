@@ -277,32 +277,6 @@ fn payload_declaration(definition: &Definition, event: u16, key: u16) -> u16 {
     if event == key || definition.payload(event).is_some() { event } else { key }
 }
 
-/// Returns the reason if no instance in `state` can take `event`: it has no transition, the payload
-/// is invalid, or the caller lacks the roles of every transition.
-pub(crate) fn check_static(
-    definition: &Definition,
-    state: StateId,
-    event: &str,
-    data: &Payload<'_>,
-    roles: Option<&[String]>,
-    meter: &Meter,
-) -> Option<Reason> {
-    if !definition.knows_event(event) {
-        return Some(Reason::UnknownEvent { event: event.to_owned() });
-    }
-    let Some((key, Handler::Transitions(_))) = definition.matching(state, event).next() else {
-        let state = definition.state_name(state).to_owned();
-        return Some(Reason::NotHandled { state, event: event.to_owned() });
-    };
-    let declaration = payload_declaration(definition, definition.event(event).unwrap_or(key), key);
-    if let Err(reason) = data.values(definition, declaration, meter) {
-        return Some(reason);
-    }
-    let all = definition.transitions(state, event);
-    let rejections = all.map(|transition| lacks_role(event, transition, roles));
-    rejections.collect::<Option<Vec<_>>>().and_then(|mut rejections| rejections.pop())
-}
-
 fn lacks_role(event: &str, transition: &Transition, roles: Option<&[String]>) -> Option<Reason> {
     let has_role = |roles: &[String]| transition.roles.iter().any(|role| roles.contains(role));
     let is_permitted = transition.roles.is_empty() || roles.is_none_or(has_role);

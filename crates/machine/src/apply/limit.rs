@@ -21,16 +21,16 @@ pub(crate) type Position<'a> = (StateId, &'a [Data]);
 
 /// The limit of one state, as it applies to one instance.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Limit<'a> {
+struct Limit<'a> {
     /// The path of the state.
-    pub(crate) state: &'a str,
-    pub(crate) max: u64,
+    state: &'a str,
+    max: u64,
     /// The value of the `per` field.
-    pub(crate) group: Option<&'a Data>,
+    group: Option<&'a Data>,
 }
 
 /// The limits towards which an instance counts, innermost first.
-pub(crate) fn limits<'a>(
+fn limits<'a>(
     definition: &'a Definition,
     (leaf, context): Position<'a>,
 ) -> impl Iterator<Item = Limit<'a>> {
@@ -41,7 +41,7 @@ pub(crate) fn limits<'a>(
 }
 
 /// The limits whose count grows by a move. `from` is `None` for a new instance.
-pub(crate) fn entered_limits<'a>(
+fn entered_limits<'a>(
     definition: &'a Definition,
     from: Option<Position<'a>>,
     to: Position<'a>,
@@ -58,7 +58,7 @@ pub(crate) fn group_cost(definition: &Definition, leaf: StateId, context: &[Data
 
 impl Occupancy<'_> {
     /// The number of instances that count towards a limit, in all versions.
-    pub(crate) fn count(self, limit: Limit<'_>) -> u64 {
+    fn count(self, limit: Limit<'_>) -> u64 {
         match limit.group {
             Some(group) => self.view.group_count(self.machine, limit.state, group),
             None => self.machine.count_in(limit.state),

@@ -293,9 +293,9 @@ fn migrate_to_latest(
     now_ms: u64,
     meter: &Meter,
 ) -> Result<MigratingInstance, Reason> {
-    let Instance { state, ended_ms, lease, created_ms, .. } = *instance;
+    let Instance { state, ended_ms, created_ms, .. } = *instance;
     let (context, timers) = (instance.context.clone(), instance.timers.clone());
-    let start = MigratingInstance { state, context, ended_ms, timers, lease, has_moved_on: false };
+    let start = MigratingInstance { state, context, ended_ms, timers, has_moved_on: false };
     let mut before = definition;
     // The chain of versions has a budget of its own, so that an instance does not fail because of
     // its position in the batch.
@@ -331,7 +331,6 @@ fn settle(
     let eval = EvalContext { id, context: &migrated.context, now_ms, created_ms, ..eval };
     let change = Macrostep::new(definition, &eval, Mode::Proposed).resume()?;
     change.update_timers(definition, &mut migrated.timers);
-    let lease = migrated.lease.filter(|claim| claim.survives(definition, &change));
     let (state, has_moved_on) = (change.to, change.exited.is_some());
     Ok(MigratingInstance {
         state,
@@ -342,7 +341,6 @@ fn settle(
             migrated.ended_ms
         },
         timers: migrated.timers,
-        lease,
         has_moved_on,
     })
 }
@@ -393,14 +391,10 @@ fn migrate_one_version(
     now_ms: u64,
     meter: &Meter,
 ) -> Result<MigratingInstance, Reason> {
-    let MigratingInstance { state, context: values, ended_ms, timers, lease, .. } = migrating;
+    let MigratingInstance { state, context: values, ended_ms, timers, .. } = migrating;
     meter.charge(LOOKUP_COST);
     let name = old.state_name(state);
     let to = new_leaf(old, new, state).map_err(|to| Reason::UnknownState { to: to.into() })?;
-    let lease = lease.filter(|claim| claim.survives_migration(old, new, to)).map(|claim| {
-        let path = old.state_name(claim.state());
-        claim.migrate(new, [path, &renamed_state(old, new, path)], to)
-    });
     let scope =
         Scope { context: &values, state: name, id, now_ms, created_ms, ..Scope::empty(meter) };
     let context = migrated_context((old, new), migration_of(old, new), &scope)?;
@@ -415,5 +409,5 @@ fn migrate_one_version(
         (false, true) => now_ms,
         (true, true) => ended_ms,
     };
-    Ok(MigratingInstance { state: to, context, ended_ms, timers, lease, has_moved_on: false })
+    Ok(MigratingInstance { state: to, context, ended_ms, timers, has_moved_on: false })
 }

@@ -4,8 +4,8 @@
 //! It selects a transition, and [`chart`] works out what follows from it; [`timers`] does the same
 //! for a timer.
 //!
-//! [`define`], [`propose`], [`signed`], [`take`] (with [`condition`]), [`transaction`],
-//! [`create_if_missing`], [`bulk`], [`migration`], [`delete`] and [`timeout`] carry commands out.
+//! [`define`], [`propose`], [`signed`], [`transaction`], [`create_if_missing`], [`bulk`] (with
+//! [`condition`]), [`migration`], [`delete`] and [`timeout`] carry commands out.
 //! All work is charged to a meter; see [`cost`].
 //!
 //! Every node runs this code and must store the same reply. Replies therefore hold data, never
@@ -24,9 +24,7 @@ pub(crate) mod limit;
 pub(crate) mod migration;
 pub(crate) mod payload;
 pub(crate) mod propose;
-pub(crate) mod reach;
 pub(crate) mod signed;
-pub(crate) mod take;
 pub(crate) mod timeout;
 pub(crate) mod timers;
 pub(crate) mod transaction;
@@ -82,7 +80,6 @@ impl Registry {
                 self.create(context, machine, id, given.as_deref(), origin, meter)
             }
             Command::Signed(signed) => self.propose_signed(context, &signed, meter),
-            Command::Take(take) => self.take(context, &take, meter),
             Command::Transact(steps) => self.transact(context, steps, meter),
             Command::Delete { machine, id, force, etag } => {
                 self.delete(context, (machine, id), force, etag, meter)
@@ -135,7 +132,6 @@ fn reject_invalid(context: &Context, command: &Command, error: &CheckError) -> R
         | Command::Propose(_)
         | Command::Signed(_)
         | Command::Import(_)
-        | Command::Take(_)
         | Command::Transact(_)
         | Command::Delete { .. }
         | Command::Bulk(_)

@@ -108,10 +108,7 @@ impl Registry {
             return machine_not_found(context, name);
         };
         let Some(mut loaded) = loaded else {
-            return match expect.lease {
-                Some(_) => reject(context, name, Reason::LeaseLost, None),
-                None => instance_not_found(context, name, id.clone()),
-            };
+            return instance_not_found(context, name, id.clone());
         };
         let details = match source {
             Source::Signed(signed) => Details { signed: Some(signed), ..Details::default() },
@@ -123,7 +120,7 @@ impl Registry {
         meter.start_instance();
         let occupancy = Occupancy { machine, view: self };
         let eval = EvalContext::of(&loaded, context, roles.as_deref(), occupancy, meter);
-        let decision = match self.check_tokens(&loaded, expect) {
+        let decision = match self.check_etag(&loaded, expect) {
             Ok(()) => {
                 fire(&loaded.definition, &eval, trigger, &Payload::new(data.as_deref()), expect)
             }
@@ -162,11 +159,8 @@ impl Registry {
         }
     }
 
-    /// Checks the parts of a precondition that [`fire`] does not know.
-    fn check_tokens(&self, loaded: &Loaded<'_>, expect: &Expect) -> Result<(), Reason> {
-        if expect.lease.is_some() && expect.lease != self.lease(&loaded.instance) {
-            return Err(Reason::LeaseLost);
-        }
+    /// Checks the part of a precondition that [`fire`] does not know.
+    fn check_etag(&self, loaded: &Loaded<'_>, expect: &Expect) -> Result<(), Reason> {
         if expect.etag.is_some_and(|etag| etag != self.etag(&loaded.instance)) {
             return Err(Reason::EtagChanged);
         }
@@ -184,7 +178,7 @@ impl Registry {
     ) -> Result<Committed, Reason> {
         let definition = &loaded.definition;
         let event = match cause {
-            Cause::Event(event) | Cause::Take(event) => Some(event),
+            Cause::Event(event) => Some(event),
             Cause::Timer(_) | Cause::Force => None,
         };
         let finishes = event.is_none() || definition.is_final(change.to);

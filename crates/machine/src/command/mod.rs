@@ -17,7 +17,6 @@ pub(crate) mod webhook;
 use quorate_api::proposal::{Expect, Propose};
 use quorate_api::storage::StorageChange;
 use quorate_api::token::Etag;
-use quorate_definition::expr::MAX_EXPRESSION_BYTES;
 use quorate_definition::object::check_object;
 use quorate_definition::{BUILT_IN, Hash, check_event, check_id, check_name, check_path};
 use quorate_replica::state_machine::Codec;
@@ -35,10 +34,6 @@ pub const MAX_DATA_BYTES: usize = 64 * 1024;
 pub const MAX_DEFINITION_BYTES: usize = 1024 * 1024;
 /// The maximum number of steps in a transaction.
 pub const MAX_TRANSACTION_STEPS: usize = 128;
-/// The maximum number of instances that one `Take` command takes.
-pub const MAX_TAKE: u32 = 100;
-/// The maximum number of candidates in a `Take` command.
-pub const MAX_CANDIDATES: usize = 256;
 
 /// The maximum size of a migration cursor, which consists of two numbers, in bytes.
 const MAX_CURSOR_BYTES: usize = 48;
@@ -69,8 +64,6 @@ pub enum Command {
     Signed(SignedProposal),
     /// Creates an instance in its present state, or records a change with its original time.
     Import(ImportCommand),
-    /// Proposes an event to the first instances in the queue of a state.
-    Take(TakeCommand),
     /// Applies several creations and proposals atomically: at most [`MAX_TRANSACTION_STEPS`] steps
     /// and 1 MiB.
     Transact(Vec<Command>),
@@ -124,40 +117,6 @@ pub enum Command {
     Configure(StorageChange),
 }
 
-/// A proposal to the first instances in a state that can take an event.
-///
-/// `candidates` and `nonce` may differ between attempts with the same request id.
-///
-/// ```
-/// use quorate_machine::{Command, TakeCommand};
-///
-/// let take = TakeCommand { max: 10, ..TakeCommand::new("job", "Queued", "start") };
-/// assert!(Command::Take(take).check().is_ok());
-/// ```
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TakeCommand {
-    /// The machine's name.
-    pub machine: String,
-    /// The state from which an instance is taken.
-    pub state: String,
-    /// The event to propose to the instance.
-    pub event: String,
-    /// An expression that the instance must satisfy.
-    pub condition: Option<String>,
-    /// The data of the event: a JSON object, as in a [`ProposeCommand`].
-    pub data: Option<String>,
-    /// The roles that the caller has for the machine, as in a [`ProposeCommand`].
-    pub roles: Option<Vec<String>>,
-    /// The most instances to take, from 1 to [`MAX_TAKE`].
-    pub max: u32,
-    /// The ids that [`View::scan_queue`](crate::View::scan_queue) has nominated, at most
-    /// [`MAX_CANDIDATES`]. Only these are tried, and each is checked again.
-    pub candidates: Option<Vec<String>>,
-    /// Any number. A reply without instances repeats it, so that the caller can tell the reply to
-    /// its own attempt from one that was cached for an earlier call.
-    pub nonce: u64,
-}
-
 /// A proposal to an instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProposeCommand {
@@ -169,8 +128,7 @@ pub struct ProposeCommand {
     pub trigger: Trigger,
     /// A JSON object of at most [`MAX_DATA_BYTES`] bytes, kept in the history.
     pub data: Option<String>,
-    /// A precondition. If it does not hold, the proposal is rejected with `conflict` or
-    /// `lease_lost`.
+    /// A precondition. If it does not hold, the proposal is rejected with `conflict`.
     pub expect: Expect,
     /// The roles that the caller has for this machine. `None` if callers are not authenticated:
     /// then every caller has every role.
@@ -209,7 +167,6 @@ impl Command {
             }
             Command::Propose(proposal) => proposal.check(),
             Command::Import(import) => import.check(),
-            Command::Take(take) => take.check(),
             Command::Transact(steps) => check_steps(steps),
             Command::Bulk(bulk) => bulk.check(),
             Command::Delete { machine, id, .. } => check_instance(machine, id),
@@ -226,33 +183,6 @@ impl Command {
             Command::Webhook { name, change } => change.check(name),
             Command::Configure(_) => Ok(()),
         }
-    }
-}
-
-impl TakeCommand {
-    /// Creates a command that takes one instance, without a filter, for a caller with every role.
-    pub fn new(
-        machine: impl Into<String>,
-        state: impl Into<String>,
-        event: impl Into<String>,
-    ) -> TakeCommand {
-        let (machine, state, event) = (machine.into(), state.into(), event.into());
-        let (condition, data, roles, candidates) = (None, None, None, None);
-        TakeCommand { machine, state, event, condition, data, roles, max: 1, candidates, nonce: 0 }
-    }
-
-    fn check(&self) -> Result<(), CheckError> {
-        check_machine(&self.machine)?;
-        check_path(&self.state).map_err(malformed("state"))?;
-        check_event(&self.event).map_err(malformed("event"))?;
-        if !(1..=MAX_TAKE).contains(&self.max) {
-            return Err(malformed("max")(format!("must be 1 to {MAX_TAKE}, found {}", self.max)));
-        }
-        if self.candidates.as_ref().is_some_and(|ids| ids.len() > MAX_CANDIDATES) {
-            return Err(malformed("candidates")(format!("must be at most {MAX_CANDIDATES}")));
-        }
-        at_most("where", self.condition.as_ref().map_or(0, String::len), MAX_EXPRESSION_BYTES)?;
-        self.data.as_ref().map_or(Ok(()), |data| check_json("data", data))
     }
 }
 

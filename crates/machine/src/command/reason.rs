@@ -109,7 +109,7 @@ pub enum Reason {
         /// What failed, and where.
         error: EvalError,
     },
-    /// The `where` expression of a `Take` or `Bulk` command is invalid.
+    /// The `where` expression of a `Bulk` command is invalid.
     InvalidCondition {
         /// The source text of the expression.
         condition: String,
@@ -151,7 +151,7 @@ pub enum Reason {
         /// The state in which the chain was given up.
         state: String,
     },
-    /// The instance does not have the expected lease, or no longer exists.
+    /// The lease of a task has ended, or the task no longer exists.
     LeaseLost,
     /// The instance does not have the expected etag.
     EtagChanged,
@@ -308,7 +308,7 @@ impl std::fmt::Display for Reason {
                 f,
                 "more than {MAX_MICROSTEPS} `always` and `onDone` transitions in a row; look for a cycle through state {state:?}"
             ),
-            Reason::LeaseLost => f.write_str("the lease has ended; stop working on this instance"),
+            Reason::LeaseLost => f.write_str("the lease has ended; stop working on this task"),
             Reason::EtagChanged => f.write_str("the instance has changed since it had this etag"),
             Reason::NotLatestVersion { latest } => {
                 write!(f, "the migration is not to the latest version, which is {latest}")

@@ -3,7 +3,6 @@
 
 use quorate_api::outcome::{Committed, Created, Ignored, Rejection};
 use quorate_api::take::Deleted;
-use quorate_api::token::Lease;
 use quorate_definition::Hash;
 
 use crate::command::bulk::BulkReply;
@@ -25,27 +24,6 @@ pub enum Reply {
     Rejected(Rejected),
     /// The reply to `Access`, `AccessBy` and `Webhook`.
     Table(TableChanged),
-    /// Reply to `Take`: instances were found and have made the transition.
-    Taken(TakenReply),
-    /// Reply to `Take`: at this log position, no instance of any version can take the event.
-    NoMatch {
-        /// The nonce of the command.
-        nonce: u64,
-        /// The log index of the command.
-        index: u64,
-        /// The term of the log entry at `index`.
-        term: u64,
-    },
-    /// Reply to `Take`: nothing was taken, but not every instance was checked. Search the rest with
-    /// [`View::scan_queue`](crate::View::scan_queue).
-    Undecided {
-        /// The nonce of the command.
-        nonce: u64,
-        /// The log index of the command.
-        index: u64,
-        /// The term of the log entry at `index`.
-        term: u64,
-    },
     /// Reply to `Delete`: the instance was deleted.
     Deleted(Deleted),
     /// The reply to `Transact`.
@@ -96,34 +74,6 @@ pub struct Transacted {
     pub index: u64,
     /// The term of the log entry at `index`.
     pub term: u64,
-}
-
-/// The reply to a `Take` command that has taken instances.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TakenReply {
-    /// The instances in the order of the queue: at least one, and at most `max`.
-    pub instances: Vec<TakenInstance>,
-    /// The log index of the command.
-    pub index: u64,
-    /// The term of the log entry at `index`.
-    pub term: u64,
-}
-
-/// An instance that a `Take` command has selected, and its transition.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TakenInstance {
-    /// The id of the instance.
-    pub id: String,
-    /// The lease, which stands for the same change as the transition's etag.
-    pub lease: Lease,
-    /// The milliseconds from the command until the earliest `timeout` of the instance ends the
-    /// lease. `None`: no `timeout` is running.
-    pub lease_ms: Option<u64>,
-    /// The transition that the instance has made.
-    pub committed: Committed,
-    /// The context after the transition, as a JSON object. `None`: the context is too large for a
-    /// reply, and the caller must read it separately.
-    pub context: Option<String>,
 }
 
 /// The reply to `Access` and `Webhook`, which change the principals and the table of webhooks.

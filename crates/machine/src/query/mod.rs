@@ -1,6 +1,6 @@
 //! Read-only queries on a [`View`]. They return the types of the HTTP API.
 //!
-//! This file has those that need no disk. [`instances`], [`feed`] and [`take`] read the table,
+//! This file has those that need no disk. [`instances`] and [`feed`] read the table,
 //! and [`describe`] completes rejections.
 
 pub(crate) mod count;
@@ -10,7 +10,6 @@ pub(crate) mod histories;
 pub(crate) mod instances;
 pub(crate) mod metrics;
 pub(crate) mod statistics;
-pub(crate) mod take;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -200,8 +199,8 @@ impl View {
         })
     }
 
-    /// Returns whether the `indexes`, `order`, `sequence` or per-key limits of the machine's newest
-    /// version are still being built. False if the machine does not exist.
+    /// Returns whether the `indexes` of the machine's newest version are still being built.
+    /// False if the machine does not exist.
     pub fn is_building_indexes(&self, machine: &str) -> bool {
         self.head.machines.get(machine).is_some_and(|machine| machine.indexes.is_building())
     }

@@ -46,11 +46,6 @@ pub enum Counted {
         /// The state that they enter.
         to: Arc<str>,
     },
-    /// The instances that `take` has given out.
-    Taken {
-        /// The state from which they were taken.
-        state: Arc<str>,
-    },
     /// The expirations of a timer in which a transition has failed.
     TimerFailures {
         /// The state that declares the timer, or an empty string for the top level.
@@ -66,7 +61,6 @@ pub enum Counted {
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Key {
     Transition(Handle, StateId, Cause, StateId),
-    Taken(Handle, StateId),
     TimerFailure(Handle, TimerId),
     Rejection(Option<Handle>, u8),
 }
@@ -83,9 +77,6 @@ pub(crate) struct Counters {
     pub(crate) transitions: u64,
     pub(crate) rejections: u64,
 }
-
-/// A state from which a command takes instances.
-pub(crate) struct TakeSource(Handle, StateId, Arc<Definition>);
 
 impl Counters {
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&Series, u64)> {
@@ -105,9 +96,9 @@ impl Counters {
         cause: Cause,
         to: StateId,
     ) {
-        self.add(Key::Transition(version, from, cause, to), 1, || {
+        self.add(Key::Transition(version, from, cause, to), || {
             let event = match cause {
-                Cause::Event(event) | Cause::Take(event) => definition.shared_event(event),
+                Cause::Event(event) => definition.shared_event(event),
                 Cause::Timer(id) => label(definition.timer(id)).into(),
                 Cause::Force => "(force)".into(),
             };
@@ -116,22 +107,12 @@ impl Counters {
         });
     }
 
-    pub(crate) fn count_taken(
-        &mut self,
-        TakeSource(version, state, definition): TakeSource,
-        len: usize,
-    ) {
-        self.add(Key::Taken(version, state), len as u64, || {
-            (definition.shared_name(), Counted::Taken { state: definition.shared_state(state) })
-        });
-    }
-
     pub(crate) fn count_timer_failure(
         &mut self,
         (version, definition): (Handle, &Definition),
         id: TimerId,
     ) {
-        self.add(Key::TimerFailure(version, id), 1, || {
+        self.add(Key::TimerFailure(version, id), || {
             let timer = definition.timer(id);
             let state = timer.state.map(|state| definition.shared_state(state)).unwrap_or_default();
             (
@@ -151,7 +132,7 @@ impl Counters {
         }
     }
 
-    fn add(&mut self, key: Key, amount: u64, name: impl FnOnce() -> (Arc<str>, Counted)) {
+    fn add(&mut self, key: Key, name: impl FnOnce() -> (Arc<str>, Counted)) {
         let index = self.by_key.get(&key).copied().unwrap_or_else(|| {
             let (machine, counted) = name();
             let index = self.find_or_insert(Series { machine, counted });
@@ -161,7 +142,7 @@ impl Counters {
             Arc::make_mut(&mut self.by_key).insert(key, index);
             index
         });
-        Arc::make_mut(&mut self.values)[index] += amount;
+        Arc::make_mut(&mut self.values)[index] += 1;
     }
 
     /// Returns the index of `series`, or that of an overflow series if there is no room for it.
@@ -178,7 +159,6 @@ impl Counters {
                 Counted::Transitions { from, event, to } => {
                     (*from, *event, *to) = (other(), other(), other());
                 }
-                Counted::Taken { state } => *state = other(),
                 Counted::TimerFailures { state, timer } => (*state, *timer) = (other(), other()),
                 Counted::Rejections(_) => {}
             }
@@ -200,20 +180,10 @@ impl Head {
         let found = self.machines.get_key_value(machine);
         let key = Key::Rejection(found.map(|(_, machine)| machine.handle), code.number());
         self.counters.rejections += 1;
-        self.counters.add(key, 1, || {
+        self.counters.add(key, || {
             let name = found.map_or_else(|| OVERFLOW_LABEL.into(), |(name, _)| Arc::clone(name));
             (name, Counted::Rejections(code))
         });
-    }
-
-    /// Returns `None` if the machine has no such state.
-    pub(crate) fn take_source(&self, machine: &str, state: &str) -> Option<TakeSource> {
-        let machine = self.machines.get(machine)?;
-        machine.populations.keys().rev().find_map(|version| {
-            let version = &machine.versions[version];
-            let state = version.definition.state(state)?;
-            Some(TakeSource(version.handle, state, Arc::clone(&version.definition)))
-        })
     }
 }
 

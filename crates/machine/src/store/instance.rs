@@ -4,18 +4,16 @@
 use std::sync::Arc;
 
 use quorate_api::feed::LogPosition;
-use quorate_api::token::{Etag, Lease};
+use quorate_api::token::Etag;
 use quorate_definition::expr::Data;
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, JSON_BYTES_PER_UNIT, Meter};
-use quorate_definition::{Definition, MAX_ID_BYTES, StateId, TimerId, TimerKind, field};
+use quorate_definition::{Definition, MAX_ID_BYTES, StateId, TimerId, field};
 use quorate_replica::state_machine::Context;
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 
 use super::event::{Details, Event, EventKind};
 use super::history::History;
-use super::index::layout::Indexed;
-use super::lease::Claim;
 use super::log::EventId;
 use super::machine::{Handle, Machine};
 use super::timers::Timers;
@@ -43,9 +41,6 @@ pub(crate) struct Instance {
     pub(crate) since_ms: u64,
     /// The event with which it did. This orders the instances of a state.
     pub(crate) entered: EventId,
-    /// The event with which it last joined a `sequence`. `None` stands for its creation, which also
-    /// orders the instances that are older than the sequence.
-    pub(crate) joined: Option<EventId>,
     /// If the instance has ended, the log time from which its retention period counts. It differs
     /// from `since_ms` if a migration ended it.
     pub(crate) ended_ms: u64,
@@ -54,7 +49,6 @@ pub(crate) struct Instance {
     pub(crate) changed_ms: u64,
     pub(crate) index: u64,
     pub(crate) sub: u32,
-    pub(crate) lease: Option<Claim>,
     /// The last bulk operation that has changed the instance, as the log index of its first step.
     pub(crate) bulk_operation: Option<u64>,
     pub(crate) history: History,
@@ -97,8 +91,6 @@ pub struct StateChange {
     /// The outermost of the instance's states that was exited, even if it was entered again. `None`
     /// if it has stayed in its leaf.
     pub(crate) exited: Option<StateId>,
-    /// The innermost state that contains every leaf on the way. `None` for the root.
-    pub(crate) stayed_within: Option<StateId>,
     /// The timers of the states that were entered.
     pub(crate) started: Timers,
     /// The name of the event, if a wildcard has matched it.
@@ -128,7 +120,6 @@ pub(crate) struct MigratingInstance {
     pub(crate) context: Box<[Data]>,
     pub(crate) ended_ms: u64,
     pub(crate) timers: Timers,
-    pub(crate) lease: Option<Claim>,
     /// Whether an eventless transition has left the leaf to which the migration led.
     pub(crate) has_moved_on: bool,
 }
@@ -138,8 +129,6 @@ pub(crate) struct MigratingInstance {
 pub(crate) enum Cause {
     /// A proposed event, given by its number or by that of a wildcard, which bounds the metrics.
     Event(u16),
-    /// Like `Event`, for a `take`. The instance has its new lease already.
-    Take(u16),
     /// This timer has expired.
     Timer(TimerId),
     /// An operator has forced the instance into the state.
@@ -184,11 +173,6 @@ impl View {
         Etag(self.position(LogPosition { index, sub }))
     }
 
-    /// The lease of the worker that holds an instance.
-    pub(crate) fn lease(&self, instance: &Instance) -> Option<Lease> {
-        instance.lease.map(|claim| Lease(self.position(claim.position())))
-    }
-
     /// Reads an instance that an index refers to.
     pub(crate) fn load_indexed<'a>(
         &self,
@@ -216,9 +200,7 @@ impl Machine {
         let version = self.versions.get(&instance.version).filter(|version| {
             let fields = version.definition.context();
             let is_valid = |(field, value): (&field::Field, &Data)| field.holds(value);
-            let exists = |state: StateId| usize::from(state.0) < version.definition.state_count();
-            exists(instance.state)
-                && instance.lease.is_none_or(|claim| exists(claim.state()))
+            usize::from(instance.state.0) < version.definition.state_count()
                 && instance
                     .timers
                     .iter()
@@ -255,13 +237,11 @@ impl Registry {
             created_ms: original_time_ms.unwrap_or(now_ms),
             since_ms: now_ms,
             entered: event,
-            joined: None,
             ended_ms: if definition.is_final(change.to) { now_ms } else { 0 },
             timers: change.started,
             changed_ms: 0,
             index: 0,
             sub: 0,
-            lease: None,
             bulk_operation: None,
             history: History::starting_at(event),
             context: change.context.unwrap_or_default().into(),
@@ -302,7 +282,7 @@ impl Registry {
             (definition.state_name(loaded.instance.state), definition.state_name(change.to));
         let values = change.context.take();
         let kind = match cause {
-            Cause::Event(event) | Cause::Take(event) => {
+            Cause::Event(event) => {
                 EventKind::Committed { event: change.event_name(&definition, event), from, to }
             }
             Cause::Timer(id) => EventKind::TimedOut { timer: &definition.timer(id).name, from, to },
@@ -312,14 +292,8 @@ impl Registry {
         counters.count_transition(version, loaded.instance.state, cause, change.to);
         self.view.count_transition(context, loaded, (cause, change.to), details.original_time_ms);
         let (event, now_ms) = (self.head.log.next_id(), context.timestamp_ms);
-        let lease = loaded.instance.lease.filter(|claim| match cause {
-            Cause::Take(_) => true,
-            Cause::Timer(id) if definition.timer(id).kind != TimerKind::After => false,
-            Cause::Event(_) | Cause::Timer(_) => claim.survives(&definition, &change),
-            Cause::Force => false,
-        });
         self.change(context, loaded, (kind, details), meter, |Loaded { instance, .. }| {
-            (instance.state, instance.lease) = (change.to, lease);
+            instance.state = change.to;
             if let Some(values) = values {
                 instance.context = values.into();
             }
@@ -352,8 +326,7 @@ impl Registry {
         migrated: MigratingInstance,
         meter: &Meter,
     ) {
-        let MigratingInstance { state, context: values, ended_ms, timers, lease, has_moved_on } =
-            migrated;
+        let MigratingInstance { state, context: values, ended_ms, timers, has_moved_on } = migrated;
         let event = self.head.log.next_id();
         let machine = &self.head.machines[loaded.definition.name()];
         let latest = Arc::clone(machine.latest());
@@ -365,7 +338,8 @@ impl Registry {
             let instance = &mut loaded.instance;
             (instance.version, instance.state, instance.context) =
                 (latest.version(), state, values);
-            (instance.ended_ms, instance.timers, instance.lease) = (ended_ms, timers, lease);
+            instance.ended_ms = ended_ms;
+            instance.timers = timers;
             if has_moved_on {
                 (instance.entered, instance.since_ms) = (event, context.timestamp_ms);
             }
@@ -383,16 +357,6 @@ impl Registry {
         meter.charge(loaded.index_cost());
         let (entries, size) = (loaded.index_entries(), loaded.size());
         change(loaded);
-        // A migration keeps the order of instances, even if it renames their states or keys.
-        if let Some(old) = &entries.declared
-            && !matches!(kind, EventKind::Migrated { .. })
-            && let Some(sequence) =
-                self.head.machines[loaded.definition.name()].indexes.newest_sequence()
-            && let Some(key) = Indexed::of(loaded).key_in(sequence)
-            && old.key_in(sequence) != Some(key)
-        {
-            loaded.instance.joined = Some(self.head.log.next_id());
-        }
         self.record(context, loaded, kind, details, meter);
         self.reindex(loaded.id, Some(&entries), Some(&loaded.index_entries()), meter);
         self.save(loaded, size);

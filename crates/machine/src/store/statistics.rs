@@ -115,7 +115,7 @@ impl View {
         let duration_ms = original_time_ms.unwrap_or(context.timestamp_ms).checked_sub(start_ms);
         let definition = &loaded.definition;
         let trigger: Cow<'_, str> = match cause {
-            Cause::Event(event) | Cause::Take(event) => definition.event_name(event).into(),
+            Cause::Event(event) => definition.event_name(event).into(),
             Cause::Timer(id) => label(definition.timer(id)).into(),
             Cause::Force => "(force)".into(),
         };

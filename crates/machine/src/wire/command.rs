@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::{Message, Oneof};
 use quorate_api::proposal::Expect;
 use quorate_api::storage::StorageChange;
-use quorate_api::token::{Etag, Lease};
+use quorate_api::token::Etag;
 use quorate_replica::state_machine::{Codec, DecodeError};
 
 use super::bulk::BulkProto;
@@ -13,33 +13,12 @@ use super::webhook::WebhookChangeProto;
 use super::{Strings, TokenProto, array, decode, decode_steps, encode, hash, required};
 use crate::command::import::ImportCommand;
 use crate::command::signed::SignedProposal;
-use crate::command::{Command, ProposeCommand, TakeCommand, Trigger};
+use crate::command::{Command, ProposeCommand, Trigger};
 
 #[derive(Clone, PartialEq, Message)]
 struct CommandProto {
-    #[prost(oneof = "CommandKind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
+    #[prost(oneof = "CommandKind", tags = "1, 2, 3, 4, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
     kind: Option<CommandKind>,
-    /// This must have the highest tag, so that it comes last; see [`without_hints`].
-    #[prost(message, optional, tag = "100")]
-    hints: Option<HintsProto>,
-}
-
-/// The parts of a `Take` command that may differ between attempts.
-#[derive(Clone, PartialEq, Message)]
-struct HintsProto {
-    #[prost(message, optional, tag = "1")]
-    candidates: Option<Strings>,
-    #[prost(fixed64, tag = "2")]
-    nonce: u64,
-}
-
-/// Returns an encoded command without its hints.
-pub(crate) fn without_hints(command: &[u8]) -> &[u8] {
-    /// The key of field 5, length-delimited.
-    const TAKE: u8 = 5 << 3 | 2;
-    let Some((&TAKE, mut rest)) = command.split_first() else { return command };
-    let hints = prost::decode_length_delimiter(&mut rest).ok().and_then(|len| rest.get(len..));
-    &command[..command.len() - hints.map_or(0, <[u8]>::len)]
 }
 
 #[derive(Clone, PartialEq, Oneof)]
@@ -52,8 +31,6 @@ enum CommandKind {
     Propose(ProposeProto),
     #[prost(message, tag = "4")]
     Signed(SignedProto),
-    #[prost(message, tag = "5")]
-    Take(TakeProto),
     #[prost(message, tag = "6")]
     Transact(TransactProto),
     #[prost(message, tag = "7")]
@@ -142,8 +119,6 @@ struct ProposeProto {
     roles: Option<Strings>,
     #[prost(oneof = "TriggerKind", tags = "7, 8, 9")]
     trigger: Option<TriggerKind>,
-    #[prost(message, optional, tag = "10")]
-    expect_lease: Option<TokenProto>,
     #[prost(message, optional, tag = "11")]
     expect_etag: Option<TokenProto>,
     #[prost(string, optional, tag = "12")]
@@ -166,24 +141,6 @@ struct SignedProto {
     text: String,
     #[prost(bytes = "vec", tag = "2")]
     signature: Vec<u8>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct TakeProto {
-    #[prost(string, tag = "1")]
-    machine: String,
-    #[prost(string, tag = "2")]
-    state: String,
-    #[prost(string, tag = "3")]
-    event: String,
-    #[prost(string, optional, tag = "4")]
-    condition: Option<String>,
-    #[prost(string, optional, tag = "5")]
-    data: Option<String>,
-    #[prost(message, optional, tag = "6")]
-    roles: Option<Strings>,
-    #[prost(uint32, tag = "7")]
-    max: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -227,7 +184,6 @@ impl Codec for Command {
 
 impl From<&Command> for CommandProto {
     fn from(command: &Command) -> CommandProto {
-        let mut hints = None;
         let kind = match command {
             Command::Define { canonical_json, hash } => CommandKind::Define(DefineProto {
                 canonical_json: canonical_json.clone(),
@@ -255,23 +211,6 @@ impl From<&Command> for CommandProto {
                 }
             },
             Command::Signed(signed) => CommandKind::Signed(signed.into()),
-            Command::Take(take) => {
-                let TakeCommand {
-                    machine,
-                    state,
-                    event,
-                    condition,
-                    data,
-                    roles,
-                    max,
-                    candidates,
-                    nonce,
-                } = take.clone();
-                let candidates = candidates.map(|items| Strings { items });
-                hints = Some(HintsProto { candidates, nonce });
-                let roles = roles.map(|items| Strings { items });
-                CommandKind::Take(TakeProto { machine, state, event, condition, data, roles, max })
-            }
             Command::Transact(steps) => {
                 let steps =
                     steps.iter().map(|step| CommandProto::from(step).encode_to_vec()).collect();
@@ -305,7 +244,7 @@ impl From<&Command> for CommandProto {
                 CommandKind::Webhook(WebhookChangeProto::new(name, change))
             }
         };
-        CommandProto { kind: Some(kind), hints }
+        CommandProto { kind: Some(kind) }
     }
 }
 
@@ -313,9 +252,6 @@ impl TryFrom<CommandProto> for Command {
     type Error = DecodeError;
 
     fn try_from(command: CommandProto) -> Result<Command, DecodeError> {
-        if command.hints.is_some() != matches!(command.kind, Some(CommandKind::Take(_))) {
-            return Err(DecodeError::new("only a take has hints, and it always does"));
-        }
         Ok(match required(command.kind, "command")? {
             CommandKind::Define(define) => {
                 Command::Define { canonical_json: define.canonical_json, hash: hash(&define.hash)? }
@@ -342,22 +278,6 @@ impl TryFrom<CommandProto> for Command {
                 Command::Import(ImportCommand::Event { proposal, original_time_ms })
             }
             CommandKind::Signed(signed) => Command::Signed(signed.try_into()?),
-            CommandKind::Take(TakeProto { machine, state, event, condition, data, roles, max }) => {
-                let HintsProto { candidates, nonce } = required(command.hints, "hints")?;
-                let candidates = candidates.map(|ids| ids.items);
-                let roles = roles.map(|roles| roles.items);
-                Command::Take(TakeCommand {
-                    machine,
-                    state,
-                    event,
-                    condition,
-                    data,
-                    roles,
-                    max,
-                    candidates,
-                    nonce,
-                })
-            }
             CommandKind::Transact(transaction) => {
                 let steps = decode_steps::<CommandProto>(&transaction.steps)?;
                 if steps.iter().any(|step| matches!(step.kind, Some(CommandKind::Transact(_)))) {
@@ -402,7 +322,6 @@ impl From<ProposeCommand> for ProposeProto {
             data,
             expect_revision: expect.revision,
             expect_state: expect.state,
-            expect_lease: expect.lease.map(|lease| TokenProto::new(lease.0, 0)),
             expect_etag: expect.etag.map(|etag| TokenProto::new(etag.0, 0)),
             roles: roles.map(|items| Strings { items }),
             trigger: Some(trigger.into()),
@@ -423,7 +342,6 @@ impl TryFrom<ProposeProto> for ProposeCommand {
             expect: Expect {
                 revision: proposal.expect_revision,
                 state: proposal.expect_state,
-                lease: proposal.expect_lease.map(|token| Lease(token.at(0))),
                 etag: proposal.expect_etag.map(|token| Etag(token.at(0))),
             },
             roles: proposal.roles.map(|roles| roles.items),

@@ -19,7 +19,6 @@ use quorate_api::feed::{LogPosition, Position};
 use quorate_definition::Hash;
 use quorate_replica::state_machine::DecodeError;
 
-pub(crate) use self::command::without_hints;
 use crate::command::MAX_TRANSACTION_STEPS;
 
 /// A list that can be absent, which a plain repeated field cannot express.
@@ -29,7 +28,7 @@ struct Strings {
     items: Vec<String>,
 }
 
-/// The position of a lease or an etag.
+/// The position of an etag.
 #[derive(Clone, PartialEq, Message)]
 struct TokenProto {
     #[prost(fixed64, tag = "1")]

@@ -4,15 +4,14 @@ use bytes::Bytes;
 use prost::{Message, Oneof};
 use quorate_api::outcome::{Committed, Created, Ignored};
 use quorate_api::take::Deleted;
-use quorate_api::token::{Etag, Lease};
+use quorate_api::token::Etag;
 use quorate_replica::state_machine::{Codec, DecodeError};
 
 use super::bulk::BulkReplyProto;
 use super::reason::ReasonProto;
 use super::{Strings, TokenProto, decode, decode_steps, encode, hash, required, size};
 use crate::command::reply::{
-    DefineOutcome, Defined, InstanceState, Migrated, Rejected, Reply, TableChanged, TakenInstance,
-    TakenReply, Transacted,
+    DefineOutcome, Defined, InstanceState, Migrated, Rejected, Reply, TableChanged, Transacted,
 };
 use crate::command::table_outcome::TableOutcome;
 
@@ -22,7 +21,7 @@ struct ReplyProto {
     index: u64,
     #[prost(uint64, tag = "2")]
     term: u64,
-    #[prost(oneof = "ReplyKind", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16")]
+    #[prost(oneof = "ReplyKind", tags = "3, 4, 5, 6, 7, 8, 11, 12, 13, 14, 16")]
     kind: Option<ReplyKind>,
 }
 
@@ -40,11 +39,6 @@ enum ReplyKind {
     Rejected(Box<RejectedProto>),
     #[prost(message, tag = "8")]
     Table(TableProto),
-    #[prost(message, tag = "9")]
-    Taken(TakenProto),
-    /// The nonce, as in `Undecided`.
-    #[prost(fixed64, tag = "10")]
-    NoMatch(u64),
     #[prost(message, tag = "11")]
     Deleted(DeletedProto),
     #[prost(message, tag = "12")]
@@ -53,8 +47,6 @@ enum ReplyKind {
     Dropped(()),
     #[prost(message, tag = "14")]
     Migrated(Box<MigratedProto>),
-    #[prost(fixed64, tag = "15")]
-    Undecided(u64),
     #[prost(message, tag = "16")]
     Bulk(BulkReplyProto),
 }
@@ -206,25 +198,6 @@ enum TableKind {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct TakenProto {
-    #[prost(message, repeated, tag = "1")]
-    instances: Vec<TakenInstanceProto>,
-}
-
-/// The lease is not stored, because it has the position of the etag.
-#[derive(Clone, PartialEq, Message)]
-struct TakenInstanceProto {
-    #[prost(string, tag = "1")]
-    id: String,
-    #[prost(message, optional, tag = "2")]
-    committed: Option<CommittedProto>,
-    #[prost(string, optional, tag = "3")]
-    context: Option<String>,
-    #[prost(uint64, optional, tag = "4")]
-    lease_ms: Option<u64>,
-}
-
-#[derive(Clone, PartialEq, Message)]
 struct DeletedProto {
     #[prost(string, tag = "1")]
     machine: String,
@@ -331,15 +304,6 @@ impl From<Reply> for ReplyProto {
             Reply::Table(TableChanged { outcome, index, term }) => {
                 (index, term, ReplyKind::Table(TableProto { outcome: Some(outcome.into()) }))
             }
-            Reply::Taken(TakenReply { instances, index, term }) => {
-                let convert = |TakenInstance { id, committed, context, lease_ms, lease: _ }| {
-                    TakenInstanceProto { id, committed: Some(committed.into()), context, lease_ms }
-                };
-                let instances = instances.into_iter().map(convert).collect();
-                (index, term, ReplyKind::Taken(TakenProto { instances }))
-            }
-            Reply::NoMatch { nonce, index, term } => (index, term, ReplyKind::NoMatch(nonce)),
-            Reply::Undecided { nonce, index, term } => (index, term, ReplyKind::Undecided(nonce)),
             Reply::Deleted(Deleted { machine, id, state, revision, index, term }) => {
                 (index, term, ReplyKind::Deleted(DeletedProto { machine, id, state, revision }))
             }
@@ -412,18 +376,6 @@ impl TryFrom<ReplyProto> for Reply {
                 index,
                 term,
             }),
-            ReplyKind::Taken(TakenProto { instances }) => {
-                let convert = |TakenInstanceProto { id, committed, context, lease_ms }| {
-                    let committed = required(committed, "transition")?.at(index, term)?;
-                    let lease = Lease(committed.etag.0);
-                    Ok(TakenInstance { id, lease, lease_ms, committed, context })
-                };
-                let instances =
-                    instances.into_iter().map(convert).collect::<Result<_, DecodeError>>()?;
-                Reply::Taken(TakenReply { instances, index, term })
-            }
-            ReplyKind::NoMatch(nonce) => Reply::NoMatch { nonce, index, term },
-            ReplyKind::Undecided(nonce) => Reply::Undecided { nonce, index, term },
             ReplyKind::Deleted(DeletedProto { machine, id, state, revision }) => {
                 Reply::Deleted(Deleted { machine, id, state, revision, index, term })
             }

@@ -328,8 +328,7 @@ impl<S: StateMachine> Applier<S> {
         }
         // The hash detects a request id that is reused for a different command. A node never reuses
         // the ids it generates, so those need no hash.
-        let identity = if kind == CommandKind::User { S::identity(&body) } else { &body[..] };
-        let command_hash = if node_session { 0 } else { mix_bytes(COMMAND_HASH_SEED, identity) };
+        let command_hash = if node_session { 0 } else { mix_bytes(COMMAND_HASH_SEED, &body) };
         let cached = match self.sessions.look_up(
             &request,
             principal,

@@ -7,13 +7,11 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use quorate_definition::is_within_path;
 use quorate_definition::meter::Meter;
 use serde::{Deserialize, Serialize};
 
 use super::keys::Generation;
-use super::layout::{Indexed, Layout, Sequence};
-use super::writer::Writer;
+use super::set::{IndexSet, Indexed};
 use crate::apply::cost::LOOKUP_COST;
 use crate::store::View;
 use crate::store::log::EventId;
@@ -27,21 +25,11 @@ const REMOVALS_PER_INSTANCE: usize = 4;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Indexes {
     /// Covers all instances.
-    pub(crate) active: Option<IndexSet>,
+    pub(super) active: Option<IndexSet>,
     pending: Option<IndexSet>,
     /// The pending set lacks the instances that entered their state after `built` and before `end`.
     built: Option<EventId>,
     end: EventId,
-    /// Whether the pending set has another sequence than the active one.
-    changes_sequence: bool,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct IndexSet {
-    pub(crate) generation: Generation,
-    pub(crate) layout: Arc<Layout>,
-    /// The logical size of the entries. It is part of the size of the machine.
-    bytes: u64,
 }
 
 #[derive(Copy, Clone, PartialEq, Eq)]
@@ -57,23 +45,6 @@ impl Indexes {
 
     pub(crate) fn is_building(&self) -> bool {
         self.pending.is_some()
-    }
-
-    /// The sequence that decides when an instance goes to the end of the line.
-    pub(crate) fn newest_sequence(&self) -> Option<&Sequence> {
-        self.pending.iter().chain(&self.active).find_map(|set| set.layout.sequence.as_ref())
-    }
-
-    /// Whether `take` must wait, because a build has yet to find out which instances in `state` are
-    /// first in their sequence.
-    pub(crate) fn holds(&self, state: &str) -> bool {
-        let has_state = |set: &IndexSet| {
-            let mut listed = set.layout.sequence.iter().flat_map(|sequence| &sequence.states);
-            listed.any(|listed| is_within_path(listed, state))
-        };
-        self.changes_sequence
-            && self.is_building()
-            && self.pending.iter().chain(&self.active).any(has_state)
     }
 
     pub(super) fn covers(&self, which: Which, instance: &Indexed) -> bool {
@@ -108,22 +79,17 @@ impl View {
     /// step.
     pub(crate) fn plan_indexes(&mut self, name: &str) {
         let machine = &self.head.machines[name];
-        let layout = Layout::of(machine);
-        let has_layout =
-            |set: &Option<IndexSet>| set.as_ref().is_some_and(|it| *it.layout == layout);
-        if has_layout(&machine.indexes.pending) {
+        let latest = machine.latest();
+        let fields: Arc<[String]> =
+            latest.indexes().iter().map(|field| latest.context()[*field].name.clone()).collect();
+        let has_fields =
+            |set: &Option<IndexSet>| set.as_ref().is_some_and(|it| it.fields == fields);
+        if has_fields(&machine.indexes.pending) {
             return;
         }
-        let is_active = has_layout(&machine.indexes.active);
-        let old = machine.indexes.active.as_ref().and_then(|set| set.layout.sequence.as_ref());
-        let changes_sequence = match (old, &layout.sequence) {
-            (Some(old), Some(new)) if old.per == new.per => {
-                old.states.symmetric_difference(&new.states).any(|state| machine.has_state(state))
-            }
-            (old, new) => old.is_some() || new.is_some(),
-        };
+        let is_active = has_fields(&machine.indexes.active);
         self.retire(name, Which::Pending);
-        if layout == Layout::default() {
+        if fields.is_empty() {
             self.retire(name, Which::Active);
         } else if !is_active {
             let work = Arc::make_mut(&mut self.head.index_work);
@@ -131,8 +97,9 @@ impl View {
             work.next_generation += 1;
             let end = self.head.log.next_id();
             let indexes = &mut self.head.machine_mut(name).indexes;
-            indexes.pending = Some(IndexSet { generation, layout: Arc::new(layout), bytes: 0 });
-            (indexes.built, indexes.end, indexes.changes_sequence) = (None, end, changes_sequence);
+            indexes.pending = Some(IndexSet { generation, fields, bytes: 0 });
+            indexes.built = None;
+            indexes.end = end;
             self.build_step(name);
         }
         let is_building = self.head.machines[name].indexes.is_building();
@@ -183,9 +150,7 @@ impl View {
             }
             meter.charge(LOOKUP_COST);
             let instance = Indexed::of(&self.load_indexed(&self.head.machines[name], &id, &meter));
-            self.write_indexes(name, Which::Pending, &meter, |writer| {
-                writer.update(&id, None, Some(&instance));
-            });
+            self.update_indexes(name, Which::Pending, &id, None, Some(&instance), &meter);
             self.head.machine_mut(name).indexes.built = Some(entered);
         }
         self.retire(name, Which::Active);
@@ -202,24 +167,20 @@ impl View {
         }
     }
 
-    /// Runs `write` on one set of a machine, if it exists.
-    pub(super) fn write_indexes(
+    /// Replaces the entries of an instance in one set of its machine, if that set exists.
+    pub(super) fn update_indexes(
         &mut self,
         machine: &str,
         which: Which,
+        id: &str,
+        old: Option<&Indexed>,
+        new: Option<&Indexed>,
         meter: &Meter,
-        write: impl FnOnce(&mut Writer<'_>),
     ) {
-        let set = self.head.machine_mut(machine).indexes.set_mut(which).clone();
-        let Some(IndexSet { generation, layout, bytes: before }) = set else { return };
-        let mut writer =
-            Writer { view: self, machine, generation, layout: &layout, bytes: before, meter };
-        write(&mut writer);
-        let bytes = writer.bytes;
-        if bytes != before {
-            self.head.resize(machine, before, bytes);
-            let set = IndexSet { generation, layout, bytes };
-            *self.head.machine_mut(machine).indexes.set_mut(which) = Some(set);
-        }
+        let Some(set) = self.head.machine_mut(machine).indexes.set_mut(which) else { return };
+        let before = set.bytes;
+        set.update(&mut self.table, id, old, new, meter);
+        let after = set.bytes;
+        self.head.resize(machine, before, after);
     }
 }

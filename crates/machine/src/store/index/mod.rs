@@ -2,21 +2,17 @@
 //!
 //! Every machine has those in this file: instances by age within their state, instances by
 //! deadline, and the counts for `limit.per`. The *declared* indexes exist only if a machine has
-//! `indexes`, an `order`, a `sequence`, or an event that a `limit.per` can block (ADR 48):
+//! `indexes` (ADR 48):
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`layout`] | what is declared, and which entries follow from that for an instance |
 //! | [`keys`] | how the entries are stored |
-//! | [`writer`] | how a change to an instance changes them |
+//! | [`set`] | how a change to an instance changes them |
 //! | [`build`] | how they are replaced for a new version |
-//!
-//! [`queue`](super::queue) reads them for `take`.
 
 pub(crate) mod build;
 pub(crate) mod keys;
-pub(crate) mod layout;
-mod writer;
+mod set;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -28,7 +24,7 @@ use quorate_definition::{Definition, MAX_ID_BYTES, StateId};
 use quorate_store::Slice;
 
 use self::build::Which;
-use self::layout::{Indexed, Layout};
+use self::set::Indexed;
 use super::instance::Loaded;
 use super::log::EventId;
 use super::machine::{Handle, Machine, Slot};
@@ -52,7 +48,7 @@ pub(super) struct IndexEntries {
     groups: Vec<(StateId, keys::Bytes)>,
     machine: Handle,
     /// `None` if the machine has no declared indexes.
-    pub(super) declared: Option<Indexed>,
+    declared: Option<Indexed>,
 }
 
 impl IndexEntries {
@@ -131,7 +127,8 @@ impl Registry {
             let Some(entries) = entries else { continue };
             for group in entries.groups() {
                 if other.is_none_or(|other| other.groups().all(|it| it != group)) {
-                    self.view.count_in_group(entries, group, change, meter);
+                    let (state, value) = group;
+                    self.view.add_to_count(key::group(entries.machine, state, value), change);
                 }
             }
         }
@@ -141,7 +138,7 @@ impl Registry {
             for which in [Which::Active, Which::Pending] {
                 let indexes = &self.head.machines[name].indexes;
                 let [old, new] = declared.map(|it| it.filter(|it| indexes.covers(which, it)));
-                self.view.write_indexes(name, which, meter, |writer| writer.update(id, old, new));
+                self.view.update_indexes(name, which, id, old, new, meter);
             }
         }
     }
@@ -197,20 +194,7 @@ impl View {
         self.get(key).map_or(0, |count| decode(&count))
     }
 
-    /// Whether the instances that wait in a [group](keys::group) are at their limit.
-    pub(crate) fn is_full(&self, machine: &Machine, layout: &Layout, group: &[u8]) -> bool {
-        let (gate, max, value) = keys::split_group(group);
-        self.count_at(&key::group(machine.handle, &layout.gates[gate].to, value)) >= max
-    }
-
-    fn count_in_group(
-        &mut self,
-        entries: &IndexEntries,
-        (state, value): (&str, &[u8]),
-        change: i64,
-        meter: &Meter,
-    ) {
-        let key = key::group(entries.machine, state, value);
+    fn add_to_count(&mut self, key: Slice, change: i64) {
         let before = self.count_at(&key);
         let after = before.checked_add_signed(change);
         let after =
@@ -219,13 +203,6 @@ impl View {
             (_, 0) => self.table.delete(key),
             (0, _) => self.table.insert(key, to_slice(&after)),
             _ => self.table.put(key, to_slice(&after)),
-        }
-        if entries.declared.is_some() {
-            for which in [Which::Active, Which::Pending] {
-                self.write_indexes(entries.definition.name(), which, meter, |writer| {
-                    writer.set_full(state, value, before.max(after), after > before);
-                });
-            }
         }
     }
 
@@ -240,14 +217,17 @@ impl View {
         after: Option<&str>,
     ) -> Option<impl Iterator<Item = (String, &'a str)> + use<'a>> {
         let set = machine.indexes.active.as_ref()?;
-        let filter = set.layout.filter(equalities)?;
+        let filter = set.filter(equalities)?;
         let slots = state.map_or_else(|| machine.all_occupied(), |state| machine.occupied(state));
         let states: BTreeSet<&str> = slots.into_iter().map(|slot| machine.path(slot)).collect();
         let after = after.map(|after| &after.as_bytes()[..after.len().min(MAX_ID_BYTES)]);
         let (mut ranges, mut fronts) = (Vec::new(), BinaryHeap::new());
         for state in states {
-            let range = self.under(&set.generation.field(&filter, state, ""), after);
-            let mut ids = range.map(|(id, _)| id_from(&id));
+            let prefix = set.generation.key(&filter, state, "");
+            let from = [&prefix, after.unwrap_or_default(), &[0]].concat();
+            // Ids are UTF-8, which has no byte 0xff.
+            let to = [&prefix[..], &[0xff]].concat();
+            let mut ids = self.range(&from, &to).map(move |(key, _)| id_from(&key[prefix.len()..]));
             if let Some(id) = ids.next() {
                 fronts.push(Reverse((id, ranges.len())));
                 ranges.push((state, ids));

@@ -16,6 +16,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use prometheus_client::registry::Registry;
 use quorate_raft::types::{ClusterId, NodeId};
 use quorate_replica::state_machine::StateMachine;
@@ -35,7 +36,7 @@ use crate::config::Config;
 use crate::error::{NodeError, StatusError};
 use crate::runtime::event::Event;
 use crate::runtime::inbox_budget::InboxBudget;
-use crate::status::{MemberStatus, NodeStatus, Published};
+use crate::status::{MAX_METADATA_BYTES, MemberStatus, NodeStatus, Published};
 use crate::telemetry::metrics::{Counters, Metrics};
 use crate::telemetry::prometheus::Exporter;
 use crate::telemetry::traces::{ProposalTrace, TraceReceiver};
@@ -77,6 +78,7 @@ pub(crate) struct Inner {
     pub(crate) read_permits: Arc<Semaphore>,
     pub(crate) config: Config,
     pub(crate) published: watch::Receiver<Arc<Published>>,
+    pub(crate) metadata: watch::Sender<Bytes>,
     /// Set once all threads have exited.
     pub(crate) exit: watch::Receiver<Option<Result<(), NodeError>>>,
     pub(crate) stop: CancellationToken,
@@ -291,6 +293,18 @@ impl<S> Node<S> {
         };
         let _ = tokio::time::timeout(timeout, poll_members).await;
         members
+    }
+
+    /// Attaches data to this node's status, where every member can read it with
+    /// [`cluster_status`](Self::cluster_status). It is neither replicated nor stored, so it suits
+    /// what only this node knows, such as its connected clients.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `metadata` is longer than [`MAX_METADATA_BYTES`].
+    pub fn set_metadata(&self, metadata: Bytes) {
+        assert!(metadata.len() <= MAX_METADATA_BYTES, "the metadata exceeds MAX_METADATA_BYTES");
+        self.inner.metadata.send_replace(metadata);
     }
 
     /// Returns the current values of the node's main counters and histograms.

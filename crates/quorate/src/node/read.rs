@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_raft::types::EntryId;
+use quorate_replica::apply::Applier;
 use quorate_replica::error::ReadError;
+use quorate_replica::request::RequestId;
 use quorate_replica::state_machine::StateMachine;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -135,8 +137,8 @@ impl<S: StateMachine> Node<S> {
         &self,
         f: impl FnOnce(&S) -> T + Send + 'static,
     ) -> Result<Stale<T>, ReadError> {
-        let (request, result) =
-            ReadRequest::new(move |state: &S, position| (f(state), position), self.read_permit()?);
+        let read = move |applier: &mut Applier<S>, position| (f(applier.state()), position);
+        let (request, result) = ReadRequest::new(read, self.read_permit()?);
         let (sender, last_contact) = oneshot::channel();
         self.enqueue_read(Event::ReadStale(request, sender))?;
         let last_contact = last_contact.await.map_err(|_| ReadError::Stopped)?;
@@ -144,9 +146,47 @@ impl<S: StateMachine> Node<S> {
         Ok(Stale { value, applied, timestamp_ms, last_contact })
     }
 
+    /// Returns whether a proposal with this request id has been applied, so that proposing it again
+    /// would only return its reply. The answer is linearizable, and costs no log entry.
+    ///
+    /// `false` does not prove that the proposal has failed: it may still be on its way, or its reply
+    /// may have been evicted.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`read`](Self::read).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use quorate::testing::{Counter, TestCluster};
+    /// use quorate::{Proposal, RequestId};
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = TestCluster::start(1, Counter::default).await?;
+    /// # let node = cluster.node(cluster.leader().await);
+    ///
+    /// let id = RequestId::Key("order-7".into());
+    /// assert!(!node.has_reply(id.clone()).await?);
+    /// node.propose_with(Proposal::new(4).with_request_id(id.clone())).await?;
+    /// assert!(node.has_reply(id).await?);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn has_reply(&self, request_id: RequestId) -> Result<bool, ReadError> {
+        self.read_applier(move |applier, _| applier.has_reply(&request_id)).await
+    }
+
     pub(super) async fn read_with_position<T: Send + 'static>(
         &self,
         f: impl FnOnce(&S, AppliedPosition) -> T + Send + 'static,
+    ) -> Result<T, ReadError> {
+        self.read_applier(|applier, position| f(applier.state(), position)).await
+    }
+
+    async fn read_applier<T: Send + 'static>(
+        &self,
+        f: impl FnOnce(&mut Applier<S>, AppliedPosition) -> T + Send + 'static,
     ) -> Result<T, ReadError> {
         let (request, result) = ReadRequest::new(f, self.read_permit()?);
         self.enqueue_read(Event::Read(request))?;

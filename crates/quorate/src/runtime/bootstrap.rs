@@ -66,7 +66,7 @@ impl<S: StateMachine> Assembled<S> {
         let stale_reads = async {
             while let Some(job) = self.workers.queues.applier.recv().await {
                 if let ApplierJob::ReadStale(read) = job {
-                    serve_read(&self.applier, read, 0);
+                    serve_read(&mut self.applier, read, 0);
                 } else if let ApplierJob::Restore { last } = job {
                     // The disk was full when the node cleared its state at the start.
                     let input = match self.applier.clear() {

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use quorate_raft::types::{EntryId, NodeId};
 use quorate_replica::admin::{AdminRequest, AdminResult};
+use quorate_replica::apply::Applier;
 use quorate_replica::effect::ProposalResponse;
 use quorate_replica::error::ReadError;
 use quorate_replica::input::Input;
 use quorate_replica::request::CommandEnvelope;
-use quorate_replica::state_machine::StorageFailure;
+use quorate_replica::state_machine::{StateMachine, StorageFailure};
 use quorate_replica::wire::PeerMessage;
 use quorate_transport::InboxPermit;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
@@ -81,7 +82,7 @@ pub(crate) struct ProposeRequest {
 /// A read closure and the channel for its result, with the type of the state machine erased.
 pub(crate) struct ReadRequest(Box<ReadFn>);
 
-type ReadFn = dyn FnOnce(Result<(&dyn Any, AppliedPosition), ReadError>) + Send;
+type ReadFn = dyn FnOnce(Result<(&mut dyn Any, AppliedPosition), ReadError>) + Send;
 
 pub(crate) type ReadReceiver<T> = oneshot::Receiver<Result<std::thread::Result<T>, ReadError>>;
 
@@ -96,18 +97,17 @@ pub(crate) struct AppliedPosition {
 
 impl ReadRequest {
     /// Wraps `f`. The request holds `permit` until it has run, failed or been dropped.
-    pub(crate) fn new<S: 'static, T: Send + 'static>(
-        f: impl FnOnce(&S, AppliedPosition) -> T + Send + 'static,
+    pub(crate) fn new<S: StateMachine, T: Send + 'static>(
+        f: impl FnOnce(&mut Applier<S>, AppliedPosition) -> T + Send + 'static,
         permit: OwnedSemaphorePermit,
     ) -> (ReadRequest, ReadReceiver<T>) {
         let (sender, receiver) = oneshot::channel();
-        let job = move |state: Result<(&dyn Any, AppliedPosition), ReadError>| {
+        let job = move |state: Result<(&mut dyn Any, AppliedPosition), ReadError>| {
             let _permit = permit;
-            let result = state.map(|(state, position)| {
-                let state =
-                    state.downcast_ref::<S>().expect("a node has one type of state machine");
+            let result = state.map(|(applier, position)| {
+                let applier = applier.downcast_mut().expect("a node has one type of state machine");
                 // A panic in the caller's closure must not take down the applier.
-                catch_unwind(AssertUnwindSafe(|| f(state, position)))
+                catch_unwind(AssertUnwindSafe(|| f(applier, position)))
             });
             let result = match result {
                 Ok(Err(panic)) => match panic.downcast::<StorageFailure>() {
@@ -124,8 +124,8 @@ impl ReadRequest {
         (ReadRequest(Box::new(job)), receiver)
     }
 
-    pub(crate) fn run(self, state: &dyn Any, position: AppliedPosition) {
-        (self.0)(Ok((state, position)));
+    pub(crate) fn run(self, applier: &mut dyn Any, position: AppliedPosition) {
+        (self.0)(Ok((applier, position)));
     }
 
     pub(crate) fn fail(self, error: ReadError) {

@@ -209,7 +209,9 @@ async fn assemble<S: StateMachine>(
         replica.step(input);
     }
 
+    let metadata = watch::Sender::default();
     let info = NodeInfo {
+        metadata: metadata.subscribe(),
         peer_address: members
             .get(&id)
             .or(options.advertise.as_ref())
@@ -234,6 +236,7 @@ async fn assemble<S: StateMachine>(
         read_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_READS)),
         config: config.clone(),
         published,
+        metadata,
         exit,
         stop: CancellationToken::new(),
         counters: Arc::new(Counters::default()),

@@ -5,15 +5,19 @@ mod wire;
 
 use std::time::{Duration, SystemTime};
 
+use bytes::Bytes;
 use quorate_raft::status::Role;
 use quorate_raft::types::NodeId;
 use quorate_replica::replica::Replica;
 use quorate_replica::status::{Histogram, ReplicaMetrics};
+use tokio::sync::watch;
 
 pub(crate) use self::elections::merge_elections;
 pub use self::elections::{Election, MAX_ELECTIONS};
 use crate::error::StatusError;
 
+/// The largest value for [`Node::set_metadata`](crate::Node::set_metadata), in bytes.
+pub const MAX_METADATA_BYTES: usize = 256 << 10;
 /// A sole voter's lease never expires, so the status needs a cap.
 const MAX_REPORTED_LEASE: Duration = Duration::from_secs(3_600);
 
@@ -31,6 +35,8 @@ pub struct NodeStatus {
     pub peer_address: String,
     /// The value of [`NodeBuilder::api_address`](crate::NodeBuilder::api_address).
     pub api_address: Option<String>,
+    /// The last value of [`Node::set_metadata`](crate::Node::set_metadata); empty after a start.
+    pub metadata: Bytes,
     /// The Raft role of the node.
     pub role: Role,
     /// Whether the node is a voter rather than a learner.
@@ -194,10 +200,11 @@ pub(crate) struct Published {
     pub(crate) snapshot_through: u64,
 }
 
-/// The parts of the status that are fixed at startup.
+/// The parts of the status that the application provides.
 pub(crate) struct NodeInfo {
     pub(crate) peer_address: String,
     pub(crate) api_address: Option<String>,
+    pub(crate) metadata: watch::Receiver<Bytes>,
     pub(crate) max_feature_level: u16,
 }
 
@@ -220,6 +227,7 @@ impl NodeStatus {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             peer_address: info.peer_address.clone(),
             api_address: info.api_address.clone(),
+            metadata: info.metadata.borrow().clone(),
             role: raft.role,
             voter: members.is_voter(raft.node),
             priority: raft.health.priority,

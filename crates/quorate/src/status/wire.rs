@@ -10,7 +10,9 @@ use quorate_raft::status::Role;
 use quorate_raft::types::NodeId;
 use quorate_replica::state_machine::DecodeError;
 
-use super::{Election, Latency, MAX_ELECTIONS, NodeStatus, PeerStatus, StateChecksum};
+use super::{
+    Election, Latency, MAX_ELECTIONS, MAX_METADATA_BYTES, NodeStatus, PeerStatus, StateChecksum,
+};
 use crate::error::ConnectionError;
 
 /// Longer strings are truncated when encoding, and rejected when decoding.
@@ -18,7 +20,7 @@ const MAX_STRING_BYTES: usize = 1024;
 const MAX_PEERS: usize = 64;
 /// Fits `MAX_PEERS` peers with strings of the maximum length. Checked first, because an empty peer
 /// takes two bytes on the wire and far more in memory.
-const MAX_MESSAGE_BYTES: usize = 160 << 10;
+const MAX_MESSAGE_BYTES: usize = (160 << 10) + MAX_METADATA_BYTES;
 /// A role is encoded as its position in this list.
 const ROLES: [Role; 4] = [Role::Follower, Role::PreCandidate, Role::Candidate, Role::Leader];
 
@@ -102,6 +104,8 @@ struct StatusMessage {
     log_time_offset_ms: i64,
     #[prost(bool, tag = "40")]
     store_damaged: bool,
+    #[prost(bytes = "bytes", tag = "41")]
+    metadata: Bytes,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -168,6 +172,7 @@ impl NodeStatus {
             node: self.node.get(),
             version: truncated(&self.version),
             peer_address: truncated(&self.peer_address),
+            metadata: self.metadata.clone(),
             api_address: self.api_address.as_deref().map(truncated),
             role,
             priority: self.priority.into(),
@@ -231,6 +236,7 @@ impl NodeStatus {
             node: node_id(message.node)?,
             version: bounded(message.version)?,
             peer_address: bounded(message.peer_address)?,
+            metadata: message.metadata,
             api_address: message.api_address.map(bounded).transpose()?,
             role: *ROLES.get(message.role as usize).ok_or_else(|| invalid("role"))?,
             priority: u8::try_from(message.priority).map_err(|_| invalid("priority"))?,
@@ -349,6 +355,7 @@ mod tests {
             node: NodeId::new(2),
             version: "0.1.0".into(),
             peer_address: "b:1".into(),
+            metadata: "rack 7".into(),
             api_address: Some("b:2".into()),
             role: Role::Leader,
             voter: true,

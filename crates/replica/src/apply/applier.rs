@@ -255,6 +255,11 @@ impl<S: StateMachine> Applier<S> {
         &self.sessions
     }
 
+    /// Whether `request` has been applied, and its reply is still cached for retries.
+    pub fn has_reply(&mut self, request: &RequestId) -> bool {
+        self.sessions.has_reply(request)
+    }
+
     /// Applies one entry. Returns a result if the entry holds a command; after `Ok`, the reply is
     /// in `self.reply`.
     fn apply_entry(&mut self, entry: &Entry) -> Option<Result<(), ProposeError>> {

@@ -254,6 +254,17 @@ impl Sessions {
         }
     }
 
+    /// Whether a reply to `request` is cached. This changes nothing that is replicated; `self` is
+    /// mutable because the index of the keys is built on first use.
+    pub(crate) fn has_reply(&mut self, request: &RequestId) -> bool {
+        match request {
+            RequestId::Session { session, sequence, .. } => {
+                self.sessions.get(session).is_some_and(|open| open.replies.contains_key(sequence))
+            }
+            RequestId::Key(key) => self.keys.get(key).is_some(),
+        }
+    }
+
     /// Whether an unknown key may have been evicted: true if the principal has lost a key logged at
     /// or after the earliest possible first attempt, `uptime_ms - age_ms - KEY_DELAY_MS`.
     ///

@@ -1,6 +1,5 @@
 //! The thread that owns the state machine: it applies committed entries and runs reads.
 
-use std::any::Any;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -130,11 +129,11 @@ impl<S: StateMachine> ApplierWorker<S> {
         match job {
             ApplierJob::Apply { batch, callers } => self.apply(batch, callers)?,
             ApplierJob::Read { read, time_ms } => {
-                serve_read(&self.applier, read, time_ms);
+                serve_read(&mut self.applier, read, time_ms);
                 return Ok(());
             }
             ApplierJob::ReadStale(read) => {
-                serve_read(&self.applier, read, 0);
+                serve_read(&mut self.applier, read, 0);
                 return Ok(());
             }
             ApplierJob::TakeSnapshot { term } => self.take_snapshot(term)?,
@@ -231,11 +230,15 @@ pub(crate) fn restore_failed(
     Err(NodeError::storage(error))
 }
 
-pub(crate) fn serve_read<S: StateMachine>(applier: &Applier<S>, read: ReadRequest, time_ms: u64) {
+pub(crate) fn serve_read<S: StateMachine>(
+    applier: &mut Applier<S>,
+    read: ReadRequest,
+    time_ms: u64,
+) {
     if !applier.is_valid() {
         return read.fail(ReadError::StateLost);
     }
     let position =
         AppliedPosition { applied: applier.applied(), timestamp_ms: applier.read_time_ms(time_ms) };
-    read.run(applier.state() as &dyn Any, position);
+    read.run(applier, position);
 }

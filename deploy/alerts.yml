@@ -184,12 +184,38 @@ groups:
           cause: "The receiver failed on these events more often than the webhook's `max_attempts`."
           action: "Run `quorate webhook parked NAME` to see the errors. Fix the receiver, then run `quorate webhook redeliver NAME --all`, or `discard` them."
 
-      # The last term selects queues: in other states, instances may pile up for good.
+      - alert: QuorateTasksFailed
+        expr: "max by (job, machine, task) (quorate_tasks{status=\"failed\"}) > 0"
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Tasks have failed, and their instances wait for an operator."
+          cause: "The last attempt failed and no `onError` applied, or an output or a transition was invalid."
+          action: "Run `quorate task list MACHINE --status failed` to see the errors. Fix the cause, then run `quorate task retry`, or `quorate task complete`."
+
+      - alert: QuorateTasksUnpolled
+        expr: "max by (job, machine, task) (quorate_tasks{status=\"ready\"}) > 0 and max by (job, machine, task) (quorate_task_workers) == 0 and max by (job, machine, task) (quorate_tasks{status=\"running\"}) == 0 unless max by (job, machine, task) (quorate_task_queue_paused) == 1"
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Tasks are ready, but no worker has polled for them for five minutes."
+          cause: "The workers are down, lack the role `worker`, or have no handler for a new task."
+          action: "Run `quorate task workers MACHINE`, check the logs of the workers, and start one for this task."
+
+      - alert: QuorateTasksPausedByRestore
+        expr: "max by (job, machine, task) (quorate_task_queue_paused{reason=\"restore\"}) == 1"
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A task queue has been paused since the cluster was restored."
+          cause: "Its tasks may have run after the backup was taken, so they do not start by themselves."
+          action: "Once it is safe to repeat them, run `quorate task resume MACHINE`."
+
       - alert: QuorateBacklogGrowing
-        expr: "max by (job, machine, state) (quorate_state_oldest_age_seconds) > 600 and max by (job, machine, state) (quorate_state_instances) > max by (job, machine, state) (quorate_state_instances offset 15m) and max by (job, machine, state) (max_over_time(quorate_taken_instances_total[1d]))"
+        expr: "max by (job, machine, task) (quorate_task_oldest_ready_age_seconds) > 600 and max by (job, machine, task) (quorate_tasks{status=\"ready\"}) > max by (job, machine, task) (quorate_tasks{status=\"ready\"} offset 15m) unless max by (job, machine, task) (quorate_task_queue_paused) == 1"
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "A queue keeps growing, and its oldest job has waited for more than ten minutes. A queue is a state that `take` was used on within a day."
-          cause: "Workers are down or too slow, or the jobs are held back by a `limit`, a guard or the order of their key."
-          action: "Compare the rates of `quorate_taken_instances_total` and of new jobs, and run `quorate count MACHINE`. Start more workers, or raise the limit."
+          summary: "A task queue keeps growing, and its oldest ready task has waited for more than ten minutes."
+          cause: "The workers are too few or too slow, or the tasks are held back by a limit or by the order of their key."
+          action: "Run `quorate task queues MACHINE`. Start more workers, or raise the limits with `quorate task limit`."

@@ -32,12 +32,15 @@ tests:
       - { series: 'quorate_voters{job="b", instance="4"}', values: "2x60" }
       - { series: 'quorate_webhook_parked_events{job="a", instance="1", webhook="mail"}', values: "2x60" }
       - { series: 'quorate_webhook_parked_events{job="a", instance="2", webhook="mail"}', values: "2x60" }
-      # The workers are gone, and a restart has removed the counter.
-      - { series: 'quorate_state_instances{job="a", instance="1", machine="job", state="Queued"}', values: "0+10x60" }
-      - { series: 'quorate_state_oldest_age_seconds{job="a", instance="1", machine="job", state="Queued"}', values: "0+60x60" }
-      - { series: 'quorate_taken_instances_total{job="a", instance="1", machine="job", state="Queued"}', values: "5x3 stale" }
-      - { series: 'quorate_state_instances{job="a", instance="2", machine="job", state="Queued"}', values: "0+10x60" }
-      - { series: 'quorate_state_oldest_age_seconds{job="a", instance="2", machine="job", state="Queued"}', values: "0+60x60" }
+      # The workers are gone. Two nodes report the same failed tasks.
+      - { series: 'quorate_tasks{job="a", instance="1", machine="mail", task="send", status="ready"}', values: "0+10x60" }
+      - { series: 'quorate_tasks{job="a", instance="1", machine="mail", task="send", status="running"}', values: "0x60" }
+      - { series: 'quorate_task_oldest_ready_age_seconds{job="a", instance="1", machine="mail", task="send"}', values: "0+60x60" }
+      - { series: 'quorate_task_workers{job="a", instance="1", machine="mail", task="send"}', values: "0x60" }
+      - { series: 'quorate_task_queue_paused{job="a", instance="1", machine="mail", task="send", reason="operator"}', values: "0x60" }
+      - { series: 'quorate_tasks{job="a", instance="1", machine="mail", task="send", status="failed"}', values: "2x60" }
+      - { series: 'quorate_tasks{job="a", instance="2", machine="mail", task="send", status="failed"}', values: "2x60" }
+      - { series: 'quorate_task_queue_paused{job="a", instance="1", machine="mail", task="bill", reason="restore"}', values: "1x60" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 40m
@@ -64,6 +67,9 @@ tests:
           - { labels: '{alertname="QuorateCertificateExpiresNow"}', value: 1 }
           - { labels: '{alertname="QuorateWebhookFailing"}', value: 1 }
           - { labels: '{alertname="QuorateWebhookParked"}', value: 1 }
+          - { labels: '{alertname="QuorateTasksFailed"}', value: 1 }
+          - { labels: '{alertname="QuorateTasksUnpolled"}', value: 1 }
+          - { labels: '{alertname="QuorateTasksPausedByRestore"}', value: 1 }
           - { labels: '{alertname="QuorateBacklogGrowing"}', value: 1 }
 
   - interval: 1m
@@ -97,15 +103,23 @@ tests:
       - { series: 'quorate_webhook_failing{job="a", instance="1", webhook="mail"}', values: "0x4 1x2 0x50" }
       - { series: 'quorate_certificate_expiry_timestamp_seconds{job="a", instance="1", certificate="node"}', values: "1296000x60" }
       - { series: 'quorate_webhook_parked_events{job="a", instance="1", webhook="mail"}', values: "0x4 1x2 0x50" }
-      # A queue that drains, one that grows but is fast, and a state that is not a queue.
-      - { series: 'quorate_state_instances{job="a", instance="1", machine="job", state="Draining"}', values: "900-10x60" }
-      - { series: 'quorate_state_oldest_age_seconds{job="a", instance="1", machine="job", state="Draining"}', values: "900+60x60" }
-      - { series: 'quorate_taken_instances_total{job="a", instance="1", machine="job", state="Draining"}', values: "0+10x60" }
-      - { series: 'quorate_state_instances{job="a", instance="1", machine="job", state="Fast"}', values: "0+10x60" }
-      - { series: 'quorate_state_oldest_age_seconds{job="a", instance="1", machine="job", state="Fast"}', values: "30x60" }
-      - { series: 'quorate_taken_instances_total{job="a", instance="1", machine="job", state="Fast"}', values: "0+900x60" }
-      - { series: 'quorate_state_instances{job="a", instance="1", machine="job", state="Active"}', values: "0+10x60" }
-      - { series: 'quorate_state_oldest_age_seconds{job="a", instance="1", machine="job", state="Active"}', values: "900+60x60" }
+      # A queue that drains through another node, one that grows but is fast, and a paused one.
+      - { series: 'quorate_tasks{job="a", instance="1", machine="mail", task="draining", status="ready"}', values: "900-10x60" }
+      - { series: 'quorate_tasks{job="a", instance="1", machine="mail", task="draining", status="running"}', values: "0x60" }
+      - { series: 'quorate_task_oldest_ready_age_seconds{job="a", instance="1", machine="mail", task="draining"}', values: "900+60x60" }
+      - { series: 'quorate_task_workers{job="a", instance="1", machine="mail", task="draining"}', values: "0x60" }
+      - { series: 'quorate_task_workers{job="a", instance="2", machine="mail", task="draining"}', values: "1x60" }
+      - { series: 'quorate_tasks{job="a", instance="1", machine="mail", task="fast", status="ready"}', values: "0+10x60" }
+      - { series: 'quorate_tasks{job="a", instance="1", machine="mail", task="fast", status="running"}', values: "1x60" }
+      - { series: 'quorate_task_oldest_ready_age_seconds{job="a", instance="1", machine="mail", task="fast"}', values: "30x60" }
+      - { series: 'quorate_task_workers{job="a", instance="1", machine="mail", task="fast"}', values: "0x60" }
+      - { series: 'quorate_tasks{job="a", instance="1", machine="mail", task="paused", status="ready"}', values: "0+10x60" }
+      - { series: 'quorate_tasks{job="a", instance="1", machine="mail", task="paused", status="running"}', values: "0x60" }
+      - { series: 'quorate_task_oldest_ready_age_seconds{job="a", instance="1", machine="mail", task="paused"}', values: "900+60x60" }
+      - { series: 'quorate_task_workers{job="a", instance="1", machine="mail", task="paused"}', values: "0x60" }
+      - { series: 'quorate_task_queue_paused{job="a", instance="1", machine="mail", task="paused", reason="operator"}', values: "1x60" }
+      # A failed task that is retried soon.
+      - { series: 'quorate_tasks{job="a", instance="1", machine="mail", task="fast", status="failed"}', values: "0x4 1x2 0x50" }
     promql_expr_test:
       - { expr: 'ALERTS{alertstate="firing"}', eval_time: 7m, exp_samples: [] }
       - { expr: ALERTS, eval_time: 12m, exp_samples: [] }

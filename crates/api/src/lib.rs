@@ -23,9 +23,10 @@
 mod admin;
 mod machines;
 mod protocol;
+pub mod task;
 mod writes;
 
-pub use admin::{access, cluster, diagnosis, log, monitoring, storage, webhooks};
+pub use admin::{access, cluster, diagnosis, log, monitoring, storage, time_zones, webhooks};
 pub use machines::{definition, feed, history, instance, migration, simulation, statistics, wait};
 pub use protocol::{header, problem, status_codes, strict, text};
-pub use writes::{batch, bulk, outcome, proposal, signed, take, token, transaction};
+pub use writes::{batch, bulk, deletion, outcome, proposal, signed, token, transaction};

@@ -238,6 +238,16 @@ impl From<QueryError> for ApiError {
                 format!("`GET /v1/machines/{machine}/instances` lists all instances"),
                 Some(HintCode::ListInstances),
             ),
+            QueryError::TaskNotFound { .. } => (
+                ProblemCode::TaskNotFound,
+                "the definition has the names of the tasks; a task that has ended is only in the history of its instance".to_owned(),
+                None,
+            ),
+            QueryError::InvalidCursor => (
+                ProblemCode::InvalidArgument,
+                "pass the `cursor` of the previous page unchanged".to_owned(),
+                None,
+            ),
             QueryError::UnknownState { machine, .. } => (
                 ProblemCode::InvalidArgument,
                 format!("`GET /v1/machines/{machine}/count` lists all states"),

@@ -21,7 +21,7 @@ use crate::feed::WebhookSender;
 use crate::middleware::{self, AllowedHosts};
 use crate::net::accept::Acceptor;
 use crate::net::connection_limit::connection_capacity;
-use crate::service::{ApplyTime, Service};
+use crate::service::{ApplyTime, Service, TaskObserver};
 use crate::telemetry::export_proposal_traces;
 
 /// Starts a Quorate node with its HTTP and gRPC interfaces. See the [crate documentation](crate)
@@ -135,12 +135,13 @@ pub(crate) fn start(
             bind(listeners.peer, "peers", &config.listen.peer, "listen.peer", Ok)?;
         let (mut registry, principals) = observed_registry(registry);
         let apply_time = ApplyTime::observe(&mut registry);
+        let task_observer = TaskObserver::observe(&mut registry);
         let node = node_builder(&config, tls.clone(), peer_address, api_address)
             .listener(peer)
             .start(registry)
             .await?;
 
-        let service = Service::start(node, principals, apply_time, &config);
+        let service = Service::start(node, principals, apply_time, task_observer, &config);
         spawn_background_tasks(&service, &config, tls.as_ref());
         let router = middleware::router(&service, AllowedHosts::new(&config)).await;
         let connections = TaskTracker::new();

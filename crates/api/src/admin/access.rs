@@ -6,12 +6,15 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The built-in roles, lowest first. Each includes the permissions of those before it.
+/// The built-in roles, lowest first. Each includes the permissions of those before it, except that
+/// a worker is not a reader.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub enum Role {
     /// May read machines, instances and the state of the cluster.
     Reader,
+    /// May poll for tasks, renew their leases and report their outcomes.
+    Worker,
     /// May create instances and propose transitions.
     Proposer,
     /// May apply machine definitions.
@@ -22,12 +25,23 @@ pub enum Role {
 
 impl Role {
     /// Every role, the lowest first.
-    pub const ALL: [Role; 4] = [Role::Reader, Role::Proposer, Role::Definer, Role::Operator];
+    pub const ALL: [Role; 5] =
+        [Role::Reader, Role::Worker, Role::Proposer, Role::Definer, Role::Operator];
+
+    /// Whether this role permits all that `other` does.
+    pub fn includes(self, other: Role) -> bool {
+        match self {
+            // A worker sees only the inputs of its tasks, not the contexts that they come from.
+            Role::Worker => other == Role::Worker,
+            _ => self >= other,
+        }
+    }
 
     /// The role name.
     pub const fn name(self) -> &'static str {
         match self {
             Role::Reader => "reader",
+            Role::Worker => "worker",
             Role::Proposer => "proposer",
             Role::Definer => "definer",
             Role::Operator => "operator",
@@ -94,7 +108,8 @@ impl Grant {
     /// request names, if any. An operator request without a machine affects the whole cluster, so
     /// it needs a grant for all machines.
     pub fn allows(&self, role: Role, machine: Option<&str>) -> bool {
-        let has_role = Role::ALL.into_iter().any(|own| own >= role && own.name() == self.role);
+        let has_role =
+            Role::ALL.into_iter().any(|own| own.includes(role) && own.name() == self.role);
         has_role
             && match machine {
                 Some(machine) => self.scope.covers(machine),

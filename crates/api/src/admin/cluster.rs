@@ -8,6 +8,8 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::storage::StorageUsage;
+use crate::task::TaskQueueProblems;
+use crate::time_zones::TimeZoneRules;
 use crate::webhooks::WebhookState;
 
 /// The id of a node: a number in JSON. Ids start at 1, and a cluster never reuses one. The server
@@ -70,10 +72,17 @@ pub struct ClusterStatus {
     /// none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failing_webhooks: Vec<FailingWebhook>,
+    /// The task queues that need an operator, sorted by machine and task; absent if none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub task_problems: Vec<TaskQueueProblems>,
     /// How much the cluster stores, as far as the reporting node has applied the log. Absent if its
     /// state machine did not respond in time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<StorageUsage>,
+    /// The rules of time zones; absent if the cluster has none, or if the state machine did not
+    /// respond in time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_zones: Option<TimeZoneRules>,
     /// How far log time is ahead of the wall clocks of a quorum, in milliseconds. Negative if the
     /// clocks have leapt ahead and log time has not followed. Absent if the two agree, or if the
     /// leader did not respond.

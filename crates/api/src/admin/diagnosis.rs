@@ -10,6 +10,7 @@ use serde::Serialize;
 use crate::cluster::{ClusterStatus, FailingWebhook, Member, MemberFailure, NodeId};
 use crate::monitoring::FindingSeverity;
 use crate::storage::StorageUsage;
+use crate::task::TaskQueueProblems;
 use crate::webhooks::WebhookState;
 
 /// The kinds of problems, most severe first.
@@ -59,6 +60,14 @@ pub enum FindingCode {
     ClockSkew,
     /// A webhook is not receiving events.
     WebhookFailing,
+    /// A task queue has been paused since a restore.
+    TasksPaused,
+    /// Tasks have failed, and wait for an operator.
+    TasksFailed,
+    /// Tasks are ready, but no worker polls for them.
+    TasksUnpolled,
+    /// A node has newer rules of time zones than those that the cluster uses.
+    TimeZonesOutdated,
     /// The cluster has two voters, so it survives the loss of neither.
     TwoVoters,
     /// A node was removed from the cluster but is still running.
@@ -95,6 +104,10 @@ impl FindingCode {
             | FindingCode::SlowDisk
             | FindingCode::ClockSkew
             | FindingCode::WebhookFailing
+            | FindingCode::TasksPaused
+            | FindingCode::TasksFailed
+            | FindingCode::TasksUnpolled
+            | FindingCode::TimeZonesOutdated
             | FindingCode::TwoVoters
             | FindingCode::Removed => FindingSeverity::Warning,
         }
@@ -145,7 +158,9 @@ pub fn findings(statuses: &[ClusterStatus]) -> Vec<Finding> {
     findings.extend(skewed_clocks(best));
     findings.extend(best.log_time_offset_ms.and_then(log_time));
     findings.extend(best.failing_webhooks.iter().map(failing_webhook));
+    findings.extend(best.task_problems.iter().flat_map(task_problems));
     findings.extend(best.storage.as_ref().and_then(storage_quota));
+    findings.extend(outdated_time_zones(&views));
     findings.extend(two_voters(best));
     if too_few_with_data(best).is_some() {
         // Without a quorum nobody catches up, so the advice to wait would be wrong.
@@ -303,6 +318,23 @@ fn storage_quota(usage: &StorageUsage) -> Option<Finding> {
     })
 }
 
+/// Names the node with the newest rules, because an update takes them from the node that it asks.
+fn outdated_time_zones(views: &[&ClusterStatus]) -> Option<Finding> {
+    let known = views.iter().filter_map(|status| Some((status.node?, status.time_zones.as_ref()?)));
+    let (node, rules) =
+        known.filter(|(_, it)| it.is_outdated()).max_by_key(|(_, it)| &it.available)?;
+    let version = rules.version.as_ref()?;
+    Some(finding(
+        FindingCode::TimeZonesOutdated,
+        None,
+        format!(
+            "timers use the time zone rules {version}, but node {node} has {}",
+            rules.available
+        ),
+        "run `quorate time-zones update` with that node as the --endpoint",
+    ))
+}
+
 fn failing_webhook(webhook: &FailingWebhook) -> Finding {
     let FailingWebhook { name, state, lag } = webhook;
     let (why, action) = match state {
@@ -330,6 +362,38 @@ fn failing_webhook(webhook: &FailingWebhook) -> Finding {
         format!("webhook {name} is not receiving events (lag {lag}): {why}"),
         action,
     )
+}
+
+fn task_problems(problems: &TaskQueueProblems) -> Vec<Finding> {
+    let queue = format!("{}/{}", problems.machine, problems.task);
+    let tasks = |count: u64| if count == 1 { "task" } else { "tasks" };
+    let TaskQueueProblems { failed, unpolled, restored, .. } = *problems;
+    let mut findings = Vec::new();
+    if restored {
+        findings.push(finding(
+            FindingCode::TasksPaused,
+            None,
+            format!("{queue} has been paused since the cluster was restored"),
+            &format!("its tasks may have run after the backup was taken. Once it is safe to repeat them, run `quorate task resume {queue}`"),
+        ));
+    }
+    if failed > 0 {
+        findings.push(finding(
+            FindingCode::TasksFailed,
+            None,
+            format!("{queue} has {failed} failed {}", tasks(failed)),
+            &format!("`quorate task list {queue} --status failed` shows the errors. Fix the cause, then run `quorate task retry {queue} --all`"),
+        ));
+    }
+    if unpolled > 0 {
+        findings.push(finding(
+            FindingCode::TasksUnpolled,
+            None,
+            format!("{queue} has {unpolled} ready {}, but no worker", tasks(unpolled)),
+            "start a worker for this task; `quorate task workers` lists those that are connected",
+        ));
+    }
+    findings
 }
 
 fn two_voters(status: &ClusterStatus) -> Option<Finding> {

@@ -6,4 +6,5 @@ pub mod diagnosis;
 pub mod log;
 pub mod monitoring;
 pub mod storage;
+pub mod time_zones;
 pub mod webhooks;

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::history::HistoryRecord;
+use crate::token::{parse_digits, parse_epoch};
 
 /// One event of the feed: a change of an instance or a machine.
 // `D` is the data of the proposal, as in a `HistoryPage`.
@@ -116,11 +117,8 @@ impl FromStr for Position {
         let read = || {
             let (epoch, log) = text.split_once('-')?;
             let (index, sub) = log.split_once('.')?;
-            let digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
-            let is_hex = epoch.len() == 16 && epoch.bytes().all(|byte| byte.is_ascii_hexdigit());
-            (is_hex && digits(index) && digits(sub)).then_some(())?;
-            let log = LogPosition { index: index.parse().ok()?, sub: sub.parse().ok()? };
-            Some(Position { epoch: u64::from_str_radix(epoch, 16).ok()?, log })
+            let log = LogPosition { index: parse_digits(index)?, sub: parse_digits(sub)? };
+            Some(Position { epoch: parse_epoch(epoch)?, log })
         };
         read().ok_or(PositionError)
     }

@@ -6,6 +6,7 @@ use serde_json::{Map, Value};
 
 use crate::outcome::RejectionCode;
 use crate::signed::Proof;
+use crate::task::EndedTask;
 
 /// The latest `original_time_ms`: the end of the year 9999, after which RFC 3339 has no times.
 pub const MAX_ORIGINAL_TIME_MS: u64 = 253_402_300_799_999;
@@ -93,6 +94,9 @@ pub struct HistoryRecord<D = Map<String, Value>> {
     /// record come from the signed text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signed: Option<Proof>,
+    /// The tasks that this change has ended or cancelled; absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tasks: Vec<EndedTask>,
 }
 
 /// The kind of a record in the history of an instance.
@@ -106,10 +110,10 @@ pub enum HistoryKind {
         /// The initial state of the instance.
         to: String,
     },
-    /// A proposal was accepted, and the instance made a transition.
+    /// A proposal was accepted or a task ended, and the instance made a transition.
     Committed {
         /// The name of the event. If the proposal named a target state, the event that was chosen
-        /// for it.
+        /// for it. For a task, `(done NAME)`, `(error NAME)` or `invoke.stopped`.
         event: String,
         /// The state before the transition.
         from: String,
@@ -146,7 +150,8 @@ pub enum HistoryKind {
     },
     /// A new version of the machine was defined. Occurs only in the feed, not in histories.
     Defined,
-    /// A rejected proposal, or a transition of a timer that failed.
+    /// A rejected proposal, a transition of a timer that failed, or the outcome of a task that had
+    /// been cancelled.
     Rejected {
         /// The proposed event. For a timer, `(timeout)` or `(after NAME)`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -201,6 +206,7 @@ impl<D> HistoryRecord<D> {
             data,
             context,
             signed,
+            tasks,
         } = self;
         let data = data.map(convert).transpose()?;
         Ok(HistoryRecord {
@@ -216,6 +222,7 @@ impl<D> HistoryRecord<D> {
             data,
             context,
             signed,
+            tasks,
         })
     }
 }

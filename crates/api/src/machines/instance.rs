@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::feed::Position;
+use crate::task::Task;
 use crate::token::Etag;
 
 /// The body of `POST /v1/machines/{machine}/instances`.
@@ -62,6 +63,9 @@ pub struct Instance<S = String, C = Map<String, Value>> {
     /// The running timers, in the order in which they fire; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub timers: Vec<Timer>,
+    /// The open tasks, without their inputs; absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tasks: Vec<Task>,
     /// The creation time, in milliseconds since the Unix epoch. An import can set it.
     pub created_ms: u64,
     /// The time at which the instance entered its state, in milliseconds since the Unix epoch, or 0

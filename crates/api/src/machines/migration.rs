@@ -37,6 +37,10 @@ pub struct MigrationRow {
     pub to: Option<String>,
     /// The number of instances.
     pub instances: u64,
+    /// The number of their open tasks that the migration would cancel.
+    pub tasks_cancelled: u64,
+    /// The number of tasks that the migration would start.
+    pub tasks_started: u64,
     /// The reason why the migration would fail. If there is no target state (`to` is absent), the
     /// reason applies to all instances with this version and state. If there is a target state, the
     /// reason names the first instance that would fail.

@@ -23,7 +23,8 @@ pub struct Simulate {
     pub steps: Vec<SimulationStep>,
 }
 
-/// One step of a simulation. It needs either `event` or `advance_ms`.
+/// One step of a simulation. It needs exactly one of `event`, `advance_ms`, `start`, `complete` and
+/// `fail`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -40,6 +41,28 @@ pub struct SimulationStep {
     /// Advances the clock by this many milliseconds, and fires the timers that expire.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advance_ms: Option<u64>,
+    /// The name of a task that a worker starts. If the task waits for a retry, the clock first
+    /// advances to that time. The worker does not renew the lease.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start: Option<String>,
+    /// The name of a task to complete. Unless it is running, it is started first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete: Option<String>,
+    /// The output of the task in `complete`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output: Option<Map<String, Value>>,
+    /// The name of a task of which one attempt fails. Unless it is running, it is started first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fail: Option<String>,
+    /// The code of the error in `fail`; `error` by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub code: Option<String>,
+    /// The message of the error in `fail`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+    /// Whether the error in `fail` rules out further attempts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub permanent: Option<bool>,
 }
 
 /// The response to a [`Simulate`] request.

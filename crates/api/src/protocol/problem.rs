@@ -83,6 +83,8 @@ pub enum ProblemCode {
     MachineNotFound,
     /// The instance does not exist.
     InstanceNotFound,
+    /// The machine has no task with this name, or no open task with this id.
+    TaskNotFound,
     /// This version of the machine exists with another definition.
     VersionConflict,
     /// The request id was used before for another request.
@@ -175,7 +177,9 @@ impl ProblemCode {
             ProblemCode::Forbidden => of(403, Exit::Error),
             ProblemCode::UnknownRoute => of(404, Exit::Error),
             ProblemCode::MethodNotAllowed => of(405, Exit::Error),
-            ProblemCode::MachineNotFound | ProblemCode::InstanceNotFound => of(404, Exit::NotFound),
+            ProblemCode::MachineNotFound
+            | ProblemCode::InstanceNotFound
+            | ProblemCode::TaskNotFound => of(404, Exit::NotFound),
             ProblemCode::VersionConflict | ProblemCode::IdempotencyConflict => {
                 of(409, Exit::Conflict)
             }

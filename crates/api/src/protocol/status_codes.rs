@@ -34,8 +34,6 @@ pub enum Exit {
     Unknown = 7,
     /// The command was applied, but its response is missing: do not send it again.
     Applied = 8,
-    /// `take` found no instance.
-    Empty = 9,
     /// The instance did not reach the state within the time to wait.
     TimedOut = 10,
 }

@@ -7,16 +7,18 @@ use serde_json::{Map, Value};
 use crate::outcome::{Outcome, ResponseFields};
 use crate::problem::{Problem, ProblemCode, WasApplied};
 use crate::proposal::Expect;
+use crate::task::CompleteTask;
 
-/// A line of a batch, or a step of a transaction. With `event` or `to` it is a proposal; with
-/// neither it creates an instance.
+/// A line of a batch, or a step of a transaction. With `event` or `to` it is a proposal, and with
+/// `complete` it completes a task; otherwise it creates an instance.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Mutation {
     /// The machine name.
     pub machine: String,
-    /// The instance id.
+    /// The instance id. Required, except with `complete`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub id: String,
     /// The name of the proposed event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -44,6 +46,9 @@ pub struct Mutation {
     /// since the Unix epoch. The history records it beside the log time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub original_time_ms: Option<u64>,
+    /// Transactions only: completes a task. The step then has no other field but `machine`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete: Option<CompleteTask>,
     /// Batches only: the idempotency key of this line, as in the `Idempotency-Key` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,

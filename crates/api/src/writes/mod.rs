@@ -2,9 +2,9 @@
 
 pub mod batch;
 pub mod bulk;
+pub mod deletion;
 pub mod outcome;
 pub mod proposal;
 pub mod signed;
-pub mod take;
 pub mod token;
 pub mod transaction;

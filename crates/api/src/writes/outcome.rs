@@ -47,6 +47,8 @@ pub(crate) struct ResponseFields {
     index: Option<u64>,
     term: Option<u64>,
     etag: Option<Etag>,
+    #[serde(default)]
+    started_tasks: Vec<String>,
     pub(crate) code: Option<String>,
     pub(crate) detail: Option<String>,
     pub(crate) hint: Option<String>,
@@ -91,6 +93,7 @@ impl ResponseFields {
                 index: index?,
                 term: term?,
                 etag: etag?,
+                started_tasks: self.started_tasks,
             }),
             OutcomeKind::Ignored => Outcome::Ignored(Ignored {
                 event: event?,
@@ -172,6 +175,9 @@ pub struct Committed {
     pub term: u64,
     /// Identifies the instance's last change, for `expect.etag`.
     pub etag: Etag,
+    /// For a forced transition: the names of the tasks that it has started.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub started_tasks: Vec<String>,
 }
 
 /// An event that the current state ignores.
@@ -277,8 +283,10 @@ pub enum RejectionCode {
     IdempotencyConflict,
     /// The cluster stores as much data as its quota allows.
     QuotaExceeded,
-    /// The lease in `expect.lease` has ended: the instance no longer belongs to the caller.
+    /// The lease has ended, or its task was cancelled.
     LeaseLost,
+    /// The machine has no task with this name, or no open task with this id.
+    TaskNotFound,
     /// A code that this client does not know. No server sends it.
     #[serde(other)]
     Other = 255,
@@ -287,7 +295,7 @@ pub enum RejectionCode {
 impl RejectionCode {
     /// Every code with its name in JSON, its HTTP status and its exit code, in the order of the
     /// variants.
-    pub const TABLE: [(RejectionCode, &'static str, StatusCodes); 17] = [
+    pub const TABLE: [(RejectionCode, &'static str, StatusCodes); 18] = [
         (RejectionCode::MachineNotFound, "machine_not_found", of(404, Exit::NotFound)),
         (RejectionCode::InstanceNotFound, "instance_not_found", of(404, Exit::NotFound)),
         (RejectionCode::AlreadyExists, "already_exists", of(409, Exit::Conflict)),
@@ -305,6 +313,7 @@ impl RejectionCode {
         (RejectionCode::IdempotencyConflict, "idempotency_conflict", of(409, Exit::Conflict)),
         (RejectionCode::QuotaExceeded, "quota_exceeded", of(409, Exit::Rejected)),
         (RejectionCode::LeaseLost, "lease_lost", of(409, Exit::Conflict)),
+        (RejectionCode::TaskNotFound, "task_not_found", of(404, Exit::NotFound)),
     ];
 
     /// Returns the name of this rejection code, as it appears in JSON.

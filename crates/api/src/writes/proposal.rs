@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::token::{Etag, Lease};
+use crate::token::Etag;
 
 /// A proposal to an instance. It names either an event or a target state.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -40,8 +40,7 @@ pub struct Propose {
     pub original_time_ms: Option<u64>,
 }
 
-/// A precondition of a proposal. If the lease does not hold, the proposal is rejected as
-/// `lease_lost`; if another part does not, as `conflict`.
+/// A precondition of a proposal. If it does not hold, the proposal is rejected as `conflict`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -52,9 +51,6 @@ pub struct Expect {
     /// The state that the instance must be in, which may be a parent of its leaf.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
-    /// The lease that `take` returned, which must not have ended.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub lease: Option<Lease>,
     /// The etag that the instance must have. Unlike a revision, an etag never repeats.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etag: Option<Etag>,

@@ -1,8 +1,8 @@
-//! The fencing tokens [`Lease`] and [`Etag`].
+//! The tokens [`TaskId`], [`Lease`] and [`Etag`].
 //!
-//! Each stands for one change in the log, by its [`Position`]. That includes the epoch, so a token
-//! never repeats: not when an id is deleted and used again, and not after a restore. The two have
-//! different prefixes, so that passing one for the other is an error rather than a rejection.
+//! Each includes the epoch of the log entry that made it (see [`Position::epoch`]), so a token
+//! never repeats: not when an id is deleted and used again, and not after a restore. They have
+//! different prefixes, so that passing one for another is an error rather than a rejection.
 
 use std::fmt;
 use std::str::FromStr;
@@ -23,28 +23,9 @@ impl fmt::Display for TokenError {
 
 impl std::error::Error for TokenError {}
 
-macro_rules! token {
-    ($(#[$doc:meta])* $name:ident, $prefix:literal, $error:literal) => {
-        $(#[$doc])*
-        #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
-        pub struct $name(pub Position);
-
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str($prefix)?;
-                self.0.fmt(f)
-            }
-        }
-
-        impl FromStr for $name {
-            type Err = TokenError;
-
-            fn from_str(text: &str) -> Result<$name, TokenError> {
-                let position = text.strip_prefix($prefix).and_then(|rest| rest.parse().ok());
-                position.map($name).ok_or(TokenError($error))
-            }
-        }
-
+/// Represents a token in JSON and OpenAPI as its text.
+macro_rules! serialize_as_text {
+    ($name:ident) => {
         impl Serialize for $name {
             fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
                 serializer.collect_str(self)
@@ -69,29 +50,110 @@ macro_rules! token {
     };
 }
 
-token!(
-    /// A worker's claim on an instance that it has taken. Treat its text as opaque.
-    ///
-    /// It stays the same across self-transitions and migrations. It ends when the instance leaves
-    /// its state, times out, or is forced, deleted or taken again. It guards against mistakes, and
-    /// is not a secret.
-    ///
-    /// ```
-    /// use quorate_api::token::{Etag, Lease};
-    ///
-    /// let lease: Lease = "l-5be0cd19137e2179-815.0".parse()?;
-    /// assert!(lease.to_string().parse::<Etag>().is_err());
-    /// # Ok::<(), quorate_api::token::TokenError>(())
-    /// ```
-    Lease,
-    "l-",
-    "invalid lease; pass the `lease` that `take` returned, unchanged"
-);
+serialize_as_text!(TaskId);
+serialize_as_text!(Lease);
+serialize_as_text!(Etag);
 
-token!(
-    /// Identifies the last change of an instance, for optimistic concurrency. Treat its text as
-    /// opaque.
-    Etag,
-    "e-",
-    "invalid etag; pass the `etag` of a read or a write of the instance, unchanged"
-);
+/// Identifies a task through all its attempts. Treat its text, `t-EPOCH-NUMBER`, as opaque.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct TaskId {
+    /// Counts the tasks of the cluster, in the order of their creation.
+    pub number: u64,
+    /// The epoch of the entry that created the task.
+    pub epoch: u64,
+}
+
+impl fmt::Display for TaskId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "t-{:016x}-{}", self.epoch, self.number)
+    }
+}
+
+impl FromStr for TaskId {
+    type Err = TokenError;
+
+    fn from_str(text: &str) -> Result<TaskId, TokenError> {
+        let read = || {
+            let (epoch, number) = text.strip_prefix("t-")?.split_once('-')?;
+            Some(TaskId { number: parse_digits(number)?, epoch: parse_epoch(epoch)? })
+        };
+        read().ok_or(TokenError("invalid task id; it looks like t-5be0cd19137e2179-815"))
+    }
+}
+
+/// A worker's claim on one attempt at a task. Treat its text, `l-EPOCH-NUMBER.SERIAL`, as opaque.
+///
+/// It ends when the worker reports, when it is not renewed in time, or when the attempt times out.
+/// It guards against mistakes, and is not a secret.
+///
+/// ```
+/// use quorate_api::token::{Etag, Lease};
+///
+/// let lease: Lease = "l-5be0cd19137e2179-815.1".parse()?;
+/// assert!(lease.to_string().parse::<Etag>().is_err());
+/// # Ok::<(), quorate_api::token::TokenError>(())
+/// ```
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Lease {
+    /// The [`TaskId::number`] of the task.
+    pub number: u64,
+    /// How often the task has started, including this time.
+    pub serial: u32,
+    /// The epoch of the entry that granted the lease.
+    pub epoch: u64,
+}
+
+impl fmt::Display for Lease {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "l-{:016x}-{}.{}", self.epoch, self.number, self.serial)
+    }
+}
+
+impl FromStr for Lease {
+    type Err = TokenError;
+
+    fn from_str(text: &str) -> Result<Lease, TokenError> {
+        let read = || {
+            let (epoch, rest) = text.strip_prefix("l-")?.split_once('-')?;
+            let (number, serial) = rest.split_once('.')?;
+            Some(Lease {
+                number: parse_digits(number)?,
+                serial: parse_digits(serial)?,
+                epoch: parse_epoch(epoch)?,
+            })
+        };
+        read().ok_or(TokenError("invalid lease; pass the `lease` that a poll returned, unchanged"))
+    }
+}
+
+/// Identifies the last change of an instance, for optimistic concurrency. Treat its text as opaque.
+#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Etag(pub Position);
+
+impl fmt::Display for Etag {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "e-{}", self.0)
+    }
+}
+
+impl FromStr for Etag {
+    type Err = TokenError;
+
+    fn from_str(text: &str) -> Result<Etag, TokenError> {
+        let position = text.strip_prefix("e-").and_then(|rest| rest.parse().ok());
+        position.map(Etag).ok_or(TokenError(
+            "invalid etag; pass the `etag` of a read or a write of the instance, unchanged",
+        ))
+    }
+}
+
+/// Parses exactly 16 hex digits.
+pub(crate) fn parse_epoch(text: &str) -> Option<u64> {
+    let is_hex = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    u64::from_str_radix(text, 16).ok().filter(|_| is_hex)
+}
+
+/// Parses a decimal number. Unlike [`str::parse`], it accepts no sign.
+pub(crate) fn parse_digits<T: FromStr>(text: &str) -> Option<T> {
+    text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()))
+}

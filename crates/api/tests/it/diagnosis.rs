@@ -3,6 +3,7 @@
 use quorate_api::cluster::ClusterStatus;
 use quorate_api::diagnosis::findings;
 use quorate_api::storage::{StorageSettings, StorageUsage};
+use quorate_api::task::TaskQueue;
 use serde_json::{Value, json};
 
 /// Builds the status of three voters. Each item of `nodes` is an object that overrides healthy
@@ -256,4 +257,28 @@ fn log_time_that_differs_from_the_clocks_is_reported_in_both_directions() {
     check(&with_offset(-7_200_500), &["log_time_behind null"], "it is 2h behind");
     assert!(findings(&with_offset(i64::MAX))[0].action.contains("--reset-time"));
     assert!(findings(&with_offset(i64::MIN))[0].action.contains("confirm-time"));
+}
+
+#[test]
+fn task_queues_are_reported_only_if_they_need_an_operator() {
+    let with = |pointer: &str, value: Value| {
+        let durations = json!({"count": 0, "total_ms": 0});
+        let mut queue = json!({"machine": "mail", "task": "send", "paused": null, "ordered": false,
+            "counts": {"scheduled": 0, "ready": 2, "running": 0, "failed": 0, "cancelling": 0},
+            "limits": {}, "overrides": {}, "states": {}, "oldest_ready_ms": 0, "started": 0,
+            "completed": 0, "failed_attempts": 0, "wait": durations, "run": durations, "workers": 0});
+        *queue.pointer_mut(pointer).unwrap() = value;
+        let queue: TaskQueue = serde_json::from_value(queue).unwrap();
+        let mut status = status(Some(1), [json!({}), json!({}), json!({})]);
+        status.task_problems.extend(queue.problems(10_000));
+        [status]
+    };
+    check(&with("/workers", json!(0)), &["tasks_unpolled null"], "mail/send has 2 ready tasks");
+    check(&with("/workers", json!(1)), &[], "");
+    check(&with("/counts/running", json!(1)), &[], "");
+    check(&with("/oldest_ready_ms", json!(1)), &[], "");
+    check(&with("/paused", json!("operator")), &[], "");
+    check(&with("/paused", json!("restore")), &["tasks_paused null"], "restored");
+    let both = ["tasks_failed null", "tasks_unpolled null"];
+    check(&with("/counts/failed", json!(1)), &both, "has 1 failed task");
 }

@@ -12,10 +12,11 @@ use serde_json::Value;
 const UPDATE: &str = "QUORATE_PAGE_UPDATE=1 cargo test -p quorate-api --test it reference";
 
 /// The tags of the operations with their headings, in the order of the page.
-const SECTIONS: [(&str, &str); 9] = [
+const SECTIONS: [(&str, &str); 10] = [
     ("machines", "Machines"),
     ("instances", "Instances"),
     ("proposals", "Proposals"),
+    ("tasks", "Tasks"),
     ("feed", "The feed and webhooks"),
     ("access", "Access"),
     ("cluster", "Cluster"),

@@ -185,7 +185,7 @@ pub struct LimitSettings {
     pub max_http_bytes: usize,
     /// Maximum number of requests in progress. One client can use at most half.
     pub max_requests: usize,
-    /// Maximum number of long-running requests, such as watches, batches and blocking takes. One
+    /// Maximum number of long-running requests, such as watches, batches and waiting polls. One
     /// client can use at most half.
     pub max_waiting_requests: usize,
     /// Maximum size of a command in the log. Must be the same on all nodes.

@@ -12,19 +12,20 @@ use quorate_api::feed::EventFilter;
 use quorate_api::header::QUORATE_SIGNATURE;
 use quorate_api::instance::CreateInstance;
 use quorate_api::proposal::Propose;
-use quorate_api::take::Take;
+use quorate_api::task::{Poll, Renew, ReportTasks, WaitForCancellations};
 use quorate_api::transaction::Transaction;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
-use super::convert::{parse_expect, parse_line, parse_object, parse_token};
+use super::convert::{parse_expect, parse_line, parse_object, parse_required_token, parse_token};
 use super::proto::quorate_server::Quorate;
+use super::tasks::{parse_renewal, parse_report};
 use super::{error_trailers, proto as pb};
 use crate::error::{ApiError, Result};
 use crate::middleware::{Interruptible, single_header};
 use crate::service::{
     BatchKind, BatchLine, InstanceFilter, Page, Read, RequestContext, Service, Subscription,
-    TakeOptions, WaitOptions,
+    WaitOptions,
 };
 
 pub(super) struct GrpcApi(pub(super) Service);
@@ -117,15 +118,44 @@ impl Quorate for GrpcApi {
         reply(self.0.transact(&context, Transaction { steps }).await?)
     }
 
-    async fn take(&self, request: Request<pb::TakeRequest>) -> Reply<pb::Outcome> {
-        let (
-            context,
-            pb::TakeRequest { machine, state, event, r#where, data, wait, after, timeout, max },
-        ) = split(request)?;
-        let context = context.with_options(timeout, None)?;
+    async fn poll_tasks(&self, request: Request<pb::PollRequest>) -> Reply<pb::PollResponse> {
+        let (context, message) = split(request)?;
+        let context = context.with_options(message.timeout, None)?;
+        let poll = Poll {
+            worker: message.worker,
+            tasks: message.tasks,
+            max: message.max,
+            key: message.key,
+            reports: message.reports.into_iter().map(parse_report).collect::<Result<_>>()?,
+        };
+        reply(self.0.poll_tasks(&context, &message.machine, poll, message.wait.as_deref()).await?)
+    }
+
+    async fn report_tasks(&self, request: Request<pb::ReportRequest>) -> Reply<pb::ReportResponse> {
+        let (context, message) = split(request)?;
+        let context = context.with_options(message.timeout, None)?;
+        let reports = message.reports.into_iter().map(parse_report).collect::<Result<_>>()?;
+        reply(self.0.report_tasks(&context, &message.machine, ReportTasks { reports }).await?)
+    }
+
+    async fn renew_leases(&self, request: Request<pb::RenewRequest>) -> Reply<pb::RenewResponse> {
+        let (context, message) = split(request)?;
+        let context = context.with_options(message.timeout, None)?;
+        let leases = message.leases.into_iter().map(parse_renewal).collect::<Result<_>>()?;
+        reply(self.0.renew_leases(&context, &message.machine, Renew { leases }).await?)
+    }
+
+    async fn wait_for_cancellations(
+        &self,
+        request: Request<pb::CancellationsRequest>,
+    ) -> Reply<pb::CancellationsResponse> {
+        let (context, message) = split(request)?;
+        let context = context.with_options(message.timeout, None)?;
+        let known = message.known.iter().map(|lease| parse_required_token(lease));
         let request =
-            Take { state, event, condition: r#where, data: parse_object("data", data)?, max };
-        reply(self.0.take(&context, machine, request, TakeOptions { wait, after }).await?)
+            WaitForCancellations { worker: message.worker, known: known.collect::<Result<_>>()? };
+        let wait = message.wait.as_deref();
+        reply(self.0.wait_for_cancellations(&context, &message.machine, request, wait).await?)
     }
 
     async fn delete(&self, request: Request<pb::DeleteRequest>) -> Reply<pb::Outcome> {

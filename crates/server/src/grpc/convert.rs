@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use quorate_api::batch::{LineResponse, LineResult, Mutation};
 use quorate_api::bulk::{BulkCounts, BulkOutcome, BulkRejection, BulkStep};
+use quorate_api::deletion::{Deleted, Deletion};
 use quorate_api::feed::{Event, RecentEvents};
 use quorate_api::history::{HistoryKind, HistoryList, HistoryPage, HistoryRecord};
 use quorate_api::instance::{Count, Instance, InstanceSummary, ListPage, Timer};
@@ -15,7 +16,6 @@ use quorate_api::outcome::{
 };
 use quorate_api::proposal::Expect;
 use quorate_api::signed::Proof;
-use quorate_api::take::{Deleted, Deletion, TakeOutcome, Taken};
 use quorate_api::token::TokenError;
 use quorate_api::transaction::TransactionOutcome;
 use quorate_api::wait::{Arrival, WaitOutcome};
@@ -23,6 +23,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::proto as pb;
+use super::tasks::parse_complete;
 use crate::error::{ApiError, Result};
 use crate::service::{WatchItem, parse_json};
 
@@ -42,24 +43,28 @@ pub(crate) fn name_of(variant: &impl Serialize) -> String {
         .unwrap_or_default()
 }
 
-fn json_text(object: Map<String, Value>) -> String {
+pub(super) fn json_text(object: Map<String, Value>) -> String {
     Value::Object(object).to_string()
 }
 
-fn convert_all<T: Into<U>, U>(items: Vec<T>) -> Vec<U> {
+pub(super) fn convert_all<T: Into<U>, U>(items: Vec<T>) -> Vec<U> {
     items.into_iter().map(Into::into).collect()
 }
 
 // Requests
 
 pub(super) fn parse_expect(expect: Option<pb::Expect>) -> Result<Option<Expect>> {
-    let Some(pb::Expect { revision, state, lease, etag }) = expect else { return Ok(None) };
-    Ok(Some(Expect { revision, state, lease: parse_token(lease)?, etag: parse_token(etag)? }))
+    let Some(pb::Expect { revision, state, etag }) = expect else { return Ok(None) };
+    Ok(Some(Expect { revision, state, etag: parse_token(etag)? }))
 }
 
 /// Parses a lease or an etag.
 pub(super) fn parse_token<T: FromStr<Err = TokenError>>(text: Option<String>) -> Result<Option<T>> {
-    text.map(|text| text.parse()).transpose().map_err(|error: TokenError| {
+    text.as_deref().map(parse_required_token).transpose()
+}
+
+pub(super) fn parse_required_token<T: FromStr<Err = TokenError>>(text: &str) -> Result<T> {
+    text.parse().map_err(|error: TokenError| {
         ApiError::invalid_argument(
             error.to_string(),
             "tokens are opaque: do not build or edit them",
@@ -81,6 +86,7 @@ pub(super) fn parse_line(line: pb::Line) -> Result<Mutation> {
         original_time_ms,
         key,
         request,
+        complete,
     } = line;
     let (context, data) = (parse_object("context", context)?, parse_object("data", data)?);
     Ok(Mutation {
@@ -96,6 +102,7 @@ pub(super) fn parse_line(line: pb::Line) -> Result<Mutation> {
         original_time_ms,
         key,
         request,
+        complete: complete.map(parse_complete).transpose()?,
     })
 }
 
@@ -141,7 +148,9 @@ impl From<Outcome> for pb::Outcome {
                 index,
                 term,
                 etag,
+                started_tasks,
             }) => pb::Outcome {
+                started_tasks,
                 etag: Some(etag.to_string()),
                 event: Some(event),
                 from: Some(from),
@@ -250,36 +259,6 @@ impl From<TransactionOutcome> for pb::Outcome {
     }
 }
 
-impl From<Taken> for pb::Outcome {
-    fn from(Taken { id, lease, lease_ms, committed, context }: Taken) -> Self {
-        pb::Outcome {
-            id: Some(id),
-            lease: Some(lease.to_string()),
-            lease_ms,
-            context: Some(json_text(context)),
-            ..Outcome::Committed(committed).into()
-        }
-    }
-}
-
-impl From<TakeOutcome> for pb::Outcome {
-    fn from(value: TakeOutcome) -> Self {
-        match value {
-            TakeOutcome::Taken { instances } => pb::Outcome {
-                outcome: Some("taken".to_owned()),
-                instances: convert_all(instances),
-                ..pb::Outcome::default()
-            },
-            TakeOutcome::None { after } => pb::Outcome {
-                outcome: Some("none".to_owned()),
-                after: Some(after),
-                ..pb::Outcome::default()
-            },
-            TakeOutcome::Rejected(rejection) => rejection.into(),
-        }
-    }
-}
-
 impl From<Deletion> for pb::Outcome {
     fn from(value: Deletion) -> Self {
         match value {
@@ -375,6 +354,7 @@ impl From<Instance> for pb::Instance {
             context,
             deadline_ms,
             timers,
+            tasks,
             created_ms,
             since_ms,
             changed_ms,
@@ -393,6 +373,7 @@ impl From<Instance> for pb::Instance {
             context: json_text(context),
             deadline_ms,
             timers: timers.into_iter().map(timer).collect(),
+            tasks: convert_all(tasks),
             created_ms,
             since_ms,
             changed_ms,
@@ -482,6 +463,7 @@ impl From<HistoryRecord> for pb::Record {
             data,
             context,
             signed,
+            tasks,
         } = record;
         let signed = signed.map(|Proof { text, signature, public_key }| pb::Proof {
             text,
@@ -501,6 +483,7 @@ impl From<HistoryRecord> for pb::Record {
             data,
             context,
             signed,
+            tasks: convert_all(tasks),
             ..pb::Record::default()
         };
         let record = |outcome: &str, from, to| pb::Record {
@@ -556,6 +539,7 @@ impl From<Event> for pb::Event {
             context,
             signed,
             timer,
+            tasks,
         } = record.into();
         pb::Event {
             position: position.to_string(),
@@ -577,6 +561,7 @@ impl From<Event> for pb::Event {
             context,
             signed,
             timer,
+            tasks,
         }
     }
 }

@@ -2,7 +2,7 @@
 //! only the data calls; administration is HTTP only (ADR 68).
 //!
 //! - `api`: the methods of `quorate.v1.Quorate`
-//! - `convert`: conversions between protobuf messages and the types of `quorate-api`
+//! - `convert`, `tasks`: conversions between protobuf messages and the types of `quorate-api`
 //! - `status`: errors as gRPC statuses
 //! - `standard`: the health and reflection services
 
@@ -10,6 +10,7 @@ mod api;
 mod convert;
 mod standard;
 mod status;
+mod tasks;
 
 use std::convert::Infallible;
 use std::sync::LazyLock;

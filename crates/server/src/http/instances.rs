@@ -3,11 +3,11 @@
 use axum::extract::State;
 use axum::response::Response;
 use quorate_api::bulk::{Bulk, BulkOutcome};
+use quorate_api::deletion::{Deleted, Deletion};
 use quorate_api::history::{HistoryList, HistoryPage};
 use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::ProblemCode;
-use quorate_api::take::{Deleted, Deletion};
 use quorate_api::token::Etag;
 use quorate_api::wait::WaitOutcome;
 use serde::Deserialize;

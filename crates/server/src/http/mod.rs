@@ -21,6 +21,8 @@ mod probes;
 mod proposals;
 mod response;
 mod storage;
+mod tasks;
+mod time_zones;
 mod watch;
 mod webhooks;
 
@@ -50,10 +52,12 @@ fn routes() -> OpenApiRouter<Service> {
         .merge(instances::routes())
         .merge(proposals::routes())
         .merge(batch::routes())
+        .merge(tasks::routes())
         .merge(watch::routes())
         .merge(webhooks::routes())
         .merge(cluster::routes())
         .merge(storage::routes())
+        .merge(time_zones::routes())
         .merge(principals::routes())
         .merge(admin::routes())
         .merge(probes::routes())

@@ -112,6 +112,7 @@ pub(crate) fn operations() -> impl Iterator<Item = (Method, &'static str, &'stat
             (Method::GET, &item.get),
             (Method::POST, &item.post),
             (Method::PUT, &item.put),
+            (Method::PATCH, &item.patch),
             (Method::DELETE, &item.delete),
         ]
         .into_iter()
@@ -171,7 +172,7 @@ impl IntoResponses for Rejections {
         let content = ContentBuilder::new().schema(Some(schema)).build();
         let statuses = [
             ("403", "The caller lacks a role, or the signature is invalid"),
-            ("404", "The machine or the instance does not exist"),
+            ("404", "The machine, the instance or the task does not exist"),
             ("409", "The command conflicts with the definition or the current state"),
             ("413", "The request is too large"),
         ];
@@ -283,7 +284,8 @@ fn flatten_schemas(schemas: &mut Value) {
 /// A variant is named after its tag. Only errors and the end line of a batch have none.
 fn variant_name(variant: &Value) -> &str {
     let properties = &variant["properties"];
-    let tag = ["outcome", "step"].iter().find_map(|tag| properties[tag]["enum"][0].as_str());
+    let tag =
+        ["outcome", "step", "action"].iter().find_map(|tag| properties[tag]["enum"][0].as_str());
     tag.unwrap_or(if properties.get("complete").is_some() { "end" } else { "error" })
 }
 

@@ -1,4 +1,4 @@
-//! Proposals, `take`, transactions and sessions.
+//! Proposals, transactions and sessions.
 
 use axum::extract::{FromRequest, Request, State};
 use axum::response::Response;
@@ -6,7 +6,6 @@ use quorate_api::cluster::{OpenSession, SessionOpened};
 use quorate_api::header::QUORATE_SIGNATURE;
 use quorate_api::outcome::ProposalResponse;
 use quorate_api::proposal::Propose;
-use quorate_api::take::{Take, TakeOutcome};
 use quorate_api::transaction::{Transaction, TransactionOutcome};
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -14,19 +13,16 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::extract::common::{Timeout, WriteHeaders};
-use super::extract::{
-    InstancePath, Json, MachinePath, Path, Query, RawBody, flag, require_media_type,
-};
+use super::extract::{InstancePath, Json, Path, Query, RawBody, flag, require_media_type};
 use super::openapi::Rejections;
 use super::response;
 use crate::error::Result;
 use crate::middleware::single_header;
-use crate::service::{RequestContext, Service, TakeOptions};
+use crate::service::{RequestContext, Service};
 
 pub(super) fn routes() -> OpenApiRouter<Service> {
     OpenApiRouter::default()
         .routes(routes!(propose))
-        .routes(routes!(take))
         .routes(routes!(transact))
         .routes(routes!(open_session))
 }
@@ -78,36 +74,6 @@ async fn propose(
         }
     };
     Ok(response::outcome(proposed.outcome.status_codes(), &proposed))
-}
-
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-struct TakeParams {
-    /// How long to wait for an instance, such as `30s`.
-    wait: Option<String>,
-    /// To keep waiting with the same idempotency key: the `after` of the previous response.
-    after: Option<u64>,
-}
-
-/// Take instances from the queue of a state
-///
-/// Proposes an event to the first instances in a state that can take it, and returns a lease for
-/// each. The outcome is `none` only if there is no such instance.
-#[utoipa::path(
-    post, path = "/v1/machines/{machine}/take", tag = "proposals", params(MachinePath, TakeParams, Timeout, WriteHeaders),
-    request_body = Take,
-    responses((status = 200, description = "The outcome is `taken` or `none`.", body = TakeOutcome), Rejections),
-)]
-async fn take(
-    State(service): State<Service>,
-    context: RequestContext,
-    Path(path): Path<MachinePath>,
-    Query(query): Query<TakeParams>,
-    Json(request): Json<Take>,
-) -> Result<Response> {
-    let options = TakeOptions { wait: query.wait, after: query.after };
-    let outcome = service.take(&context, path.machine, request, options).await?;
-    Ok(response::outcome(outcome.status_codes(), &outcome))
 }
 
 /// Apply several creations and proposals atomically

@@ -1,6 +1,5 @@
 //! Operations on this node: backups, settings, the log level and metrics.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -108,8 +107,15 @@ impl Service {
     async fn update_machine_metrics(&self, context: &RequestContext) -> Result<()> {
         let permit = self.scrapes.acquire(context.client.clone()).await;
         let view = query::local_view(&self.node).await?;
-        let metrics = Arc::clone(&self.telemetry.machines);
-        query::run(permit, move || metrics.update(&view)).await
+        let service = self.clone();
+        let update = move || {
+            // After a failed read the series are absent, because old values would mislead.
+            let mut queues = service.task_queues(&view, |_| true).unwrap_or_default();
+            service.count_workers(&mut queues, &[]);
+            service.telemetry.machines.set_task_queues(queues);
+            service.telemetry.machines.update(&view)
+        };
+        query::run(permit, update).await
     }
 }
 

@@ -15,7 +15,7 @@ use quorate_api::cluster::{
 use quorate_api::problem::{HintCode, ProblemCode, WasApplied};
 
 use super::read::with_timeout;
-use super::{RequestContext, Service};
+use super::{RequestContext, Service, now_ms};
 use crate::config::host_and_port;
 use crate::error::{ApiError, Result};
 use crate::feed::failing_webhooks;
@@ -70,9 +70,11 @@ impl Service {
             return Err(ClusterError::Removed.into());
         }
         let timeout = status_timeout(timeout);
-        let (reports, webhooks, usage) = tokio::join!(
+        let (reports, queues, webhooks, time_zones, usage) = tokio::join!(
             self.node.cluster_status(timeout),
+            with_timeout(Some(timeout), self.local_task_queues(context)),
             self.feed.webhooks(&context.client, timeout),
+            self.local_time_zones(timeout),
             self.local_usage(timeout)
         );
         let statuses = || reports.iter().filter_map(|report| report.status.as_ref().ok());
@@ -82,6 +84,11 @@ impl Service {
         let leader = newest.and_then(|status| status.leader);
         let leader_status = statuses().find(|status| Some(status.node) == leader);
         let leader_links = leader_status.map_or(&[][..], |status| &status.peers);
+
+        let mut queues = queues.and_then(Result::ok).unwrap_or_default();
+        self.count_workers(&mut queues, &reports);
+        let log_time_ms =
+            now_ms().saturating_add_signed(leader_status.map_or(0, |it| it.log_time_offset_ms));
 
         let own = self.node.status();
         let mut cluster = ClusterStatus {
@@ -94,7 +101,9 @@ impl Service {
             failing_webhooks: failing_webhooks(webhooks.unwrap_or_default(), |machine| {
                 context.may_monitor(machine)
             }),
+            task_problems: queues.iter().filter_map(|it| it.problems(log_time_ms)).collect(),
             storage: usage.map(|(_, storage)| storage),
+            time_zones,
             log_time_offset_ms: leader_status
                 .map(|status| status.log_time_offset_ms)
                 .filter(|offset_ms| *offset_ms != 0),

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use quorate::RequestId;
 use quorate_api::access::Role;
+use quorate_api::deletion::Deletion;
 use quorate_api::history::{HistoryList, HistoryPage};
 use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::ProblemCode;
-use quorate_api::take::Deletion;
 use quorate_api::token::Etag;
 use quorate_machine::{Command, Filter, Hash, MAX_ID_BYTES, Reply, View};
 use serde_json::Value;

@@ -68,7 +68,7 @@ impl Service {
             ApiError::new(
                 ProblemCode::Overloaded,
                 "too many waiting or streaming requests",
-                "close some watches, batches or waiting takes, or raise limits.max_waiting_requests",
+                "close some watches, batches or waiting polls, or raise limits.max_waiting_requests",
             )
         })?;
         let registration = Arc::new(Registration {

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate_api::access::Role;
 use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList};
+use quorate_api::deletion::{DeletedMachine, Deletion};
 use quorate_api::migration::{MigrationBatch, MigrationFailure, MigrationPlan};
 use quorate_api::outcome::RejectionCode;
 use quorate_api::problem::{HintCode, ProblemCode};
 use quorate_api::simulation::{Simulate, Simulated};
 use quorate_api::statistics::Statistics;
-use quorate_api::take::{DeletedMachine, Deletion};
 use quorate_machine::simulation::{SimulationError, simulate};
 use quorate_machine::{
     BUILT_IN, Command, DefineOutcome, Defined, Definition, Format, MAX_STATES_IN_USE, Migrated,
@@ -69,6 +69,12 @@ impl Service {
             return Err(error);
         };
         check_name(&machine, &definition)?;
+        if !definition.tasks().is_empty() {
+            self.identify_cluster(context, &machine).await?;
+        }
+        if definition.uses_time_zones() {
+            self.ensure_time_zones(context).await?;
+        }
 
         let command = Command::Define {
             canonical_json: definition.canonical_json().to_owned(),

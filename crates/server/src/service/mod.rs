@@ -8,10 +8,11 @@
 //! - `proposals`: single and signed proposals, transactions and sessions
 //! - `batch`: many independent proposals in one request
 //! - `bulk`: operations on all instances that match a filter
-//! - `take`, `waiters`: job queues
+//! - `tasks`: the calls of workers, and the administration of tasks
 //! - `wait`: waiting until an instance reaches a state
 //! - `watch`, `webhooks`: the change feed
 //! - `storage`: the storage quota and the retention of the feed
+//! - `time_zones`: the rules of time zones
 //! - `cluster`: status, membership and leadership
 //! - `monitoring`: elections, recent metrics and findings
 //! - `principals`: tokens, roles and signing keys
@@ -40,9 +41,9 @@ mod principals;
 mod proposals;
 mod read;
 mod storage;
-mod take;
+mod tasks;
+mod time_zones;
 mod wait;
-mod waiters;
 mod watch;
 mod webhooks;
 mod write;
@@ -62,7 +63,7 @@ pub(crate) use self::instances::InstanceFilter;
 pub(crate) use self::interrupt::Interrupt;
 pub(crate) use self::machines::DiagramFormat;
 pub(crate) use self::read::{Consistency, Page, Read, now_ms};
-pub(crate) use self::take::TakeOptions;
+pub(crate) use self::tasks::{TaskObserver, completion, parse_json_value};
 pub(crate) use self::wait::WaitOptions;
 pub(crate) use self::watch::WatchItem;
 use crate::auth::{AuditLog, Authenticator};
@@ -76,8 +77,6 @@ use crate::telemetry::Telemetry;
 const MAX_CONCURRENT_SCANS: usize = 4;
 /// Reading one instance is quick, but may wait for the disk.
 const MAX_CONCURRENT_LOOKUPS: usize = 64;
-/// The first step in the scan of a `take` is usually quick too, and workers need throughput.
-const MAX_CONCURRENT_POLLS: usize = 64;
 /// Parsing a large definition occupies a core.
 const MAX_CONCURRENT_PARSES: usize = 2;
 /// So does a simulation, for seconds at worst.
@@ -110,14 +109,13 @@ pub(crate) struct ServiceState {
     pending_proposals: Arc<Quota>,
     pub(crate) scans: FairSemaphore,
     lookups: FairSemaphore,
-    polls: FairSemaphore,
     parses: FairSemaphore,
     simulations: FairSemaphore,
     /// One at a time, so that an older view never overwrites the counters of a newer one.
     scrapes: FairSemaphore,
     apply_time: Arc<ApplyTime>,
     interrupts: interrupt::Interrupts,
-    pub(crate) waiters: waiters::Waiters,
+    pub(crate) tasks: tasks::Tasks,
     samples: monitoring::Samples,
     members: Vec<MemberSettings>,
     /// All settings, with secrets masked.
@@ -138,6 +136,7 @@ impl Service {
         node: Node<Registry>,
         principals: tokio::sync::watch::Receiver<Principals>,
         apply_time: Arc<ApplyTime>,
+        task_observer: Arc<TaskObserver>,
         config: &ServerConfig,
     ) -> Service {
         let memory = Quota::new(config.limits.max_http_bytes);
@@ -161,19 +160,19 @@ impl Service {
             pending_proposals: Quota::new(config.limits.max_pending_bytes),
             scans: FairSemaphore::new(MAX_CONCURRENT_SCANS),
             lookups: FairSemaphore::new(MAX_CONCURRENT_LOOKUPS),
-            polls: FairSemaphore::new(MAX_CONCURRENT_POLLS),
             parses: FairSemaphore::new(MAX_CONCURRENT_PARSES),
             simulations: FairSemaphore::new(MAX_CONCURRENT_SIMULATIONS),
             scrapes: FairSemaphore::new(1),
             apply_time,
             interrupts: interrupt::Interrupts::default(),
-            waiters: waiters::Waiters::default(),
+            tasks: tasks::Tasks::new(task_observer),
             samples: monitoring::Samples::default(),
             members: config.cluster.members.clone(),
             settings: config.dump().into_iter().map(SettingValue::from).collect(),
         }));
         service.spawn(interrupt::monitor(service.clone(), principals));
-        service.spawn(waiters::dispatch(service.clone()));
+        service.spawn(tasks::dispatch(service.clone()));
+        service.spawn(tasks::publish(service.clone()));
         service.spawn(monitoring::sample(service.clone()));
         service
     }

@@ -116,7 +116,7 @@ impl Service {
         request: Transaction,
     ) -> Result<TransactionOutcome> {
         self.authorize(context, Role::Proposer)?;
-        let steps = request.steps.into_iter().map(|step| self.mutation_command(context, step));
+        let steps = request.steps.into_iter().map(|step| self.step_command(context, step));
         let command = Command::Transact(steps.collect::<Result<_>>()?);
         let transacted = match self
             .execute(context.write_options()?, command)
@@ -138,7 +138,23 @@ impl Service {
         Ok(TransactionOutcome::Committed { steps })
     }
 
-    /// Authorizes one step of a transaction or one line of a batch, and converts it to a command.
+    /// Authorizes one step of a transaction, and converts it to a command.
+    fn step_command(&self, context: &RequestContext, mut step: Mutation) -> Result<Command> {
+        let Some(complete) = step.complete.take() else {
+            return self.mutation_command(context, step);
+        };
+        let machine = std::mem::take(&mut step.machine);
+        self.authorize_machine(context, Role::Worker, &machine)?;
+        if step != Mutation::default() {
+            return Err(ApiError::invalid_argument(
+                "a step with `complete` can have no other field but `machine`",
+                "the lease names the instance; put a proposal in a step of its own",
+            ));
+        }
+        self.task_command(&machine, complete.into())
+    }
+
+    /// Authorizes a creation or a proposal in a transaction or a batch, and converts it to a command.
     pub(super) fn mutation_command(
         &self,
         context: &RequestContext,
@@ -155,10 +171,19 @@ impl Service {
             create,
             state,
             original_time_ms,
+            complete,
             key,
             request,
         } = mutation;
         self.authorize_machine(context, Role::Proposer, &machine)?;
+        if complete.is_some() {
+            let hint = "use a transaction, or `POST /v1/machines/{machine}/tasks/report`";
+            return Err(ApiError::invalid_argument("a batch cannot complete a task", hint));
+        }
+        if id.is_empty() {
+            let hint = "set `id` to the instance to create or to propose to";
+            return Err(ApiError::invalid_argument("`id` is missing or empty", hint));
+        }
         if key.is_some() || request.is_some() {
             let hint = "set one request id for the whole transaction";
             return Err(ApiError::invalid_argument("a step cannot have `key` or `request`", hint));
@@ -210,7 +235,7 @@ impl Service {
         context: &RequestContext,
         request: OpenSession,
     ) -> Result<SessionOpened> {
-        self.authorize(context, Role::Proposer)?;
+        self.authorize(context, Role::Worker)?;
         let session = parse_session(&request.id).map_err(|error| {
             ApiError::invalid_argument(
                 format!("invalid `id`: {error}"),

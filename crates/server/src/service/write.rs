@@ -237,6 +237,9 @@ pub(super) fn validate(command: &Command) -> Result<Option<Rejection>> {
         Err(error @ CheckError::TooLarge { .. }) => {
             Ok(Some(Rejection::new(RejectionCode::TooLarge, error.to_string())))
         }
+        Err(CheckError::Malformed { detail }) if matches!(command, Command::Task(_)) => {
+            Err(ApiError::invalid_argument(detail, "see \"Tasks\" in docs/http.md"))
+        }
         Err(CheckError::Malformed { detail }) => Err(ApiError::invalid_argument(
             detail,
             "names may contain ASCII letters, digits, `_` and `-`, and those of events and states also dots and spaces; ids may be any text without control characters",

@@ -11,8 +11,10 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Registry, Unit};
+use quorate_api::task::TaskQueue;
 use quorate_machine::{Counted, QueryError, Series, StateUsage, View};
 
+use super::tasks;
 use crate::service::now_ms;
 
 /// The newest values of all machines.
@@ -20,6 +22,7 @@ use crate::service::now_ms;
 pub(crate) struct MachineMetrics {
     states: Mutex<Vec<StateUsage>>,
     counters: Mutex<Vec<(Series, u64)>>,
+    queues: Mutex<Vec<TaskQueue>>,
 }
 
 impl MachineMetrics {
@@ -35,14 +38,21 @@ impl MachineMetrics {
         Ok(())
     }
 
+    pub(crate) fn set_task_queues(&self, mut queues: Vec<TaskQueue>) {
+        queues.truncate(tasks::MAX_QUEUES);
+        *self.queues.lock().unwrap_or_else(PoisonError::into_inner) = queues;
+    }
+
     /// Returns a registry with the series of each machine that `is_visible`.
     pub(super) fn registry(&self, is_visible: impl Fn(&str) -> bool) -> Registry {
         let mut states = self.states.lock().unwrap_or_else(PoisonError::into_inner).clone();
         states.retain(|usage| is_visible(&usage.machine));
         let mut counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner).clone();
         counters.retain(|(series, _)| is_visible(&series.machine));
+        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        queues.retain(|queue| is_visible(&queue.machine));
         let mut registry = Registry::default();
-        registry.register_collector(Box::new(Scrape { states, counters }));
+        registry.register_collector(Box::new(Scrape { states, counters, queues }));
         registry
     }
 }
@@ -52,6 +62,7 @@ impl MachineMetrics {
 struct Scrape {
     states: Vec<StateUsage>,
     counters: Vec<(Series, u64)>,
+    queues: Vec<TaskQueue>,
 }
 
 impl Scrape {
@@ -80,7 +91,6 @@ impl Scrape {
 }
 
 const TRANSITIONS: &str = "quorate_transitions";
-const TAKEN: &str = "quorate_taken_instances";
 const TIMER_FAILURES: &str = "quorate_timer_failures";
 const REJECTIONS: &str = "quorate_rejections";
 
@@ -91,7 +101,6 @@ fn describe(Series { machine, counted }: &Series) -> (&'static str, Vec<(&str, &
         Counted::Transitions { from, event, to } => {
             (TRANSITIONS, vec![machine, ("from", from), ("event", event), ("to", to)])
         }
-        Counted::Taken { state } => (TAKEN, vec![machine, ("state", state)]),
         Counted::TimerFailures { state, timer } => {
             (TIMER_FAILURES, vec![machine, ("state", state), ("timer", timer)])
         }
@@ -102,9 +111,9 @@ fn describe(Series { machine, counted }: &Series) -> (&'static str, Vec<(&str, &
 impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         self.encode_states(&mut encoder)?;
+        tasks::encode(&self.queues, &mut encoder)?;
         for (name, help) in [
             (TRANSITIONS, "Transitions applied, by machine, from, event and to"),
-            (TAKEN, "Instances given out by `take`, by machine and state"),
             (
                 TIMER_FAILURES,
                 "Expired timers of which a transition failed, by machine, state and timer",

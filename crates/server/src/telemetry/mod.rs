@@ -17,6 +17,7 @@ mod machines;
 mod metrics;
 mod proposal;
 mod request;
+mod tasks;
 
 use std::time::Duration;
 

@@ -28,6 +28,7 @@ const OPERATIONS: &str = r#"
     reader   GET    /v1/cluster/elections                           -
     reader   GET    /v1/cluster/metrics                             -
     reader   GET    /v1/cluster/findings                            -
+    reader   GET    /v1/time-zones                                  -
     reader   GET    /v1/storage                                     -
     reader   GET    /v1/events                                      ListEvents
     reader   GET    /v1/watch                                       Watch
@@ -48,16 +49,26 @@ const OPERATIONS: &str = r#"
     proposer DELETE /v1/machines/{machine}/instances/{id}           Delete
     proposer POST   /v1/machines/{machine}/instances/{id}/proposals Propose            {}
     proposer POST   /v1/machines/{machine}/instances/{id}/proposals ProposeSigned      {}
-    proposer POST   /v1/machines/{machine}/take                     Take               {"state":"A","event":"a"}
+    worker   POST   /v1/machines/{machine}/tasks/poll               PollTasks          {"worker":"w","tasks":[]}
+    worker   POST   /v1/machines/{machine}/tasks/report             ReportTasks        {"reports":[]}
+    worker   POST   /v1/machines/{machine}/tasks/renew              RenewLeases        {"leases":[]}
+    worker   POST   /v1/machines/{machine}/tasks/cancellations      WaitForCancellations {"worker":"w"}
+    reader   GET    /v1/machines/{machine}/tasks                    -
+    reader   GET    /v1/machines/{machine}/tasks/{id}               -
+    reader   GET    /v1/task-queues                                 -
+    reader   GET    /v1/workers                                     -
+    operator POST   /v1/machines/{machine}/tasks/resolve            -                  {"action":"retry"}
+    operator PATCH  /v1/machines/{machine}/task-queues/{task}       -                  {}
     proposer POST   /v1/proposals                                   ProposeAll
     proposer POST   /v1/transactions                                Transact           {"steps":[]}
-    proposer POST   /v1/sessions                                    OpenSession        {"id":""}
+    worker   POST   /v1/sessions                                    OpenSession        {"id":""}
     definer  PUT    /v1/machines/{machine}                          -
     definer  DELETE /v1/machines/{machine}                          -
     definer  POST   /v1/machines/{machine}/migration                -
     operator GET    /v1/backup                                      -
     operator GET    /v1/config                                      -
     operator PUT    /v1/log-level                                   -                  {"level":"info"}
+    operator POST   /v1/time-zones/update                           -
     operator PUT    /v1/storage                                     -                  {}
     operator POST   /v1/cluster/init                                -
     operator POST   /v1/cluster/transfer                            -
@@ -78,8 +89,16 @@ const OPERATIONS: &str = r#"
     operator POST   /v1/webhooks/{name}/parked/discard              -                  {}
     operator DELETE /v1/webhooks/{name}                             -"#;
 
-const GRANTS: [&str; 7] =
-    ["support", "reader:door", "definer:do*", "reader", "proposer", "definer", "operator"];
+const GRANTS: [&str; 8] = [
+    "support",
+    "reader:door",
+    "definer:do*",
+    "reader",
+    "proposer",
+    "definer",
+    "operator",
+    "worker:door",
+];
 
 #[derive(Debug)]
 struct Operation {

@@ -6,7 +6,7 @@ mod import;
 mod revocation;
 mod signatures;
 mod storage;
-mod take;
+mod tasks;
 
 use std::sync::Arc;
 use std::time::Duration;

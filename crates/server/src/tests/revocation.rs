@@ -9,10 +9,8 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{Method, Uri};
 use futures_util::FutureExt;
-use quorate::RequestId;
 use quorate_api::access::Grant;
 use quorate_api::problem::ProblemCode;
-use quorate_api::take::TakeOutcome;
 use quorate_machine::{AccessChange, Hash, Principal, Registry};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -21,7 +19,7 @@ use super::{TestServer, text_of};
 use crate::auth::Caller;
 use crate::config::{MemberSettings, ServerConfig};
 use crate::server::Listeners;
-use crate::service::{RequestContext, TakeOptions};
+use crate::service::RequestContext;
 
 const TOKEN: [(&str, &str); 1] = [("authorization", "Bearer p0")];
 
@@ -123,28 +121,6 @@ async fn a_body_that_arrives_after_the_revocation_is_refused() {
     assert!(principal.contains("p0 was revoked"), "{principal}");
     assert!(batch.contains("p0 was revoked") && !batch.contains("created"), "{batch}");
     assert!(grpc.contains("p0%20was%20revoked"), "{grpc}");
-}
-
-/// Regression test: a retried `take` went through all its earlier attempts, and then made a new
-/// one, however long ago its caller had been revoked.
-#[tokio::test]
-async fn a_take_that_replays_its_attempts_ends_at_the_revocation() {
-    let server = TestServer::start(&["operator", "operator"]).await;
-    let mut context = server.context_of("p0");
-    let caller = Caller::new("p0", vec![Grant::operator()], Some(Hash::of(&[b"p0"])));
-    context.caller = Some(Arc::new(caller));
-    context.write.request_id = Some(RequestId::Key("k".into()));
-    let take = async || {
-        let request = serde_json::from_str(r#"{"state":"Init","event":"start"}"#).unwrap();
-        let options = TakeOptions { wait: None, after: None };
-        server.service.take(&context, "lifecycle".to_owned(), request, options).await
-    };
-    assert_eq!(take().await.unwrap(), TakeOutcome::None { after: 1 });
-    assert_eq!(take().await.unwrap(), TakeOutcome::None { after: 2 });
-
-    // The context stands for a request that was authenticated just before the revocation.
-    server.change_access(AccessChange::Revoke { name: "p0".to_owned() }).await;
-    assert_eq!(take().await.unwrap_err().code(), ProblemCode::Unauthenticated);
 }
 
 /// Regression test: a client with a certificate kept its roles in an open stream.

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::support::{Cluster, DEADLINE, get, post, put_toml, send};
+use crate::support::{Cluster, DEADLINE, MAIL, get, post, put_toml, send};
 
 const INTRO: &str = "# Metrics and alerts
 
@@ -31,7 +31,7 @@ This page is generated. After changing a metric or an alert, run
 
 ## Machines and queues
 
-`quorate_state_*`, `quorate_transitions_total`, `quorate_taken_instances_total`,
+`quorate_state_*`, `quorate_transitions_total`, `quorate_task*` (except for the workers),
 `quorate_rejections_total`, `quorate_timer_failures_total` and the metrics with the label `webhook`
 describe the replicated state. Every node reports the whole cluster, so combine nodes with `max`,
 never with `sum`:
@@ -48,10 +48,21 @@ max by (machine, from, event, to) (rate(quorate_transitions_total[5m]))
   Requests that are refused before they reach the log are not in `quorate_rejections_total`.
 - The event is `(timeout)` for a timeout, `(after NAME)` for another timer, and `(force)` for a
   forced transition. An event that the definition does not name counts under its wildcard.
-- About 1,000 states have gauges, those of the oldest machines first. The four counters together
+- About 1,000 states have gauges, those of the oldest machines first. The three counters together
   have about 1,000 series, in the order of first use. One machine gets 200 of each. The rest are
   summed up under the label value `(other)`, as are rejections for unknown machines.
 - The series of a machine or a webhook disappear when it is deleted.
+
+The time of a task is split in two, because the remedies differ. A long wait calls for more workers
+or higher limits, and a long run for a faster handler. These are the means; `GET /v1/task-queues`
+also has percentiles:
+
+```promql
+rate(quorate_task_wait_seconds_total[5m]) / rate(quorate_task_attempts_started_total[5m])
+rate(quorate_task_run_seconds_total[5m]) / rate(quorate_task_attempts_ended_total[5m])
+```
+
+The counters of tasks are replicated. The first 1,000 task queues, by machine and name, have series.
 
 A scrape reads at most one instance per state, and not on the thread that applies commands. If that
 takes more than a second, it returns the previous values.
@@ -171,12 +182,12 @@ async fn with_jobs() -> Cluster {
     for id in ["a", "b"] {
         cluster.post("/v1/machines/job/instances", &format!(r#"{{"id":"{id}"}}"#)).await;
     }
+    cluster.check(put_toml("/v1/machines/mail", MAIL)).await;
     // The second round gets cached replies.
     for _ in 0..2 {
-        let take = post("/v1/machines/job/take", r#"{"state":"Queued","event":"start"}"#);
-        assert_eq!(cluster.check(take.header("idempotency-key", "t")).await.0, 200);
-        let again = post("/v1/machines/job/instances/a/proposals", r#"{"event":"start"}"#);
-        assert_eq!(cluster.check(again.header("idempotency-key", "p")).await.0, 409);
+        let start = post("/v1/machines/job/instances/a/proposals", r#"{"event":"start"}"#);
+        assert_eq!(cluster.check(start.clone().header("idempotency-key", "t")).await.0, 200);
+        assert_eq!(cluster.check(start.header("idempotency-key", "p")).await.0, 409);
     }
     cluster
 }
@@ -207,7 +218,6 @@ async fn machines_have_series_until_they_are_deleted_and_retries_do_not_count() 
             r#"quorate_rejections_total{machine="job",code="final"} 1"#,
             r#"quorate_state_instances{machine="job",state="Done"} 1"#,
             r#"quorate_state_instances{machine="job",state="Queued"} 1"#,
-            r#"quorate_taken_instances_total{machine="job",state="Queued"} 1"#,
             r#"quorate_transitions_total{machine="job",from="Queued",event="start",to="Done"} 1"#,
         ]
     );

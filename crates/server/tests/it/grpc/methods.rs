@@ -7,6 +7,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use quorate_server::proto as pb;
 use quorate_server::proto::quorate_client::QuorateClient;
+use quorate_server::proto::report::{Action, Complete, Fail, Release};
 use serde_json::json;
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -16,7 +17,7 @@ use tonic_health::pb::health_client::HealthClient;
 use tonic_types::StatusExt;
 
 use crate::support::h2::{H2, REFLECTION, bounded};
-use crate::support::{Cluster, DEADLINE, post};
+use crate::support::{Cluster, DEADLINE, MAIL, post, put_toml};
 
 type Stub = QuorateClient<Client<HttpConnector, tonic::body::Body>>;
 
@@ -255,20 +256,59 @@ async fn instance_lifecycle() {
 }
 
 #[tokio::test]
-async fn a_take_says_how_long_the_lease_lasts() {
+async fn a_worker_polls_renews_and_reports() {
     let (cluster, mut stub) = start().await;
-    let job = r#"{"format":1,"machine":"job","version":1,"initial":"Queued","states":{
-        "Queued":{"on":{"start":"Running"}},"Running":{"timeout":"1m","onTimeout":"Queued"}}}"#;
-    define(&cluster, "job", job).await;
-    let steps = vec![line("job", "a", None)];
+    cluster.check(put_toml("/v1/machines/mail", MAIL)).await;
+    let mail = || "mail".to_owned();
+    let steps = ["a", "b", "c", "d", "e"].map(|id| line("mail", id, None)).into();
     stub.transact(pb::Transaction { steps, timeout: None }).await.unwrap();
-    let (machine, state, event) = ("job".into(), "Queued".into(), "start".into());
-    let take = pb::TakeRequest { machine, state, event, ..Default::default() };
-    assert_eq!(stub.take(take).await.unwrap().into_inner().instances[0].lease_ms, Some(60_000));
+    let poll = |task: &str| pb::PollRequest {
+        machine: mail(),
+        worker: "w".into(),
+        tasks: vec![task.into()],
+        max: Some(5),
+        ..Default::default()
+    };
+    let unknown = stub.poll_tasks(poll("sned")).await.unwrap().into_inner();
+    assert_eq!([&*unknown.outcome, unknown.code()], ["rejected", "task_not_found"]);
+    let tasks = stub.poll_tasks(poll("send")).await.unwrap().into_inner().tasks;
+    assert_eq!(tasks[0].input, r#"{"to":"ann"}"#);
+    assert_eq!(tasks[0].lease_ms, 3_600_000);
+    let lease = |index: usize| tasks[index].lease.clone();
+
+    let leases = vec![pb::Renewal { lease: lease(0), progress: text("[1]") }];
+    let renewed = stub.renew_leases(pb::RenewRequest { machine: mail(), leases, timeout: None });
+    assert_eq!(renewed.await.unwrap().get_ref().leases[0].status, "held");
+    let get = pb::InstanceRequest { machine: mail(), id: "a".into(), ..Default::default() };
+    assert_eq!(stub.get(get).await.unwrap().get_ref().tasks[0].progress(), "[1]");
+
+    let mut complete = line("mail", "", None);
+    complete.complete = Some(pb::CompleteTask { lease: lease(0), output: text(r#"{"id":"7"}"#) });
+    let steps = vec![complete, line("mail", "b", Some("cancel"))];
+    stub.transact(pb::Transaction { steps, timeout: None }).await.unwrap();
+    let history = pb::HistoryRequest { machine: mail(), id: "a".into(), ..Default::default() };
+    let records = stub.history(history).await.unwrap().into_inner().records;
+    assert_eq!(records[1].tasks[0].attempts[0].outcome, "completed");
+    let wait =
+        pb::CancellationsRequest { machine: mail(), worker: "w".into(), ..Default::default() };
+    assert_eq!(stub.wait_for_cancellations(wait).await.unwrap().get_ref().leases, [lease(1)]);
+
+    let error = Some(pb::TaskError { code: "busy".into(), message: "later".into(), stack: None });
+    let report = |index, action| pb::Report { lease: lease(index), action: Some(action) };
+    let reports = vec![
+        report(1, Action::Complete(Complete { output: None })),
+        report(2, Action::Complete(Complete { output: text("not JSON") })),
+        report(3, Action::Fail(Fail { error, permanent: false, delay_ms: None })),
+        report(4, Action::Release(Release { delay_ms: None })),
+    ];
+    let reported = stub.report_tasks(pb::ReportRequest { machine: mail(), reports, timeout: None });
+    let results = reported.await.unwrap().into_inner().results;
+    let results: Vec<_> = results.into_iter().map(|it| it.result).collect();
+    assert_eq!(results, ["cancelled", "failed", "retrying", "released"]);
 }
 
 #[tokio::test]
-async fn transactions_and_takes() {
+async fn transactions_and_etags() {
     let (cluster, mut stub) = start().await;
     define(&cluster, "bill", BILL).await;
     let transaction = |ids: [&str; 2]| pb::Transaction {
@@ -287,41 +327,18 @@ async fn transactions_and_takes() {
     };
     assert_eq!(stub.transact(keyed).await.unwrap_err().code(), Code::InvalidArgument);
 
-    let take = pb::TakeRequest {
+    let etag = stub.create(create("bill", "e")).await.unwrap().into_inner().etag.unwrap();
+    let expecting = |etag: String| pb::ProposeRequest {
         machine: "bill".into(),
-        state: "New".into(),
-        event: "pay".into(),
-        max: Some(1),
-        ..Default::default()
-    };
-    let none = pb::TakeRequest { max: Some(0), ..take.clone() };
-    assert_eq!(stub.take(none).await.unwrap_err().code(), Code::InvalidArgument);
-    let taken = stub.take(take).await.unwrap().into_inner();
-    let [job] = &taken.instances[..] else { panic!("{taken:?}") };
-    assert_eq!(
-        (taken.outcome(), job.id(), job.to(), job.context()),
-        ("taken", "a", "Paid", r#"{"n":0}"#)
-    );
-    let expecting = |lease: &str, etag: &str| pb::ProposeRequest {
-        machine: "bill".into(),
-        id: "a".into(),
+        id: "e".into(),
         event: Some("none".into()),
-        expect: Some(pb::Expect {
-            lease: Some(lease.into()),
-            etag: Some(etag.into()),
-            ..Default::default()
-        }),
+        expect: Some(pb::Expect { revision: None, state: None, etag: Some(etag) }),
         ..Default::default()
     };
-    let (lease, etag) = (job.lease(), job.etag());
-    for (request, code) in [
-        (expecting(lease, etag), "unknown_event"),
-        (expecting(&format!("{lease}1"), etag), "lease_lost"),
-        (expecting(lease, &format!("{etag}1")), "conflict"),
-    ] {
-        assert_eq!(stub.propose(request).await.unwrap().into_inner().code(), code);
+    for (etag, code) in [(etag.clone(), "unknown_event"), (format!("{etag}1"), "conflict")] {
+        assert_eq!(stub.propose(expecting(etag)).await.unwrap().into_inner().code(), code);
     }
-    let swapped = stub.propose(expecting(etag, lease)).await;
+    let swapped = stub.propose(expecting(etag.replacen('e', "l", 1))).await;
     assert_eq!(swapped.unwrap_err().code(), Code::InvalidArgument);
 }
 
@@ -353,13 +370,6 @@ async fn no_method_hides_a_rejection() {
         .await,
         stub.transact(pb::Transaction { steps: vec![line(&name(), "1", None)], timeout: None })
             .await,
-        stub.take(pb::TakeRequest {
-            machine: name(),
-            state: "A".into(),
-            event: "go".into(),
-            ..Default::default()
-        })
-        .await,
         stub.delete(pb::DeleteRequest { machine: name(), id: id(), ..Default::default() }).await,
     ];
     for outcome in outcomes.map(|response| response.unwrap().into_inner()) {

@@ -182,18 +182,3 @@ async fn invalid_http_ends_only_its_connection() {
     assert!(response.is_empty() || response.starts_with("HTTP/1.1 431"), "{response}");
     assert_eq!(cluster.get("/").await.0, 200);
 }
-
-/// Regression test: the attempt counter of `take` saturated, so one request replayed its last
-/// attempt forever and wrote a log entry each time (Q33).
-#[tokio::test]
-async fn a_take_whose_attempt_counter_would_overflow_is_refused() {
-    let cluster = Cluster::one().await;
-    for (after, expected) in [(1 << 53, 200), (u64::MAX, 400)] {
-        let path = format!("/v1/machines/lifecycle/take?after={after}");
-        let take =
-            post(&path, r#"{"state":"Stopped","event":"reset"}"#).header("Idempotency-Key", "k");
-        let (status, body) =
-            tokio::time::timeout(DEADLINE, cluster.check(take)).await.expect("the request ends");
-        assert_eq!(status, expected, "{body}");
-    }
-}

@@ -4,9 +4,11 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::support::{Cluster, DEADLINE, TestRequest, get, json_of, send};
+use crate::support::{Cluster, DEADLINE, TestRequest, get, json_of, put_toml, send};
 
 const PAGE: &str = include_str!("../../../../../docs/http.md");
+/// Stands for the lease that the last poll has returned.
+const SHOWN_LEASE: &str = "l-5be0cd19137e2179-1.1";
 
 /// Runs one `curl` command from `docs/http.md`. The port in the URL (7480, 7490 or 7500) selects
 /// the node.
@@ -69,7 +71,9 @@ fn block(language: &str) -> Vec<String> {
 
 /// Removes values that differ from run to run: log indices, times, addresses, the leader.
 fn mask(value: &mut Value) {
-    const MASKED: [&str; 26] = [
+    const MASKED: [&str; 28] = [
+        "expires_in_ms",
+        "timeout_ms",
         "etag",
         "lease",
         "position",
@@ -110,7 +114,8 @@ fn mask(value: &mut Value) {
             fields.remove("commit_p50_us");
             fields.remove("commit_p99_us");
             for (name, value) in fields {
-                if MASKED.contains(&name.as_str()) {
+                let is_task_id = value.as_str().is_some_and(|text| text.starts_with("t-"));
+                if is_task_id || MASKED.contains(&name.as_str()) {
                     *value = Value::Null;
                 } else {
                     mask(value);
@@ -125,7 +130,11 @@ fn mask(value: &mut Value) {
 async fn documented_responses_match_the_server() {
     let cluster = Cluster::three().await;
     let mut examples = 0;
+    let mut lease = String::new();
     for console in block("console") {
+        if console.contains("/machines/mail/") {
+            cluster.check(put_toml("/v1/machines/mail", &block("toml")[1])).await;
+        }
         for example in console.split("$ ").skip(1) {
             let (command, shown) = example.split_once('\n').unwrap();
             let mut shown: Value =
@@ -135,7 +144,10 @@ async fn documented_responses_match_the_server() {
             // learn about each other.
             let (begin, asks) = (Instant::now(), !command.contains(" -"));
             let response = loop {
-                let mut response = check(&cluster, command).await;
+                let mut response = check(&cluster, &command.replace(SHOWN_LEASE, &lease)).await;
+                if let Some(granted) = response["tasks"][0]["lease"].as_str() {
+                    granted.clone_into(&mut lease);
+                }
                 mask(&mut response);
                 if !asks || response == shown || begin.elapsed() > DEADLINE {
                     break response;
@@ -145,5 +157,5 @@ async fn documented_responses_match_the_server() {
             examples += 1;
         }
     }
-    assert_eq!(examples, 17, "no example is overlooked");
+    assert_eq!(examples, 20, "no example is overlooked");
 }

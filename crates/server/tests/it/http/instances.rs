@@ -237,7 +237,7 @@ fn owned((a, b): (&str, &str)) -> (String, String) {
 
 /// Enough instances that the build outlasts the entry that defines the version.
 #[tokio::test]
-async fn a_new_index_and_sequence_are_built_while_the_cluster_serves() {
+async fn a_new_index_is_built_while_the_cluster_serves() {
     let cluster = Cluster::one().await;
     let version = |number: u32, keys: &str| {
         let text = format!(
@@ -257,14 +257,9 @@ async fn a_new_index_and_sequence_are_built_while_the_cluster_serves() {
     let count = "/v1/machines/job/count?where=ctx.customer==7&timeout=1m";
     assert_eq!(cluster.check(get(count)).await.1["states"], json!({ "Queued": 20, "Running": 0 }));
 
-    let keys = "indexes = ['ctx.customer']
-        sequence = { per = 'ctx.customer', states = ['Queued', 'Running'] }";
-    assert_eq!(cluster.check(version(2, keys)).await.0, 201);
-    let take = r#"{"state":"Queued","event":"start","where":"ctx.customer == 7","max":5}"#;
-    let (_, taken) = cluster.post("/v1/machines/job/take?timeout=1m", take).await;
-    let ids: Vec<_> = taken["instances"].as_array().unwrap().iter().map(|it| &it["id"]).collect();
-    assert_eq!(ids, ["00-7"]);
-    assert_eq!(cluster.check(get("/v1/machines/job")).await.1.get("building_indexes"), None);
+    assert_eq!(cluster.check(version(2, "indexes = ['ctx.customer']")).await.0, 201);
+    cluster.post("/v1/machines/job/instances/00-7/proposals", r#"{"event":"start"}"#).await;
+    cluster.get_until("/v1/machines/job", |_, job| job.get("building_indexes").is_none()).await;
     assert_eq!(cluster.check(get(count)).await.1["states"], json!({ "Queued": 19, "Running": 1 }));
 
     let list = "/v1/machines/job/instances?where=ctx.customer==7&state=Queued&limit=1";

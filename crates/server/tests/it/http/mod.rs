@@ -19,6 +19,7 @@ mod proxies;
 mod routes;
 mod simulate;
 mod storage;
+mod tasks;
 mod wait;
 mod webhooks;
 mod workflows;

@@ -31,15 +31,11 @@ async fn every_operation_accepts_a_parent_and_an_event_with_dots_and_spaces() {
     let webhook = r#"{"url":"http://127.0.0.1:1/","filter":{"state":"Running.Encode"}}"#;
     assert_eq!(cluster.check(post("/v1/webhooks/h", webhook).method("PUT")).await.0, 200);
 
-    let take = json!({ "state": "Queued", "event": "worker.is ready" });
-    let (taken, _) =
-        tokio::join!(write("take?wait=2m", take), write("instances", json!({ "id": "1" })));
-    let taken = &taken["instances"][0];
-    assert_eq!(
-        (&taken["event"], &taken["to"]),
-        (&json!("worker.is ready"), &json!("Running.Fetch"))
-    );
-    let expect = json!({ "state": "Running", "lease": taken["lease"] });
+    write("instances", json!({ "id": "1" })).await;
+    let started = write("instances/1/proposals", json!({ "event": "worker.is ready" })).await;
+    assert_eq!(started["event"], "worker.is ready");
+    assert_eq!(started["to"], "Running.Fetch");
+    let expect = json!({ "state": "Running" });
     for event in ["file fetched", "again"] {
         let moved =
             write("instances/1/proposals", json!({ "event": event, "expect": expect })).await;

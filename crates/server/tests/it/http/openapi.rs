@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, TestRequest, TestResponse, get, post, put_toml, send};
+use crate::support::{Cluster, MAIL, TestRequest, TestResponse, get, post, put_toml, send};
 
 const JOB: &str = r#"
 format = 1
@@ -156,10 +156,17 @@ async fn each_response_matches_the_schema_of_its_status() {
     let job = |path: &str| format!("/v1/machines/job{path}");
     let delete = |path: &str| get(path).method("DELETE");
     let put = |path: &str, body: &str| post(path, body).method("PUT");
-    let (take, large) = (
-        r#"{"state":"A","event":"go"}"#,
-        json!({ "event": "go", "data": { "x": "x".repeat(70_000) } }),
-    );
+    let large = json!({ "event": "go", "data": { "x": "x".repeat(70_000) } });
+    let mail = |path: &str| format!("/v1/machines/mail{path}");
+    cluster.check(put_toml(&mail(""), MAIL)).await;
+    cluster.post(&mail("/instances"), r#"{"id":"1"}"#).await;
+    let poll = r#"{"worker":"w","tasks":["send"]}"#;
+    let task = cluster.post(&mail("/tasks/poll"), poll).await.1["tasks"][0].take();
+    let renew = json!({ "leases": [{ "lease": task["lease"], "progress": 5 }] });
+    let error = json!({ "code": "bounced", "message": "no such user" });
+    let fail =
+        json!({ "lease": task["lease"], "action": "fail", "error": error, "permanent": true });
+    let limits = r#"{"overrides":{"rate":{"max":9,"per_ms":1}}}"#;
     let batch = get("/v1/proposals").method("POST").header("content-type", "application/x-ndjson");
     let webhook = r#"{"url":"http://127.0.0.1:9/","paused":true,"filter":{"machine":"job"}}"#;
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() * 1_000;
@@ -209,9 +216,29 @@ async fn each_response_matches_the_schema_of_its_status() {
             ),
         ),
         ("transact", 409, post("/v1/transactions", r#"{"steps":[{"machine":"job","id":"3"}]}"#)),
-        ("take", 200, post(&job("/take"), take)),
-        ("take", 200, post(&job("/take"), take)),
-        ("take", 404, post("/v1/machines/none/take", take)),
+        ("propose", 200, post(&job("/instances/2/proposals"), r#"{"event":"go"}"#)),
+        ("renew_leases", 200, post(&mail("/tasks/renew"), &renew.to_string())),
+        ("get_task", 200, get(&mail(&format!("/tasks/{}", task["id"].as_str().unwrap())))),
+        (
+            "report_tasks",
+            200,
+            post(&mail("/tasks/report"), &json!({"reports": [fail]}).to_string()),
+        ),
+        ("list_tasks", 200, get(&mail("/tasks?status=failed"))),
+        ("get_cluster", 200, get("/v1/cluster")),
+        (
+            "resolve_tasks",
+            200,
+            post(&mail("/tasks/resolve"), r#"{"action":"retry","task":"send"}"#),
+        ),
+        ("poll_tasks", 200, post(&mail("/tasks/poll"), poll)),
+        ("poll_tasks", 404, post(&job("/tasks/poll"), poll)),
+        ("propose", 200, post(&mail("/instances/1/proposals"), r#"{"event":"cancel"}"#)),
+        ("wait_for_cancellations", 200, post(&mail("/tasks/cancellations"), r#"{"worker":"w"}"#)),
+        ("get_history", 200, get(&mail("/instances/1/history"))),
+        ("update_task_queue", 200, post(&mail("/task-queues/send"), limits).method("PATCH")),
+        ("list_task_queues", 200, get("/v1/task-queues")),
+        ("list_workers", 200, get("/v1/workers")),
         (
             "propose_batch",
             200,
@@ -239,6 +266,8 @@ async fn each_response_matches_the_schema_of_its_status() {
         ("open_session", 200, post("/v1/sessions", r#"{"id":"00112233445566778899aabbccddeeff"}"#)),
         ("set_storage", 200, put("/v1/storage", r#"{"feed_max_age_ms":3600000}"#)),
         ("get_storage", 200, get("/v1/storage")),
+        ("update_time_zones", 200, post("/v1/time-zones/update", "")),
+        ("get_time_zones", 200, get("/v1/time-zones")),
         ("set_webhook", 200, put("/v1/webhooks/h", webhook)),
         ("list_webhooks", 200, get("/v1/webhooks")),
         ("rotate_webhook_secret", 200, post("/v1/webhooks/h/rotate", r#"{"overlap_ms":1}"#)),
@@ -330,7 +359,7 @@ async fn the_document_suits_code_generators() {
     for (method, path, operation) in document.operations() {
         assert_eq!(
             operation.get("requestBody").is_some(),
-            matches!(method, "post" | "put")
+            matches!(method, "post" | "put" | "patch")
                 && !path.ends_with("init")
                 && !path.ends_with("promote")
                 && !path.ends_with("migration"),

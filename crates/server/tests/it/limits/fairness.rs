@@ -7,6 +7,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use crate::support::Cluster;
+use crate::support::MAIL;
 use crate::support::h2::{JSON, Secure, bounded};
 
 const INSTANCES: &str = "/v1/machines/lifecycle/instances";
@@ -96,8 +97,10 @@ async fn watchers_and_waiters_of_one_principal_get_half_of_the_slots() {
     }
     ann.get("/v1/watch").ends_with("overloaded", "watch").await;
     ann.call("/quorate.v1.Quorate/Watch", &[]).ends_with("overloaded", "gRPC Watch").await;
-    let take = r#"{"state":"Stopped","event":"reset"}"#;
-    ann.post("/v1/machines/lifecycle/take?wait=1h", take).ends_with("overloaded", "take").await;
+    let mut define = bob.open("PUT", "/v1/machines/mail", "application/toml", MAIL).finish();
+    assert_eq!(define.status().await, 201);
+    let poll = r#"{"worker":"w","tasks":["send"]}"#;
+    ann.post("/v1/machines/mail/tasks/poll?wait=1h", poll).ends_with("overloaded", "poll").await;
     assert_eq!(ann.post(INSTANCES, "{}").status().await, 201, "a short request needs no place");
     assert_eq!(bob.get("/v1/watch").status().await, 200);
     drop(watches);

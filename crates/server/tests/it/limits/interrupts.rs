@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::support::h2::{GRPC, H2, Open, REFLECTION, Secure, bounded, message};
-use crate::support::{Cluster, get};
+use crate::support::{Cluster, MAIL, get};
 
 const INSTANCES: &str = "/v1/machines/lifecycle/instances";
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -19,22 +19,20 @@ async fn waiting_requests(client: &H2) -> usize {
 
 /// Opens one request of each kind that waits or streams, and returns once all of them do.
 async fn open_all(client: &H2) -> Vec<(&'static str, Open)> {
-    let take = [(1, "lifecycle"), (2, "Stopped"), (3, "reset"), (6, "1h")];
+    let poll = [(1, "mail"), (2, "w"), (3, "send"), (7, "1h")];
+    let tasks = |call, body| client.post(&format!("/v1/machines/mail/tasks/{call}?wait=1h"), body);
+    let define = || client.open("PUT", "/v1/machines/mail", "application/toml", MAIL).finish();
     // An election may make the first attempt fail.
+    bounded(async { while !matches!(define().status().await, 200 | 201) {} }).await;
     while !matches!(client.post(INSTANCES, r#"{"id":"awaited"}"#).status().await, 201 | 409) {}
     let wait = [(1, "lifecycle"), (2, "awaited"), (4, "1h")];
     let others = waiting_requests(client).await;
     let mut all = vec![
         ("wait", client.get(&format!("{INSTANCES}/awaited/wait?wait=1h"))),
         ("gRPC Wait", client.call("/quorate.v1.Quorate/Wait", &wait)),
-        (
-            "take",
-            client.post(
-                "/v1/machines/lifecycle/take?wait=1h",
-                r#"{"state":"Stopped","event":"reset"}"#,
-            ),
-        ),
-        ("gRPC Take", client.call("/quorate.v1.Quorate/Take", &take)),
+        ("poll", tasks("poll", r#"{"worker":"w","tasks":["send"]}"#)),
+        ("cancellations", tasks("cancellations", r#"{"worker":"w"}"#)),
+        ("gRPC PollTasks", client.call("/quorate.v1.Quorate/PollTasks", &poll)),
         ("batch", client.open("POST", "/v1/proposals", "application/x-ndjson", "\n")),
         ("watch", client.get("/v1/watch")),
         ("gRPC Watch", client.call("/quorate.v1.Quorate/Watch", &[])),
@@ -42,10 +40,9 @@ async fn open_all(client: &H2) -> Vec<(&'static str, Open)> {
         ("gRPC reflection", client.open("POST", REFLECTION, GRPC, message(&[(7, "*")]))),
         ("gRPC health", client.call("/grpc.health.v1.Health/Watch", &[])),
     ];
-    for (what, stream) in &mut all[5..] {
+    for (what, stream) in &mut all[6..] {
         assert_eq!(stream.status().await, 200, "{what}");
     }
-    // A take starts with a proposal. Until that is decided, it would end with an unknown outcome.
     bounded(async {
         while waiting_requests(client).await != others + all.len() {
             tokio::time::sleep(Duration::from_millis(20)).await;

@@ -45,6 +45,20 @@ pub(crate) struct TestResponse {
 /// The time limit of every wait. It only ends a test that hangs.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(180);
 
+/// A machine with the task `send`, whose leases outlast any test.
+pub(crate) const MAIL: &str = r#"
+format = 1
+machine = "mail"
+version = 1
+initial = "Sending"
+context.to = { type = "string", default = "ann" }
+tasks.send = { lease = "1h", timeout = "2h", output.id = { type = "string", optional = true } }
+states.Sending.invoke = { task = "send", onDone = "Sent" }
+states.Sending.on.cancel = "Cancelled"
+states.Sent.type = "final"
+states.Cancelled.type = "final"
+"#;
+
 /// Settings for tests. Nodes may be slow on a busy machine, so the election timeout is the default
 /// one, and requests get more time.
 pub(crate) fn settings(directory: &Path) -> ServerConfig {

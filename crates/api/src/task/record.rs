@@ -1,0 +1,275 @@
+//! Single tasks, as instances, lists and histories show them, and what operators do with them.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::token::{Lease, TaskId};
+
+/// The most `ids` in a [`Resolve`].
+pub const MAX_RESOLVE_IDS: usize = 1_000;
+
+/// An open task. Its times are in milliseconds since the Unix epoch.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct Task {
+    /// The id, which is the same in all attempts.
+    pub id: TaskId,
+    /// The name of the task.
+    pub task: String,
+    /// The id of the instance that invoked it.
+    pub instance: String,
+    /// The path of the invoking state.
+    pub state: String,
+    /// What the task is waiting for.
+    pub status: TaskStatus,
+    /// The value of the task's `key`, if it declares one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// Tasks with a higher priority start first.
+    pub priority: i64,
+    /// The number of the running or the last attempt; 0 before the first.
+    pub attempt: u32,
+    /// The number of the last attempt that the retry policy allows.
+    pub max_attempts: u32,
+    /// When the instance entered the invoking state.
+    pub created_ms: u64,
+    /// When a ready task became ready, or when a scheduled one will.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ready_ms: Option<u64>,
+    /// The worker that holds the lease.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worker: Option<String>,
+    /// The lease of the running attempt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease: Option<Lease>,
+    /// When the running attempt started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_ms: Option<u64>,
+    /// When the lease ends, unless it is renewed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_expires_ms: Option<u64>,
+    /// The last progress that a handler recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress: Option<Value>,
+    /// The last error. For a failed task, the reason why it needs an operator.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<TaskError>,
+    /// An output that was reported, but could not be applied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output: Option<Value>,
+    /// The input. Present only when the task is read by its id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub input: Option<Map<String, Value>>,
+    /// The most recent attempts that have ended, oldest first.
+    pub attempts: Vec<Attempt>,
+}
+
+/// The status of an open task.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum TaskStatus {
+    /// It waits for the time of its next attempt.
+    Scheduled,
+    /// It waits for a worker, or for room within its limits.
+    Ready,
+    /// A worker holds its lease.
+    Running,
+    /// It waits for an operator.
+    Failed,
+    /// Its state was exited, but a worker still holds its lease.
+    Cancelling,
+}
+
+impl TaskStatus {
+    /// Every status.
+    pub const ALL: [TaskStatus; 5] = [
+        TaskStatus::Scheduled,
+        TaskStatus::Ready,
+        TaskStatus::Running,
+        TaskStatus::Failed,
+        TaskStatus::Cancelling,
+    ];
+
+    /// The name, as it appears in JSON.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            TaskStatus::Scheduled => "scheduled",
+            TaskStatus::Ready => "ready",
+            TaskStatus::Running => "running",
+            TaskStatus::Failed => "failed",
+            TaskStatus::Cancelling => "cancelling",
+        }
+    }
+}
+
+/// Why an attempt or a task has failed. Texts that are too long are truncated.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct TaskError {
+    /// What guards read as `event.error.code`. Quorate's own codes are `lease_expired`, `timeout`,
+    /// `input_invalid`, `output_invalid` and `transition_failed`.
+    pub code: String,
+    /// An explanation for people.
+    pub message: String,
+    /// The stack trace of the handler.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
+}
+
+/// An attempt that has ended.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct Attempt {
+    /// Its number, from 1. A released attempt leaves its number to the next one.
+    pub attempt: u32,
+    /// The worker that held the lease.
+    pub worker: String,
+    /// When it started, in milliseconds since the Unix epoch.
+    pub started_ms: u64,
+    /// When it ended, in milliseconds since the Unix epoch.
+    pub ended_ms: u64,
+    /// How it ended.
+    pub outcome: AttemptOutcome,
+    /// Why it failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<TaskError>,
+}
+
+/// How an attempt ended.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum AttemptOutcome {
+    /// The handler succeeded.
+    Completed,
+    /// The handler failed, or its lease ended.
+    Failed,
+    /// The worker gave the task back.
+    Released,
+}
+
+impl AttemptOutcome {
+    /// The name, as it appears in JSON.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            AttemptOutcome::Completed => "completed",
+            AttemptOutcome::Failed => "failed",
+            AttemptOutcome::Released => "released",
+        }
+    }
+}
+
+/// A task that a record of the history has ended or cancelled.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct EndedTask {
+    /// The task id.
+    pub id: TaskId,
+    /// The name of the task.
+    pub task: String,
+    /// How it ended.
+    pub outcome: TaskOutcome,
+    /// Its most recent attempts, oldest first.
+    pub attempts: Vec<Attempt>,
+}
+
+/// How a task ended.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum TaskOutcome {
+    /// A worker or an operator completed it.
+    Completed,
+    /// Its last attempt failed.
+    Failed,
+    /// Its state was exited.
+    Cancelled,
+}
+
+impl TaskOutcome {
+    /// The name, as it appears in JSON.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            TaskOutcome::Completed => "completed",
+            TaskOutcome::Failed => "failed",
+            TaskOutcome::Cancelled => "cancelled",
+        }
+    }
+}
+
+/// The response to `GET /v1/machines/{machine}/tasks`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct TaskList {
+    /// The tasks, without their inputs. A page may be short or empty even though more follow.
+    pub tasks: Vec<Task>,
+    /// The value of `?cursor=` for the next page; absent on the last page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+}
+
+/// The body of `POST /v1/machines/{machine}/tasks/resolve`: retries or completes failed tasks. It
+/// has either `ids` or `task`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct Resolve {
+    /// What to do with each task.
+    pub action: ResolveAction,
+    /// For `complete`: the output. By default, the one that the worker reported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output: Option<Value>,
+    /// Selects these tasks, up to 1,000.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ids: Vec<TaskId>,
+    /// Selects all failed tasks with this name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<String>,
+    /// With `task`: selects only those whose error has this code.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub code: Option<String>,
+    /// The `cursor` of the previous response, to continue the same operation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+}
+
+/// What an operator does with a failed task.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum ResolveAction {
+    /// Gives it a fresh set of attempts.
+    Retry,
+    /// Takes `onDone`, without running the handler again.
+    Complete,
+}
+
+/// The response to `POST /v1/machines/{machine}/tasks/resolve`: one step of the operation.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct Resolved {
+    /// The number of tasks that this step has retried or completed.
+    pub resolved: u64,
+    /// The selected tasks that are unchanged.
+    pub skipped: Vec<SkippedTask>,
+    /// If present, send the request again with this `cursor` and a new idempotency key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+}
+
+/// A task that could not be retried or completed.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct SkippedTask {
+    /// The task id.
+    pub id: TaskId,
+    /// The reason.
+    pub error: TaskError,
+}

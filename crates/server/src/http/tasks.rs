@@ -1,0 +1,289 @@
+//! Tasks, task queues and workers.
+
+use axum::extract::{FromRequest, Request, State};
+use axum::response::Response;
+use quorate_api::task::{
+    Cancellations, Lease, Poll, Polled, Renew, Renewed, Report, ReportTasks, Reported, Resolve,
+    Resolved, Task, TaskList, TaskQueueList, TaskQueueUpdated, TaskResponse, TaskStatus,
+    UpdateTaskQueue, WaitForCancellations, WorkerList,
+};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::extract::common::{ReadParams, Timeout, WriteHeaders};
+use super::extract::{Json, MachinePath, PageParams, Path, Query, RawBody, require_media_type};
+use super::openapi::Rejections;
+use super::response;
+use crate::error::{ApiError, Result};
+use crate::service::{Read, RequestContext, Service, completion, parse_json};
+
+pub(super) fn routes() -> OpenApiRouter<Service> {
+    OpenApiRouter::default()
+        .routes(routes!(poll_tasks))
+        .routes(routes!(report_tasks))
+        .routes(routes!(renew_leases))
+        .routes(routes!(wait_for_cancellations))
+        .routes(routes!(resolve_tasks))
+        .routes(routes!(list_tasks))
+        .routes(routes!(get_task))
+        .routes(routes!(list_task_queues))
+        .routes(routes!(update_task_queue))
+        .routes(routes!(list_workers))
+}
+
+fn respond(body: TaskResponse<impl Serialize>) -> Response {
+    response::outcome(body.status_codes(), &body)
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct WaitParams {
+    /// How long to wait while there is nothing to return, such as `30s`. By default, not at all.
+    wait: Option<String>,
+}
+
+/// Lease tasks, and report the outcomes of earlier ones
+///
+/// A poll with reports never waits. Any poll may return early without a task: poll again, with a new
+/// idempotency key. A retry with the same key gets the same tasks, as long as their leases hold.
+#[utoipa::path(
+    post, path = "/v1/machines/{machine}/tasks/poll", tag = "tasks",
+    params(MachinePath, WaitParams, Timeout, WriteHeaders), request_body = Poll,
+    responses((status = 200, description = "The tasks, and the result of each report.", body = TaskResponse<Polled>), Rejections),
+)]
+async fn poll_tasks(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+    Query(query): Query<WaitParams>,
+    WithReports(request): WithReports<Poll>,
+) -> Result<Response> {
+    service.poll_tasks(&context, &path.machine, request, query.wait.as_deref()).await.map(respond)
+}
+
+/// Report the outcomes of tasks
+#[utoipa::path(
+    post, path = "/v1/machines/{machine}/tasks/report", tag = "tasks",
+    params(MachinePath, Timeout, WriteHeaders), request_body = ReportTasks,
+    responses((status = 200, description = "The result of each report.", body = TaskResponse<Reported>), Rejections),
+)]
+async fn report_tasks(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+    WithReports(request): WithReports<ReportTasks>,
+) -> Result<Response> {
+    service.report_tasks(&context, &path.machine, request).await.map(respond)
+}
+
+/// Renew leases, and record progress
+#[utoipa::path(
+    post, path = "/v1/machines/{machine}/tasks/renew", tag = "tasks",
+    params(MachinePath, Timeout, WriteHeaders), request_body = Renew,
+    responses((status = 200, description = "The status of each lease.", body = TaskResponse<Renewed>), Rejections),
+)]
+async fn renew_leases(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+    Json(request): Json<Renew>,
+) -> Result<Response> {
+    service.renew_leases(&context, &path.machine, request).await.map(respond)
+}
+
+/// Wait until a task of a worker is cancelled
+///
+/// This is a read. It returns all cancelled leases of the worker, as soon as one is not in `known`.
+#[utoipa::path(
+    post, path = "/v1/machines/{machine}/tasks/cancellations", tag = "tasks",
+    params(MachinePath, WaitParams, Timeout), request_body = WaitForCancellations,
+    responses((status = 200, description = "The cancelled leases.", body = TaskResponse<Cancellations>), Rejections),
+)]
+async fn wait_for_cancellations(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+    Query(query): Query<WaitParams>,
+    Json(request): Json<WaitForCancellations>,
+) -> Result<Response> {
+    service
+        .wait_for_cancellations(&context, &path.machine, request, query.wait.as_deref())
+        .await
+        .map(respond)
+}
+
+/// Retry or complete failed tasks
+///
+/// Each request is one step. Repeat it until there is no `cursor`.
+#[utoipa::path(
+    post, path = "/v1/machines/{machine}/tasks/resolve", tag = "tasks",
+    params(MachinePath, Timeout, WriteHeaders), request_body = Resolve,
+    responses((status = 200, description = "The result of this step.", body = TaskResponse<Resolved>), Rejections),
+)]
+async fn resolve_tasks(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+    Json(request): Json<Resolve>,
+) -> Result<Response> {
+    service.resolve_tasks(&context, &path.machine, request).await.map(respond)
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct TaskFilter {
+    /// Only tasks with this name.
+    task: Option<String>,
+    /// Only tasks with this status.
+    status: Option<TaskStatus>,
+}
+
+/// List open tasks
+#[utoipa::path(
+    get, path = "/v1/machines/{machine}/tasks", tag = "tasks", params(MachinePath, TaskFilter, PageParams, ReadParams),
+    responses((status = 200, description = "One page of tasks.", body = TaskList)),
+)]
+async fn list_tasks(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+    Query(filter): Query<TaskFilter>,
+    Query(page): Query<PageParams>,
+) -> Result<Read<TaskList>> {
+    service.list_tasks(&context, path.machine, filter.task, filter.status, page.into()).await
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Path)]
+struct TaskPath {
+    /// The name of the machine.
+    machine: String,
+    /// The id of the task.
+    id: String,
+}
+
+/// Get an open task
+#[utoipa::path(
+    get, path = "/v1/machines/{machine}/tasks/{id}", tag = "tasks", params(TaskPath, ReadParams),
+    responses((status = 200, description = "The task, with its input.", body = Task)),
+)]
+async fn get_task(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<TaskPath>,
+) -> Result<Read<Task>> {
+    service.get_task(&context, path.machine, &path.id).await
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct MachineFilter {
+    /// Only this machine. By default, all machines that the caller may read.
+    machine: Option<String>,
+}
+
+/// List task queues
+#[utoipa::path(
+    get, path = "/v1/task-queues", tag = "tasks", params(MachineFilter, ReadParams),
+    responses((status = 200, description = "The counts, limits and statistics of each queue.", body = TaskQueueList)),
+)]
+async fn list_task_queues(
+    State(service): State<Service>,
+    context: RequestContext,
+    Query(filter): Query<MachineFilter>,
+) -> Result<Read<TaskQueueList>> {
+    service.list_task_queues(&context, filter.machine).await
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Path)]
+struct QueuePath {
+    /// The name of the machine.
+    machine: String,
+    /// The name of the task.
+    task: String,
+}
+
+/// Pause or resume a task queue, or override its limits
+#[utoipa::path(
+    patch, path = "/v1/machines/{machine}/task-queues/{task}", tag = "tasks",
+    params(QueuePath, Timeout, WriteHeaders), request_body = UpdateTaskQueue,
+    responses((status = 200, description = "The change is in effect.", body = TaskResponse<TaskQueueUpdated>), Rejections),
+)]
+async fn update_task_queue(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<QueuePath>,
+    Json(request): Json<UpdateTaskQueue>,
+) -> Result<Response> {
+    service.update_task_queue(&context, &path.machine, path.task, request).await.map(respond)
+}
+
+/// List workers
+#[utoipa::path(
+    get, path = "/v1/workers", tag = "tasks", params(MachineFilter, Timeout),
+    responses((status = 200, description = "The workers that any reachable node has heard from within a minute.", body = WorkerList)),
+)]
+async fn list_workers(
+    State(service): State<Service>,
+    context: RequestContext,
+    Query(filter): Query<MachineFilter>,
+) -> Result<Json<WorkerList>> {
+    service.list_workers(&context, filter.machine).await.map(Json)
+}
+
+/// Like [`Json`], except that an unreadable output fails only its own task; see [`completion`].
+struct WithReports<T>(T);
+
+impl<S: Sync, T: DeserializeOwned> FromRequest<S> for WithReports<T> {
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self> {
+        require_media_type(request.headers(), "application/json")?;
+        let RawBody(bytes) = RawBody::from_request(request, state).await?;
+        let body = parse_json("request body", &bytes).or_else(|error| {
+            parse_json("request body", &fail_unreadable_outputs(&bytes).ok_or(error)?)
+        });
+        body.map(WithReports)
+    }
+}
+
+/// Rewrites a body so that each completion with an unreadable output is a failure. Returns `None` if
+/// it is not a JSON object with `reports`.
+fn fail_unreadable_outputs(body: &[u8]) -> Option<Vec<u8>> {
+    #[derive(Deserialize)]
+    struct Body<'a> {
+        #[serde(borrow)]
+        reports: Vec<&'a RawValue>,
+    }
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Completion<'a> {
+        lease: Lease,
+        action: String,
+        #[serde(borrow)]
+        output: &'a RawValue,
+    }
+
+    let mut rewritten = Vec::new();
+    let mut copied = 0;
+    for report in serde_json::from_slice::<Body<'_>>(body).ok()?.reports {
+        let text = report.get();
+        if let Ok(Completion { lease, action, output }) = serde_json::from_str(text)
+            && action == "complete"
+            && let failure @ Report::Fail { .. } = completion(lease, Some(output.get()))
+        {
+            // A raw value is a slice of the body.
+            let start = text.as_ptr().addr() - body.as_ptr().addr();
+            rewritten.extend_from_slice(&body[copied..start]);
+            serde_json::to_writer(&mut rewritten, &failure).ok()?;
+            copied = start + text.len();
+        }
+    }
+    rewritten.extend_from_slice(&body[copied..]);
+    Some(rewritten)
+}

@@ -1,0 +1,42 @@
+//! `/v1/time-zones`: the rules that cron timers with a `zone` follow.
+
+use axum::extract::State;
+use quorate_api::time_zones::TimeZoneRules;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::extract::Json;
+use super::extract::common::{ReadParams, Timeout};
+use crate::error::Result;
+use crate::service::{Read, RequestContext, Service};
+
+pub(super) fn routes() -> OpenApiRouter<Service> {
+    OpenApiRouter::default().routes(routes!(get_time_zones)).routes(routes!(update_time_zones))
+}
+
+/// Get the release of the time zone rules
+#[utoipa::path(
+    get, path = "/v1/time-zones", tag = "cluster", params(ReadParams),
+    responses((status = 200, description = "The release in use, and the newest on this node.", body = TimeZoneRules)),
+)]
+async fn get_time_zones(
+    State(service): State<Service>,
+    context: RequestContext,
+) -> Result<Read<TimeZoneRules>> {
+    service.get_time_zones(&context).await
+}
+
+/// Update the time zone rules
+///
+/// The cluster adopts the newest rules that the responding node has, unless its own are as new. It
+/// is safe to repeat the request.
+#[utoipa::path(
+    post, path = "/v1/time-zones/update", tag = "cluster", params(Timeout),
+    responses((status = 200, description = "The release that is now in use.", body = TimeZoneRules)),
+)]
+async fn update_time_zones(
+    State(service): State<Service>,
+    context: RequestContext,
+) -> Result<Json<TimeZoneRules>> {
+    service.update_time_zones(&context).await.map(Json)
+}

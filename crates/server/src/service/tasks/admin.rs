@@ -1,0 +1,164 @@
+//! What readers and operators do with tasks and task queues.
+
+use std::time::Duration;
+
+use quorate_api::access::Role;
+use quorate_api::task::{
+    Resolve, Resolved, Task, TaskId, TaskList, TaskQueue, TaskQueueList, TaskQueueUpdated,
+    TaskResponse, TaskStatus, UpdateTaskQueue, WorkerList,
+};
+use quorate_machine::task::{Operation, TaskReply};
+use quorate_machine::{QueryError, View};
+
+use super::respond;
+use crate::error::{ApiError, Result};
+use crate::query;
+use crate::service::cluster::status_timeout;
+use crate::service::read::page_len;
+use crate::service::{Page, Read, RequestContext, Service};
+
+impl Service {
+    /// Lists the open tasks of a machine, optionally only those with one name or status.
+    pub(crate) async fn list_tasks(
+        &self,
+        context: &RequestContext,
+        machine: String,
+        task: Option<String>,
+        status: Option<TaskStatus>,
+        page: Page,
+    ) -> Result<Read<TaskList>> {
+        self.authorize_machine(context, Role::Reader, &machine)?;
+        let limit = page_len(page.limit)?;
+        let list = move |view: &View, _| {
+            view.list_tasks(&machine, task.as_deref(), status, limit, page.cursor.as_deref())
+        };
+        self.scan(context, list).await
+    }
+
+    pub(crate) async fn get_task(
+        &self,
+        context: &RequestContext,
+        machine: String,
+        id: &str,
+    ) -> Result<Read<Task>> {
+        self.authorize_machine(context, Role::Reader, &machine)?;
+        let id = id.parse::<TaskId>().map_err(|error| {
+            ApiError::invalid_argument(error.to_string(), "an instance lists the ids of its tasks")
+        })?;
+        self.look_up(context, move |view| view.task(&machine, id)).await
+    }
+
+    /// Retries or completes as many failed tasks as one log entry allows.
+    pub(crate) async fn resolve_tasks(
+        &self,
+        context: &RequestContext,
+        machine: &str,
+        request: Resolve,
+    ) -> Result<TaskResponse<Resolved>> {
+        self.authorize_machine(context, Role::Operator, machine)?;
+        let operation = Operation::try_from(request).map_err(|error| {
+            let hint = "send either `ids` or `task`, and the `cursor` of the last step unchanged";
+            ApiError::invalid_argument(error.to_string(), hint)
+        })?;
+        let reply = self.execute_task(context, self.task_command(machine, operation)?).await;
+        respond(reply.and_then(|reply| {
+            let TaskReply::Resolved(resolved) = reply else {
+                return Err(ApiError::unexpected_reply().into());
+            };
+            Ok(resolved.into())
+        }))
+    }
+
+    /// Pauses or resumes a queue, or overrides its limits.
+    pub(crate) async fn update_task_queue(
+        &self,
+        context: &RequestContext,
+        machine: &str,
+        task: String,
+        request: UpdateTaskQueue,
+    ) -> Result<TaskResponse<TaskQueueUpdated>> {
+        self.authorize_machine(context, Role::Operator, machine)?;
+        let command = self.task_command(machine, Operation::update(task, request))?;
+        respond(self.execute_task(context, command).await.map(|_| TaskQueueUpdated {}))
+    }
+
+    /// Lists the queues of one machine, or of all that the caller may read.
+    pub(crate) async fn list_task_queues(
+        &self,
+        context: &RequestContext,
+        machine: Option<String>,
+    ) -> Result<Read<TaskQueueList>> {
+        self.authorize_reader(context, machine.as_deref())?;
+        let service = self.clone();
+        let caller = context.clone();
+        let list = move |view: &View, time_ms| {
+            let queues = match machine {
+                Some(machine) => view.task_queues(&machine, service.feed.cluster())?,
+                None => service.task_queues(view, |it| caller.has_role(Role::Reader, it))?,
+            };
+            Ok(TaskQueueList { time_ms, queues })
+        };
+        let members = self.node.cluster_status(members_timeout(context));
+        let (list, members) = tokio::join!(self.scan(context, list), members);
+        let mut list = list?;
+        self.count_workers(&mut list.value.queues, &members);
+        Ok(list)
+    }
+
+    /// Lists the workers of one machine, or of all that the caller may read.
+    pub(crate) async fn list_workers(
+        &self,
+        context: &RequestContext,
+        machine: Option<String>,
+    ) -> Result<WorkerList> {
+        self.authorize_reader(context, machine.as_deref())?;
+        if let Some(machine) = machine.clone() {
+            // A misspelled name must not look like a machine whose workers are all down.
+            self.read(context, move |view, _| view.definition(&machine, None).map(drop)).await?;
+        }
+        let mut workers = self.workers(&self.node.cluster_status(members_timeout(context)).await);
+        workers.retain(|worker| match &machine {
+            Some(machine) => worker.machine == *machine,
+            None => context.has_role(Role::Reader, &worker.machine),
+        });
+        Ok(WorkerList { workers })
+    }
+
+    /// The queues that the caller may monitor, as far as this node has applied the log.
+    pub(in crate::service) async fn local_task_queues(
+        &self,
+        context: &RequestContext,
+    ) -> Result<Vec<TaskQueue>> {
+        let permit = self.lookups.acquire(context.client.clone()).await;
+        let view = query::local_view(&self.node).await?;
+        let service = self.clone();
+        let caller = context.clone();
+        query::run(permit, move || service.task_queues(&view, |it| caller.may_monitor(it))).await
+    }
+
+    /// Reads the queues of each machine that `is_visible`. This may read the disk.
+    pub(in crate::service) fn task_queues(
+        &self,
+        view: &View,
+        is_visible: impl Fn(&str) -> bool,
+    ) -> Result<Vec<TaskQueue>, QueryError> {
+        let cluster = self.feed.cluster();
+        let mut queues = Vec::new();
+        for machine in view.machines_with_tasks().filter(|machine| is_visible(machine)) {
+            queues.extend(view.task_queues(machine, cluster)?);
+        }
+        Ok(queues)
+    }
+
+    fn authorize_reader(&self, context: &RequestContext, machine: Option<&str>) -> Result<()> {
+        match machine {
+            Some(machine) => self.authorize_machine(context, Role::Reader, machine),
+            None => self.authorize(context, Role::Reader),
+        }
+    }
+}
+
+/// How long to wait for the workers of other members. One that hangs must not fail the request.
+fn members_timeout(context: &RequestContext) -> Duration {
+    status_timeout(None).min(context.timeout.unwrap_or(Duration::MAX) / 2)
+}

@@ -1,0 +1,127 @@
+//! The operations on tasks (ADR 78). The rules of leases, retries and limits are all in the state
+//! machine. The server adds what must stay out of the log: waiting, inputs, and who has polled.
+//!
+//! - `poll`: polls and reports
+//! - `leases`: renewals and cancellations
+//! - `admin`: what readers and operators do with tasks and queues
+//! - `waiters`: the requests that wait, and which of them to wake
+//! - `observer`: what the thread that applies commands tells those requests
+//! - `workers`: the workers that each node has heard from
+
+mod admin;
+mod leases;
+mod observer;
+mod poll;
+mod waiters;
+mod workers;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_api::outcome::{Rejection, RejectionCode};
+use quorate_api::problem::ProblemCode;
+use quorate_api::task::TaskResponse;
+use quorate_machine::task::{Operation, TaskCommand, TaskReply};
+use quorate_machine::{Command, Reply};
+
+pub(crate) use self::observer::TaskObserver;
+pub(crate) use self::poll::{completion, parse_json_value};
+pub(super) use self::waiters::dispatch;
+pub(super) use self::workers::publish;
+use super::context::{MAX_TIMEOUT, parse_duration};
+use super::{RequestContext, Service};
+use crate::error::{ApiError, Result};
+
+/// What one node knows about tasks outside the log.
+pub(crate) struct Tasks {
+    observer: Arc<TaskObserver>,
+    waiters: waiters::Waiters,
+    workers: workers::Workers,
+}
+
+impl Tasks {
+    pub(super) fn new(observer: Arc<TaskObserver>) -> Tasks {
+        Tasks {
+            observer,
+            waiters: waiters::Waiters::default(),
+            workers: workers::Workers::default(),
+        }
+    }
+}
+
+/// Why a call has no result. Having both reasons in one type lets `?` pass on either.
+enum Failure {
+    Rejected(Box<Rejection>),
+    Error(ApiError),
+}
+
+impl From<Rejection> for Failure {
+    fn from(rejection: Rejection) -> Failure {
+        Failure::Rejected(Box::new(rejection))
+    }
+}
+
+impl From<ApiError> for Failure {
+    /// An unknown name gets the same response, whether a read or the state machine has noticed it.
+    fn from(error: ApiError) -> Failure {
+        let code = if error.code() == ProblemCode::MachineNotFound {
+            RejectionCode::MachineNotFound
+        } else if error.code() == ProblemCode::TaskNotFound {
+            RejectionCode::TaskNotFound
+        } else {
+            return Failure::Error(error);
+        };
+        Rejection::new(code, error.into_problem().detail).into()
+    }
+}
+
+fn respond<T>(result: Result<T, Failure>) -> Result<TaskResponse<T>> {
+    match result {
+        Ok(value) => Ok(TaskResponse::Ok(value)),
+        Err(Failure::Rejected(rejection)) => Ok(TaskResponse::Rejected(*rejection)),
+        Err(Failure::Error(error)) => Err(error),
+    }
+}
+
+impl Service {
+    pub(super) fn task_command(&self, machine: &str, operation: Operation) -> Result<Command> {
+        // The command carries the cluster's number, which a node without a cluster does not know.
+        self.cluster_id()?;
+        let cluster = self.feed.cluster();
+        Ok(Command::Task(TaskCommand { machine: machine.to_owned(), cluster, operation }))
+    }
+
+    async fn execute_task(
+        &self,
+        context: &RequestContext,
+        command: Command,
+    ) -> Result<TaskReply, Failure> {
+        let proposed = self.execute(context.write_options()?, command).await??;
+        let Reply::Task(reply) = proposed.reply else {
+            return Err(ApiError::unexpected_reply().into());
+        };
+        Ok(reply)
+    }
+
+    /// Tells the state machine which cluster it runs in, before a definition creates task queues.
+    /// A restore makes a new cluster, and that is how the queues notice that they must pause.
+    pub(super) async fn identify_cluster(
+        &self,
+        context: &RequestContext,
+        machine: &str,
+    ) -> Result<()> {
+        let known = self.read(context, |registry, _| Ok(registry.task_cluster())).await?.value;
+        if known != self.feed.cluster() {
+            let mut context = context.clone();
+            // The request id belongs to the definition.
+            context.write.request_id = None;
+            self.execute_admin(&context, self.task_command(machine, Operation::Identify)?).await?;
+        }
+        Ok(())
+    }
+}
+
+fn parse_wait(text: Option<&str>) -> Result<Duration> {
+    let wait = text.map(|text| parse_duration("wait", text)).transpose()?;
+    Ok(wait.unwrap_or_default().min(MAX_TIMEOUT))
+}

@@ -1,0 +1,273 @@
+//! Polls and reports.
+//!
+//! A poll proposes at most once, under the caller's own request id. With reports it does so at
+//! once. Without, it first waits outside the log until a task can start, or until it turns out to
+//! be the retry of a poll that has been applied.
+
+use std::time::Duration;
+
+use quorate::Codec;
+use quorate_api::access::Role;
+use quorate_api::problem::WasApplied;
+use quorate_api::strict::{check_json, json_error_message};
+use quorate_api::task::{
+    Lease, LeasedTask, Poll, Polled, Report, ReportResult, ReportStatus, ReportTasks, Reported,
+    TaskError, TaskResponse, error_code,
+};
+use quorate_machine::Command;
+use quorate_machine::task::{LeaseRequest, Operation, TaskCommand, TaskReply};
+use serde_json::Value;
+use tokio::time::{Instant, sleep_until};
+
+use super::observer::Handoff;
+use super::waiters::{Place, Want};
+use super::{Failure, parse_wait, respond};
+use crate::error::{ApiError, Result};
+use crate::query;
+use crate::service::write::validate;
+use crate::service::{RequestContext, Service};
+
+/// A lease starts at some point during its proposal, so all of that time is deducted from it. After
+/// a slower proposal, as during an election, that would cut it short, and the leader is asked.
+const MAX_HANDOFF_AGE_MS: u64 = 100;
+/// The parser reads 127 levels, and in a request body an output starts at the fourth.
+const MAX_JSON_DEPTH: usize = 124;
+
+/// How the wait of a poll has ended.
+enum Waited<'a> {
+    /// The poll should propose. If it has a place among the waiters, it must keep it until then.
+    Ready(Option<Place<'a>>),
+    TimedOut,
+}
+
+/// The reply to the entry of a poll.
+struct Granted {
+    results: Vec<ReportResult>,
+    leases: Vec<Lease>,
+}
+
+impl Service {
+    /// Reports outcomes and leases tasks. Without reports, it waits for a task for up to `wait`.
+    pub(crate) async fn poll_tasks(
+        &self,
+        context: &RequestContext,
+        machine: &str,
+        poll: Poll,
+        wait: Option<&str>,
+    ) -> Result<TaskResponse<Polled>> {
+        self.authorize_machine(context, Role::Worker, machine)?;
+        let wait = parse_wait(wait)?;
+        respond(self.poll(context, machine, poll, wait).await)
+    }
+
+    /// Reports outcomes, without asking for more tasks.
+    pub(crate) async fn report_tasks(
+        &self,
+        context: &RequestContext,
+        machine: &str,
+        request: ReportTasks,
+    ) -> Result<TaskResponse<Reported>> {
+        self.authorize_machine(context, Role::Worker, machine)?;
+        let granted = self.propose_poll(context, self.task_command(machine, request.into())?).await;
+        respond(granted.map(|Granted { results, .. }| Reported { results }))
+    }
+
+    async fn poll(
+        &self,
+        context: &RequestContext,
+        machine: &str,
+        poll: Poll,
+        wait: Duration,
+    ) -> Result<Polled, Failure> {
+        let request = lease_request(&poll);
+        let has_reports = !poll.reports.is_empty();
+        let command = self.task_command(machine, poll.into())?;
+        let request_id = context.write_options()?.request_id;
+        let cluster = self.feed.cluster();
+        let mut handoff = request_id.map(|id| self.tasks.observer.subscribe(id, machine, cluster));
+
+        let waited = if has_reports {
+            Waited::Ready(None)
+        } else if let Some(rejection) = validate(&command)? {
+            return Err(rejection.into());
+        } else {
+            Box::pin(self.wait_for_task(context, machine, &request, handoff.as_mut(), wait)).await?
+        };
+        let Waited::Ready(place) = waited else { return Ok(Polled::default()) };
+
+        // The proposal is never interrupted, so that the worker learns what it has leased.
+        let proposed_at = Instant::now();
+        let Granted { results, leases } = self.propose_poll(context, command).await?;
+        self.tasks.workers.note(context, machine, &request.worker, &request.tasks);
+        let age_ms = elapsed_ms(proposed_at);
+        let tasks = match handoff.and_then(Handoff::into_tasks) {
+            Some(tasks) if age_ms <= MAX_HANDOFF_AGE_MS => deduct(tasks, age_ms),
+            // A waiter that has lost its task to another node reads anyway. That makes this node
+            // catch up, so that it does not wake the next waiter for the same task.
+            _ if leases.is_empty() && place.is_none() => Vec::new(),
+            // `Yes` would tell the client not to retry, but only a retry gets it the tasks.
+            _ => Box::pin(self.read_leased(context, machine, leases))
+                .await
+                .map_err(|error| error.with_applied(WasApplied::Unknown))?,
+        };
+        Ok(Polled { tasks, results })
+    }
+
+    async fn wait_for_task(
+        &self,
+        context: &RequestContext,
+        machine: &str,
+        request: &LeaseRequest,
+        handoff: Option<&mut Handoff<'_>>,
+        wait: Duration,
+    ) -> Result<Waited<'_>> {
+        let deadline = Instant::now() + wait;
+        let name = machine.to_owned();
+        let one = LeaseRequest { max: 1, ..request.clone() };
+        let cluster = self.feed.cluster();
+        let look = self.look_up(context, move |view| view.startable_tasks(&name, &one, cluster));
+        if look.await?.value > 0 {
+            return Ok(Waited::Ready(None));
+        }
+        if let Some(handoff) = &handoff
+            && self.node.has_reply(handoff.request_id().clone()).await?
+        {
+            return Ok(Waited::Ready(None));
+        }
+        let _presence = self.tasks.workers.enter(context, machine, &request.worker, &request.tasks);
+        if wait.is_zero() {
+            return Ok(Waited::TimedOut);
+        }
+
+        let interrupt = self.register_interrupt(context)?;
+        let mut place = self.tasks.join(machine, Want::Tasks(request.clone()));
+        // An earlier attempt may still be waiting at a node that the client has given up on.
+        let applied_elsewhere = async {
+            match handoff {
+                Some(handoff) => handoff.applied().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            reason = interrupt.wait() => return Err(reason),
+            () = applied_elsewhere => return Ok(Waited::Ready(None)),
+            woken = place.woken() => woken?,
+            () = sleep_until(deadline) => return Ok(Waited::TimedOut),
+        }
+        // The interrupt follows a revocation with a delay, in which a task could have arrived.
+        if let Some(caller) = &context.caller {
+            self.auth.recheck(caller).await?;
+        }
+        Ok(Waited::Ready(Some(place)))
+    }
+
+    async fn propose_poll(
+        &self,
+        context: &RequestContext,
+        mut command: Command,
+    ) -> Result<Granted, Failure> {
+        let left_out = shed_reports(&mut command, self.limits.max_command_bytes);
+        let TaskReply::Polled { results, leases, .. } = self.execute_task(context, command).await?
+        else {
+            return Err(ApiError::unexpected_reply().into());
+        };
+        let mut results: Vec<ReportResult> = results.into_iter().map(Into::into).collect();
+        let unprocessed = ReportResult { result: ReportStatus::Unprocessed, error: None };
+        results.extend(std::iter::repeat_n(unprocessed, left_out));
+        Ok(Granted { results, leases })
+    }
+
+    /// Reads the tasks of those `leases` that still hold.
+    async fn read_leased(
+        &self,
+        context: &RequestContext,
+        machine: &str,
+        leases: Vec<Lease>,
+    ) -> Result<Vec<LeasedTask>> {
+        let read = self.read(context, |registry, now_ms| Ok((registry.view(), now_ms)));
+        let (view, now_ms) = read.await?.value;
+        let read_at = Instant::now();
+        let machine = machine.to_owned();
+        let cluster = self.feed.cluster();
+        let permit = self.lookups.acquire(context.client.clone()).await;
+        let tasks =
+            query::run(permit, move || view.leased_tasks(&machine, &leases, cluster, now_ms));
+        Ok(deduct(tasks.await?, elapsed_ms(read_at)))
+    }
+}
+
+/// What a poll asks for, in the form in which waiters are compared.
+fn lease_request(poll: &Poll) -> LeaseRequest {
+    let max = poll.max.unwrap_or(1);
+    let mut tasks = poll.tasks.clone();
+    tasks.sort_unstable();
+    tasks.dedup();
+    LeaseRequest { worker: poll.worker.clone(), tasks, max, key: poll.key.clone() }
+}
+
+/// Removes the last reports until the command fits into a log entry, and returns their number. The
+/// limit is the same on all nodes, so a retry makes the same command.
+fn shed_reports(command: &mut Command, max_bytes: usize) -> usize {
+    let mut removed = 0;
+    let mut encoded = Vec::new();
+    loop {
+        encoded.clear();
+        command.encode(&mut encoded);
+        if encoded.len() > max_bytes
+            && let Command::Task(TaskCommand { operation, .. }) = command
+            && let Operation::Poll { reports, .. } = operation
+            && reports.len() > 1
+        {
+            removed += reports.drain(reports.len() / 2..).len();
+        } else {
+            return removed;
+        }
+    }
+}
+
+fn elapsed_ms(since: Instant) -> u64 {
+    u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Updates the remaining times of tasks that were read `age_ms` ago.
+fn deduct(mut tasks: Vec<LeasedTask>, age_ms: u64) -> Vec<LeasedTask> {
+    for task in &mut tasks {
+        task.expires_in_ms = task.expires_in_ms.saturating_sub(age_ms);
+        task.timeout_ms = task.timeout_ms.saturating_sub(age_ms);
+    }
+    tasks
+}
+
+/// Parses any JSON value as strictly as a request body. The error is a message.
+pub(crate) fn parse_json_value(text: &str) -> Result<Value, String> {
+    let value = serde_json::from_str(text).map_err(|error| json_error_message(&error))?;
+    check_json(text).map_err(|error| error.to_string())?;
+    if depth(&value) > MAX_JSON_DEPTH {
+        return Err(format!("it is nested more than {MAX_JSON_DEPTH} levels deep"));
+    }
+    Ok(value)
+}
+
+fn depth(value: &Value) -> usize {
+    match value {
+        Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),
+        Value::Object(fields) => 1 + fields.values().map(depth).max().unwrap_or(0),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
+    }
+}
+
+/// The report of a handler that has succeeded with the JSON text `output`.
+///
+/// If the text cannot be read faithfully, this fails the task without a retry. Refusing the request
+/// instead would lose the other reports in it, and all those handlers would run again.
+pub(crate) fn completion(lease: Lease, output: Option<&str>) -> Report {
+    match output.map(parse_json_value).transpose() {
+        Ok(output) => Report::Complete { lease, output },
+        Err(message) => {
+            let code = error_code::OUTPUT_INVALID.to_owned();
+            let error = TaskError { code, message, stack: None };
+            Report::Fail { lease, error, permanent: true, delay_ms: None }
+        }
+    }
+}

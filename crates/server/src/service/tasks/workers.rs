@@ -1,0 +1,253 @@
+//! The workers that each node has heard from.
+//!
+//! An idle worker must cause no writes, so this is not in the log. Each node attaches its own list
+//! to its status, and the node that is asked merges the lists of all members. Nothing depends on
+//! them but what operators see.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quorate::{MAX_METADATA_BYTES, MemberStatus};
+use quorate_api::task::{Lease, TaskQueue, WorkerInfo};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::error::Result;
+use crate::query;
+use crate::service::{RequestContext, Service, now_ms};
+
+/// How long a worker is listed after its last request has ended.
+const MAX_SILENCE: Duration = Duration::from_secs(60);
+/// Beyond this, a new worker replaces the one that has been silent the longest.
+const MAX_WORKERS_PER_MACHINE: usize = 1_000;
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
+/// Keeps the lookups after renewals from piling up while the disk is slow.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// By machine and id. Callers add only machines and task names that exist, which bounds its size.
+type Table = BTreeMap<String, BTreeMap<String, Worker>>;
+
+#[derive(Default)]
+pub(super) struct Workers(Mutex<Table>);
+
+struct Worker {
+    tasks: BTreeSet<String>,
+    principal: Option<Arc<str>>,
+    last_seen: Instant,
+    /// Each waiting request of the worker holds a clone.
+    waiting: Arc<()>,
+}
+
+/// Keeps a worker listed while one of its requests waits.
+pub(super) struct Presence {
+    _waiting: Arc<()>,
+}
+
+impl Worker {
+    fn refresh(&mut self, now: Instant) {
+        if Arc::strong_count(&self.waiting) > 1 {
+            self.last_seen = now;
+        }
+    }
+}
+
+impl Workers {
+    /// Records a request by the worker `id`, which handles at least `tasks`.
+    pub(super) fn note(&self, context: &RequestContext, machine: &str, id: &str, tasks: &[String]) {
+        self.enter(context, machine, id, tasks);
+    }
+
+    /// Like [`Workers::note`], for a request that lasts until the result is dropped.
+    pub(super) fn enter(
+        &self,
+        context: &RequestContext,
+        machine: &str,
+        id: &str,
+        tasks: &[String],
+    ) -> Presence {
+        let now = Instant::now();
+        let mut table = self.lock();
+        let workers = table.entry(machine.to_owned()).or_default();
+        if workers.len() >= MAX_WORKERS_PER_MACHINE
+            && !workers.contains_key(id)
+            && let Some((oldest, _)) = workers.iter().min_by_key(|(_, worker)| worker.last_seen)
+        {
+            workers.remove(&oldest.clone());
+        }
+        let worker = workers.entry(id.to_owned()).or_insert_with(|| Worker {
+            tasks: BTreeSet::new(),
+            principal: None,
+            last_seen: now,
+            waiting: Arc::default(),
+        });
+        worker.tasks.extend(tasks.iter().cloned());
+        worker.principal = context.caller.as_ref().map(|caller| Arc::clone(&caller.name));
+        worker.last_seen = now;
+        Presence { _waiting: Arc::clone(&worker.waiting) }
+    }
+
+    /// Forgets the silent workers, and returns the others.
+    fn list(&self, node: u64, now: Instant) -> Vec<WorkerInfo> {
+        let mut table = self.lock();
+        let mut list = Vec::new();
+        for (machine, workers) in table.iter_mut() {
+            workers.values_mut().for_each(|worker| worker.refresh(now));
+            workers.retain(|_, worker| now - worker.last_seen < MAX_SILENCE);
+            for (id, worker) in workers {
+                let silent_ms = u64::try_from((now - worker.last_seen).as_millis());
+                list.push(WorkerInfo {
+                    worker: id.clone(),
+                    machine: machine.clone(),
+                    tasks: worker.tasks.iter().cloned().collect(),
+                    principal: worker.principal.as_deref().map(str::to_owned),
+                    node,
+                    last_seen_ms: now_ms().saturating_sub(silent_ms.unwrap_or(u64::MAX)),
+                });
+            }
+        }
+        table.retain(|_, workers| !workers.is_empty());
+        list
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Table> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Service {
+    /// The workers of this node and of the other `members` that have responded, sorted by machine
+    /// and id.
+    pub(super) fn workers(&self, members: &[MemberStatus]) -> Vec<WorkerInfo> {
+        let mut workers = self.tasks.workers.list(self.node.id().get(), Instant::now());
+        let others = members.iter().filter(|member| member.node != self.node.id());
+        for status in others.filter_map(|member| member.status.as_ref().ok()) {
+            workers.extend(decode(&status.metadata));
+        }
+        workers.sort_by_key(|worker| std::cmp::Reverse(worker.last_seen_ms));
+        workers.sort_by(|a, b| a.machine.cmp(&b.machine).then(a.worker.cmp(&b.worker)));
+        // A worker may poll at one node, and wait for cancellations at another.
+        workers.dedup_by(|older, newer| {
+            let is_same = older.machine == newer.machine && older.worker == newer.worker;
+            if is_same {
+                newer.tasks.append(&mut older.tasks);
+                newer.tasks.sort_unstable();
+                newer.tasks.dedup();
+            }
+            is_same
+        });
+        workers
+    }
+
+    /// Fills in [`TaskQueue::workers`], which the state machine cannot know.
+    pub(in crate::service) fn count_workers(
+        &self,
+        queues: &mut [TaskQueue],
+        members: &[MemberStatus],
+    ) {
+        let workers = self.workers(members);
+        for queue in queues {
+            let first = workers.partition_point(|worker| worker.machine < queue.machine);
+            let of_machine = workers[first..].iter().take_while(|it| it.machine == queue.machine);
+            queue.workers = of_machine.filter(|it| it.tasks.contains(&queue.task)).count() as u64;
+        }
+    }
+
+    /// Records a request by the holder of `lease`. A worker without a free slot only renews, and a
+    /// renewal does not name it. The lookup runs in the background, so that it delays no renewal.
+    pub(super) fn note_holder(&self, context: &RequestContext, machine: &str, lease: Lease) {
+        let lookup = self.clone().look_up_holder(context.clone(), machine.to_owned(), lease);
+        self.spawn(async move {
+            let _ = timeout(LOOKUP_TIMEOUT, lookup).await;
+        });
+    }
+
+    async fn look_up_holder(
+        self,
+        context: RequestContext,
+        machine: String,
+        lease: Lease,
+    ) -> Result<()> {
+        let permit = self.lookups.acquire(context.client.clone()).await;
+        let view = query::local_view(&self.node).await?;
+        let look_up = move || {
+            // The lease has just been renewed, so the time does not matter.
+            for leased in view.leased_tasks(&machine, &[lease], self.feed.cluster(), 0)? {
+                if let Some(worker) = view.task(&machine, leased.id)?.worker {
+                    self.tasks.workers.note(&context, &machine, &worker, &[leased.task]);
+                }
+            }
+            Ok(())
+        };
+        query::run(permit, look_up).await
+    }
+}
+
+/// Keeps this node's workers in its status.
+pub(in crate::service) async fn publish(service: Service) {
+    loop {
+        sleep(PUBLISH_INTERVAL).await;
+        service.node.set_metadata(encode(&service.workers(&[])).into());
+    }
+}
+
+/// Encodes as many workers as fit, as a sequence of JSON objects. The kinds of workers take turns,
+/// so that a large fleet does not make another queue seem to have none.
+fn encode(workers: &[WorkerInfo]) -> Vec<u8> {
+    let mut counts = BTreeMap::new();
+    let mut turns = BTreeMap::<usize, Vec<&WorkerInfo>>::new();
+    for worker in workers {
+        let count = counts.entry((&worker.machine, &worker.tasks)).or_default();
+        turns.entry(*count).or_default().push(worker);
+        *count += 1;
+    }
+    let mut bytes = Vec::new();
+    for json in turns.values().flatten().flat_map(serde_json::to_vec) {
+        if bytes.len() + json.len() > MAX_METADATA_BYTES {
+            break;
+        }
+        bytes.extend(json);
+    }
+    bytes
+}
+
+fn decode(bytes: &[u8]) -> impl Iterator<Item = WorkerInfo> {
+    serde_json::Deserializer::from_slice(bytes).into_iter().map_while(std::result::Result::ok)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        Instant, MAX_METADATA_BYTES, MAX_SILENCE, MAX_WORKERS_PER_MACHINE, Workers, decode, encode,
+    };
+    use crate::tests::TestServer;
+
+    #[tokio::test]
+    async fn a_worker_is_forgotten_after_a_silence_but_not_while_it_waits() {
+        let context = TestServer::start(&[]).await.context_of("ann");
+        let workers = Workers::default();
+        workers.note(&context, "job", "gone", &[]);
+        let presence = workers.enter(&context, "job", "waiting", &[]);
+        let now = Instant::now();
+        let ids = |at| Vec::from_iter(workers.list(1, at).into_iter().map(|it| it.worker));
+        assert_eq!(ids(now), ["gone", "waiting"]);
+        assert_eq!(ids(now + MAX_SILENCE), ["waiting"]);
+        drop(presence);
+        assert!(ids(now + 2 * MAX_SILENCE).is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_flood_of_workers_is_bounded_and_hides_no_other_machine() {
+        let context = TestServer::start(&[]).await.context_of("ann");
+        let workers = Workers::default();
+        workers.note(&context, "quiet", "only", &[]);
+        for number in 0..MAX_WORKERS_PER_MACHINE + 10 {
+            workers.note(&context, "flood", &format!("{number:0128}"), &["t".repeat(64)]);
+        }
+        let list = workers.list(1, Instant::now());
+        assert_eq!(list.len(), MAX_WORKERS_PER_MACHINE + 1);
+        let encoded = encode(&list);
+        assert!(encoded.len() <= MAX_METADATA_BYTES);
+        assert!(decode(&encoded).count() < list.len());
+        assert!(decode(&encoded).any(|worker| worker.machine == "quiet"));
+    }
+}

@@ -1,0 +1,311 @@
+//! Which waiting requests are woken, and what that writes to the log.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorate::RequestId;
+use quorate_api::access::Grant;
+use quorate_api::outcome::RejectionCode;
+use quorate_api::problem::ProblemCode;
+use quorate_api::task::{LeasedTask, Poll, Polled, TaskResponse};
+use quorate_machine::{AccessChange, Hash};
+use serde_json::{Value, json};
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+use super::TestServer;
+use crate::auth::Caller;
+use crate::error::Result;
+use crate::service::RequestContext;
+
+const DEADLINE: Duration = Duration::from_secs(120);
+/// Many rounds of the dispatcher, in which a needless write would show.
+const SETTLE: Duration = Duration::from_millis(150);
+const JOB: &str = r#"
+format = 1
+machine = "job"
+version = 1
+initial = "Pending"
+context.tenant = { type = "string", default = "" }
+tasks.run = { key = "ctx.tenant", lease = "1h", timeout = "1h" }
+states.Pending.invoke = { task = "run", onDone = "Done" }
+states.Pending.on.cancel = "Done"
+states.Done.type = "final"
+"#;
+
+struct Queue(TestServer);
+type Polling = JoinHandle<Result<TaskResponse<Polled>>>;
+
+fn poll(max: u32, key: Option<&str>) -> Poll {
+    serde_json::from_value(json!({ "worker": "w", "tasks": ["run"], "max": max, "key": key }))
+        .unwrap()
+}
+
+async fn ended(polling: Polling) -> Result<TaskResponse<Polled>> {
+    timeout(DEADLINE, polling).await.unwrap().unwrap()
+}
+
+async fn tasks(polling: Polling) -> Vec<LeasedTask> {
+    match ended(polling).await.unwrap() {
+        TaskResponse::Ok(polled) => polled.tasks,
+        TaskResponse::Rejected(rejection) => panic!("{rejection:?}"),
+    }
+}
+
+async fn instances(polling: Polling) -> Vec<String> {
+    tasks(polling).await.into_iter().map(|task| task.instance).collect()
+}
+
+impl Queue {
+    /// `p0` sets things up, `p1` polls, and `p2` may read only another machine.
+    async fn start() -> Queue {
+        let server = TestServer::start(&["operator", "worker:job", "reader:other"]).await;
+        let headers = [("authorization", "Bearer p0"), ("content-type", "application/toml")];
+        let (status, text) = server.send("PUT", "/v1/machines/job", &headers, JOB).await;
+        assert_eq!(status, 201, "{text}");
+        Queue(server)
+    }
+
+    async fn send(&self, method: &str, path: &str, body: Value) -> Value {
+        let headers = [("authorization", "Bearer p0")];
+        let (status, text) = self.0.send(method, path, &headers, &body.to_string()).await;
+        assert!(status < 300, "{text}");
+        serde_json::from_str(&text).unwrap()
+    }
+
+    /// Creates jobs in one entry. The first letter of an id is its tenant.
+    async fn create(&self, ids: &[&str]) {
+        let step =
+            |id: &&str| json!({ "machine": "job", "id": id, "context": { "tenant": id[..1] } });
+        let steps: Vec<_> = ids.iter().map(step).collect();
+        self.send("POST", "/v1/transactions", json!({ "steps": steps })).await;
+    }
+
+    async fn update(&self, change: Value) {
+        self.send("PATCH", "/v1/machines/job/task-queues/run", change).await;
+    }
+
+    async fn report(&self, report: Value) {
+        self.send("POST", "/v1/machines/job/tasks/report", json!({ "reports": [report] })).await;
+    }
+
+    fn context(&self) -> RequestContext {
+        let mut context = self.0.context_of("p1");
+        let grant: Grant = "worker:job".parse().unwrap();
+        context.caller = Some(Arc::new(Caller::new("p1", vec![grant], Some(Hash::of(&[b"p1"])))));
+        let key = getrandom::u64().unwrap().to_string();
+        context.write.request_id = Some(RequestId::Key(key.into()));
+        context
+    }
+
+    fn spawn(&self, context: RequestContext, poll: Poll) -> Polling {
+        let service = self.0.service.clone();
+        tokio::spawn(async move { service.poll_tasks(&context, "job", poll, Some("1h")).await })
+    }
+
+    /// Starts a poll, and returns when it waits.
+    async fn waiter(&self, poll: Poll) -> Polling {
+        let before = self.0.service.tasks.parked();
+        let polling = self.spawn(self.context(), poll);
+        self.parked(before + 1).await;
+        polling
+    }
+
+    async fn parked(&self, count: usize) {
+        let begin = Instant::now();
+        while self.0.service.tasks.parked() != count {
+            assert!(begin.elapsed() < DEADLINE, "{} wait", self.0.service.tasks.parked());
+            sleep(Duration::from_millis(2)).await;
+        }
+    }
+
+    /// The index of the last entry, once the waiters have had time to react to it.
+    async fn index(&self) -> u64 {
+        sleep(SETTLE).await;
+        self.0.service.node.read_stale(|_| ()).await.unwrap().applied.index.0
+    }
+}
+
+#[tokio::test]
+async fn waiting_writes_nothing_and_tasks_wake_only_the_first_polls_that_they_fill() {
+    let queue = Queue::start().await;
+    let before = queue.index().await;
+    let gone = queue.waiter(poll(1, None)).await;
+    let other_key = queue.waiter(poll(1, Some("b"))).await;
+    let first = queue.waiter(poll(2, None)).await;
+    let second = queue.waiter(poll(1, None)).await;
+    let herd: Vec<_> = (0..300).map(|_| queue.spawn(queue.context(), poll(1, None))).collect();
+    gone.abort();
+    assert!(gone.await.unwrap_err().is_cancelled());
+    queue.parked(303).await;
+    assert_eq!(queue.index().await, before);
+
+    queue.create(&["a1", "a2", "a3"]).await;
+    assert_eq!(tasks(first).await.len(), 2);
+    assert_eq!(tasks(second).await.len(), 1);
+    assert_eq!(queue.index().await, before + 3);
+    queue.create(&["b1"]).await;
+    assert_eq!(instances(other_key).await, ["b1"]);
+    assert_eq!(queue.index().await, before + 5);
+    assert!(!herd.iter().any(JoinHandle::is_finished));
+}
+
+#[tokio::test]
+async fn a_poll_that_is_dropped_after_it_was_woken_passes_its_turn_on() {
+    let queue = Queue::start().await;
+    let context = queue.context();
+    let mut first =
+        Box::pin(queue.0.service.poll_tasks(&context, "job", poll(1, None), Some("1h")));
+    tokio::select! {
+        response = &mut first => panic!("{response:?}"),
+        () = queue.parked(1) => {}
+    }
+    let second = queue.waiter(poll(1, None)).await;
+    queue.create(&["a1"]).await;
+    // Nothing drives the first poll any more, so it keeps its claim.
+    queue.parked(0).await;
+    assert!(!second.is_finished());
+    drop(first);
+    assert_eq!(instances(second).await, ["a1"]);
+}
+
+#[tokio::test]
+async fn a_pause_and_the_limits_hold_polls_back_without_writes() {
+    let queue = Queue::start().await;
+    queue.update(json!({ "paused": true, "overrides": { "concurrency": { "max": 1 } } })).await;
+    queue.create(&["a1", "b1", "c1"]).await;
+    let before = queue.index().await;
+    let a = queue.waiter(poll(1, Some("a"))).await;
+    let b = queue.waiter(poll(1, Some("b"))).await;
+    let c = queue.waiter(poll(1, Some("c"))).await;
+    queue.update(json!({ "paused": false })).await;
+    assert_eq!(instances(a).await, ["a1"]);
+    assert_eq!(queue.index().await, before + 2);
+
+    queue.update(json!({ "overrides": { "rate": { "max": 1, "per_ms": 3_600_000 } } })).await;
+    assert_eq!(instances(b).await, ["b1"]);
+    let limited = queue.index().await;
+    assert_eq!(queue.index().await, limited);
+    assert!(!c.is_finished());
+}
+
+#[tokio::test]
+async fn a_free_slot_and_the_end_of_a_delay_or_a_rate_window_wake_a_poll() {
+    let queue = Queue::start().await;
+    let next = || tasks(queue.spawn(queue.context(), poll(1, None)));
+    queue.update(json!({ "overrides": { "concurrency": { "max": 1 } } })).await;
+    queue.create(&["a1", "a2"]).await;
+    let lease = next().await[0].lease;
+    let waiter = queue.waiter(poll(1, None)).await;
+    queue.report(json!({ "lease": lease, "action": "complete" })).await;
+    let lease = tasks(waiter).await[0].lease;
+
+    queue.report(json!({ "lease": lease, "action": "release", "delay_ms": 200 })).await;
+    assert_eq!(next().await[0].instance, "a2");
+
+    queue.update(json!({ "overrides": { "rate": { "max": 1, "per_ms": 200 } } })).await;
+    queue.create(&["a3", "a4"]).await;
+    assert_eq!(next().await[0].instance, "a3");
+    assert_eq!(next().await[0].instance, "a4");
+}
+
+#[tokio::test]
+async fn a_retry_that_waits_beside_its_first_attempt_gets_the_same_task() {
+    let queue = Queue::start().await;
+    let context = queue.context();
+    let attempts = [(); 3].map(|()| queue.spawn(context.clone(), poll(1, None)));
+    queue.parked(3).await;
+    queue.create(&["a1"]).await;
+    for attempt in attempts {
+        assert_eq!(instances(attempt).await, ["a1"]);
+    }
+}
+
+#[tokio::test]
+async fn a_poll_with_a_report_is_one_entry_and_never_waits() {
+    let queue = Queue::start().await;
+    queue.create(&["a1", "a2"]).await;
+    let mut leased = tasks(queue.spawn(queue.context(), poll(1, None))).await;
+    let before = queue.index().await;
+    for expected in [1, 0] {
+        let mut next = poll(1, None);
+        next.reports.push(crate::service::completion(leased[0].lease, None));
+        leased = tasks(queue.spawn(queue.context(), next)).await;
+        assert_eq!(leased.len(), expected);
+    }
+    assert_eq!(queue.index().await, before + 2);
+}
+
+#[tokio::test]
+async fn a_worker_is_woken_only_by_cancellations_that_it_does_not_know() {
+    let queue = Queue::start().await;
+    queue.create(&["a1", "a2"]).await;
+    let mut known = Vec::new();
+    for task in tasks(queue.spawn(queue.context(), poll(2, None))).await {
+        let path = "/v1/machines/job/tasks/cancellations?wait=1h";
+        let wait = queue.send("POST", path, json!({ "worker": "w", "known": known }));
+        let cancel = async {
+            queue.parked(1).await;
+            let path = format!("/v1/machines/job/instances/{}/proposals", task.instance);
+            queue.send("POST", &path, json!({ "event": "cancel" })).await;
+        };
+        let (cancelled, ()) = tokio::join!(timeout(DEADLINE, wait), cancel);
+        known.push(task.lease);
+        assert_eq!(cancelled.unwrap()["leases"], json!(known));
+    }
+    assert_eq!(known.len(), 2);
+}
+
+#[tokio::test]
+async fn the_deletion_of_the_machine_ends_its_polls() {
+    let queue = Queue::start().await;
+    let waiter = queue.waiter(poll(1, None)).await;
+    queue.send("DELETE", "/v1/machines/job", json!({})).await;
+    let Ok(TaskResponse::Rejected(rejection)) = ended(waiter).await else { panic!("not rejected") };
+    assert_eq!(rejection.code, RejectionCode::MachineNotFound);
+}
+
+#[tokio::test]
+async fn a_poll_gets_no_task_that_arrives_after_its_revocation() {
+    let queue = Queue::start().await;
+    let waiter = queue.waiter(poll(1, None)).await;
+    queue.0.change_access(AccessChange::Revoke { name: "p1".to_owned() }).await;
+    queue.create(&["a1"]).await;
+    assert_eq!(ended(waiter).await.unwrap_err().code(), ProblemCode::Unauthenticated);
+}
+
+#[tokio::test]
+async fn tasks_and_workers_are_hidden_from_callers_that_may_not_read_their_machine() {
+    let queue = Queue::start().await;
+    queue.create(&["a1"]).await;
+    let lease = tasks(queue.spawn(queue.context(), poll(1, None))).await[0].lease;
+    let error = json!({ "code": "bad", "message": "" });
+    queue
+        .report(json!({ "lease": lease, "action": "fail", "error": error, "permanent": true }))
+        .await;
+    let get = async |token, path| queue.0.send("GET", path, &[("authorization", token)], "").await;
+    for path in ["/v1/task-queues", "/v1/workers", "/v1/cluster/findings", "/metrics"] {
+        // On a busy host, the findings and the metrics may come without the queues.
+        let shown = async { while !get("Bearer p0", path).await.1.contains("\"job") {} };
+        timeout(DEADLINE, shown).await.expect(path);
+        let (status, text) = get("Bearer p2", path).await;
+        assert!(status == 200 && !text.contains("\"job"), "{text}");
+    }
+    assert_eq!(get("Bearer p2", "/v1/workers?machine=job").await.0, 403);
+    assert_eq!(get("Bearer p2", "/v1/task-queues?machine=job").await.0, 403);
+    assert_eq!(get("Bearer p1", "/v1/machines/job/instances/a1").await.0, 403);
+}
+
+#[tokio::test]
+async fn a_lease_is_worthless_in_another_machine() {
+    let queue = Queue::start().await;
+    let headers = [("authorization", "Bearer p0"), ("content-type", "application/toml")];
+    queue.0.send("PUT", "/v1/machines/other", &headers, &JOB.replace("job", "other")).await;
+    queue.create(&["a1"]).await;
+    let task = tasks(queue.spawn(queue.context(), poll(1, None))).await.remove(0);
+    let reports = json!({ "reports": [{ "lease": task.lease, "action": "complete" }] });
+    let reported = queue.send("POST", "/v1/machines/other/tasks/report", reports).await;
+    assert_eq!(reported["results"][0]["result"], "lease_lost");
+    let path = format!("/v1/machines/other/tasks/{}", task.id);
+    assert_eq!(queue.0.send("GET", &path, &headers, "").await.0, 404);
+}

@@ -4,6 +4,7 @@ Usage: driver.py [sync|asyncio]
 """
 
 import asyncio
+import contextlib
 import inspect
 import json
 import os
@@ -11,7 +12,8 @@ import queue
 import signal
 import sys
 import threading
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Generator
 from typing import Any
 
 import quorate
@@ -48,7 +50,8 @@ class Driver:
         self.client: Any = None
         self.watch: Any = None
         self.worker: Any = None
-        self.held: dict[str, Callable[[], object]] = {}
+        #: How often each instance has been resumed.
+        self.resumed: dict[str, int] = {}
 
     def begin(self, call: str, a: dict[str, Any]) -> Any:
         client, machine = self.client, a.get("machine")
@@ -66,7 +69,7 @@ class Driver:
             case "create":
                 return client.create(machine, a.get("id"), a.get("context"), key=a.get("key"))
             case "propose":
-                options = {name: a.get(name) for name in ("data", "revision", "lease", "key")}
+                options = {name: a.get(name) for name in ("data", "revision", "key")}
                 return client.propose(machine, a["id"], a["event"], **options)
             case "propose_all":
                 return client.propose_all(a["lines"], check=False)
@@ -76,31 +79,77 @@ class Driver:
                 return client.list(machine, state=a.get("state"))
             case "count":
                 return client.count(machine)
-            case "take":
+            case "poll":
                 options = {"max": a.get("max") or 1, "wait": seconds(a["wait_ms"])}
-                return client.take(machine, a["state"], a["event"], **options)
+                return client.poll_tasks(machine, a["worker"], a["tasks"], **options)
+            case "cancellations":
+                wait = seconds(a["wait_ms"])
+                return client.wait_for_cancellations(machine, a["worker"], wait=wait)
             case "watch":
                 return client.watch(machine, position=a.get("position"))
             case "list_and_watch":
                 return client.list_and_watch(machine)
             case "work":
-                names = ("state", "start", "done", "error", "release", "concurrency")
-                options = {name: a.get(name) for name in names}
-                grace = seconds(a["grace_ms"])
-                self.worker = client.worker(machine, handler=self.handle(a), grace=grace, **options)
+                options = {name: a.get(name) for name in ("name", "concurrency", "key")}
+                if a.get("stop_timeout_ms") is not None:
+                    options["stop_timeout"] = seconds(a["stop_timeout_ms"])
+                self.worker = client.worker(machine, **options)
+                for name in a["tasks"]:
+                    self.worker.task(name, self.handle(a))
                 return self.worker
             case "stop":
                 self.worker.stop()
             case "resume":
-                self.held.pop(a["id"], lambda: None)()
+                self.resumed[a["instance"]] = self.resumed.get(a["instance"], 0) + 1
             case _:
                 raise ValueError(call)
         return None
+
+    def follow_script(self, task: quorate.Task, worker: str) -> Generator[float, None, object]:
+        """Yields the seconds for which the handler should sleep, and returns its output."""
+        resumed = self.resumed.get(task.instance)
+        names = ("instance", "id", "name", "key", "attempt", "max_attempts", "last_progress")
+        write(event="started", **{name: getattr(task, name) for name in names})
+        for step in json.loads(task.input.script)[: task.attempt][-1]:
+            delay = seconds(step.get("delay_ms"))
+            match step["do"]:
+                case "sleep":
+                    yield step["ms"] / 1000
+                case "compute":
+                    time.sleep(step["ms"] / 1000)
+                case "progress":
+                    task.progress(step["value"])
+                case "hold" | "ignore":
+                    while self.resumed.get(task.instance) == resumed:
+                        if step["do"] == "hold" and task.cancelled:
+                            write(event="cancelled", instance=task.instance)
+                            break
+                        yield 0.02
+                case "return":
+                    return step["value"]
+                case "return_large":
+                    return {"by": "x" * step["bytes"]}
+                case "return_unserializable":
+                    return {"by": object()}
+                case "raise":
+                    raise RuntimeError("boom")
+                case "fail":
+                    raise quorate.TaskError(step["code"], "boom", delay=delay)
+                case "fail_permanently":
+                    raise quorate.PermanentError(step["code"], "boom")
+                case "release":
+                    raise quorate.Release(delay)
+                case unknown:
+                    raise ValueError(unknown)
+        write(event="finished", instance=task.instance)
+        return {"by": worker}
 
     def end(self, call: str, result: Any) -> Any:
         match call:
             case "count":
                 return result["states"]
+            case "poll":
+                return result["tasks"]
             case "propose_all":
                 for line in result:
                     if line["outcome"] == "error":
@@ -118,19 +167,15 @@ class AsyncDriver(Driver):
     client_type = quorate.AsyncClient
 
     def handle(self, a: dict[str, Any]) -> Any:
-        async def handler(job: quorate.Job) -> dict[str, str]:
-            resumed = asyncio.Event()
-            self.held[job.id] = resumed.set
-            write(event="started", id=job.id)
+        async def handler(task: quorate.Task) -> object:
+            script = self.follow_script(task, a["name"])
             try:
-                if a["script"] == "raise":
-                    raise RuntimeError("boom")
-                if a["script"] == "hold":
-                    await resumed.wait()
-                write(event="finished", id=job.id)
-            except asyncio.CancelledError:
-                write(event="cancelled", id=job.id)
-            return {"by": a["name"]}
+                while True:
+                    # The script decides what follows a cancellation.
+                    with contextlib.suppress(asyncio.CancelledError):
+                        await asyncio.sleep(next(script))
+            except StopIteration as end:
+                return end.value
 
         return handler
 
@@ -161,6 +206,8 @@ class AsyncDriver(Driver):
             if a["target"] in tasks:
                 tasks[a["target"]].cancel()
             write(ref=a["ref"], result=None)
+        # Neither a call nor a handler may outlive the test.
+        os._exit(0)
 
 
 class SyncDriver(Driver):
@@ -175,19 +222,13 @@ class SyncDriver(Driver):
         self.interruptible = False
 
     def handle(self, a: dict[str, Any]) -> Any:
-        def handler(job: quorate.Job) -> dict[str, str]:
-            resumed = threading.Event()
-            self.held[job.id] = resumed.set
-            write(event="started", id=job.id)
-            if a["script"] == "raise":
-                raise RuntimeError("boom")
-            while a["script"] == "hold" and not resumed.is_set():
-                if job.cancelled.wait(0.02):
-                    write(event="cancelled", id=job.id)
-                    break
-            else:
-                write(event="finished", id=job.id)
-            return {"by": a["name"]}
+        def handler(task: quorate.Task) -> object:
+            script = self.follow_script(task, a["name"])
+            try:
+                while True:
+                    time.sleep(next(script))
+            except StopIteration as end:
+                return end.value
 
         return handler
 
@@ -226,7 +267,7 @@ class SyncDriver(Driver):
             write(ref=a["ref"], result=None)
         elif a["call"] in ("connect", "stop", "resume"):
             self.respond(a, lambda: self.call(a))
-        elif a["call"] in ("create", "propose", "take", "next") and not self.main_call:
+        elif a["call"] in ("create", "propose", "poll", "next") and not self.main_call:
             self.main_call = a
             self.main_calls.put(a)
         else:

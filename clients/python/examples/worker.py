@@ -1,15 +1,15 @@
 """A worker for the queue of `quorate init queue jobs`. Stop it with Ctrl-C."""
 
-from jobs import JOBS, JobsContext, JobsFinishData
+from jobs import JOBS, PROCESS_TASK, JobsProcessInput
 
 import quorate
 
-
-def shout(job: quorate.Job[JobsContext]) -> JobsFinishData:
-    return {"result": job.context["payload"].upper()}
+worker = quorate.Client().worker(JOBS)
 
 
-with quorate.Client() as client:
-    client.worker(
-        JOBS, state="Queued", start="start", done="finish", error="fail", handler=shout
-    ).run()
+@worker.task(PROCESS_TASK)
+def shout(task: quorate.Task[JobsProcessInput]) -> None:
+    print(task.input.payload.upper())
+
+
+worker.run()

@@ -18,13 +18,12 @@ ROOT = Path(__file__).resolve().parent.parent
 PACKAGE = ROOT / "src/quorate"
 OPENAPI = ROOT / "../../crates/server/openapi.json"
 #: The schemas whose states and context get the types of a `Machine`.
-GENERIC = "Instance|InstanceSummary|Taken|WaitOutcome_(reached|ended)|Event_(?!defined).*"
+GENERIC = "Instance|InstanceSummary|WaitOutcome_(reached|ended)|Event_(?!defined).*"
 #: The modules of `_blocking` that are derived from `_asyncio`.
-BLOCKING = ("batch", "client", "operations", "pager", "poll", "watch", "worker")
+BLOCKING = ("batch", "client", "operations", "pager", "watch")
 #: The names that differ there, besides those that unasync knows.
 BLOCKING_NAMES = {
     "AsyncClient": "Client",
-    "AsyncHandler": "Handler",
     "AsyncOperations": "Operations",
     "AsyncWatch": "Watch",
     "AsyncWorker": "Worker",

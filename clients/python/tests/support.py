@@ -1,4 +1,6 @@
+import asyncio
 import contextlib
+import contextvars
 import json
 import socket
 import subprocess
@@ -6,8 +8,11 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+
+import quorate
 
 ROOT = Path(__file__).resolve().parent.parent
 #: Generous, because the host may be overloaded.
@@ -28,12 +33,46 @@ onTimeout = "Queued"
 on.finish = { target = "Done", assign.text = "event.text" }
 on.fail = "Failed"
 on.release = "Queued"
-on."log.*" = "Done"
 [states.Done]
 type = "final"
 [states.Failed]
 type = "final"
 """
+
+JOBS = """
+format = 1
+machine = "NAME"
+version = 1
+initial = "Pending"
+[tasks.work]
+output.text = { type = "string", default = "" }
+retry.attempts = 1
+lease = "10m"
+timeout = "10m"
+[states]
+Pending = { invoke = { task = "work", onDone = "Done", onError = "Failed" }, on.cancel = "Failed" }
+Done.type = "final"
+Failed.type = "final"
+"""
+
+
+@contextlib.contextmanager
+def running(worker: quorate.Worker | quorate.AsyncWorker) -> Iterator[None]:
+    """Runs a worker in another thread, and then stops it."""
+
+    def run() -> None:
+        if isinstance(worker, quorate.Worker):
+            worker.run()
+        else:
+            asyncio.run(worker.run())
+
+    with ThreadPoolExecutor() as threads:
+        ended = threads.submit(contextvars.copy_context().run, run)
+        try:
+            yield
+        finally:
+            worker.stop()
+            ended.result(TIMEOUT)
 
 
 def wait_until(condition: Callable[[], object]) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support import ROOT, output, python
+from support import ROOT, output, python, read_line
 
 import quorate
 
@@ -19,7 +19,8 @@ def test_the_example_worker_finishes_a_job(client: quorate.Client) -> None:
     assert len((EXAMPLES / "worker.py").read_text().splitlines()) <= 15
     client.apply("jobs", (EXAMPLES / "jobs.toml").read_text())
     with python(EXAMPLES / "worker.py") as worker:
-        assert output(EXAMPLES / "producer.py") == "Done HELLO\n"
+        assert output(EXAMPLES / "producer.py") == "Done\n"
+        assert read_line(worker) == "HELLO"
         worker.terminate()
         assert worker.wait() == 0
 
@@ -42,24 +43,22 @@ MISTAKES = """
 from typing import Any
 from typing_extensions import assert_type
 import quorate
-from jobs import JOBS, JobsContext, JobsState
+from jobs import JOBS, PROCESS_TASK, JobsContext, JobsProcessInput, JobsState
 
-def handle(job: quorate.Job[JobsContext]) -> None:
-    job.context["customer"]  # wrong
+def handle(task: quorate.Task[JobsProcessInput]) -> None:
+    task.input.customer  # wrong
 
 async def main(client: quorate.Client, other: quorate.AsyncClient) -> None:
-    client.propose(JOBS, "1", "finish", {"result": "ok"})
-    client.propose(JOBS, "1", "finnish")  # wrong
-    await other.propose(JOBS, "1", "finnish")  # wrong
-    client.propose(JOBS, "1", "finish", {"outcome": "ok"})  # wrong
-    client.propose(JOBS, "1", "delay", {"ms": "1"})  # wrong
+    client.propose(JOBS, "1", "cancel")
+    client.propose(JOBS, "1", "cancle")  # wrong
+    await other.propose(JOBS, "1", "cancle")  # wrong
     client.create(JOBS, context={"priority": 1})  # wrong
     client.list(JOBS, state="Queue")  # wrong
     client.wait(JOBS, "1", states=["Done", "Deed"])  # wrong
-    client.worker(JOBS, state="Queued", start="start", done="finish", handler=handle)
-    client.worker(JOBS, state="Queued", start="start", done="finnish", handler=handle)  # wrong
+    client.worker(JOBS).task(PROCESS_TASK, handle)
+    other.worker(JOBS).task(PROCESS_TASK, lambda task: task.input.paylod)  # wrong
     assert_type(client.get(JOBS, "1")["state"], JobsState)
-    assert_type(client.take(JOBS, "Queued", "start")[0]["context"], JobsContext)
+    assert_type(client.get(JOBS, "1")["context"], JobsContext)
     for change in client.watch(JOBS):
         change["event"]  # wrong
         if change["outcome"] == "committed":
@@ -69,7 +68,7 @@ async def main(client: quorate.Client, other: quorate.AsyncClient) -> None:
             assert_type(result["applied"], quorate.types.WasApplied)
 
     client.propose("untyped", "1", "anything", {"any": 1})
-    client.worker("untyped", state="A", start="a", done="b", handler=handle)
+    client.worker("untyped").task("any", handle)
     assert_type(client.get("untyped", "1")["context"], dict[str, Any])
 """
 

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from support import QUEUE, ROOT, TIMEOUT, fake_node, wait_until
+from support import JOBS, QUEUE, ROOT, TIMEOUT, fake_node, wait_until
 
 import quorate
 from quorate import Client
@@ -40,7 +40,7 @@ def test_every_operation_has_a_method_that_the_server_understands(
 
     monkeypatch.setattr(Transport, "send", record)
     with Server(tls=True) as server, server.client() as client:
-        for use in (use_instances, use_machines, use_webhooks, use_access, use_cluster):
+        for use in (use_instances, use_machines, use_tasks, use_webhooks, use_access, use_cluster):
             use(client.with_options(timeout=TIMEOUT))
         assert client.backup(tmp_path / "backup") == (tmp_path / "backup").stat().st_size
     assert [file.name for file in tmp_path.iterdir()] == ["backup"]
@@ -60,9 +60,9 @@ def use_instances(client: Client) -> None:
     assert client.apply("q", QUEUE.replace("NAME", "q"))["created"]
     with client.watch("q", state="Done") as watch:
         client.with_options(actor="bob").create("q", "a", {"text": "x"})
-        (job,) = client.take("q", "Queued", "start", where="ctx.text == 'x'")
+        client.propose("q", "a", "start")
         assert client.wait("q", "a", wait=0)["outcome"] == "timed_out"
-        assert client.propose("q", "a", "finish", lease=job["lease"], explain=True)["explain"]
+        assert client.propose("q", "a", "finish", explain=True)["explain"]
         assert next(watch)["id"] == "a"
     assert client.wait("q", "a", states=["Done", "Failed"])["outcome"] == "reached"
     assert str(next(client.history("q", "a"))["actor"]).endswith(" for bob")
@@ -114,6 +114,37 @@ def use_machines(client: Client) -> None:
     assert [machine["machine"] for machine in client.list_machines()] == ["lifecycle"]
 
 
+def use_tasks(client: Client) -> None:
+    client.apply("j", JOBS.replace("NAME", "j").replace(', onError = "Failed"', ""))
+    client.propose_all({"machine": "j", "id": id} for id in "abcd")
+    client.update_task_queue("j", "work", paused=True, overrides={"concurrency": {"max": 9}})
+    assert client.poll_tasks("j", "w", ["work"], wait=0.01)["tasks"] == []
+    client.update_task_queue("j", "work", paused=False)
+    assert client.task_queues("j")["queues"][0]["limits"] == {"concurrency": {"max": 9}}
+    a, b, c, d = client.poll_tasks("j", "w", ["work"], max=4)["tasks"]
+    assert [row["worker"] for row in client.workers("j")["workers"]] == ["w"]
+
+    assert client.renew_leases("j", [{"lease": a["lease"], "progress": 5}])[0]["status"] == "held"
+    assert client.get_task("j", a["id"])["progress"] == 5
+    client.transact([{"machine": "j", "complete": {"lease": a["lease"]}}])
+    with pytest.raises(quorate.LeaseLostError):
+        client.transact([{"machine": "j", "complete": {"lease": a["lease"]}}])
+    with pytest.raises(quorate.NotFoundError):
+        client.get_task("j", a["id"])
+
+    client.propose("j", "b", "cancel")
+    assert client.wait_for_cancellations("j", "w", wait=10) == [b["lease"]]
+
+    for task in c, d:
+        error: quorate.types.TaskError = {"code": task["instance"], "message": ""}
+        client.report_tasks("j", [{"lease": task["lease"], "action": "fail", "error": error}])
+    assert [row["instance"] for row in client.list_tasks("j", status="failed")] == ["c", "d"]
+    assert client.retry_tasks("j", task="work", code="c")["resolved"] == 1
+    completed = client.complete_tasks("j", [c["id"], d["id"]], output={"text": "by hand"})
+    assert [row["id"] for row in completed["skipped"]] == [c["id"]]
+    assert client.get("j", "d")["state"] == "Done"
+
+
 def use_webhooks(client: Client) -> None:
     with fake_node(500, {}) as (address, _):
         hook = client.set_webhook("hook", {"url": f"http://{address}/", "max_attempts": 1})
@@ -162,6 +193,7 @@ def use_cluster(client: Client) -> None:
     assert "paths" in client.get_openapi()
     client.set_storage({"feed_max_age_ms": 86_400_000})
     assert client.get_storage()["settings"]["feed_max_age_ms"] == 86_400_000
+    assert client.update_time_zones()["version"] == client.time_zones()["available"]
     assert client.get_cluster()["leader"] == 1
     now_ms = int(time.time() * 1000)
     assert client.confirm_time(now_ms)["time_ms"] == now_ms
@@ -199,12 +231,9 @@ def test_errors_have_types(client: Client, queue: str) -> None:
         client.propose(queue, "a", "finish")
     copy = pickle.loads(pickle.dumps(rejected.value))
     assert (copy.code, copy.state, copy.allowed) == ("no_transition", "Queued", ["start"])
-    (job,) = client.take(queue, "Queued", "start")
+    client.propose(queue, "a", "start")
     with pytest.raises(quorate.ConflictError):
         client.propose(queue, "a", "release", etag=etag)
-    client.propose(queue, "a", "release")
-    with pytest.raises(quorate.LeaseLostError):
-        client.propose(queue, "a", "finish", lease=job["lease"])
     with pytest.raises(quorate.RejectedError) as rejected:
         client.transact([{"machine": queue, "id": "b"}, {"machine": queue, "id": "a"}])
     assert rejected.value.step == 1

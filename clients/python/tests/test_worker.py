@@ -1,104 +1,50 @@
 """What is particular to workers in Python. The conformance tests cover leases and faults."""
 
 import asyncio
-import contextlib
+import contextvars
+import doctest
+import json
 import signal
 import sys
 import threading
-import time
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable
 from typing import Any
 
 import pytest
-from support import QUEUE, TIMEOUT, fake_node, output, python, read_line, wait_until
+from support import JOBS, TIMEOUT, fake_node, output, python, read_line, running, wait_until
 
 import quorate
-from quorate import Client, Job
-from quorate._asyncio.poll import Poll as AsyncPoll
-from quorate._blocking.poll import Poll
-from quorate._worker.lease import Lease
+import quorate._task
+from quorate import AsyncClient, Client, Task
+from quorate._blocking.transport import Transport
+from quorate._transport.request import Request
+from quorate._transport.retry import Call
 from quorate.testing import Server
 
-NAMES: dict[str, Any] = {"state": "Queued", "start": "start", "done": "finish", "error": "fail"}
+
+def last_record(client: Client, jobs: str, id: str) -> Any:
+    assert client.wait(jobs, id, wait=TIMEOUT)["outcome"] == "reached"
+    return list(client.history(jobs, id))[-1]
 
 
-Working = Callable[..., contextlib.AbstractContextManager[None]]
+def attempts(client: Client, jobs: str, id: str) -> Any:
+    return last_record(client, jobs, id)["tasks"][0]["attempts"]
 
 
-@pytest.fixture(params=["blocking", "asyncio"])
-def working(request: pytest.FixtureRequest, server: Server, client: Client, queue: str) -> Working:
-    """Runs a worker for `queue` in another thread, once with each client."""
-
-    @contextlib.contextmanager
-    def working(**options: Any) -> Iterator[None]:
-        async_client = server.async_client()
-        owner: Any = client if request.param == "blocking" else async_client
-        worker = owner.worker(queue, **NAMES | options)
-
-        async def main() -> None:
-            async with async_client:
-                await worker.run()
-
-        with ThreadPoolExecutor() as threads:
-            run = threads.submit(worker.run if owner is client else lambda: asyncio.run(main()))
-            try:
-                yield
-            finally:
-                worker.stop()
-                run.result(TIMEOUT)
-
-    return working
+def redefine(client: Client, jobs: str, old: str, new: str) -> None:
+    assert old in JOBS
+    text = JOBS.replace("NAME", jobs).replace("version = 1", "version = 2")
+    client.apply(jobs, text.replace(old, new))
 
 
-def last_record(client: Client, queue: str, id: str) -> Any:
-    client.wait(queue, id, wait=TIMEOUT)
-    return list(client.history(queue, id))[-1]
+def test_the_examples_in_the_docstrings_work() -> None:
+    results = doctest.testmod(quorate._task)
+    assert results.attempted
+    assert not results.failed
 
 
-def second_version(queue: str, change: tuple[str, str]) -> str:
-    return QUEUE.replace("NAME", queue).replace("version = 1", "version = 2").replace(*change)
-
-
-@pytest.mark.usefixtures("environment")
-def test_the_shortest_asyncio_worker(client: Client) -> None:
-    client.apply(
-        "email",
-        QUEUE.replace("NAME", "email")
-        .replace("context.text", "context.to", 1)
-        .replace("assign.text", "assign.to"),
-    )
-    delivered = asyncio.Queue[str]()
-    deliver = delivered.put
-
-    async def program() -> None:
-        async with quorate.AsyncClient() as client:
-            await client.create("email", context={"to": "a@example.com"})
-
-            async def send(job: Job) -> None:
-                await deliver(job.context["to"])
-
-            await client.worker(
-                "email",
-                state="Queued",
-                start="start",
-                done="finish",
-                error="fail",
-                handler=send,
-                concurrency=20,
-            ).run()
-
-    async def main() -> None:
-        running = asyncio.create_task(program())
-        assert await asyncio.wait_for(delivered.get(), TIMEOUT) == "a@example.com"
-        await asyncio.to_thread(wait_until, lambda: client.count("email")["states"]["Done"])
-        running.cancel()
-
-    asyncio.run(main())
-
-
-def test_a_bad_result_or_any_exception_fails_only_its_job(
-    client: Client, queue: str, working: Working
+def test_any_exception_fails_only_its_task(
+    client: Client, owner: Client | AsyncClient, jobs: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     def raise_(error: BaseException) -> None:
         raise error
@@ -110,264 +56,278 @@ def test_a_bad_result_or_any_exception_fails_only_its_job(
     class Abort(BaseException):
         pass
 
-    cases: dict[str, Any] = {
+    cases: dict[str, Callable[[], object]] = {
         "UnprintableError": lambda: raise_(UnprintableError()),
         "Abort": lambda: raise_(Abort()),
+        "CancelledError": lambda: raise_(asyncio.CancelledError()),
         "KeyError: 'smtp'": lambda: raise_(KeyError("smtp")),
-        "must return a mapping": lambda: "text",
-        "cannot be written as JSON": lambda: {"text": {1}},
-        "payload_invalid": lambda: {"text": 1},
         "StopIteration": lambda: next(iter(())),
         "exit": lambda: sys.exit("exit"),
         "surrogate ?": lambda: raise_(OSError("surrogate \udc80")),
-        "x" * 10: lambda: raise_(ValueError("x" * 5000)),
+        "x" * 10: lambda: raise_(ValueError("x" * 100_000)),
+        "finite": lambda: raise_(quorate.Release(float("nan"))),
+        "limit 4096": lambda: Task(input=None).progress("x" * 4096),
     }
-    failed: list[Job | None] = []
-    client.propose_all({"machine": queue, "id": id} for id in cases)
-    with working(
-        handler=lambda job: cases[job.id](),
-        on_error=lambda _, job: failed.append(job),
-    ):
+    client.propose_all({"machine": jobs, "id": id} for id in cases)
+    worker = owner.worker(jobs)
+    worker.task("work", lambda task: cases[task.instance]())
+    with running(worker):
         for message in cases:
-            record = last_record(client, queue, message)
-            assert record["event"] == "fail"
-            assert message in record["data"]["error"]
-            assert len(record["data"]["error"]) <= 1000
-    assert {job.id for job in failed if job} == set(cases)
+            (attempt,) = attempts(client, jobs, message)
+            assert attempt["error"]["code"] == "error"
+            assert message in attempt["error"]["message"]
+            assert f"{jobs}/{message}: work, attempt 1 of 1" in caplog.text
+    assert "in raise_" in attempts(client, jobs, "Abort")[0]["error"]["stack"]
 
 
-def test_a_result_that_a_guard_rejects_fails_the_job(
-    client: Client, queue: str, working: Working
+def test_no_return_value_makes_a_handler_run_again(client: Client, jobs: str) -> None:
+    redefine(client, jobs, "attempts = 1", "attempts = 5")
+    deep: Any = {}
+    for _ in range(200):
+        deep = {"text": deep}
+    fitting = {"undeclared": {"id": 1}, "string": "m-1", "none": None, "long": {"text": "x" * 5000}}
+    unfit = {
+        "set": {"text": {1}},
+        "nan": {"text": float("nan")},
+        "surrogate": {"text": "\udc80"},
+        "type": {"text": 1},
+        "deep": deep,
+        "huge": {"text": "x" * 5_000_000},
+    }
+    outputs = fitting | unfit
+    client.propose_all({"machine": jobs, "id": id} for id in outputs)
+    started = []
+    worker = client.worker(jobs)
+
+    @worker.task
+    def work(task: Task) -> object:
+        started.append(task.instance)
+        return outputs[task.instance]
+
+    with running(worker):
+        wait_until(lambda: len(started) >= len(outputs))
+    assert sorted(started) == sorted(outputs)
+    assert {row["id"] for row in client.list(jobs, state="Done")} == set(fitting)
+    failed = {it["instance"]: it["error"]["code"] for it in client.list_tasks(jobs, status="failed")}
+    assert failed == dict.fromkeys(unfit, "output_invalid")
+
+
+def test_a_progress_that_the_server_refuses_does_not_end_the_worker(client: Client, jobs: str) -> None:
+    client.create(jobs, "a")
+    worker = client.worker(jobs, concurrency=1)
+
+    @worker.task
+    def work(task: Task) -> None:
+        task.progress(json.loads("[" * 200 + "]" * 200))
+        worker.stop()
+        raise quorate.TaskError("unfinished")
+
+    worker.run()
+    assert attempts(client, jobs, "a")[0]["error"]["code"] == "unfinished"
+
+
+def test_a_busy_slot_needs_one_request_for_each_task(
+    client: Client, jobs: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    client.apply(queue, second_version(queue, ("assign.text", 'guard = "false", assign.text')))
-    client.create(queue, "a")
-    with working(handler=lambda _: None):
-        assert "guard_failed" in last_record(client, queue, "a")["data"]["error"]
+    sent = []
+    send = Transport.send
+
+    def record(self: Transport, request: Request, call: Call) -> Any:
+        sent.append(request.path.rpartition("/")[2])
+        return send(self, request, call)
+
+    client.propose_all({"machine": jobs, "id": str(id)} for id in range(20))
+    monkeypatch.setattr(Transport, "send", record)
+    worker = client.worker(jobs, concurrency=1)
+    worker.task("work", lambda task: worker.stop() if task.instance == "19" else None)
+    worker.run()
+    assert [it for it in sent if it != "cancellations"] == ["poll"] * 20 + ["report"]
 
 
-def test_a_heartbeat_of_a_later_version_is_sent(
-    client: Client, queue: str, working: Working
+def test_a_blocked_event_loop_delays_neither_outcomes_nor_renewals(
+    server: Server, client: Client, jobs: str
 ) -> None:
-    def handler(job: Job) -> None:
-        while job.id == "new" and not has_heartbeat() and not job.cancelled.wait(0.05):
-            pass
+    client.propose_all({"machine": jobs, "id": id} for id in "ab")
+    worker = server.async_client().worker(jobs)
 
-    def has_heartbeat() -> bool:
-        return any(record.get("event") == "heartbeat" for record in client.history(queue, "new"))
+    @worker.task
+    async def work(task: Task) -> None:
+        await asyncio.sleep(0)
+        if task.instance == "b":
+            task.progress("blocking")
+            wait_until(lambda: client.get(jobs, "a")["state"] == "Done")
+            wait_until(lambda: client.get_task(jobs, task.id).get("progress") == "blocking")
+            worker.stop()
 
-    heartbeat = 'timeout = "1s"\non.heartbeat = { target = "Running", reenter = true }'
-    with working(handler=handler):
-        client.create(queue, "old")
-        last_record(client, queue, "old")
-        client.apply(queue, second_version(queue, ('timeout = "10m"', heartbeat)))
-        client.create(queue, "new")
-        wait_until(has_heartbeat)
-
-
-def shorten_leases(monkeypatch: pytest.MonkeyPatch, after_take: Callable[[Any], object]) -> None:
-    """Makes leases run out on the worker's clock, but not on the server's."""
-    poll = Poll.next
-    async_poll = AsyncPoll.next
-
-    def shorten(jobs: list[Any]) -> list[Any]:
-        for taken in jobs:
-            after_take(taken)
-        return [{**taken, "lease_ms": 200} for taken in jobs]
-
-    async def async_next(*args: Any) -> list[Any]:
-        return shorten(await async_poll(*args))
-
-    monkeypatch.setattr(Poll, "next", lambda *args: shorten(poll(*args)))
-    monkeypatch.setattr(AsyncPoll, "next", async_next)
-    for package in "_asyncio", "_blocking":
-        monkeypatch.setattr(f"quorate.{package}.worker._CONFIRM", TIMEOUT)
+    asyncio.run(worker.run())
+    assert client.count(jobs)["states"]["Done"] == 2
 
 
-def test_a_lease_without_heartbeats_lasts_until_the_job_leaves_its_state(
-    client: Client, queue: str, working: Working, monkeypatch: pytest.MonkeyPatch
+def test_a_coroutine_is_interrupted_by_its_timeout(server: Server, client: Client, jobs: str) -> None:
+    redefine(client, jobs, 'timeout = "10m"', 'timeout = "1s"')
+    client.create(jobs, "a")
+    interrupted = threading.Event()
+    worker = server.async_client().worker(jobs, concurrency=1)
+
+    @worker.task
+    async def work(task: Task) -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            interrupted.set()
+
+    with running(worker):
+        assert interrupted.wait(TIMEOUT)
+        assert attempts(client, jobs, "a")[-1]["error"]["code"] == "timeout"
+
+
+def test_a_task_whose_lease_ran_out_during_a_pause_does_not_start(
+    client: Client, jobs: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    children = """initial = "Fetch"
-states.Fetch = { timeout = "5m", onTimeout = "Queued", on.fetched = "Encode" }
-states.Encode = {}
-timeout = "10m"
-"""
-    client.apply(queue, second_version(queue, ('timeout = "10m"', children)))
-    client.create(queue, "a")
-    jobs: list[Job] = []
-    reads: list[None] = []
-    survives = Lease.survives
+    pauses = [3600]
+    send = Transport.send
 
-    def fetch(taken: Any) -> None:
-        # Here rather than in the handler, which would race with the short lease.
-        if not jobs:
-            client.propose(queue, "a", "fetched", lease=taken["lease"])
+    def pause_once(self: Transport, request: Request, call: Call) -> Any:
+        attempt = send(self, request, call)
+        if pauses and b'"expires_in_ms"' in attempt.body:
+            attempt.started -= pauses.pop()
+        return attempt
 
-    def counted(*args: Any) -> bool:
-        reads.append(None)
-        return survives(*args)
-
-    def handler(job: Job) -> None:
-        jobs.append(job)
-        job.cancelled.wait(TIMEOUT)
-
-    shorten_leases(monkeypatch, fetch)
-    monkeypatch.setattr(Lease, "survives", counted)
-    with working(handler=handler, grace=0):
-        wait_until(lambda: jobs and (len(reads) > 3 or jobs[0].cancelled.is_set()))
-        assert not jobs[0].cancelled.is_set()
-        # The job is in the same state as before, but with another lease.
-        events = ("release", "start", "fetched")
-        client.transact({"machine": queue, "id": "a", "event": event} for event in events)
-        assert jobs[0].cancelled.wait(TIMEOUT)
+    monkeypatch.setattr(Transport, "send", pause_once)
+    client.create(jobs, "a")
+    worker = client.worker(jobs, concurrency=1)
+    worker.task("work", lambda _: worker.stop())
+    worker.run()
+    assert [it["outcome"] for it in attempts(client, jobs, "a")] == ["released", "completed"]
 
 
-def test_a_job_that_was_lost_during_a_pause_does_not_start(
-    client: Client, queue: str, working: Working, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    started: list[Job] = []
-    errors: list[BaseException] = []
-
-    def pause(_: object) -> None:
-        client.propose(queue, "a", "finish")
-        time.sleep(1.1)  # Longer than the poll and a third of the lease.
-
-    shorten_leases(monkeypatch, pause)
-    client.create(queue, "a")
-    with working(handler=started.append, on_error=lambda e, _: errors.append(e)):
-        wait_until(lambda: any(isinstance(error, quorate.LeaseLostError) for error in errors))
-    assert not started
-
-
-def test_a_job_that_is_abandoned_at_the_stop_is_reported(
-    client: Client, queue: str, working: Working
-) -> None:
-    started = threading.Event()
-    reported: list[Job | None] = []
-
-    def handler(job: Job) -> None:
-        started.set()
-        job.cancelled.wait(TIMEOUT)
-
-    client.create(queue, "a")
-    with working(handler=handler, grace=0, on_error=lambda _, j: reported.append(j)):
-        assert started.wait(TIMEOUT)
-    assert [job.id for job in reported if job] == ["a"]
-
-
-def test_a_coroutine_function_cannot_be_the_error_hook(client: Client) -> None:
-    async def hook(*_: object) -> None:
-        pass
-
-    with pytest.raises(TypeError, match="on_error"):
-        client.worker("jobs", handler=print, on_error=hook, **NAMES)
-
-
-def test_a_blocking_worker_refuses_a_coroutine_function(client: Client) -> None:
-    handler: Any = asyncio.sleep
+def test_mistakes_in_the_setup_are_refused(client: Client) -> None:
+    tasks = (quorate.TaskType("work", quorate.TaskInput),)
+    worker = client.worker(quorate.Machine("jobs", tasks))
+    coroutine: Any = asyncio.sleep
+    with pytest.raises(ValueError, match="no handler"):
+        worker.run()
     with pytest.raises(TypeError, match="AsyncClient"):
-        client.worker("jobs", handler=handler, **NAMES)
+        worker.task("work", coroutine)
+    with pytest.raises(ValueError, match='no task "print"; it has work'):
+        worker.task(print)
+    assert worker.task("work")(repr) is repr
+    with pytest.raises(ValueError, match="already"):
+        worker.task("work", print)
+    with pytest.raises(ValueError, match="concurrency"):
+        client.worker("jobs", concurrency=0)
+
+
+def test_an_unknown_task_ends_the_worker(client: Client, jobs: str) -> None:
+    worker = client.worker(jobs)
+    worker.task("wrok", print)
+    with pytest.raises(quorate.NotFoundError, match="wrok"):
+        worker.run()
 
 
 def test_a_handler_keeps_its_thread_and_the_threads_end_with_the_worker(
-    client: Client, queue: str, working: Working
+    client: Client, owner: Client | AsyncClient, jobs: str
 ) -> None:
     threads = set()
-    client.propose_all({"machine": queue, "id": id} for id in "abc")
-    with working(handler=lambda _: threads.add(threading.current_thread())):
-        last_record(client, queue, "c")
+    client.propose_all({"machine": jobs, "id": id} for id in "abc")
+    worker = owner.worker(jobs, concurrency=1)
+    worker.task("work", lambda _: threads.add(threading.current_thread()))
+    with running(worker):
+        last_record(client, jobs, "c")
     (thread,) = threads
     wait_until(lambda: not thread.is_alive())
 
 
-def test_a_stopped_worker_does_not_go_on_polling(
-    client: Client, queue: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    machine = client.get_machine(queue)
-    monkeypatch.setattr(
-        "quorate._blocking.operations.Operations.get_machine", lambda *_, **__: machine
-    )
-    monkeypatch.setattr("quorate._blocking.worker._CLEANUP", 0)
+def test_a_stopped_worker_does_not_go_on_polling(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate._worker.dispatcher._CLEANUP", 0)
     outage = {"code": "no_leader", "applied": "no"}
     before = set(threading.enumerate())
-    # The poll would be retried for longer than the test waits.
-    with fake_node(503, outage) as (address, requests), Client(address, timeout=1e6) as cut_off:
-        worker = cut_off.worker(queue, handler=print, **NAMES)
-        threading.Thread(target=worker.run).start()
-        wait_until(lambda: requests)
-        worker.stop()
+    with fake_node(503, outage) as (address, requests), Client(address) as cut_off:
+        worker = cut_off.worker("jobs")
+        worker.task("work", print)
+        with running(worker):
+            wait_until(lambda: requests)
         wait_until(
             lambda: all(t.name != "quorate-worker" for t in {*threading.enumerate()} - before)
         )
 
 
-def test_handlers_run_side_by_side_and_may_use_the_client(
-    client: Client, queue: str, working: Working
+def test_handlers_run_side_by_side_with_the_context_of_the_caller(
+    client: Client, owner: Client | AsyncClient, jobs: str
 ) -> None:
+    variable = contextvars.ContextVar[str]("variable")
+    variable.set("inherited")
     together = threading.Barrier(3)
+    worker = owner.worker(jobs, concurrency=3)
 
-    def handler(job: Job) -> dict[str, str]:
+    @worker.task
+    def work(task: Task) -> dict[str, str]:
         together.wait(TIMEOUT)
-        return {"text": client.get(queue, job.id)["state"]}
+        return {"text": f"{variable.get()} {client.get_task(jobs, task.id)['status']}"}
 
-    client.propose_all({"machine": queue, "id": id} for id in "abcdef")
-    with working(handler=handler, concurrency=3, done="log.ok"):
+    client.propose_all({"machine": jobs, "id": id} for id in "abcdef")
+    with running(worker):
         for id in "abcdef":
-            assert last_record(client, queue, id)["data"] == {"text": "Running"}
+            assert last_record(client, jobs, id)["data"]["output"] == {"text": "inherited running"}
 
 
-@pytest.mark.parametrize(
-    ("names", "message"),
-    [
-        ({"state": "Queue"}, 'has no state "Queue" .did you mean "Queued"'),
-        ({"start": "finish"}, 'state "Queued" of machine .* has no event "finish"'),
-        ({"done": "logs"}, 'has no event "logs"'),
-        ({"heartbeat": "heartbeat"}, 'has no event "heartbeat"'),
-        ({"where": "ctx.txt == ''"}, "txt"),
-    ],
-)
-def test_unknown_names_end_the_worker(
-    client: Client, queue: str, names: dict[str, Any], message: str
-) -> None:
-    with pytest.raises(quorate.QuorateError, match=message):
-        client.worker(queue, handler=print, **NAMES | names).run()
-
-
-def test_a_worker_that_was_stopped_takes_nothing(client: Client, queue: str) -> None:
-    client.create(queue, "a")
-    worker = client.worker(queue, handler=print, **NAMES)
+def test_a_worker_that_was_stopped_leases_nothing(client: Client, jobs: str) -> None:
+    client.create(jobs, "a")
+    worker = client.worker(jobs)
+    worker.task("work", print)
     worker.stop()
     worker.run()
-    assert client.get(queue, "a")["revision"] == 1
+    assert client.task_queues(jobs)["queues"][0]["started"] == 0
     with pytest.raises(RuntimeError):
         worker.run()
 
 
-def test_cancelling_run_cancels_the_handlers_and_releases_their_jobs(
-    server: Server, queue: str
+def test_cancelling_run_interrupts_the_handlers_and_releases_their_tasks(
+    server: Server, client: Client, jobs: str
 ) -> None:
     async def main() -> None:
-        started, ended = asyncio.Event(), []
+        started = asyncio.Event()
+        ended = []
 
-        async def hold(job: Job) -> None:
+        async def hold(task: Task) -> None:
             started.set()
             try:
                 await asyncio.Event().wait()
             finally:
-                ended.append(job.cancelled.is_set())
+                ended.append(task.cancelled)
 
-        async with server.async_client() as client:
-            await client.create(queue, "a")
-            worker = client.worker(queue, handler=lambda job: hold(job), release="release", **NAMES)
-            run = asyncio.create_task(worker.run())
-            await asyncio.wait_for(started.wait(), TIMEOUT)
-            run.cancel()
-            await asyncio.wait([run])
-            assert (run.cancelled(), ended) == (True, [True])
-            assert asyncio.all_tasks() == {asyncio.current_task()}
-            result = await client.wait(queue, "a", states=["Queued"], wait=TIMEOUT)
-            assert result["outcome"] == "reached"
+        worker = server.async_client().worker(jobs, concurrency=1)
+        worker.task("work", lambda task: hold(task))
+        run = asyncio.create_task(worker.run())
+        await asyncio.wait_for(started.wait(), TIMEOUT)
+        run.cancel()
+        await asyncio.wait([run])
+        assert run.cancelled()
+        assert ended == [True]
+        assert asyncio.all_tasks() == {asyncio.current_task()}
 
+    client.create(jobs, "a")
     asyncio.run(main())
+    assert next(client.list_tasks(jobs))["status"] == "ready"
+
+
+def test_a_task_does_not_fail_because_no_thread_can_be_started(
+    client: Client, jobs: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    start = threading.Thread.start
+
+    def refuse_handlers(thread: threading.Thread) -> None:
+        if thread.name == "quorate-handler":
+            raise RuntimeError("can't start new thread")
+        start(thread)
+
+    monkeypatch.setattr(threading.Thread, "start", refuse_handlers)
+    client.create(jobs, "a")
+    worker = client.worker(jobs)
+    worker.task("work", print)
+    with pytest.raises(RuntimeError, match="new thread"):
+        worker.run()
+    assert next(client.list_tasks(jobs))["status"] == "running"
 
 
 AFTER_MAIN = """
@@ -377,34 +337,18 @@ def work():
     threading.main_thread().join()
     worker.run()
 
-worker = quorate.Client(sys.argv[1]).worker(
-    sys.argv[2], state="Queued", start="start", done="finish", handler=lambda _: worker.stop()
-)
+worker = quorate.Client(sys.argv[1]).worker(sys.argv[2], concurrency=1)
+worker.task("work", lambda _: worker.stop())
 threading.Thread(target=work).start()
 """
 
 
 def test_a_worker_runs_after_the_main_thread_has_ended(
-    server: Server, client: Client, queue: str
+    server: Server, client: Client, jobs: str
 ) -> None:
-    client.create(queue, "a")
-    output("-c", AFTER_MAIN, server.endpoints, queue)
-    assert client.get(queue, "a")["state"] == "Done"
-
-
-def test_a_job_does_not_fail_because_no_thread_can_be_started(
-    client: Client, queue: str, working: Working, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def refuse(*_: object) -> None:
-        refused.set()
-        raise RuntimeError("can't start new thread")
-
-    refused = threading.Event()
-    monkeypatch.setattr("quorate._worker.threads.HandlerThreads.submit", refuse)
-    client.create(queue, "a")
-    with pytest.raises(RuntimeError, match="new thread"), working(handler=print):
-        refused.wait(TIMEOUT)
-    assert client.get(queue, "a")["state"] == "Running"
+    client.create(jobs, "a")
+    output("-c", AFTER_MAIN, server.endpoints, jobs)
+    assert client.get(jobs, "a")["state"] == "Done"
 
 
 GEVENT = """
@@ -414,49 +358,26 @@ import sys, threading, quorate
 
 together = threading.Barrier(2)
 
-def handler(job):
+def handler(task):
     together.wait()
     worker.stop()
 
-worker = quorate.Client(sys.argv[1]).worker(
-    sys.argv[2], state="Queued", start="start", done="finish", handler=handler, concurrency=2
-)
+worker = quorate.Client(sys.argv[1]).worker(sys.argv[2], concurrency=2)
+worker.task("work", handler)
 worker.run()
 """
 
 
-def test_a_worker_runs_under_gevent(server: Server, client: Client, queue: str) -> None:
-    client.propose_all({"machine": queue, "id": id} for id in "ab")
-    output("-c", GEVENT, server.endpoints, queue)
-    assert client.count(queue)["states"]["Done"] == 2
-
-
-EXIT = """
-import sys, quorate
-
-client = quorate.Client(sys.argv[1], timeout=100)
-try:
-    client.worker(
-        sys.argv[2], state="Queued", start="start", done="finish", error="fail",
-        handler=lambda job: 1 / 0,
-        on_error=lambda error, job: isinstance(error, ZeroDivisionError) and sys.exit(3),
-    ).run()
-except SystemExit as exit:
-    print(exit.code, client.get(sys.argv[2], "a")["state"])
-"""
-
-
-def test_an_exit_in_the_error_hook_is_raised_by_run(
-    server: Server, client: Client, queue: str
-) -> None:
-    client.create(queue, "a")
-    assert output("-c", EXIT, server.endpoints, queue) == "3 Failed\n"
+def test_a_worker_runs_under_gevent(server: Server, client: Client, jobs: str) -> None:
+    client.propose_all({"machine": jobs, "id": id} for id in "ab")
+    output("-c", GEVENT, server.endpoints, jobs)
+    assert client.count(jobs)["states"]["Done"] == 2
 
 
 FORK = """
 import multiprocessing, sys, time, quorate
 
-def handler(job):
+def handler(task):
     # The first signal arrives while the child is still starting.
     for delay in (0, 0.1):
         child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(50,))
@@ -471,38 +392,37 @@ def handler(job):
     print(child.exitcode)
     worker.stop()
 
-worker = quorate.Client(sys.argv[1]).worker(
-    sys.argv[2], state="Queued", start="start", done="finish", handler=handler
-)
+worker = quorate.Client(sys.argv[1]).worker(sys.argv[2], concurrency=1)
+worker.task("work", handler)
 worker.run()
 """
 
 
-def test_a_child_of_a_handler_ends_as_usual(server: Server, client: Client, queue: str) -> None:
-    client.create(queue, "a")
-    assert output("-c", FORK, server.endpoints, queue).split() == ["-15", "-15", "0"]
+def test_a_child_of_a_handler_ends_as_usual(server: Server, client: Client, jobs: str) -> None:
+    client.create(jobs, "a")
+    assert output("-c", FORK, server.endpoints, jobs).split() == ["-15", "-15", "0"]
 
 
 WORKER = """
 import signal, sys, quorate
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
-def handler(job):
+def handler(task):
     print("started")
-    print("cancelled", job.cancelled.wait(100))
+    print("cancelled", task.cancellation.wait(100))
+    raise RuntimeError("cancelled")
 
-quorate.Client(sys.argv[1]).worker(
-    sys.argv[2], state="Queued", start="start", done="finish", release="release", handler=handler,
-    grace=0.1,
-).run()
+worker = quorate.Client(sys.argv[1]).worker(sys.argv[2], concurrency=1, stop_timeout=0.1)
+worker.task("work", handler)
+worker.run()
 """
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_signal_stops_the_worker(server: Server, client: Client, queue: str, number: int) -> None:
-    client.create(queue, "a")
-    with python("-c", WORKER, server.endpoints, queue) as child:
+def test_a_signal_stops_the_worker(server: Server, client: Client, jobs: str, number: int) -> None:
+    client.create(jobs, "a")
+    with python("-c", WORKER, server.endpoints, jobs) as child:
         assert read_line(child) == "started"
         child.send_signal(number)
         assert (read_line(child), child.wait()) == ("cancelled True", 0)
-    assert client.get(queue, "a")["state"] == "Queued"
+    assert next(client.list_tasks(jobs))["status"] == "ready"

@@ -12,10 +12,8 @@ Results are dictionaries with the fields of the HTTP API; `quorate.types` descri
 from . import types
 from ._asyncio.client import AsyncClient
 from ._asyncio.watch import AsyncWatch
-from ._asyncio.worker import AsyncWorker
 from ._blocking.client import Client
 from ._blocking.watch import Watch
-from ._blocking.worker import Worker
 from ._errors import (
     AlreadyExistsError,
     BatchError,
@@ -31,7 +29,8 @@ from ._errors import (
     UnavailableError,
 )
 from ._machine import Machine
-from ._worker.job import Job
+from ._task import PermanentError, Release, Task, TaskError, TaskInput, TaskType
+from ._worker.worker import AsyncWorker, Worker
 
 __all__ = [
     "AlreadyExistsError",
@@ -44,12 +43,17 @@ __all__ = [
     "ConflictError",
     "ForbiddenError",
     "InvalidDefinitionError",
-    "Job",
     "LeaseLostError",
     "Machine",
     "NotFoundError",
+    "PermanentError",
     "QuorateError",
     "RejectedError",
+    "Release",
+    "Task",
+    "TaskError",
+    "TaskInput",
+    "TaskType",
     "UnauthenticatedError",
     "UnavailableError",
     "Watch",

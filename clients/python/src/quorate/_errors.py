@@ -49,7 +49,7 @@ class RejectedError(QuorateError):
 
 
 class LeaseLostError(RejectedError):
-    """The lease has ended, and the job may belong to another worker."""
+    """The lease has ended, and the task may belong to another worker."""
 
 
 class ConflictError(QuorateError):
@@ -61,7 +61,7 @@ class AlreadyExistsError(ConflictError, RejectedError):
 
 
 class NotFoundError(QuorateError):
-    """The machine or the instance does not exist."""
+    """The machine, the instance or the task does not exist."""
 
 
 class UnauthenticatedError(QuorateError):
@@ -144,6 +144,7 @@ _REJECTIONS: dict[str, type[QuorateError]] = {
     "instance_not_found": _RejectedNotFoundError,
     "lease_lost": LeaseLostError,
     "machine_not_found": _RejectedNotFoundError,
+    "task_not_found": _RejectedNotFoundError,
 }
 _PROBLEMS: dict[str, type[QuorateError]] = {
     "compacted": CompactedError,
@@ -152,6 +153,7 @@ _PROBLEMS: dict[str, type[QuorateError]] = {
     "instance_not_found": NotFoundError,
     "invalid_definition": InvalidDefinitionError,
     "machine_not_found": NotFoundError,
+    "task_not_found": NotFoundError,
     "unauthenticated": UnauthenticatedError,
     "version_conflict": ConflictError,
 }

@@ -6,6 +6,8 @@ from typing import Any, Generic, TypeAlias, final
 
 from typing_extensions import TypeVar
 
+from ._task import TaskType
+
 # The defaults apply when a machine is given by its name.
 StateT = TypeVar("StateT", bound=str, default=str)
 EventT = TypeVar("EventT", bound=str, default=str)
@@ -24,6 +26,7 @@ class Machine(Generic[StateT, EventT, PayloadT, InputT, ContextT]):
     """
 
     name: str
+    tasks: tuple[TaskType, ...] = ()
 
 
 @final

@@ -3,7 +3,7 @@
 //! They describe JSON, which differs by [`Direction`]. An object has one type for both directions
 //! if it can, and two otherwise.
 
-use quorate_machine::{Definition, Field, Kind, is_wildcard};
+use quorate_machine::{Definition, Field, Kind, STOPPED_EVENT, TaskDefinition, is_wildcard};
 
 use crate::codegen::MARKER;
 use crate::codegen::names::{Scope, camel, camel_identifier};
@@ -26,6 +26,7 @@ pub(super) struct Model {
     pub(super) usage: String,
     pub(super) states: Vec<State>,
     pub(super) events: Vec<Event>,
+    pub(super) tasks: Vec<Task>,
     /// Each comes after those that it refers to. [`CONTEXT`] and [`INPUT`] are among them.
     pub(super) declarations: Vec<Declaration>,
 }
@@ -49,9 +50,21 @@ impl Event {
     }
 }
 
+pub(super) struct Task {
+    pub(super) name: String,
+    /// Like the name of a declaration, and different from all of those: `ChargeTask`.
+    pub(super) identifier: String,
+    pub(super) doc: String,
+    /// The name of the declaration of what a handler reads.
+    pub(super) input: String,
+    /// The name of the declaration of what it returns. Without one, its output is ignored.
+    pub(super) output: Option<String>,
+}
+
 pub(super) struct Declaration {
     /// Unique, in `UpperCamelCase`, and without the name of the machine. It starts with `Context`
-    /// or `Input` or contains `Data`, so it is none of the names that a language needs itself.
+    /// or `Input`, or has one of `Data`, `Input` and `Output` after another word, so it is none of
+    /// the names that a language needs itself.
     pub(super) name: String,
     pub(super) doc: String,
     pub(super) body: Body,
@@ -104,10 +117,13 @@ impl Model {
         let doc = "The context of a new instance. Fields with a default may be left out.";
         types.declare(INPUT, doc.to_owned(), Body::Object(inputs));
 
-        let events = definition.events().zip(0..).map(|(event, number)| Event {
+        let proposable = definition.events().zip(0..).filter(|(event, _)| *event != STOPPED_EVENT);
+        let events = proposable.map(|(event, number)| Event {
             name: event.to_owned(),
             payload: definition.payload(number).map(|fields| types.payload(event, fields)),
         });
+        let events = events.collect();
+        let tasks = definition.tasks().iter().map(|it| types.task(definition, it)).collect();
         let states = definition.states().map(|state| State {
             path: definition.state_name(state).to_owned(),
             is_leaf: definition.is_leaf(state),
@@ -120,7 +136,8 @@ impl Model {
             header: format!("{MARKER} from version {version} of `{name}`. Do not edit."),
             usage: format!("{description} Pass this to a client in place of the machine's name."),
             states: states.collect(),
-            events: events.collect(),
+            events,
+            tasks,
             declarations: types.all,
         }
     }
@@ -167,6 +184,34 @@ impl Types {
         let members = self.members(fields, None, &name, event, Direction::Input);
         self.declare(&name, format!("The data of `{event}`."), Body::Object(members));
         name
+    }
+
+    fn task(&mut self, definition: &Definition, task: &TaskDefinition) -> Task {
+        let name = &task.name;
+        let stem = camel_identifier(name, "Task");
+
+        // The input of a task comes from the cluster, and its output goes there.
+        let input = self.names.claim(&format!("{stem}Input"));
+        let fields = definition.input_fields(task);
+        let path = format!("{name}.input");
+        let members = self.members(&fields, None, &input, &path, Direction::Output);
+        self.declare(&input, format!("The input of the task `{name}`."), Body::Object(members));
+
+        let output = (!task.output().is_empty()).then(|| {
+            let output = self.names.claim(&format!("{stem}Output"));
+            let path = format!("{name}.output");
+            let members = self.members(task.output(), None, &output, &path, Direction::Input);
+            let doc = format!("The output of the task `{name}`.");
+            self.declare(&output, doc, Body::Object(members));
+            output
+        });
+        Task {
+            name: name.to_string(),
+            identifier: self.names.claim(&format!("{stem}Task")),
+            doc: task.description.clone().unwrap_or_else(|| format!("The task `{name}`.")),
+            input,
+            output,
+        }
     }
 
     /// Converts the fields of the type `owner`, which is at `path` in the definition. `outputs` are

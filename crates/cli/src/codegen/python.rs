@@ -4,6 +4,7 @@ use heck::ToShoutySnakeCase;
 use quorate_api::text::is_hidden;
 
 use crate::codegen::model::{Body, CONTEXT, Declaration, INPUT, Member, Model, Type};
+use crate::codegen::names::Scope;
 use crate::codegen::source::{WIDTH, emit, wrap};
 
 /// The keywords, and the built-in types that annotations use.
@@ -33,7 +34,8 @@ pub(super) fn print(model: &Model) -> String {
             ("TypeAlias", true),
         ],
     );
-    emit!(out, "\nfrom quorate import Machine");
+    // Importing `TaskInput` by name would clash with the types of a machine called `task`.
+    emit!(out, "\nimport quorate");
     import(
         &mut out,
         "typing_extensions",
@@ -76,6 +78,9 @@ pub(super) fn print(model: &Model) -> String {
                     &declaration.doc,
                 );
             }
+            Body::Object(_) if is_task_input(model, declaration) => {
+                task_input(&mut out, prefix, declaration);
+            }
             Body::Object(_) => typed_dict(&mut out, model, declaration),
         }
     }
@@ -86,13 +91,66 @@ pub(super) fn print(model: &Model) -> String {
     };
     alias(&mut out, &format!("{prefix}Data"), &payload, "The data of any of the events.");
 
-    emit!(out, "\n{}: Final[\n    Machine[", prefix.to_shouty_snake_case());
+    let tasks = task_types(&mut out, model);
+
+    emit!(out, "\n{}: Final[\n    quorate.Machine[", prefix.to_shouty_snake_case());
     for name in ["State", "Event", "Data", INPUT, CONTEXT] {
         emit!(out, "        {prefix}{name},");
     }
-    emit!(out, "    ]\n] = Machine({})", quote(&model.name));
+    if tasks.is_empty() {
+        emit!(out, "    ]\n] = quorate.Machine({})", quote(&model.name));
+    } else {
+        emit!(out, "    ]\n] = quorate.Machine(\n    {},\n    tasks=(", quote(&model.name));
+        emit!(out, "        {},\n    ),\n)", tasks.join(",\n        "));
+    }
     docstring(&mut out, "", &model.usage);
     out
+}
+
+/// Declares a constant for each task, and returns their names.
+fn task_types(out: &mut String, model: &Model) -> Vec<String> {
+    let prefix = &model.identifier;
+    let mut scope = Scope::reserving(&[&prefix.to_shouty_snake_case()]);
+    let mut constants = Vec::new();
+    for task in &model.tasks {
+        let constant = scope.claim(&task.identifier.to_shouty_snake_case());
+        let input = format!("{prefix}{}", task.input);
+        let output = task.output.as_ref().map_or("object".to_owned(), |it| format!("{prefix}{it}"));
+        emit!(out, "\n{constant}: Final = quorate.TaskType[{input}, {output}](");
+        emit!(out, "    {}, {input}\n)", quote(&task.name));
+        docstring(out, "", &task.doc);
+        constants.push(constant);
+    }
+    constants
+}
+
+fn is_task_input(model: &Model, declaration: &Declaration) -> bool {
+    model.tasks.iter().any(|task| task.input == declaration.name)
+}
+
+/// The input of a task has attributes, so it is a class and not a `TypedDict`.
+fn task_input(out: &mut String, prefix: &str, declaration: &Declaration) {
+    let members = declaration.body.members();
+    emit!(out, "\n\nclass {prefix}{}(quorate.TaskInput):", declaration.name);
+    docstring(out, "    ", &declaration.doc);
+    if !members.is_empty() {
+        emit!(out);
+    }
+    for member in members {
+        let kind = kind(prefix, &member.kind);
+        if suits_a_class(member) {
+            let default = if member.may_be_absent { " | None = None" } else { "" };
+            emit!(out, "    {}: {kind}{default}", member.name);
+            docstring(out, "    ", &member.doc);
+        } else {
+            emit!(out, "    # input[{}]: {kind}", quote(&member.name));
+        }
+    }
+}
+
+/// In a class, a capital could hide a type, and `__` at the start changes the name.
+fn suits_a_class(member: &Member) -> bool {
+    member.name.starts_with(char::is_lowercase) && !RESERVED.split(' ').any(|it| it == member.name)
 }
 
 fn import(out: &mut String, module: &str, names: &[(&str, bool)]) {
@@ -141,11 +199,6 @@ fn typed_dict(out: &mut String, model: &Model, declaration: &Declaration) {
     let (prefix, doc, members) = (&model.identifier, &declaration.doc, declaration.body.members());
     let (name, is_closed) =
         (format!("{prefix}{}", declaration.name), must_be_closed(model, declaration));
-    // In a class, a capital could hide a type, and `__` at the start changes the name.
-    let suits_a_class = |member: &Member| {
-        member.name.starts_with(char::is_lowercase)
-            && !RESERVED.split(' ').any(|it| it == member.name)
-    };
     if members.iter().all(suits_a_class) {
         emit!(out, "\n\nclass {name}(TypedDict{}):", if is_closed { ", closed=True" } else { "" });
         docstring(out, "    ", doc);

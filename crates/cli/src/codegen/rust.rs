@@ -1,6 +1,8 @@
 //! Prints the model as a Rust module with serde types, which implements `quorate_client::Machine`.
 
-use crate::codegen::model::{Body, CONTEXT, Event, INPUT, Member, Model, Type, event_identifier};
+use crate::codegen::model::{
+    Body, CONTEXT, Event, INPUT, Member, Model, Task, Type, event_identifier,
+};
 use crate::codegen::names::{Scope, camel_identifier, snake_identifier};
 use crate::codegen::source::{emit, quote, wrap};
 
@@ -10,8 +12,7 @@ const KEYWORDS: &str = "abstract as async await become box break const continue 
     pub ref return self static struct super trait true try type typeof unsafe unsized use virtual \
     where while yield";
 /// The types that the module needs besides those of the model.
-const TYPES: &str = "BTreeMap Deserialize Event EventName Into Option Self Serialize State String \
-    Vec None";
+const TYPES: &str = "BTreeMap Deserialize Event Into Option Self Serialize State String Vec None";
 
 const DERIVE_FOR_NAMES: &str =
     "#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]";
@@ -29,6 +30,9 @@ pub(super) fn print(model: &Model) -> String {
     comment(&mut out, "The states. In a filter, a parent stands for its descendants.");
     names(&mut out, "State", states, "A state of another version.");
     events(&mut out, &model.events);
+    for task in &model.tasks {
+        task_type(&mut out, task);
+    }
     for declaration in &model.declarations {
         comment(&mut out, &declaration.doc);
         match &declaration.body {
@@ -45,14 +49,15 @@ pub(super) fn print(model: &Model) -> String {
 fn machine(out: &mut String, model: &Model) {
     let mut name = model.identifier.clone();
     let declared = model.declarations.iter().map(|it| it.name.as_str());
-    let taken: Vec<&str> = TYPES.split(' ').chain(declared).collect();
+    let tasks = model.tasks.iter().map(|it| it.identifier.as_str());
+    let taken: Vec<&str> = TYPES.split(' ').chain(declared).chain(tasks).collect();
     while taken.contains(&name.as_str()) {
         name.push_str("Machine");
     }
     comment(out, &model.usage);
     emit!(out, "#[derive(Clone, Copy, Debug)]\npub struct {name};\n");
     emit!(out, "impl quorate_client::Machine for {name} {{");
-    for name in ["State", "Event", "EventName", INPUT, CONTEXT] {
+    for name in ["State", "Event", INPUT, CONTEXT] {
         emit!(out, "    type {name} = {name};");
     }
     emit!(out, "\n    fn name(&self) -> &str {{\n        {}\n    }}\n}}", quote(&model.name));
@@ -80,14 +85,12 @@ fn names<'a>(
 fn events(out: &mut String, all: &[Event]) {
     let mut scope = Scope::reserving(&["Self"]);
     let (wildcards, named): (Vec<_>, Vec<_>) = all.iter().partition(|event| event.is_wildcard());
-    let (mut with_data, mut without_data) = (String::new(), String::new());
+    let mut variants = String::new();
     for event in named {
         let variant = scope.claim(&event_identifier(&event.name));
         let data = event.payload.as_ref().map(|name| format!("({name})")).unwrap_or_default();
-        rename(&mut with_data, &event.name, &variant);
-        emit!(with_data, "    {variant}{data},");
-        rename(&mut without_data, &event.name, &variant);
-        emit!(without_data, "    {variant},");
+        rename(&mut variants, &event.name, &variant);
+        emit!(variants, "    {variant}{data},");
     }
     // serde wants untagged variants last.
     for event in wildcards {
@@ -95,15 +98,21 @@ fn events(out: &mut String, all: &[Event]) {
         let data = event.payload.as_deref().unwrap_or("serde_json::Value");
         let start =
             format!("    /// An event that matches `{}`.\n    #[serde(untagged)]", event.name);
-        emit!(with_data, "{start}\n    {variant} {{ event: String, data: {data} }},");
-        emit!(without_data, "{start}\n    {variant}(String),");
+        emit!(variants, "{start}\n    {variant} {{ event: String, data: {data} }},");
     }
     comment(out, "The events with their data.");
     emit!(out, "#[derive(Clone, Debug, PartialEq, Serialize)]");
-    emit!(out, "#[serde(tag = \"event\", content = \"data\")]\npub enum Event {{\n{with_data}}}");
-    comment(out, "The events without their data, for workers.");
-    emit!(out, "#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]");
-    emit!(out, "pub enum EventName {{\n{without_data}}}");
+    emit!(out, "#[serde(tag = \"event\", content = \"data\")]\npub enum Event {{\n{variants}}}");
+}
+
+fn task_type(out: &mut String, task: &Task) {
+    let name = &task.identifier;
+    comment(out, &task.doc);
+    emit!(out, "#[derive(Clone, Copy, Debug)]\npub struct {name};\n");
+    emit!(out, "impl quorate_client::TaskType for {name} {{");
+    emit!(out, "    type Input = {};", task.input);
+    emit!(out, "    type Output = {};", task.output.as_deref().unwrap_or("()"));
+    emit!(out, "\n    fn name(&self) -> &str {{\n        {}\n    }}\n}}", quote(&task.name));
 }
 
 fn object(out: &mut String, name: &str, members: &[Member]) {

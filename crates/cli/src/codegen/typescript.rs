@@ -2,7 +2,7 @@
 
 use heck::ToLowerCamelCase;
 
-use crate::codegen::model::{Body, CONTEXT, Event, INPUT, Member, Model, Type};
+use crate::codegen::model::{Body, CONTEXT, Event, INPUT, Member, Model, Task, Type};
 use crate::codegen::source::{WIDTH, emit, quote, wrap};
 
 /// What a constant of a module cannot be called.
@@ -32,6 +32,7 @@ pub(super) fn print(model: &Model) -> String {
         }
     }
     events(&mut out, prefix, &model.events);
+    tasks(&mut out, prefix, &model.tasks);
 
     let mut constant = prefix.to_lower_camel_case();
     if RESERVED.split(' ').any(|word| word == constant) {
@@ -40,7 +41,7 @@ pub(super) fn print(model: &Model) -> String {
     emit!(out);
     comment(&mut out, "", &model.usage);
     emit!(out, "export const {constant}: Machine<{{");
-    for name in ["State", "Parent", "Events", CONTEXT, INPUT] {
+    for name in ["State", "Parent", "Events", CONTEXT, INPUT, "Tasks"] {
         emit!(out, "  {}: {prefix}{name};", name.to_lowercase());
     }
     emit!(out, "}}> = {{ name: {} }};", quote(&model.name));
@@ -102,6 +103,23 @@ fn events(out: &mut String, prefix: &str, all: &[Event]) {
     }
     emit!(out, "\n/** The events, each with the data that it takes. */");
     emit!(out, "export type {prefix}Events = {{\n{named}}}{patterns};");
+}
+
+fn tasks(out: &mut String, prefix: &str, all: &[Task]) {
+    emit!(out, "\n/** The tasks, each with what its handler reads and returns. */");
+    if all.is_empty() {
+        return emit!(out, "export type {prefix}Tasks = Record<never, never>;");
+    }
+    emit!(out, "export type {prefix}Tasks = {{");
+    for task in all {
+        let output = match &task.output {
+            Some(name) => format!("{prefix}{name}"),
+            None => "Record<string, unknown>".to_owned(),
+        };
+        comment(out, "  ", &task.doc);
+        emit!(out, "  {}: {{ input: {prefix}{}; output: {output} }};", key(&task.name), task.input);
+    }
+    emit!(out, "}};");
 }
 
 fn key(name: &str) -> String {

@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
+use std::time::{Duration, Instant};
 
 use crate::documentation::{examples, page, run, shell};
-use crate::support::dev::Dev;
+use crate::support::dev::{DEADLINE, Dev};
 use crate::support::run::{quorate, write};
 
 fn repository() -> PathBuf {
@@ -81,6 +82,12 @@ fn follow_the_worker_tutorial(language: &str, dir: &Path, tools: &Path) {
     command.args(["-c", &format!("exec {start}")]).current_dir(dir);
     command.env("PATH", path).env("QUORATE_ENDPOINTS", &dev.endpoints);
     let _worker = Worker(command.spawn().expect("a shell runs"));
+    // A reader sees the worker's warning before going on.
+    let start = Instant::now();
+    while !dev.run(&["task", "list", "jobs", "--status", "failed"]).stdout.contains("empty") {
+        assert!(start.elapsed() < DEADLINE, "the second job did not fail");
+        std::thread::sleep(Duration::from_millis(100));
+    }
     run(after, dir, &dev.endpoints);
 }
 

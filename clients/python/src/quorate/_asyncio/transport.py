@@ -65,14 +65,14 @@ class Transport(BaseTransport):
     def __init__(
         self, endpoints: Sequence[httpx.URL], certificates: Certificates | None, token: str | None
     ) -> None:
-        super().__init__(endpoints, token)
+        super().__init__(endpoints, certificates, token)
         self.pool = Pool(endpoints, certificates)
 
     async def send(self, request: Request, call: Call) -> Attempt:
         """Sends a request until a node gives a final response, and returns a successful one."""
         self.pool.check_open()
         self.pool.bind()
-        # Requests that wait or stream would keep the others out, including a worker's heartbeats.
+        # Requests that wait or stream would keep the others out.
         if request.wait or request.response != "whole":
             return await self._send(request, call)
         calls = self.pool.calls
@@ -91,7 +91,7 @@ class Transport(BaseTransport):
         # The next attempt starts at once after a failure, after a backoff if all endpoints have
         # failed, and beside the open attempts if they are silent for too long.
         headers = self._headers(request)
-        max_in_flight = len(self._endpoints) if request.idempotent else 1
+        max_in_flight = len(self.endpoints) if request.idempotent else 1
         in_flight: dict[asyncio.Task[None], Attempt] = {}
         due = 0.0
         try:

@@ -1,5 +1,5 @@
 """The blocking client.
 
-Only the modules that do I/O or start threads are written by hand: `outbox`, `pool`, `runtime`,
-`signals` and `transport`. `scripts/generate.py` derives the others from `_asyncio`.
+Only the modules that do I/O are written by hand: `pool`, `runtime` and `transport`.
+`scripts/generate.py` derives the others from `_asyncio`.
 """

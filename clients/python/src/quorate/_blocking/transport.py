@@ -68,7 +68,7 @@ class Transport(BaseTransport):
     def __init__(
         self, endpoints: Sequence[httpx.URL], certificates: Certificates | None, token: str | None
     ) -> None:
-        super().__init__(endpoints, token)
+        super().__init__(endpoints, certificates, token)
         self.pool = Pool(endpoints, certificates)
 
     def send(self, request: Request, call: Call) -> Attempt:
@@ -93,6 +93,6 @@ class Transport(BaseTransport):
 
     def _idle_timeout(self, request: Request, call: Call) -> float:
         # Giving up early is of use only if the request can then go to another node.
-        if len(self._endpoints) == 1 or not request.idempotent:
+        if len(self.endpoints) == 1 or not request.idempotent:
             return IDLE_TIMEOUT
         return _IDLE_TIMEOUTS[min(call.silent_attempts, len(_IDLE_TIMEOUTS) - 1)]

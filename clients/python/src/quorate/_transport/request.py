@@ -26,6 +26,8 @@ class Request:
     wait: float = 0
     #: Whether the request may be sent again after an attempt that may have been applied.
     idempotent: bool = True
+    #: Whether it changes nothing, although its method is not GET.
+    is_read: bool = False
     #: A "batch" response is of use even if it is cut short. The caller reads a "stream" itself.
     response: Literal["whole", "batch", "stream"] = "whole"
 

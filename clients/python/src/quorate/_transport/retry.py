@@ -15,7 +15,7 @@ import httpx
 
 from .._errors import QuorateError, after_unknown, error_of, is_temporary, no_response
 from .request import Request, decode
-from .tls import is_refused_certificate
+from .tls import Certificates, is_refused_certificate
 
 #: Seconds of silence after which a request is sent to the next endpoint.
 FAILOVER_AFTER = 1.0
@@ -80,7 +80,7 @@ class Call:
 
     def error(self, request: Request, last: QuorateError) -> QuorateError:
         """The error of the whole call, given that of its last attempt."""
-        if request.method == "GET":
+        if request.method == "GET" or request.is_read:
             return type(last)({**last.body, "applied": "no"})
         return after_unknown(last) if self.unknown else last
 
@@ -92,6 +92,7 @@ class BaseAttempt:
         self.index = index
         self._url = url
         self.request = request
+        self.started = monotonic()
         self.status = 0
         self.headers = httpx.Headers()
         self.body = bytearray()
@@ -128,8 +129,10 @@ class BaseTransport:
     Threads share it without a lock. Its state is only a preference, so a lost update is harmless.
     """
 
-    def __init__(self, endpoints: Sequence[httpx.URL], token: str | None) -> None:
-        self._endpoints = endpoints
+    def __init__(self, endpoints: Sequence[httpx.URL], certificates: Certificates | None, token: str | None) -> None:
+        self.endpoints = endpoints
+        self.certificates = certificates
+        self.token = token
         self._authorization = {"Authorization": f"Bearer {token}"} if token else {}
         self._first = 0
         #: For each endpoint, the time until which it is the last choice.
@@ -140,7 +143,7 @@ class BaseTransport:
 
     def _choose(self, call: Call) -> int | None:
         """The next endpoint of this round, if any. Endpoints that failed recently come last."""
-        count = len(self._endpoints)
+        count = len(self.endpoints)
         first = self._first
         order = ((first + step) % count for step in range(count))
         left = [index for index in order if index not in call.tried]
@@ -162,7 +165,7 @@ class BaseTransport:
                 call.not_before = monotonic() + int(attempt.headers.get("Retry-After", "0"))
         if failure.code == "overloaded":
             # Back off: the other nodes would forward the call to the same leader.
-            call.tried.update(range(len(self._endpoints)))
+            call.tried.update(range(len(self.endpoints)))
         else:
             self._avoid(attempt)
 
@@ -179,7 +182,7 @@ class BaseTransport:
             self._avoided_until[attempt.index] = 0.0
         # Look for the leader: a follower costs one more hop.
         is_follower = attempt.headers.get("Quorate-Is-Leader") == "false"
-        self._first = (attempt.index + is_follower) % len(self._endpoints)
+        self._first = (attempt.index + is_follower) % len(self.endpoints)
         return True
 
 

@@ -1,35 +1,34 @@
 """The settings of a worker."""
 
-import inspect
+import os
+import secrets
+import socket
 from dataclasses import dataclass
-from typing import Any, Literal
 
-from .job import AsyncHandler, ErrorHook
+from .._machine import AnyMachine
+
+#: With the process id and the random part, the id of a worker must fit into 128 bytes.
+_MAX_NAME_BYTES = 100
 
 
 @dataclass(frozen=True, kw_only=True)
 class Settings:
-    """The arguments of `worker`."""
+    """The arguments of a client's `worker`, and what the worker inherits from that client."""
 
-    machine: str
-    state: str
-    start: str
-    done: str
-    error: str | None
-    handler: AsyncHandler[Any]
+    machine: AnyMachine
     concurrency: int
-    where: str | None
-    heartbeat: str | Literal[False] | None
-    release: str | None
-    grace: float
-    on_error: ErrorHook | None
+    name: str | None
+    key: str | None
+    stop_timeout: float
+    call_timeout: float
+    headers: dict[str, str]
 
     def __post_init__(self) -> None:
         if self.concurrency < 1:
             raise ValueError("`concurrency` must be at least 1")
-        if not self.grace >= 0:
-            raise ValueError("`grace` must not be negative")
-        if not callable(self.handler):
-            raise TypeError("`handler` must be a function")
-        if inspect.iscoroutinefunction(self.on_error):
-            raise TypeError("`on_error` must not be a coroutine function")
+        if not self.stop_timeout >= 0:
+            raise ValueError("`stop_timeout` must not be negative")
+
+    def new_worker_id(self) -> str:
+        name = (self.name or socket.gethostname()).encode()[:_MAX_NAME_BYTES]
+        return f"{name.decode(errors='ignore')}:{os.getpid()}:{secrets.token_hex(4)}"

@@ -1,29 +1,32 @@
-"""The threads in which plain handlers run."""
+"""The threads in which plain handlers and the requests of a worker run."""
 
 import queue
 import threading
 from collections.abc import Callable
-from typing import TypeAlias
+from typing import Any, TypeAlias, TypeVar
+
+_T = TypeVar("_T")
 
 #: A function, and the callback that gets what it returns or raises.
-_Work: TypeAlias = tuple[Callable[[], object], Callable[[object], object]]
+_Work: TypeAlias = tuple[Callable[[], object], Callable[[Any], object]]
 
 
-class HandlerThreads:
+class Threads:
     """A pool that grows on demand. Reusing threads keeps a handler's database connections open.
 
     `ThreadPoolExecutor` does not do, because it refuses work once the main thread has ended.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, name: str) -> None:
+        self._name = name
         self._queue: queue.Queue[_Work | None] = queue.Queue()
         self._idle = threading.Semaphore(0)
 
-    def submit(self, function: Callable[[], object], on_end: Callable[[object], object]) -> None:
+    def submit(self, function: Callable[[], _T], on_end: Callable[[_T | BaseException], object]) -> None:
         """Calls `function` in a thread, and then `on_end` with what it has returned or raised."""
         if not self._idle.acquire(blocking=False):
             # A handler that ignores its cancellation must not keep the process from exiting.
-            threading.Thread(target=self._serve, name="quorate-handler", daemon=True).start()
+            threading.Thread(target=self._serve, name=self._name, daemon=True).start()
         self._queue.put((function, on_end))
 
     def close(self) -> None:

@@ -25,11 +25,11 @@ fn definition(name: &str) -> String {
     here(&format!("machines/{name}.toml")).to_string_lossy().into_owned()
 }
 
-/// The code block in this language in the guide.
+/// The code blocks in this language in the guide, which together form one file.
 fn guide_block(language: &str) -> String {
     let page = fs::read_to_string(repository("docs/codegen.md")).expect("the guide exists");
-    let block = page.split("```").find_map(|it| it.strip_prefix(language)?.strip_prefix('\n'));
-    block.expect("the guide has the block").to_owned()
+    let blocks = page.split("```").filter_map(|it| it.strip_prefix(language)?.strip_prefix('\n'));
+    blocks.collect()
 }
 
 /// Checks a generated file of the repository, or with `QUORATE_PAGE_UPDATE` writes it.

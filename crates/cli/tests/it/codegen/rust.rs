@@ -9,7 +9,9 @@ mod ticket;
 #[path = "generated/wildcard.rs"]
 mod wildcard;
 
-use quorate_client::{Client, ClientConfig, ClientError, Endpoint};
+use std::time::Duration;
+
+use quorate_client::{Client, ClientConfig, ClientError, Endpoint, Task, TaskError};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -102,8 +104,6 @@ async fn every_event_is_accepted_under_its_name() -> Result<(), ClientError> {
             serde_json::from_str(history.lines().last().unwrap()).unwrap();
         assert_eq!(last["event"], name);
     }
-    assert_eq!(json!(nasty::EventName::InvoicePaid), "invoice paid");
-    assert_eq!(json!(nasty::EventName::LogAny("log.in".into())), "log.in");
 
     let machine = wildcard::StateMachine;
     client.create(machine, wildcard::Input {}).id("1").await?;
@@ -141,5 +141,21 @@ async fn the_example_of_the_guide_works() -> Result<(), ClientError> {
     client.create(Ticket, Input::new("No coffee")).id("7").await?;
     client.propose(Ticket, "7", Event::Claim(ClaimData { by: "ann".into() })).await?;
     assert_eq!(client.get(Ticket, "7").await?.context.priority, ContextPriority::Low);
+
+    use ticket::{NotifyInput, NotifyOutput, NotifyTask};
+
+    async fn notify(task: Task<NotifyInput>) -> Result<NotifyOutput, TaskError> {
+        println!("Claimed: {}", task.input.title);
+        Ok(NotifyOutput { message_id: task.id.to_string() })
+    }
+
+    let worker = client.worker(Ticket).task(NotifyTask, notify);
+    let task_has_ended = async {
+        while !client.get(Ticket, "7").await.expect("the ticket exists").tasks.is_empty() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    worker.run_until(tokio::time::timeout(DEADLINE, task_has_ended)).await?;
+    assert_eq!(client.task_queues(Some("ticket")).await?.queues[0].completed, 1);
     Ok(())
 }

@@ -5,7 +5,16 @@ from typing import get_args
 import quorate
 from approval import EXPENSE
 from empty import MACHINE1
-from nasty import DEFAULT, DefaultContextTier, DefaultWildcardEvent
+from nasty import (
+    CONTEXT_TASK,
+    DEFAULT,
+    TASK2ND_TRY_TASK,
+    DefaultContextInput,
+    DefaultContextTier,
+    DefaultTask2ndTryInput,
+    DefaultTask2ndTryOutput,
+    DefaultWildcardEvent,
+)
 from subscription import SUBSCRIPTION
 from typing_extensions import assert_type
 from wildcard import STATE, StateWildcardEvent
@@ -44,7 +53,42 @@ def valid(client: quorate.Client) -> None:
     client.propose(SUBSCRIPTION, "1", "card.updated", {"token": "t"})
 
 
+def valid_worker(client: quorate.Client) -> None:
+    worker = client.worker(DEFAULT, concurrency=1)
+    inputs: list[DefaultContextInput] = []
+    worker.task(CONTEXT_TASK, lambda task: inputs.append(task.input))
+
+    @worker.task(TASK2ND_TRY_TASK)
+    def send(task: quorate.Task[DefaultTask2ndTryInput]) -> DefaultTask2ndTryOutput:
+        worker.stop()
+        assert assert_type(task.input.items, list[int]) == [7]
+        assert assert_type(task.input.flag, bool | None) is None
+        return {"id": task.id}
+
+    client.propose(DEFAULT, "1", "work")
+    worker.run()
+    assert assert_type(inputs[0].orders["a"]["lines"][0]["qty"], int) == inputs[0]["from"] == 1
+    assert client.get(DEFAULT, "1")["state"] == "Self"
+
+
+def invalid_worker(worker: quorate.AsyncWorker) -> None:
+    @worker.task(TASK2ND_TRY_TASK)
+    async def misspelt(task: quorate.Task[DefaultTask2ndTryInput]) -> DefaultTask2ndTryOutput:
+        task.input.itmes  # type: ignore
+        return {"idd": ""}  # type: ignore
+
+    @worker.task(TASK2ND_TRY_TASK)  # type: ignore
+    def no_output(task: quorate.Task[DefaultTask2ndTryInput]) -> None: ...
+
+    worker.task(TASK2ND_TRY_TASK, misspelt)
+    worker.task(CONTEXT_TASK, misspelt)  # type: ignore
+    worker.task(TASK2ND_TRY_TASK, lambda _: {"id": "", "size": "m"})
+    worker.task(TASK2ND_TRY_TASK, lambda _: {"id": "", "size": "xl"})  # type: ignore
+
+
 def invalid(client: quorate.Client) -> None:
+    client.propose(DEFAULT, "1", "invoke.stopped")  # type: ignore
+    client.propose(SUBSCRIPTION, "1", "card.updated", {"token": 1})  # type: ignore
     client.propose(SUBSCRIPTION, "1", "cancle")  # type: ignore
     client.propose(DEFAULT, "1", "invoice.due")  # type: ignore
     client.propose(MACHINE1, "1", "any")  # type: ignore
@@ -60,4 +104,5 @@ def invalid(client: quorate.Client) -> None:
 
 with quorate.Client() as connected:
     valid(connected)
+    valid_worker(connected)
 print("done")

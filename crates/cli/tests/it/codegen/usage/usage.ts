@@ -36,9 +36,35 @@ await client.create(machine1, { id: "1" });
 await client.create(expense, { id: "1", context: { owner: "ann" } });
 await client.create(subscription, { id: "1", context: { email: "ann@example.com" } });
 await client.propose(subscription, "1", "card.updated", { data: { token: "t" } });
+
+const worker = client.worker(defaultMachine, { concurrency: 1 });
+worker.task("context", async (task) => console.log(task.input.from + 1));
+worker.task("2nd-try", async (task) => {
+  void worker.stop();
+  const items: number[] = task.input.items;
+  if (items[0] !== 7 || task.input.flag !== undefined) throw new Error(JSON.stringify(task.input));
+  return { id: task.id };
+});
+await client.propose(defaultMachine, "1", "work");
+await worker.run();
+if ((await client.get(defaultMachine, "1")).state !== "Self") throw new Error("a task failed");
 console.log("done");
 
 export async function invalid(): Promise<void> {
+  // @ts-expect-error
+  worker.task("contxt", async () => {});
+  // @ts-expect-error
+  worker.task("context", async (task) => console.log(task.input.form));
+  // @ts-expect-error
+  worker.task("2nd-try", async () => ({ idd: "" }));
+  // @ts-expect-error
+  worker.task("2nd-try", async () => ({ id: "", size: "xl" }));
+  // @ts-expect-error
+  worker.task("2nd-try", async () => {});
+  // @ts-expect-error
+  client.worker(machine1).task("any", async () => {});
+  // @ts-expect-error
+  await client.propose(defaultMachine, "1", "invoke.stopped");
   // @ts-expect-error
   await client.propose(subscription, "1", "cancle");
   // @ts-expect-error

@@ -1,0 +1,139 @@
+"""The requests of a worker. Each blocks its thread until the cluster has answered."""
+
+import logging
+import random
+import time
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from time import monotonic
+from typing import Any
+
+from .._blocking.transport import Transport
+from .._errors import QuorateError, UnavailableError
+from .._machine import name_of
+from .._transport.request import Request, duration, encode, path, present, random_id
+from .._transport.retry import FAILOVER_AFTER, Call
+from .report import Report, of_invalid_output
+from .settings import Settings
+
+log = logging.getLogger("quorate.worker")
+
+#: The most tasks, reports or renewals in one request.
+MAX_BATCH = 1000
+_MAX_BATCH_BYTES = 256 << 10
+#: The seconds for which a node may hold a request. They are few, so that the worker soon notices a
+#: paused node, and so that a stopping worker can let its last poll end.
+_WAIT = 1.0
+#: Besides unavailability, the errors that can pass without anybody changing the worker.
+_PASSING = ("cost_exceeded", "invalid_response", "quota_exceeded", "request_timeout")
+#: The errors that a single output or progress can cause for a whole request.
+_REFUSED = ("invalid_argument", "too_large")
+
+
+@dataclass(frozen=True)
+class Response:
+    """The answer of a node."""
+
+    body: Any
+    #: When the node made it, by `monotonic`. The durations in the body count from here.
+    time: float
+
+
+def batch_size(items: Iterable[bytes]) -> int:
+    """How many of the items fit into one request. The first always does."""
+    count = 0
+    size = 0
+    for item in items:
+        size += len(item)
+        if count == MAX_BATCH or (count and size > _MAX_BATCH_BYTES):
+            break
+        count += 1
+    return count
+
+
+class Calls:
+    """Retries through any outage, until `close`. It raises only errors that will not pass."""
+
+    def __init__(self, transport: Transport, settings: Settings, names: Sequence[str]) -> None:
+        self._transport = transport
+        self._settings = settings
+        self._names = names
+        self._machine = name_of(settings.machine)
+        self._worker = settings.new_worker_id()
+
+    def poll(self, slots: int) -> Response:
+        return self._send("poll", encode(self._poll_fields(slots)), _WAIT)
+
+    def report(self, reports: Sequence[Report], slots: int) -> Response:
+        """Sends outcomes, and in the same request asks for up to `slots` tasks."""
+        fields = self._poll_fields(slots) if slots else {}
+        try:
+            return self._send("poll" if slots else "report", _with_reports(fields, reports))
+        except QuorateError as error:
+            if error.code not in (*_REFUSED, "task_not_found"):
+                raise
+        # The cause is one output, or the poll. Neither may cost the other handlers their outcomes.
+        return Response({"results": [self._report_alone(one) for one in reports]}, monotonic())
+
+    def renew(self, leases: Sequence[str], renewals: Sequence[bytes]) -> Response:
+        """Renews the leases. `renewals` has the encoding of each, with its progress."""
+        try:
+            return self._send("renew", b'{"leases":[%b]}' % b",".join(renewals))
+        except QuorateError as error:
+            if error.code not in _REFUSED:
+                raise
+            log.warning("%s: the progress is dropped: %s", self._machine, error)
+        return self._send("renew", encode({"leases": [{"lease": lease} for lease in leases]}))
+
+    def cancellations(self, known: Sequence[str]) -> Response:
+        return self._send("cancellations", encode({"worker": self._worker, "known": known}), _WAIT)
+
+    def close(self) -> None:
+        """Makes the calls in progress raise `RuntimeError`."""
+        self._transport.pool.close()
+
+    def _poll_fields(self, slots: int) -> dict[str, Any]:
+        return present(worker=self._worker, tasks=self._names, max=slots, key=self._settings.key)
+
+    def _report_alone(self, report: Report) -> Any:
+        try:
+            response = self._send("report", _with_reports({}, [report]))
+        except QuorateError as error:
+            if error.code not in _REFUSED:
+                raise
+            failure = of_invalid_output(report.lease, error)
+            response = self._send("report", _with_reports({}, [failure]))
+        return response.body["results"][0]
+
+    def _send(self, operation: str, body: bytes, wait: float = 0) -> Response:
+        route = path("machines", self._machine, "tasks", operation)
+        headers = {**self._settings.headers, "Content-Type": "application/json"}
+        request = Request("POST", route, {"wait": duration(wait)}, body, headers, wait=wait)
+        begin = None
+        while True:
+            if begin is None:
+                begin = monotonic()
+                request.headers["Idempotency-Key"] = random_id()
+            call = Call(self._settings.call_timeout + wait, begin=begin)
+            try:
+                attempt = self._transport.send(request, call)
+                # If this process was paused, the response has waited in the socket, and its leases
+                # are older than they seem. A healthy node has responded by the time `latest`.
+                latest = attempt.started + request.expected_silence() + FAILOVER_AFTER
+                return Response(call.parse(request, attempt.body), min(monotonic(), latest))
+            except QuorateError as error:
+                is_expired = error.code == "request_id_expired"
+                if not (isinstance(error, UnavailableError) or error.code in _PASSING or is_expired):
+                    raise
+                # An unanswered poll may have leased tasks, which only a retry with its key gets.
+                # So the key changes only if it would bring the same error again.
+                if is_expired or error.body.get("outcome") == "rejected":
+                    begin = None
+                log.warning('%s: "%s" will be retried: %s', self._machine, operation, error)
+            time.sleep(random.uniform(0.25, 1))
+
+
+def _with_reports(fields: dict[str, Any], reports: Sequence[Report]) -> bytes:
+    """Encodes an object with the fields and with `reports`, which are already encoded."""
+    start = encode({**fields, "reports": []}).removesuffix(b"]}")
+    return start + b",".join(report.json for report in reports) + b"]}"

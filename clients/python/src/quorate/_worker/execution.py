@@ -1,0 +1,65 @@
+"""A task that this worker has leased."""
+
+import math
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from .. import types
+from .._task import Task
+from .._transport.request import encode
+from .report import Report
+
+
+@dataclass(frozen=True)
+class Handler:
+    """A registered function, and the class of its input."""
+
+    function: Callable[[Task], object]
+    input: type[Any]
+
+
+class Execution:
+    """One attempt, from the poll that leases it until the cluster has its outcome.
+
+    Times are those of `monotonic`. Only the dispatcher's thread changes the fields.
+    """
+
+    def __init__(self, leased: types.LeasedTask, handler: Handler, time: float) -> None:
+        self.function = handler.function
+        self.task: Task = Task(
+            input=handler.input(**leased["input"]),
+            id=leased["id"],
+            name=leased["task"],
+            instance=leased["instance"],
+            key=leased.get("key"),
+            attempt=leased["attempt"],
+            max_attempts=leased["max_attempts"],
+            lease=leased["lease"],
+            last_progress=leased.get("progress"),
+        )
+        self.lease_seconds = leased["lease_ms"] / 1000
+        #: When the lease ends. The server never lets that be after the attempt's timeout.
+        self.expires = time + leased["expires_in_ms"] / 1000
+        self.renewal_due = time + (self.expires - time) / 3
+        #: When the lease was lost.
+        self.lost = math.inf
+        #: The progress that the cluster has.
+        self.saved_progress: bytes | None = None
+
+    def is_held(self) -> bool:
+        return self.lost == math.inf
+
+    def new_progress(self) -> bytes | None:
+        progress = self.task._progress
+        return None if progress == self.saved_progress else progress
+
+    def renewal(self, progress: bytes | None) -> bytes:
+        """Encodes a `Renewal` of the API."""
+        if progress is None:
+            return encode({"lease": self.task.lease})
+        return b'{"lease":%b,"progress":%b}' % (encode(self.task.lease), progress)
+
+    def must_save_progress_before(self, report: Report) -> bool:
+        """Whether the report leads to another attempt, which would miss the last progress."""
+        return report.action != "complete" and self.is_held() and self.new_progress() is not None

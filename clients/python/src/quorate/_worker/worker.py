@@ -1,0 +1,186 @@
+"""The two workers."""
+
+import asyncio
+import concurrent.futures
+import inspect
+import threading
+from collections.abc import Awaitable, Callable
+from typing import Any, Protocol, TypeVar, overload
+
+from .._blocking.transport import Transport
+from .._machine import Machine
+from .._task import Task, TaskInput, TaskType
+from .._transport.retry import BaseTransport
+from .calls import Calls
+from .dispatcher import Dispatcher, Stop
+from .execution import Handler
+from .runner import Runner
+from .settings import Settings
+from .signals import stop_on_signal
+
+_Input = TypeVar("_Input")
+_Output = TypeVar("_Output")
+_Function = TypeVar("_Function", bound=Callable[[Task], object])
+
+
+class _Decorator(Protocol[_Input, _Output]):
+    """Registers the handler of a typed task, and returns it."""
+
+    @overload
+    def __call__(
+        self, handler: Callable[[Task[_Input]], Awaitable[_Output]], /
+    ) -> Callable[[Task[_Input]], Awaitable[_Output]]: ...
+
+    @overload
+    def __call__(
+        self, handler: Callable[[Task[_Input]], _Output], /
+    ) -> Callable[[Task[_Input]], _Output]: ...
+
+
+class _BaseWorker:
+    _runs_coroutines: bool
+
+    def __init__(self, transport: BaseTransport, settings: Settings) -> None:
+        self._client_transport = transport
+        self._settings = settings
+        self._handlers: dict[str, Handler] = {}
+        self._stop = Stop()
+        self._has_run = False
+
+    @overload
+    def task(self, name: TaskType[_Input, _Output], /) -> _Decorator[_Input, _Output]: ...
+
+    @overload
+    def task(
+        self,
+        name: TaskType[_Input, _Output],
+        handler: Callable[[Task[_Input]], _Output | Awaitable[_Output]],
+        /,
+    ) -> object: ...
+
+    @overload
+    def task(self, name: str, /) -> Callable[[_Function], _Function]: ...
+
+    @overload
+    def task(self, name: str, handler: _Function, /) -> _Function: ...
+
+    @overload
+    def task(self, handler: _Function, /) -> _Function: ...
+
+    def task(self, name: Any, handler: Any = None, /) -> Any:
+        """Registers the handler of a task. It gets a `Task`, and returns the output.
+
+        `@worker.task` uses the name of the function. `@worker.task("send-mail")` and
+        `worker.task("send-mail", send)` name the task. In place of the name, a `TaskType` from
+        `quorate codegen` lets the type checker verify the handler's input and output.
+
+        Raises:
+            ValueError: The task has a handler already, or the typed machine has no such task.
+            TypeError: A blocking worker is given a coroutine function.
+        """
+        if callable(name):
+            return self.task(name.__name__, name)
+        if handler is None:
+            return lambda function: self.task(name, function)
+        if self._has_run:
+            raise RuntimeError("register all handlers before `run`")
+        if not callable(handler):
+            raise TypeError("a handler must be a function")
+        if inspect.iscoroutinefunction(handler) and not self._runs_coroutines:
+            raise TypeError("the handler is a coroutine function, which needs `AsyncClient`")
+        task = name if isinstance(name, TaskType) else self._task_type(name)
+        if task.name in self._handlers:
+            raise ValueError(f'task "{task.name}" already has a handler')
+        self._handlers[task.name] = Handler(handler, task.input)
+        return handler
+
+    def stop(self) -> None:
+        """Tells `run` to start no more handlers, and to return once the others have ended.
+
+        It does not wait, and may be called from any thread, a handler or a signal handler.
+        """
+        self._stop.request(self._settings.stop_timeout)
+
+    def _task_type(self, name: str) -> TaskType:
+        machine = self._settings.machine
+        if not isinstance(machine, Machine) or not machine.tasks:
+            return TaskType(name, TaskInput)
+        for task in machine.tasks:
+            if task.name == name:
+                return task
+        names = ", ".join(task.name for task in machine.tasks)
+        raise ValueError(f'machine "{machine.name}" has no task "{name}"; it has {names}')
+
+    def _dispatcher(self, loop: asyncio.AbstractEventLoop | None) -> Dispatcher:
+        if self._has_run:
+            raise RuntimeError("a worker can run only once")
+        if not self._handlers:
+            raise ValueError("the worker has no handler; register one with `task`")
+        self._has_run = True
+        # With connections of its own, the worker can end its requests by closing them.
+        other = self._client_transport
+        transport = Transport(other.endpoints, other.certificates, other.token)
+        calls = Calls(transport, self._settings, list(self._handlers))
+        return Dispatcher(self._settings, self._handlers, calls, Runner(loop), self._stop)
+
+
+class Worker(_BaseWorker):
+    """Runs the tasks of a machine in threads. `Client.worker` creates one, and it runs once.
+
+        worker = client.worker("jobs")
+
+        @worker.task
+        def process(task):
+            print(task.input.payload)
+
+        worker.run()
+
+    Problems that do not end it go to the logger "quorate.worker".
+    """
+
+    _runs_coroutines = False
+
+    def run(self) -> None:
+        """Works until `stop` is called. Outages do not end it.
+
+        In the main thread, the first SIGINT or SIGTERM calls `stop`, unless the program has its
+        own handler for it. A second one has its usual effect.
+
+        Raises:
+            QuorateError: An error that will not pass, such as an unknown task or a missing role.
+        """
+        with stop_on_signal(self.stop):
+            self._dispatcher(None).run()
+
+
+class AsyncWorker(_BaseWorker):
+    """Like `Worker`, but it also runs coroutine functions. `AsyncClient.worker` creates one."""
+
+    _runs_coroutines = True
+
+    async def run(self) -> None:
+        """Works until `stop` is called. Cancelling it is like `stop` with a `stop_timeout` of 0.
+
+        Raises:
+            QuorateError: An error that will not pass, such as an unknown task or a missing role.
+        """
+        dispatcher = self._dispatcher(asyncio.get_running_loop())
+        result: concurrent.futures.Future[None] = concurrent.futures.Future()
+
+        def dispatch() -> None:
+            try:
+                dispatcher.run()
+            except BaseException as error:
+                result.set_exception(error)
+            else:
+                result.set_result(None)
+
+        # `asyncio.to_thread` would occupy one of the loop's few threads for good.
+        threading.Thread(target=dispatch, name="quorate-worker", daemon=True).start()
+        ended = asyncio.wrap_future(result)
+        try:
+            await asyncio.shield(ended)
+        except asyncio.CancelledError:
+            self._stop.request(0)
+            await asyncio.wait([ended])
+            raise
